@@ -7,7 +7,7 @@
 use divan::counter::BytesCount;
 use divan::{black_box, Bencher};
 use hubbub_shared::persistent::classes::MODULES;
-use hubbub_shared::persistent::{push_answer, push_request, Form, Message};
+use hubbub_shared::persistent::{push_response, push_request, Dialect, Message};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 /// The size of the message that the old system was measured with.
 const SIZE: usize = 295_000;
 /// What the ratios may be at the most.
-const TARGET: f64 = 1.1;
+const MAX_RATIO: f64 = 1.1;
 /// Rounds of the table; each measures both sides, so that a slow moment meets both.
 const ROUNDS: usize = 151;
 
@@ -84,9 +84,9 @@ fn value() -> Value {
     serde_json::to_value(batch()).expect("a batch is JSON")
 }
 
-fn dump_typed(form: Form, batch: &Batch, out: &mut Vec<u8>) {
+fn dump_typed(dialect: Dialect, batch: &Batch, out: &mut Vec<u8>) {
     out.clear();
-    push_request(form, MODULES, "normalize", out, |out| serde_json::to_writer(out, batch))
+    push_request(dialect, MODULES, "normalize", out, |out| serde_json::to_writer(out, batch))
         .expect("a batch can be written");
 }
 
@@ -96,9 +96,9 @@ fn dump_plain(value: &Value, out: &mut Vec<u8>) {
 }
 
 /// As the client library reads an answer.
-fn load_typed(form: Form, frame: &[u8]) -> Batch {
+fn load_typed(dialect: Dialect, frame: &[u8]) -> Batch {
     let text = std::str::from_utf8(&frame[4..]).expect("frames are UTF-8");
-    let message = Message::expect(text, form).expect("an answer as the hub writes it");
+    let message = Message::parse_canonical(text, dialect).expect("an answer as the hub writes it");
     assert!(message.error().is_none());
     serde_json::from_str(&message.payload()).expect("the type that was written")
 }
@@ -108,15 +108,15 @@ fn load_plain(json: &[u8]) -> Value {
 }
 
 /// An answer as the hub writes it.
-fn answer(form: Form) -> Vec<u8> {
+fn response_frame(dialect: Dialect) -> Vec<u8> {
     let json = serde_json::to_string(&batch()).expect("a batch is JSON");
-    let title = match form {
-        Form::Plain => "normalize-res".to_owned(),
-        Form::Pickle => hubbub_shared::persistent::classes::answer_class(MODULES, "Normalize"),
+    let type_name = match dialect {
+        Dialect::Plain => "normalize-res".to_owned(),
+        Dialect::Pickle => hubbub_shared::persistent::classes::response_class(MODULES, "Normalize"),
     };
     let mut frame = Vec::new();
-    push_answer(form, &title, hubbub_shared::encoding::Payload::Json(&json), &mut frame);
-    assert!(load_typed(form, &frame) == batch(), "what is read is what was written");
+    push_response(dialect, &type_name, hubbub_shared::encoding::Payload::Json(&json), &mut frame);
+    assert!(load_typed(dialect, &frame) == batch(), "what is read is what was written");
     frame
 }
 
@@ -124,50 +124,50 @@ fn plain_json() -> Vec<u8> {
     serde_json::to_vec(&value()).expect("a value is JSON")
 }
 
-const FORMS: [Form; 2] = [Form::Plain, Form::Pickle];
+const DIALECTS: [Dialect; 2] = [Dialect::Plain, Dialect::Pickle];
 
-#[divan::bench(args = FORMS)]
-fn dump_a_typed_message(bencher: Bencher<'_, '_>, form: Form) {
+#[divan::bench(args = DIALECTS)]
+fn dump_typed_message(bencher: Bencher<'_, '_>, dialect: Dialect) {
     let (batch, mut out) = (batch(), Vec::new());
-    bencher.counter(BytesCount::new(SIZE)).bench_local(|| dump_typed(form, black_box(&batch), &mut out));
+    bencher.counter(BytesCount::new(SIZE)).bench_local(|| dump_typed(dialect, black_box(&batch), &mut out));
 }
 
 #[divan::bench]
-fn dump_a_plain_value(bencher: Bencher<'_, '_>) {
+fn dump_plain_value(bencher: Bencher<'_, '_>) {
     let (value, mut out) = (value(), Vec::new());
     bencher.counter(BytesCount::new(SIZE)).bench_local(|| dump_plain(black_box(&value), &mut out));
 }
 
-#[divan::bench(args = FORMS)]
-fn load_a_typed_message(bencher: Bencher<'_, '_>, form: Form) {
-    let frame = answer(form);
-    bencher.counter(BytesCount::new(SIZE)).bench_local(|| load_typed(form, black_box(&frame)));
+#[divan::bench(args = DIALECTS)]
+fn load_typed_message(bencher: Bencher<'_, '_>, dialect: Dialect) {
+    let frame = response_frame(dialect);
+    bencher.counter(BytesCount::new(SIZE)).bench_local(|| load_typed(dialect, black_box(&frame)));
 }
 
 #[divan::bench]
-fn load_a_plain_value(bencher: Bencher<'_, '_>) {
+fn load_plain_value(bencher: Bencher<'_, '_>) {
     let json = plain_json();
     bencher.counter(BytesCount::new(SIZE)).bench_local(|| load_plain(black_box(&json)));
 }
 
 /// The medians of two things that are done in turn. What they leave is dropped within the time: it is
 /// part of what a message costs.
-fn medians<A, B>(mut one: impl FnMut() -> A, mut other: impl FnMut() -> B) -> (Duration, Duration) {
-    let (mut ones, mut others) = (Vec::new(), Vec::new());
+fn medians<A, B>(mut first: impl FnMut() -> A, mut second: impl FnMut() -> B) -> (Duration, Duration) {
+    let (mut first_times, mut second_times) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         let start = Instant::now();
-        drop(black_box(one()));
+        drop(black_box(first()));
         let between = Instant::now();
-        drop(black_box(other()));
-        ones.push(between - start);
-        others.push(between.elapsed());
+        drop(black_box(second()));
+        first_times.push(between - start);
+        second_times.push(between.elapsed());
     }
-    ones.sort_unstable();
-    others.sort_unstable();
-    (ones[ROUNDS / 2], others[ROUNDS / 2])
+    first_times.sort_unstable();
+    second_times.sort_unstable();
+    (first_times[ROUNDS / 2], second_times[ROUNDS / 2])
 }
 
-fn table() {
+fn print_ratios() {
     let (batch, value, json) = (batch(), value(), plain_json());
     println!(
         "a message of {} records, {} bytes of JSON; median of {ROUNDS}",
@@ -176,28 +176,28 @@ fn table() {
     );
     println!("{:8} {:6} {:>10} {:>10} {:>7}", "form", "", "typed", "plain", "ratio");
     let mut worst: f64 = 0.0;
-    let mut row = |form: Form, what: &str, (typed, plain): (Duration, Duration)| {
+    let mut row = |dialect: Dialect, operation: &str, (typed, plain): (Duration, Duration)| {
         let ratio = typed.as_secs_f64() / plain.as_secs_f64();
         worst = worst.max(ratio);
-        let form = format!("{form:?}").to_lowercase();
+        let dialect = format!("{dialect:?}").to_lowercase();
         let us = |time: Duration| format!("{:.0} µs", time.as_secs_f64() * 1e6);
-        println!("{form:8} {what:6} {:>10} {:>10} {ratio:>7.2}", us(typed), us(plain));
+        println!("{dialect:8} {operation:6} {:>10} {:>10} {ratio:>7.2}", us(typed), us(plain));
     };
-    for form in FORMS {
-        let frame = answer(form);
+    for dialect in DIALECTS {
+        let frame = response_frame(dialect);
         let (mut a, mut b) = (Vec::new(), Vec::new());
-        let dump = medians(|| dump_typed(form, &batch, &mut a), || dump_plain(&value, &mut b));
-        row(form, "dump", dump);
-        row(form, "load", medians(|| load_typed(form, &frame), || load_plain(&json)));
+        let dump = medians(|| dump_typed(dialect, &batch, &mut a), || dump_plain(&value, &mut b));
+        row(dialect, "dump", dump);
+        row(dialect, "load", medians(|| load_typed(dialect, &frame), || load_plain(&json)));
     }
-    let word = if worst <= TARGET { "met" } else { "missed" };
-    println!("the target, {TARGET} at the most both ways, is {word}: the worst ratio is {worst:.2}\n");
+    let verdict = if worst <= MAX_RATIO { "met" } else { "missed" };
+    println!("the target, {MAX_RATIO} at the most both ways, is {verdict}: the worst ratio is {worst:.2}\n");
 }
 
 fn main() {
     // As a test it only has to run.
     if !std::env::args().any(|arg| arg == "--test") {
-        table();
+        print_ratios();
     }
     divan::main();
 }

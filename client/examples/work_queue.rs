@@ -1,7 +1,7 @@
 //! Publishes three jobs to a work queue and processes them. One job fails once and is redelivered.
 
 use futures::StreamExt;
-use hubbub_client::{Client, Delivery, Error, Terms};
+use hubbub_client::{Client, Delivery, Error, ConsumerConfig};
 use std::time::Duration;
 
 const IMAGES: [&str; 3] = ["1.png", "2.png", "3.png"];
@@ -13,7 +13,7 @@ fn main() -> Result<(), Error> {
     async_std::task::block_on(async {
         // Subscribe first, because a new group receives only messages published after its creation.
         let worker = Client::connect(&server).await?;
-        let mut jobs = worker.subscribe_jobs("resizers", ["images"], Terms::default()).await?;
+        let mut jobs = worker.subscribe_jobs("resizers", ["images"], ConsumerConfig::default()).await?;
 
         let producer = Client::connect(&server).await?;
         for image in IMAGES {

@@ -8,9 +8,9 @@ pub(crate) const MAX_ADDRESSES: usize = 64;
 /// While fewer than this are known, addresses from earlier replies are kept as well, because a hub that has just
 /// started may not know the others yet. A guess; if none of them answers, a round over so many takes at most two
 /// seconds.
-const ENOUGH: usize = 8;
+const TARGET_COUNT: usize = 8;
 /// The longest address in bytes: a host name (253), a colon and a port.
-const MAX_BYTES: usize = 259;
+const MAX_ADDRESS_LEN: usize = 259;
 
 /// How an address begins at which TLS is spoken.
 pub(crate) const TLS: &str = "tls://";
@@ -25,22 +25,22 @@ pub(crate) fn is_http(addr: &str) -> bool {
 
 /// Turns addresses that a hub sent, which say nothing of TLS, into those for a client that uses it. It never goes on
 /// without.
-pub(crate) fn encrypted(sent: &mut [String]) {
-    for addr in sent.iter_mut().filter(|addr| !addr.starts_with(TLS)) {
+pub(crate) fn require_tls(advertised: &mut [String]) {
+    for addr in advertised.iter_mut().filter(|addr| !addr.starts_with(TLS)) {
         addr.insert_str(0, TLS);
     }
 }
 
-/// Whether it has the form `HOST:PORT`.
+/// Whether it has the form `HOST:DEFAULT_PORT`.
 pub(crate) fn has_port(addr: &str) -> bool {
     addr.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok())
 }
 
 /// Whether an address from a hub can lead to a hub. A wildcard address ("every interface") would lead to the
 /// client's own machine.
-fn leads_somewhere(addr: &str) -> bool {
+fn is_dialable(addr: &str) -> bool {
     let addr = addr.strip_prefix(TLS).unwrap_or(addr);
-    if addr.len() > MAX_BYTES || !has_port(addr) {
+    if addr.len() > MAX_ADDRESS_LEN || !has_port(addr) {
         return false;
     }
     match addr.parse::<SocketAddr>() {
@@ -57,63 +57,63 @@ fn is_wildcard(ip: IpAddr) -> bool {
 }
 
 /// The usable ones among a hub's addresses, without duplicates, in the hub's order.
-pub(crate) fn usable(sent: &[String]) -> Vec<String> {
+pub(crate) fn usable(advertised: &[String]) -> Vec<String> {
     let mut addresses = Vec::new();
-    push_all(
+    extend_unique(
         &mut addresses,
-        sent.iter().map(String::as_str).filter(|addr| leads_somewhere(addr)).take(MAX_ADDRESSES),
+        advertised.iter().map(String::as_str).filter(|addr| is_dialable(addr)).take(MAX_ADDRESSES),
     );
     addresses
 }
 
 /// The addresses from replies to `hello`.
 #[derive(Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct ClusterAddrs {
     newest: Vec<String>,
     /// From earlier replies, and not in the newest.
     older: Vec<String>,
 }
 
-impl Known {
+impl ClusterAddrs {
     /// Takes the addresses of the newest reply. An empty list changes nothing.
-    pub(crate) fn remember(&mut self, sent: &[String]) {
-        let sent = usable(sent);
-        if sent.is_empty() {
+    pub(crate) fn update(&mut self, advertised: &[String]) {
+        let advertised = usable(advertised);
+        if advertised.is_empty() {
             return;
         }
-        let before = std::mem::replace(&mut self.newest, sent);
+        let previous = std::mem::replace(&mut self.newest, advertised);
         let mut older = Vec::new();
-        push_all(&mut older, before.iter().chain(&self.older).map(String::as_str));
+        extend_unique(&mut older, previous.iter().chain(&self.older).map(String::as_str));
         older.retain(|addr| !self.newest.contains(addr));
-        older.truncate(ENOUGH.saturating_sub(self.newest.len()));
+        older.truncate(TARGET_COUNT.saturating_sub(self.newest.len()));
         self.older = older;
     }
 
     /// The order in which to try addresses after a connection is lost: where the hub sent us, where we were (most
     /// interruptions are short), what the user configured, and then the rest of the cluster. The rest starts at a
     /// random place (`chance` is 0 to 1), so that a thousand clients of a dead hub do not all try the same one.
-    pub(crate) fn in_order(
+    pub(crate) fn reconnect_order(
         &self,
-        elsewhere: &[String],
-        lost: &str,
+        redirects: &[String],
+        previous: &str,
         configured: &[String],
-        chance: f64,
+        random: f64,
     ) -> Vec<String> {
-        let mut addresses = usable(elsewhere);
-        push_all(&mut addresses, [lost].into_iter().chain(configured.iter().map(String::as_str)));
+        let mut addresses = usable(redirects);
+        extend_unique(&mut addresses, [previous].into_iter().chain(configured.iter().map(String::as_str)));
         let mut rest: Vec<&str> = self.newest.iter().map(String::as_str).collect();
-        rest.retain(|addr| !addresses.iter().any(|known| known == addr));
+        rest.retain(|addr| !addresses.iter().any(|existing| existing == addr));
         // Truncation is intended: every address has the same chance.
-        let turn = (chance.clamp(0.0, 1.0) * rest.len() as f64) as usize;
-        rest.rotate_left(turn);
-        push_all(&mut addresses, rest.into_iter().chain(self.older.iter().map(String::as_str)));
+        let offset = (random.clamp(0.0, 1.0) * rest.len() as f64) as usize;
+        rest.rotate_left(offset);
+        extend_unique(&mut addresses, rest.into_iter().chain(self.older.iter().map(String::as_str)));
         addresses
     }
 }
 
-fn push_all<'a>(addresses: &mut Vec<String>, more: impl Iterator<Item = &'a str>) {
+fn extend_unique<'a>(addresses: &mut Vec<String>, more: impl Iterator<Item = &'a str>) {
     for addr in more {
-        if !addresses.iter().any(|known| known == addr) {
+        if !addresses.iter().any(|existing| existing == addr) {
             addresses.push(addr.to_owned());
         }
     }
@@ -129,51 +129,51 @@ mod tests {
 
     #[test]
     fn unusable_addresses_are_ignored() {
-        let sent =
+        let advertised =
             list("0.0.0.0:7411 [::]:7411 [::ffff:0.0.0.0]:1 b:1 b :1 b:0 10.0.0.1:0 b:1 [::1]:7411 b:99999");
-        assert_eq!(usable(&sent), ["b:1", "[::1]:7411"]);
+        assert_eq!(usable(&advertised), ["b:1", "[::1]:7411"]);
         assert!(usable(&[format!("{}:1", "x".repeat(300))]).is_empty());
     }
 
     #[test]
-    fn a_client_that_uses_tls_stays_with_it() {
-        let mut sent = list("b:1 0.0.0.0:1 tls://c:1");
-        encrypted(&mut sent);
-        assert_eq!(usable(&sent), ["tls://b:1", "tls://c:1"]);
+    fn tls_client_never_downgrades() {
+        let mut advertised = list("b:1 0.0.0.0:1 tls://c:1");
+        require_tls(&mut advertised);
+        assert_eq!(usable(&advertised), ["tls://b:1", "tls://c:1"]);
     }
 
     #[test]
-    fn the_list_of_a_hub_is_bounded() {
+    fn advertised_addresses_are_bounded() {
         let many: Vec<String> = (0..1000).map(|n| format!("h{n}:1")).collect();
         assert_eq!(usable(&many).len(), MAX_ADDRESSES);
-        let mut known = Known::default();
-        known.remember(&many);
-        known.remember(&many[500..]);
-        assert_eq!((known.newest.len(), known.older.len()), (MAX_ADDRESSES, 0));
+        let mut cluster = ClusterAddrs::default();
+        cluster.update(&many);
+        cluster.update(&many[500..]);
+        assert_eq!((cluster.newest.len(), cluster.older.len()), (MAX_ADDRESSES, 0));
     }
 
     #[test]
-    fn the_newest_reply_wins_and_short_ones_keep_earlier_addresses() {
-        let mut known = Known::default();
-        known.remember(&list("a:1 b:1 c:1"));
-        known.remember(&[]);
-        assert_eq!(known.in_order(&[], "a:1", &[], 0.0), ["a:1", "b:1", "c:1"]);
-        known.remember(&list("a:1"));
+    fn short_address_list_retains_earlier_addresses() {
+        let mut cluster = ClusterAddrs::default();
+        cluster.update(&list("a:1 b:1 c:1"));
+        cluster.update(&[]);
+        assert_eq!(cluster.reconnect_order(&[], "a:1", &[], 0.0), ["a:1", "b:1", "c:1"]);
+        cluster.update(&list("a:1"));
         assert_eq!(
-            known.in_order(&[], "a:1", &[], 0.0),
+            cluster.reconnect_order(&[], "a:1", &[], 0.0),
             ["a:1", "b:1", "c:1"],
             "a hub that has just started"
         );
-        known.remember(&list("1:1 2:1 3:1 4:1 5:1 6:1 c:1"));
-        assert_eq!(known.older, ["a:1"], "enough are known");
+        cluster.update(&list("1:1 2:1 3:1 4:1 5:1 6:1 c:1"));
+        assert_eq!(cluster.older, ["a:1"], "enough are known");
     }
 
     #[test]
-    fn the_order_is_redirect_last_address_configured_rest() {
-        let mut known = Known::default();
-        known.remember(&list("a:1 b:1 c:1 d:1"));
+    fn order_is_redirect_previous_configured_then_cluster() {
+        let mut cluster = ClusterAddrs::default();
+        cluster.update(&list("a:1 b:1 c:1 d:1"));
         let order =
-            |chance| known.in_order(&list("c:1 0.0.0.0:1"), "a:1", &list("x:1 a:1"), chance).join(" ");
+            |random| cluster.reconnect_order(&list("c:1 0.0.0.0:1"), "a:1", &list("x:1 a:1"), random).join(" ");
         assert_eq!(order(0.0), "c:1 a:1 x:1 b:1 d:1");
         assert_eq!(order(0.5), "c:1 a:1 x:1 d:1 b:1");
         assert_eq!(order(1.0), "c:1 a:1 x:1 b:1 d:1");

@@ -1,6 +1,6 @@
 //! The errors of this library.
 
-use hubbub_shared::{Fingerprint, Refusal};
+use hubbub_shared::{Fingerprint, ProtocolError};
 use std::time::Duration;
 
 /// The reason why a call failed.
@@ -28,7 +28,7 @@ pub enum Error {
     /// The hub refused the command. Names and lengths that it would refuse are checked here first, with the same
     /// code and message. The connection stays open.
     #[error("{0}")]
-    Refused(#[from] Refusal),
+    Rejected(#[from] ProtocolError),
     /// No connection could be made. With several addresses, this is the last failure.
     #[error("cannot connect to {addr}: {source}")]
     Connect {
@@ -40,26 +40,26 @@ pub enum Error {
     /// The certificate of a hub is unknown: no authority of the system vouches for it, and its fingerprint is not
     /// among those that were [given](crate::Options::fingerprint).
     #[error("nobody vouches for the certificate of {addr}; its fingerprint is {fingerprint}")]
-    Untrusted {
-        /// The hub's address, as `HOST:PORT`.
+    UntrustedCertificate {
+        /// The hub's address, as `HOST:DEFAULT_PORT`.
         addr: String,
         /// The fingerprint, to compare with the one that the hub logs when it starts.
         fingerprint: Fingerprint,
     },
     /// Something took longer than its timeout. The hub may have executed the command or not.
-    #[error("{what} took longer than {after:?}")]
+    #[error("{operation} timed out after {after:?}")]
     Timeout {
         /// What was waited for.
-        what: String,
+        operation: String,
         /// The timeout.
         after: Duration,
     },
     /// The connection was lost or closed. The hub may have executed the command or not. Publishes, direct messages and requests are repeated
     /// first if the client reconnects.
-    #[error("disconnected: {why}")]
+    #[error("disconnected: {reason}")]
     Disconnected {
         /// The reason, as far as it is known.
-        why: String,
+        reason: String,
     },
     /// The hub's reply does not fit the command.
     #[error("the hub answered with something else: {0}")]
@@ -70,7 +70,7 @@ pub enum Error {
 }
 
 impl Error {
-    pub(crate) fn disconnected(why: impl Into<String>) -> Self {
-        Error::Disconnected { why: why.into() }
+    pub(crate) fn disconnected(reason: impl Into<String>) -> Self {
+        Error::Disconnected { reason: reason.into() }
     }
 }

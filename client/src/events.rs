@@ -1,9 +1,9 @@
 //! What a client receives: the items of its subscriptions, and other events.
 
-use crate::queue::{queue, Item, Queue, Receiver};
+use crate::queue::{queue, QueueItem, Queue, Receiver};
 use futures::Stream;
 use hubbub_shared::event::{Closing, Direct, Message, Notice};
-use hubbub_shared::Refusal;
+use hubbub_shared::ProtocolError;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -23,7 +23,7 @@ pub enum Delivery {
     Reconnected,
 }
 
-impl Item for Delivery {
+impl QueueItem for Delivery {
     fn cost(&self) -> usize {
         match self {
             Delivery::Message(message) => {
@@ -35,7 +35,7 @@ impl Item for Delivery {
     }
 }
 
-/// The most events and bytes that wait for a reader. Beyond that, new ones are counted as [`Event::Lost`]. Guesses:
+/// The most events and bytes that wait for a reader. Beyond that, new ones are counted as [`Event::Lagged`]. Guesses:
 /// a burst of direct messages, and the hub's limit for one client.
 const MAX_EVENTS: usize = 10_000;
 const MAX_BYTES: usize = 8 << 20;
@@ -63,13 +63,13 @@ pub enum Event {
     Gap(Gap),
     /// The hub refused something whose sender did not wait for the reply. Or it refused to restore a subscription
     /// or a service after reconnecting, and that stream has ended.
-    Refused(Refusal),
+    Rejected(ProtocolError),
     /// The hub's reason for closing a connection.
     Closing(Closing),
     /// The connection is lost.
     Disconnected {
         /// The reason, as far as it is known.
-        why: String,
+        reason: String,
     },
     /// The connection is back, with all subscriptions and services.
     Reconnected {
@@ -80,21 +80,21 @@ pub enum Event {
         /// The address of that server.
         addr: String,
         /// The server that it was connected to before.
-        before: String,
+        previous_server: String,
     },
     /// Events that this stream lost because nobody read it.
-    Lost(u64),
+    Lagged(u64),
 }
 
-impl Item for Event {
+impl QueueItem for Event {
     fn cost(&self) -> usize {
-        const FIXED: usize = 256;
+        const OVERHEAD: usize = 256;
         match self {
-            Event::Direct(direct) => FIXED + direct.data.get().len(),
-            Event::Notice(notice) => FIXED + notice.message.len(),
+            Event::Direct(direct) => OVERHEAD + direct.data.get().len(),
+            Event::Notice(notice) => OVERHEAD + notice.message.len(),
             // Changes of the connection are queued even if the queue is full.
-            Event::Lost(_) | Event::Disconnected { .. } | Event::Reconnected { .. } => 0,
-            _ => FIXED,
+            Event::Lagged(_) | Event::Disconnected { .. } | Event::Reconnected { .. } => 0,
+            _ => OVERHEAD,
         }
     }
 }
@@ -132,19 +132,19 @@ impl Stream for Events {
 }
 
 /// The two ends of a new event stream.
-pub(crate) fn listener() -> (Arc<Queue<Event>>, Receiver<Event>) {
+pub(crate) fn event_queue() -> (Arc<Queue<Event>>, Receiver<Event>) {
     queue(MAX_EVENTS, MAX_BYTES)
 }
 
 /// Sends an event to a reader, or records that it was lost.
 pub(crate) fn push(listener: &Queue<Event>, event: Event) {
     if matches!(event, Event::Disconnected { .. } | Event::Reconnected { .. }) {
-        return listener.mark(|items| items.push_back(event));
+        return listener.edit_markers(|items| items.push_back(event));
     }
     if listener.push(event).is_err() {
-        listener.mark(|items| match items.back_mut() {
-            Some(Event::Lost(count)) => *count += 1,
-            _ => items.push_back(Event::Lost(1)),
+        listener.edit_markers(|items| match items.back_mut() {
+            Some(Event::Lagged(count)) => *count += 1,
+            _ => items.push_back(Event::Lagged(1)),
         });
     }
 }

@@ -8,47 +8,47 @@ const MAX_ORIGINS: usize = 64;
 
 /// What a `seq` says about the messages before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Seen {
+pub(crate) enum SeqStatus {
     /// It is the next one, the first of its origin, or transient.
-    Next,
+    InOrder,
     /// So many messages before it are missing.
-    After(u64),
+    Gap(u64),
     /// It was received before.
-    Again,
+    Duplicate,
 }
 
 /// The origins of one channel, the latest one first.
 #[derive(Debug, Default)]
-pub(crate) struct Origins(Vec<(Box<str>, Last)>);
+pub(crate) struct SeqTracker(Vec<(Box<str>, LastSeen)>);
 
 /// The `seq` of the last message of an origin, and its position if it is durable.
-type Last = (u64, Option<u64>);
+type LastSeen = (u64, Option<u64>);
 
-impl Origins {
+impl SeqTracker {
     /// Records a message. The first one of an origin sets the start.
     ///
     /// A durable message is recognised by its `position`, because `seq` repeats after the database is restored from a backup.
-    pub(crate) fn see(&mut self, origin: &str, seq: u64, position: Option<u64>) -> Seen {
+    pub(crate) fn record(&mut self, origin: &str, seq: u64, position: Option<u64>) -> SeqStatus {
         if seq == TRANSIENT_SEQ {
-            return Seen::Next;
+            return SeqStatus::InOrder;
         }
-        let Some(at) = self.0.iter().position(|(known, _)| **known == *origin) else {
+        let Some(index) = self.0.iter().position(|(known, _)| **known == *origin) else {
             self.0.truncate(MAX_ORIGINS - 1);
             self.0.insert(0, (origin.into(), (seq, position)));
-            return Seen::Next;
+            return SeqStatus::InOrder;
         };
         // Messages come in runs from one origin, so it is usually in front already.
-        self.0[..=at].rotate_right(1);
+        self.0[..=index].rotate_right(1);
         let last = &mut self.0[0].1;
         if last.1.zip(position).map_or(seq <= last.0, |(last, position)| position <= last) {
-            return Seen::Again;
+            return SeqStatus::Duplicate;
         }
         let missed = seq.saturating_sub(last.0 + 1);
         *last = (seq, position);
         if missed == 0 {
-            Seen::Next
+            SeqStatus::InOrder
         } else {
-            Seen::After(missed)
+            SeqStatus::Gap(missed)
         }
     }
 
@@ -58,7 +58,7 @@ impl Origins {
     }
 
     /// Forgets all origins but the latest.
-    pub(crate) fn keep_last(&mut self) {
+    pub(crate) fn retain_latest(&mut self) {
         self.0.truncate(1);
         self.0.shrink_to_fit();
     }
@@ -69,38 +69,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_message_sets_the_start_and_gaps_are_counted() {
-        let mut origins = Origins::default();
-        let seen: Vec<_> = [5, 6, 9, 9, 7, 10].iter().map(|seq| origins.see("a-1", *seq, None)).collect();
-        assert_eq!(seen, [Seen::Next, Seen::Next, Seen::After(2), Seen::Again, Seen::Again, Seen::Next]);
+    fn first_message_sets_baseline_and_gaps_are_counted() {
+        let mut tracker = SeqTracker::default();
+        let statuses: Vec<_> = [5, 6, 9, 9, 7, 10].iter().map(|seq| tracker.record("a-1", *seq, None)).collect();
+        assert_eq!(statuses, [SeqStatus::InOrder, SeqStatus::InOrder, SeqStatus::Gap(2), SeqStatus::Duplicate, SeqStatus::Duplicate, SeqStatus::InOrder]);
     }
 
     #[test]
-    fn transient_messages_are_neither_repeats_nor_gaps() {
-        let mut origins = Origins::default();
-        assert_eq!([0, 5, 0, 0, 6].map(|seq| origins.see("a-1", seq, None)), [Seen::Next; 5]);
+    fn transient_messages_are_neither_duplicates_nor_gaps() {
+        let mut tracker = SeqTracker::default();
+        assert_eq!([0, 5, 0, 0, 6].map(|seq| tracker.record("a-1", seq, None)), [SeqStatus::InOrder; 5]);
     }
 
     #[test]
-    fn each_origin_has_its_own_count() {
-        let mut origins = Origins::default();
-        assert_eq!(origins.see("a-1", 7, None), Seen::Next);
-        assert_eq!(origins.see("b-1", 1, None), Seen::Next);
-        assert_eq!(origins.see("a-1", 8, None), Seen::Next);
-        assert_eq!(origins.see("b-1", 3, None), Seen::After(1));
-        assert_eq!(origins.see("a-2", 1, None), Seen::Next);
+    fn origins_are_tracked_independently() {
+        let mut tracker = SeqTracker::default();
+        assert_eq!(tracker.record("a-1", 7, None), SeqStatus::InOrder);
+        assert_eq!(tracker.record("b-1", 1, None), SeqStatus::InOrder);
+        assert_eq!(tracker.record("a-1", 8, None), SeqStatus::InOrder);
+        assert_eq!(tracker.record("b-1", 3, None), SeqStatus::Gap(1));
+        assert_eq!(tracker.record("a-2", 1, None), SeqStatus::InOrder);
     }
 
     #[test]
-    fn the_table_is_bounded_and_forgets_silent_origins_first() {
-        let mut origins = Origins::default();
+    fn least_recently_seen_origin_is_evicted() {
+        let mut tracker = SeqTracker::default();
         for n in 0..MAX_ORIGINS {
-            origins.see(&n.to_string(), 1, None);
+            tracker.record(&n.to_string(), 1, None);
         }
-        origins.see("0", 2, None);
-        origins.see("one more", 1, None);
-        assert_eq!(origins.0.len(), MAX_ORIGINS);
-        assert_eq!(origins.see("0", 4, None), Seen::After(1), "seen recently");
-        assert_eq!(origins.see("1", 9, None), Seen::Next, "forgotten");
+        tracker.record("0", 2, None);
+        tracker.record("one more", 1, None);
+        assert_eq!(tracker.0.len(), MAX_ORIGINS);
+        assert_eq!(tracker.record("0", 4, None), SeqStatus::Gap(1), "seen recently");
+        assert_eq!(tracker.record("1", 9, None), SeqStatus::InOrder, "forgotten");
     }
 }

@@ -10,7 +10,7 @@ use base64::prelude::{Engine, BASE64_STANDARD};
 use futures::future::{self, Either};
 use futures::{AsyncReadExt, AsyncWriteExt};
 use hubbub_shared::notification::Attachment;
-use hubbub_shared::{Code, Refusal};
+use hubbub_shared::{Code, ProtocolError};
 use serde::Deserialize;
 use std::io::{self, ErrorKind};
 use std::pin::pin;
@@ -60,8 +60,8 @@ pub(crate) async fn upload(
     loop {
         let credentials = match &login {
             None => String::new(),
-            Some(Login::Token(token)) => basic("", token),
-            Some(Login::Password { name, password }) => basic(name, password),
+            Some(Login::Token(token)) => basic_auth("", token),
+            Some(Login::Password { name, password }) => basic_auth(name, password),
         };
         // A response to HTTP/1.0 is not chunked.
         let head = format!(
@@ -69,12 +69,12 @@ pub(crate) async fn upload(
             authority(addr),
             content.len()
         );
-        let stream = tls::connect_socket(addr, &options.servers, &options.trust).await?;
+        let stream = tls::connect_socket(addr, &options.servers, &options.tls).await?;
         let addrs = stream.addrs();
         let response = exchange(&stream, addr, &head, content).await?;
         if response.status == 200 {
-            let uploaded = serde_json::from_slice::<Uploaded>(&response.body);
-            return uploaded.map(|it| it.attachment).map_err(|why| Error::BadReply(format!("upload: {why}")));
+            let parsed = serde_json::from_slice::<Uploaded>(&response.body);
+            return parsed.map(|uploaded| uploaded.attachment).map_err(|error| Error::BadReply(format!("upload: {error}")));
         }
 
         let fallback = options
@@ -89,16 +89,16 @@ pub(crate) async fn upload(
 }
 
 /// Returns an `Authorization` field (RFC 7617). The hub reads a password without a name as a token.
-fn basic(name: &str, secret: &str) -> String {
+fn basic_auth(name: &str, secret: &str) -> String {
     format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!("{name}:{secret}")))
 }
 
 /// Returns the `Host` field for an address.
 fn authority(addr: &str) -> &str {
-    let without = |scheme, default_port| {
+    let strip = |scheme, default_port| {
         addr.strip_prefix(scheme).map(|rest: &str| rest.strip_suffix(default_port).unwrap_or(rest))
     };
-    without(HTTPS, ":443").or(without(HTTP, ":80")).or(addr.strip_prefix(TLS)).unwrap_or(addr)
+    strip(HTTPS, ":443").or(strip(HTTP, ":80")).or(addr.strip_prefix(TLS)).unwrap_or(addr)
 }
 
 struct Response {
@@ -114,7 +114,7 @@ impl Response {
     fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.fields
             .iter()
-            .filter(|(known, _)| known.eq_ignore_ascii_case(name))
+            .filter(|(field, _)| field.eq_ignore_ascii_case(name))
             .map(|(_, value)| value.trim())
     }
 
@@ -154,9 +154,9 @@ impl Response {
             _ => Code::BadArgument,
         };
         match serde_json::from_slice::<Problem>(&self.body) {
-            Ok(problem) => Refusal::new(code, problem.error).into(),
+            Ok(problem) => ProtocolError::new(code, problem.error).into(),
             Err(_) if code == Code::TooLarge => {
-                Refusal::new(code, "a proxy refuses a file of this size").into()
+                ProtocolError::new(code, "a proxy refuses a file of this size").into()
             }
             Err(_) => {
                 let source =
@@ -220,22 +220,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_host_field_has_no_default_port() {
+    fn host_header_omits_default_port() {
         let hosts =
             ["https://a:443", "https://a:80", "http://[::1]:80", "tls://a:443", "a:80"].map(authority);
         assert_eq!(hosts, ["a", "a:80", "[::1]", "a:443", "a:80"]);
     }
 
     #[test]
-    fn a_proxys_error_is_a_failure_to_connect() {
+    fn proxy_error_is_connection_failure() {
         let bytes = b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 6\r\n\r\n<html>";
-        assert!((0..bytes.len()).all(|length| parse(&bytes[..length]).is_ok_and(|it| it.is_none())));
+        assert!((0..bytes.len()).all(|length| parse(&bytes[..length]).is_ok_and(|response| response.is_none())));
         let error = parse(bytes).ok().flatten().expect("a response").into_error("https://a:443");
         assert!(matches!(error, Error::Connect { .. }) && error.to_string().contains("502"), "{error}");
     }
 
     #[test]
-    fn a_handshake_must_prove_that_the_server_has_read_the_key() {
+    fn invalid_handshake_headers_are_detected() {
         // The example of RFC 6455, section 1.3.
         let valid =
             "HTTP/1.1 101 Switching Protocols\r\nUpgrade: WebSocket\r\nConnection: keep-alive, Upgrade\r\n\

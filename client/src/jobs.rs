@@ -1,9 +1,9 @@
 //! Groups with acknowledgement: members get messages as jobs, and say what became of them.
 
-use crate::client::{parse, Client};
+use crate::client::{parse_patterns, Client};
 use crate::error::Error;
 use crate::subscription::Subscription;
-use crate::terms::{Member, Terms};
+use crate::terms::{Membership, ConsumerConfig};
 use hubbub_shared::event::Message;
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -25,9 +25,10 @@ impl Client {
     /// let mut jobs = client.subscribe_jobs("workers", ["images.*"], Terms::default()).await?;
     /// while let Some(delivery) = jobs.next().await {
     ///     let Delivery::Message(message) = delivery else { continue };
-    ///     match resize(message.data.get()) {
-    ///         true => client.ack(&message).await?,
-    ///         false => client.nack(&message, Duration::from_secs(10)).await?,
+    ///     if resize(message.data.get()) {
+    ///         client.ack(&message).await?;
+    ///     } else {
+    ///         client.nack(&message, Duration::from_secs(10)).await?;
     ///     }
     /// }
     /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -40,14 +41,14 @@ impl Client {
         &self,
         group: &str,
         patterns: P,
-        terms: Terms,
+        config: ConsumerConfig,
     ) -> Result<Subscription, Error>
     where
         P: IntoIterator,
         P::Item: AsRef<str>,
     {
-        let member = Member { group: group.to_owned(), terms: Some(terms) };
-        self.subscribe_as(parse(patterns)?, Some(member), None).await
+        let membership = Membership { group: group.to_owned(), config: Some(config) };
+        self.subscribe_inner(parse_patterns(patterns)?, Some(membership), None).await
     }
 
     /// Says that a message is done.
@@ -55,7 +56,7 @@ impl Client {
     /// # Errors
     /// [`Error::Refused`] if its time was over or the connection was lost since: then it is done again.
     pub async fn ack(&self, message: &Message) -> Result<(), Error> {
-        self.answer("ack", message, json!({})).await
+        self.send_job_command("ack", message, json!({})).await
     }
 
     /// Gives a message back. Another member gets it after this time.
@@ -64,21 +65,21 @@ impl Client {
     /// As for [`Self::ack`].
     pub async fn nack(&self, message: &Message, delay: Duration) -> Result<(), Error> {
         let delay = format!("{}ms", delay.as_millis());
-        self.answer("nack", message, json!({ "delay": delay })).await
+        self.send_job_command("nack", message, json!({ "delay": delay })).await
     }
 
     /// Asks for more time: as much as at the beginning.
     ///
     /// # Errors
     /// As for [`Self::ack`].
-    pub async fn working(&self, message: &Message) -> Result<(), Error> {
-        self.answer("working", message, json!({})).await
+    pub async fn in_progress(&self, message: &Message) -> Result<(), Error> {
+        self.send_job_command("working", message, json!({})).await
     }
 
-    async fn answer(&self, op: &str, message: &Message, mut args: serde_json::Value) -> Result<(), Error> {
+    async fn send_job_command(&self, op: &str, message: &Message, mut args: serde_json::Value) -> Result<(), Error> {
         let Some(delivery) = &message.delivery else {
-            let why = "this message came without a delivery: subscribe with subscribe_jobs";
-            return Err(Error::BadArgument(why.into()));
+            let reason = "this message came without a delivery: subscribe with subscribe_jobs";
+            return Err(Error::BadArgument(reason.into()));
         };
         args["delivery"] = json!(delivery);
         let _: IgnoredAny = self.command(op, args).await?;

@@ -2,102 +2,102 @@
 //! state on it. [`crate::backoff`] decides when to try, [`crate::addresses`] where, and the session knows what to
 //! restore.
 
-use crate::backoff::{Retry, Round};
+use crate::backoff::{ReconnectSchedule, Round};
 use crate::client::Shared;
-use crate::connection::{is_about_this_server, Connection, End};
+use crate::connection::{is_server_specific, Connection, Disconnect};
 use crate::error::Error;
 use crate::events::Event;
-use crate::login::Who;
+use crate::login::Identity;
 use crate::options::Options;
 use crate::race::race;
 use crate::rt;
 use futures::{pin_mut, select_biased, FutureExt, TryFutureExt};
-use hubbub_shared::{Code, Refusal};
+use hubbub_shared::{Code, ProtocolError};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Opens the first connection: tries every address once, in order.
-pub(crate) async fn first(options: &Options) -> Result<Connection, Error> {
+pub(crate) async fn connect(options: &Options) -> Result<Connection, Error> {
     let round = Round::first(options.connect_timeout);
-    let who = Who { name: options.name.as_deref(), login: options.login.as_ref() };
-    let attempt = |addr| settle(addr, who, options, round).boxed();
+    let identity = Identity { name: options.name.as_deref(), login: options.login.as_ref() };
+    let attempt = |addr| connect_with_redirect(addr, identity, options, round).boxed();
     // Another server would refuse this as well, or the user meant this one.
-    let is_final = |why: &Error| matches!(why, Error::Refused(refusal) if !is_about_this_server(refusal));
-    let raced = race(options.servers.iter().map(String::as_str), round.patience(), attempt, is_final).await;
-    raced.map_err(last)
+    let is_fatal = |error: &Error| matches!(error, Error::Rejected(rejection) if !is_server_specific(rejection));
+    let result = race(options.servers.iter().map(String::as_str), round.stagger(), attempt, is_fatal).await;
+    result.map_err(select_error)
 }
 
 /// Connects to one address, or to the server that its hub names instead. The second attempt does not allow another
 /// redirect, so there is at most one.
-async fn settle(addr: &str, who: Who<'_>, options: &Options, round: Round) -> Result<Connection, Error> {
-    let sent = match Connection::establish(addr, who, options, options.follow, round.limit).await {
+async fn connect_with_redirect(addr: &str, identity: Identity<'_>, options: &Options, round: Round) -> Result<Connection, Error> {
+    let redirect = match Connection::establish(addr, identity, options, options.follow_redirects, round.timeout).await {
         Ok(connection) => return Ok(connection),
-        Err(failed) if options.follow && !failed.elsewhere.is_empty() => failed,
-        Err(failed) => return Err(failed.why),
+        Err(failure) if options.follow_redirects && !failure.alternate_servers.is_empty() => failure,
+        Err(failure) => return Err(failure.error),
     };
-    log::debug!("{addr} sends this client to {}: {}", sent.elsewhere.join(", "), sent.why);
-    rt::sleep(Duration::from_millis(sent.retry_ms).min(round.limit)).await;
-    let mut targets: Vec<&str> = sent.elsewhere.iter().map(String::as_str).collect();
+    log::debug!("{addr} sends this client to {}: {}", redirect.alternate_servers.join(", "), redirect.error);
+    rt::sleep(Duration::from_millis(redirect.retry_ms).min(round.timeout)).await;
+    let mut targets: Vec<&str> = redirect.alternate_servers.iter().map(String::as_str).collect();
     targets.retain(|other| *other != addr);
     targets.push(addr);
     let attempt = |addr| {
-        Connection::establish(addr, who, options, false, round.limit).map_err(|failed| failed.why).boxed()
+        Connection::establish(addr, identity, options, false, round.timeout).map_err(|failure| failure.error).boxed()
     };
-    race(targets, round.patience(), attempt, |_| false).await.map_err(last)
+    race(targets, round.stagger(), attempt, |_| false).await.map_err(select_error)
 }
 
-fn last(mut failures: Vec<Error>) -> Error {
+fn select_error(mut failures: Vec<Error>) -> Error {
     // Somebody can do something about an unknown certificate.
-    if let Some(at) = failures.iter().position(|why| matches!(why, Error::Untrusted { .. })) {
-        return failures.swap_remove(at);
+    if let Some(index) = failures.iter().position(|error| matches!(error, Error::UntrustedCertificate { .. })) {
+        return failures.swap_remove(index);
     }
-    let none = || Error::BadArgument("name at least one server, as HOST:PORT".into());
-    failures.pop().unwrap_or_else(none)
+    let no_servers = || Error::BadArgument("name at least one server, as HOST:PORT".into());
+    failures.pop().unwrap_or_else(no_servers)
 }
 
 /// Makes a connection the client's current one. The lines that restore its state go first.
 pub(crate) fn attach(shared: &Shared, connection: &Connection, is_first: bool) {
-    let mut complete = false;
-    shared.out.attach(connection.hello.limits.max_frame, |lines, kept| {
+    let mut is_restored = false;
+    shared.send_buffer.attach(connection.hello.limits.max_frame, |lines, unconfirmed| {
         let mut session = shared.session.lock();
         session.socket_addrs = connection.socket_addrs;
-        complete = session.restore(connection.hello.clone(), &connection.addr, lines);
-        session.repeat(kept, lines);
-        if complete && !is_first {
-            session.reconnected();
+        is_restored = session.restore(connection.hello.clone(), &connection.addr, lines);
+        session.resend_outstanding(unconfirmed, lines);
+        if is_restored && !is_first {
+            session.on_reconnected();
         }
     });
-    if complete {
-        shared.out.open();
+    if is_restored {
+        shared.send_buffer.open();
     }
 }
 
 /// Keeps the client connected until it is closed, or the connection is lost and must not be reopened.
-pub(crate) async fn keep(shared: Arc<Shared>, mut connection: Connection) {
+pub(crate) async fn run(shared: Arc<Shared>, mut connection: Connection) {
     let mut rounds = 0;
     loop {
         let addr = connection.addr.clone();
         let start = Instant::now();
-        let end = connection.run(&shared).await;
+        let disconnect = connection.run(&shared).await;
         if start.elapsed() > shared.options.backoff.max {
             rounds = 0;
         }
-        log::debug!("the connection to {addr} ended: {}", end.why);
-        shared.out.shut(&end.why);
-        let leaving = {
+        log::debug!("the connection to {addr} ended: {}", disconnect.reason);
+        shared.send_buffer.detach(&disconnect.reason);
+        let is_closing = {
             let mut session = shared.session.lock();
-            session.lost(&end.why);
-            session.leaving
+            session.on_disconnected(&disconnect.reason);
+            session.is_closing
         };
-        let next = if leaving || !shared.options.reconnect || shared.out.is_closed() {
-            shared.out.close(&end.why);
-            Err(end.revocation)
+        let next = if is_closing || !shared.options.reconnect || shared.send_buffer.is_closed() {
+            shared.send_buffer.close(&disconnect.reason);
+            Err(disconnect.revocation)
         } else {
-            reconnect(&shared, &addr, end, &mut rounds).await
+            reconnect(&shared, &addr, disconnect, &mut rounds).await
         };
         match next {
             Ok(next) => connection = next,
-            Err(refusal) => return shared.session.lock().end(refusal.as_ref()),
+            Err(error) => return shared.session.lock().end(error.as_ref()),
         }
         attach(&shared, &connection, false);
     }
@@ -107,66 +107,66 @@ pub(crate) async fn keep(shared: Arc<Shared>, mut connection: Connection) {
 /// delays keep growing if connections do not last.
 async fn reconnect(
     shared: &Shared,
-    lost: &str,
-    end: End,
+    previous_addr: &str,
+    disconnect: Disconnect,
     rounds: &mut u32,
-) -> Result<Connection, Option<Refusal>> {
+) -> Result<Connection, Option<ProtocolError>> {
     let options = &shared.options;
     let (mut name, login, addresses) = {
         let session = shared.session.lock();
-        let order = session.known.in_order(&end.elsewhere, lost, &options.servers, fastrand::f64());
-        (session.wanted_name().map(str::to_owned), session.login.clone(), order)
+        let order = session.cluster_addrs.reconnect_order(&disconnect.alternate_servers, previous_addr, &options.servers, fastrand::f64());
+        (session.requested_name().map(str::to_owned), session.login.clone(), order)
     };
-    let redirected = addresses.first().is_some_and(|first| end.elsewhere.contains(first));
+    let redirected = addresses.first().is_some_and(|first| disconnect.alternate_servers.contains(first));
     let (backoff, limit) = (options.backoff, options.connect_timeout);
-    let mut retry = Retry::new(backoff, limit, addresses.len(), redirected, end.retry_ms, *rounds);
-    let trying = async {
+    let mut schedule = ReconnectSchedule::new(backoff, limit, addresses.len(), redirected, disconnect.retry_ms, *rounds);
+    let connecting = async {
         loop {
-            let round = retry.next(fastrand::f64());
+            let round = schedule.next(fastrand::f64());
             rt::sleep(round.delay).await;
-            let who = Who { name: name.as_deref(), login: login.as_ref() };
-            let attempt = |addr| settle(addr, who, options, round).boxed();
-            let all = addresses.iter().map(String::as_str);
-            let failures = match race(all, round.patience(), attempt, |_| false).await {
+            let identity = Identity { name: name.as_deref(), login: login.as_ref() };
+            let attempt = |addr| connect_with_redirect(addr, identity, options, round).boxed();
+            let candidates = addresses.iter().map(String::as_str);
+            let failures = match race(candidates, round.stagger(), attempt, |_| false).await {
                 Ok(connection) => {
-                    *rounds = retry.rounds();
+                    *rounds = schedule.rounds();
                     return Ok(connection);
                 }
                 Err(failures) => failures,
             };
-            if let Some(refusal) = failures.iter().find_map(refused_login) {
-                return Err(refusal.clone());
+            if let Some(error) = failures.iter().find_map(login_rejection) {
+                return Err(error.clone());
             }
             // The old connection does not block the name. So it is somebody else's now, on every server that was tried.
-            name = name.filter(|_| !failures.iter().any(is_about_the_name));
-            if let Some(why) = failures.last() {
-                log::debug!("cannot reconnect yet: {why}");
+            name = name.filter(|_| !failures.iter().any(is_name_error));
+            if let Some(error) = failures.last() {
+                log::debug!("cannot reconnect yet: {error}");
             }
         }
     }
     .fuse();
-    let closed = shared.out.closed().fuse();
-    pin_mut!(trying, closed);
+    let closed = shared.send_buffer.closed().fuse();
+    pin_mut!(connecting, closed);
     select_biased! {
-        connection = trying => connection.inspect_err(|refusal| give_up(shared, refusal)).map_err(Some),
+        connection = connecting => connection.inspect_err(|error| give_up(shared, error)).map_err(Some),
         () = closed => Err(None),
     }
 }
 
 /// The hub lets this client in no more: trying again would change nothing.
-fn give_up(shared: &Shared, refusal: &Refusal) {
-    shared.out.close(&refusal.to_string());
-    shared.session.lock().tell(Event::Refused(refusal.clone()));
+fn give_up(shared: &Shared, error: &ProtocolError) {
+    shared.send_buffer.close(&error.to_string());
+    shared.session.lock().emit(Event::Rejected(error.clone()));
 }
 
 /// Servers share their accounts, so if none takes the client and one refuses its login, that counts.
-fn refused_login(why: &Error) -> Option<&Refusal> {
-    match why {
-        Error::Refused(refusal) if refusal.code == Code::NotAllowed => Some(refusal),
+fn login_rejection(error: &Error) -> Option<&ProtocolError> {
+    match error {
+        Error::Rejected(rejection) if rejection.code == Code::NotAllowed => Some(rejection),
         _ => None,
     }
 }
 
-fn is_about_the_name(why: &Error) -> bool {
-    matches!(why, Error::Refused(refusal) if matches!(refusal.code, Code::NameTaken | Code::BadName))
+fn is_name_error(error: &Error) -> bool {
+    matches!(error, Error::Rejected(rejection) if matches!(rejection.code, Code::NameTaken | Code::BadName))
 }

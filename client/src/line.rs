@@ -2,9 +2,9 @@
 //! does no I/O.
 
 use crate::error::Error;
-use crate::login::Who;
+use crate::login::Identity;
 use crate::since::Since;
-use crate::terms::{Member, Terms};
+use crate::terms::Membership;
 use hubbub_shared::encoding::escape::push_json_string;
 use hubbub_shared::names::Pattern;
 use serde::Serialize;
@@ -12,14 +12,14 @@ use std::collections::HashMap;
 use std::io::Write as _;
 
 /// The end of a repeated command.
-pub(crate) const REPEAT: &[u8] = b",\"repeat\":true}\n";
+pub(crate) const REPEAT_SUFFIX: &[u8] = b",\"repeat\":true}\n";
 /// The end of the first publish of a retry round.
-pub(crate) const RESUME: &[u8] = b",\"resume\":true}\n";
+pub(crate) const RESUME_SUFFIX: &[u8] = b",\"resume\":true}\n";
 /// The most bytes that a line grows by when it is sent again: an id, and one of these ends.
-pub(crate) const MAX_GROWTH: usize = r#","id":18446744073709551615"#.len() + REPEAT.len();
+pub(crate) const MAX_GROWTH: usize = r#","id":18446744073709551615"#.len() + REPEAT_SUFFIX.len();
 
 /// How many channels have keys of their own. A guess: few clients publish to more.
-const MAX_COUNTED: usize = 1_000;
+const MAX_KEY_COUNTERS: usize = 1_000;
 
 /// A command without its end.
 #[derive(Debug)]
@@ -48,8 +48,8 @@ impl Line {
         line.bytes.extend_from_slice(br#"{"op":"publish","channel":""#);
         line.bytes.extend_from_slice(channel.as_bytes());
         line.bytes.push(b'"');
-        if let Some((start, number)) = key {
-            line = line.once(start, number);
+        if let Some((prefix, number)) = key {
+            line = line.idempotency_key(prefix, number);
         }
         line.bytes.extend_from_slice(br#","data":"#);
         line.push_value(data)?;
@@ -74,27 +74,29 @@ impl Line {
     }
 
     /// Subscribes to channels.
-    pub(crate) fn subscribe(patterns: &[Pattern], member: Option<&Member>, since: Option<Since>) -> Self {
+    pub(crate) fn subscribe(patterns: &[Pattern], membership: Option<&Membership>, since: Option<Since>) -> Self {
         let line = channels("subscribe", patterns);
         // The members of a group share the messages, so it has no past.
-        let Some(Member { group, terms }) = member else {
+        let Some(Membership { group, config }) = membership else {
             return match since {
                 Some(since) => line.text("since", &since.to_string()),
                 None => line,
             };
         };
         let line = line.text("group", group);
-        let Some(Terms { in_flight, wait, attempts }) = terms else { return line };
-        let line = line.flag("ack", true).number("in_flight", *in_flight as u64);
-        line.text("wait", &format!("{}ms", wait.as_millis())).number("attempts", u64::from(*attempts))
+        let Some(config) = config else { return line };
+        line.flag("ack", true)
+            .number("in_flight", config.max_in_flight as u64)
+            .text("wait", &format!("{}ms", config.ack_timeout.as_millis()))
+            .number("attempts", u64::from(config.max_attempts))
     }
 
     /// Offers a service.
-    pub(crate) fn serve(service: &str, about: &str) -> Self {
+    pub(crate) fn serve(service: &str, description: &str) -> Self {
         let line = Line::new("serve").text("service", service);
-        match about {
+        match description {
             "" => line,
-            about => line.text("about", about),
+            description => line.text("about", description),
         }
     }
 
@@ -127,8 +129,8 @@ impl Line {
     }
 
     /// Adds the key by which the hub recognises it if it is repeated.
-    pub(crate) fn once(mut self, start: &str, number: u64) -> Self {
-        write!(self.bytes, r#","once":"{start}{number}""#).expect("a vector takes all");
+    pub(crate) fn idempotency_key(mut self, prefix: &str, number: u64) -> Self {
+        write!(self.bytes, r#","once":"{prefix}{number}""#).expect("a vector takes all");
         self.has_key = true;
         self
     }
@@ -156,11 +158,11 @@ impl Line {
     fn push_value(&mut self, value: impl Serialize) -> Result<(), Error> {
         let start = self.bytes.len();
         serde_json::to_writer(&mut self.bytes, &value)
-            .map_err(|why| Error::BadArgument(format!("cannot be written as JSON: {why}")))?;
+            .map_err(|error| Error::BadArgument(format!("cannot be written as JSON: {error}")))?;
         // Raw JSON is written unchanged. A line break in it can only be between tokens.
         let mut from = start;
-        while let Some(at) = memchr::memchr(b'\n', &self.bytes[from..]) {
-            from += at;
+        while let Some(offset) = memchr::memchr(b'\n', &self.bytes[from..]) {
+            from += offset;
             self.bytes[from] = b' ';
         }
         Ok(())
@@ -168,33 +170,33 @@ impl Line {
 }
 
 /// Appends a finished line with another end.
-pub(crate) fn push_with_end(line: &[u8], end: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn push_with_suffix(line: &[u8], suffix: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(line.strip_suffix(b"}\n").unwrap_or(line));
-    out.extend_from_slice(end);
+    out.extend_from_slice(suffix);
 }
 
 /// Adds an id to a finished line that has none.
 pub(crate) fn with_id(line: &[u8], id: u64) -> Vec<u8> {
     let mut out = Vec::new();
-    push_with_end(line, format!(",\"id\":{id}}}\n").as_bytes(), &mut out);
+    push_with_suffix(line, format!(",\"id\":{id}}}\n").as_bytes(), &mut out);
     out
 }
 
 /// The numbers of the last keys. They count up for each channel, because a hub remembers such keys as one.
 #[derive(Debug, Default)]
-pub(crate) struct LastKeys {
+pub(crate) struct KeyCounters {
     by_channel: HashMap<String, u64>,
     highest: u64,
 }
 
-impl LastKeys {
+impl KeyCounters {
     /// The number of the next key.
     pub(crate) fn next(&mut self, channel: &str) -> u64 {
         let number = if let Some(last) = self.by_channel.get_mut(channel) {
             *last += 1;
             *last
         } else {
-            if self.by_channel.len() == MAX_COUNTED {
+            if self.by_channel.len() == MAX_KEY_COUNTERS {
                 self.by_channel.clear();
             }
             // Higher than what was used for this channel before it was forgotten.
@@ -208,7 +210,7 @@ impl LastKeys {
 
 /// What a client wants to get.
 #[derive(Clone, Copy)]
-pub(crate) struct Wants {
+pub(crate) struct HelloOptions {
     /// Its own messages.
     pub(crate) echo: bool,
     /// Direct messages.
@@ -220,20 +222,20 @@ pub(crate) struct Wants {
 }
 
 /// The first line of a connection.
-pub(crate) fn hello(who: Who<'_>, agent: &str, wants: Wants, follow: bool) -> Vec<u8> {
-    let mut line = who.add_to(Line::new("hello").text("client", agent));
-    for (name, value) in [("echo", wants.echo), ("direct", wants.direct)] {
+pub(crate) fn hello(identity: Identity<'_>, agent: &str, options: HelloOptions, follow_redirects: bool) -> Vec<u8> {
+    let mut line = identity.add_to(Line::new("hello").text("client", agent));
+    for (name, value) in [("echo", options.echo), ("direct", options.direct)] {
         if !value {
             line = line.flag(name, false);
         }
     }
-    if let Some(seconds) = wants.heartbeat {
+    if let Some(seconds) = options.heartbeat {
         line = line.number("heartbeat", seconds);
     }
-    if wants.ordered {
+    if options.ordered {
         line = line.flag("ordered", true);
     }
-    line.flag("follow", follow).flag("ids", true).finish(Some(0))
+    line.flag("follow", follow_redirects).flag("ids", true).finish(Some(0))
 }
 
 pub(crate) fn unsubscribe(patterns: &[Pattern], id: u64) -> Vec<u8> {
@@ -264,6 +266,7 @@ pub(crate) fn respond_error(request_id: &str, error: &str, id: u64) -> Vec<u8> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::terms::ConsumerConfig;
     use serde_json::json;
     use serde_json::value::RawValue;
 
@@ -272,24 +275,24 @@ mod tests {
     }
 
     #[test]
-    fn keys_count_up_for_each_channel_and_never_come_again() {
-        let mut keys = LastKeys::default();
+    fn keys_increase_per_channel_and_never_repeat() {
+        let mut keys = KeyCounters::default();
         assert_eq!(["a", "a", "b", "a", "b"].map(|channel| keys.next(channel)), [1, 2, 3, 3, 4]);
         let used = keys.highest;
-        for n in 0..MAX_COUNTED {
+        for n in 0..MAX_KEY_COUNTERS {
             keys.next(&format!("c{n}"));
         }
-        assert!(keys.by_channel.len() <= MAX_COUNTED && keys.next("a") > used);
+        assert!(keys.by_channel.len() <= MAX_KEY_COUNTERS && keys.next("a") > used);
     }
 
     #[test]
-    fn arguments_are_the_members_of_an_object() {
-        let with = |args: serde_json::Value| Line::with_args("whois", args).map(|l| text(l.finish(Some(7))));
-        assert_eq!(with(json!({"name": "bob"})).unwrap(), "{\"op\":\"whois\",\"name\":\"bob\",\"id\":7}\n");
-        assert_eq!(with(json!({})).unwrap(), "{\"op\":\"whois\",\"id\":7}\n");
-        assert_eq!(with(json!(null)).unwrap(), "{\"op\":\"whois\",\"id\":7}\n");
+    fn arguments_must_be_object_or_null() {
+        let encode = |args: serde_json::Value| Line::with_args("whois", args).map(|l| text(l.finish(Some(7))));
+        assert_eq!(encode(json!({"name": "bob"})).unwrap(), "{\"op\":\"whois\",\"name\":\"bob\",\"id\":7}\n");
+        assert_eq!(encode(json!({})).unwrap(), "{\"op\":\"whois\",\"id\":7}\n");
+        assert_eq!(encode(json!(null)).unwrap(), "{\"op\":\"whois\",\"id\":7}\n");
         for bad in [json!([1]), json!("bob"), json!(7)] {
-            assert!(matches!(with(bad), Err(Error::BadArgument(_))));
+            assert!(matches!(encode(bad), Err(Error::BadArgument(_))));
         }
         let raw = RawValue::from_string(" {\"a\" : 1\n}".trim().into()).unwrap();
         let line = Line::with_args("ping", raw).unwrap().finish(None);
@@ -297,27 +300,27 @@ mod tests {
     }
 
     #[test]
-    fn every_command_is_one_line() {
+    fn newlines_never_split_command() {
         let raw = RawValue::from_string("{\n  \"a\\nb\": [\n1]}".into()).unwrap();
         let line = Line::new("publish").text("channel", "a\nb").value("data", raw).unwrap().finish(None);
         assert_eq!(text(line), "{\"op\":\"publish\",\"channel\":\"a\\nb\",\"data\":{   \"a\\nb\": [ 1]}}\n");
     }
 
     #[test]
-    fn the_lines_of_the_session() {
+    fn encodes_subscribe_hello_and_serve() {
         let patterns = ["ops", "deploys.>"].map(|p| Pattern::parse(p).unwrap());
-        let bob = Who { name: Some("bob"), login: None };
-        let workers = |terms| Member { group: "workers".into(), terms };
+        let bob = Identity { name: Some("bob"), login: None };
+        let workers = |config| Membership { group: "workers".into(), config };
         assert_eq!(
             text(Line::subscribe(&patterns, Some(&workers(None)), None).finish(Some(3))),
             "{\"op\":\"subscribe\",\"channels\":[\"ops\",\"deploys.>\"],\"group\":\"workers\",\"id\":3}\n"
         );
         assert_eq!(
-            text(Line::subscribe(&patterns[..1], Some(&workers(Some(Terms::default()))), None).finish(None)),
+            text(Line::subscribe(&patterns[..1], Some(&workers(Some(ConsumerConfig::default()))), None).finish(None)),
             "{\"op\":\"subscribe\",\"channels\":[\"ops\"],\"group\":\"workers\",\"ack\":true,\"in_flight\":1,\"wait\":\"30000ms\",\"attempts\":5}\n"
         );
         assert_eq!(
-            text(hello(bob, "test", Wants { echo: false, direct: true, heartbeat: Some(30), ordered: false }, true)),
+            text(hello(bob, "test", HelloOptions { echo: false, direct: true, heartbeat: Some(30), ordered: false }, true)),
             "{\"op\":\"hello\",\"client\":\"test\",\"name\":\"bob\",\"echo\":false,\"heartbeat\":30,\"follow\":true,\"ids\":true,\"id\":0}\n"
         );
         assert_eq!(

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// What a client says about itself in `hello`.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Who<'a> {
+pub(crate) struct Identity<'a> {
     /// The name that it wants.
     pub(crate) name: Option<&'a str>,
     pub(crate) login: Option<&'a Login>,
@@ -37,17 +37,17 @@ impl fmt::Debug for TokenSource {
     }
 }
 
-impl Who<'_> {
+impl Identity<'_> {
     /// Adds it to a `hello`. With a password, the name is the account's.
     pub(crate) fn add_to(self, line: Line) -> Line {
-        let named = |line: Line| match self.name {
+        let with_name = |line: Line| match self.name {
             Some(name) => line.text("name", name),
             None => line,
         };
         match self.login {
             Some(Login::Password { name, password }) => line.text("name", name).text("password", password),
-            Some(Login::Token(token)) => named(line).text("token", token),
-            None => named(line),
+            Some(Login::Token(token)) => with_name(line).text("token", token),
+            None => with_name(line),
         }
     }
 }
@@ -57,16 +57,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_login_is_sent_and_never_shown() {
+    fn credentials_are_sent_but_redacted_from_debug() {
         let password = Login::Password { name: "ann".into(), password: "horse".into() };
         let token = Login::Token("tk_horse".into());
-        for (login, sent) in [
+        for (login, expected) in [
             (&password, r#"{"op":"hello","name":"ann","password":"horse","id":0}"#),
             (&token, r#"{"op":"hello","name":"bot","token":"tk_horse","id":0}"#),
         ] {
-            let who = Who { name: Some("bot"), login: Some(login) };
-            assert_eq!(who.add_to(Line::new("hello")).finish(Some(0)), format!("{sent}\n").as_bytes());
-            assert!(!format!("{who:?}").contains("horse"));
+            let identity = Identity { name: Some("bot"), login: Some(login) };
+            assert_eq!(identity.add_to(Line::new("hello")).finish(Some(0)), format!("{expected}\n").as_bytes());
+            assert!(!format!("{identity:?}").contains("horse"));
         }
     }
 }

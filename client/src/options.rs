@@ -3,10 +3,10 @@
 use crate::addresses::{self, has_port, is_http, TLS};
 use crate::backoff::Backoff;
 use crate::client::Client;
-use crate::connection::LOOKS;
+use crate::connection::IDLE_CHECKS;
 use crate::error::Error;
 use crate::login::{Login, TokenSource};
-use crate::tls::Trust;
+use crate::tls::TlsSettings;
 use hubbub_shared::limits::MAX_HEARTBEAT_S;
 use hubbub_shared::names::quote;
 use hubbub_shared::{Fingerprint, DEFAULT_CLIENT_ADDR};
@@ -28,7 +28,8 @@ use std::time::Duration;
 ///     .command_timeout(Duration::from_secs(10));
 /// let client = options.connect().await?;
 /// assert_eq!(client.name(), "deploy-bot");
-/// println!("{} allows {} subscriptions", client.server().server, client.server().limits.max_subscriptions);
+/// let info = client.server_info();
+/// println!("{} allows {} subscriptions", info.server, info.limits.max_subscriptions);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// # }).unwrap();
 /// ```
@@ -40,21 +41,21 @@ pub struct Options {
     pub(crate) fallback_token: Option<TokenSource>,
     pub(crate) agent: Option<String>,
     pub(crate) echo: bool,
-    pub(crate) direct: bool,
+    pub(crate) direct_messages: bool,
     pub(crate) connect_timeout: Duration,
     pub(crate) command_timeout: Duration,
     pub(crate) heartbeat: Option<u64>,
-    pub(crate) dead_after: Option<Duration>,
+    pub(crate) idle_timeout: Option<Duration>,
     pub(crate) reconnect: bool,
-    pub(crate) follow: bool,
+    pub(crate) follow_redirects: bool,
     pub(crate) backoff: Backoff,
-    pub(crate) queue: usize,
+    pub(crate) queue_capacity: usize,
     pub(crate) queue_bytes: usize,
-    pub(crate) trust: Trust,
+    pub(crate) tls: TlsSettings,
 }
 
 impl Options {
-    /// Connects to one address, `HOST:PORT`, or `tls://HOST:PORT` for an encrypted connection. `https://HOST:PORT` and
+    /// Connects to one address, `HOST:DEFAULT_PORT`, or `tls://HOST:PORT` for an encrypted connection. `https://HOST:PORT` and
     /// `http://HOST:PORT` connect over a WebSocket, which passes HTTP proxies. All other settings have their defaults.
     pub fn new(addr: impl Into<String>) -> Self {
         Options {
@@ -64,17 +65,17 @@ impl Options {
             fallback_token: None,
             agent: None,
             echo: true,
-            direct: true,
+            direct_messages: true,
             connect_timeout: Duration::from_secs(5),
             command_timeout: Duration::from_secs(5),
             heartbeat: Some(30),
-            dead_after: None,
+            idle_timeout: None,
             reconnect: true,
-            follow: true,
+            follow_redirects: true,
             backoff: Backoff::default(),
-            queue: 100_000,
+            queue_capacity: 100_000,
             queue_bytes: 64 << 20,
-            trust: Trust::default(),
+            tls: TlsSettings::default(),
         }
     }
 
@@ -86,7 +87,7 @@ impl Options {
     }
 
     /// Trusts every hub whose certificate has this fingerprint, besides those that the system's authorities vouch for.
-    /// The hub logs it when it starts. A program can also ask its user, after [`Error::Untrusted`].
+    /// The hub logs it when it starts. A program can also ask its user, after [`Error::UntrustedCertificate`].
     ///
     /// ```no_run
     /// # async_std::task::block_on(async {
@@ -100,14 +101,14 @@ impl Options {
     /// # }).unwrap();
     /// ```
     pub fn fingerprint(mut self, fingerprint: Fingerprint) -> Self {
-        self.trust.fingerprints.push(fingerprint);
+        self.tls.fingerprints.push(fingerprint);
         self
     }
 
-    /// Has a function decide about each certificate that is unknown otherwise. It gets the hub's `HOST:PORT` and the
+    /// Has a function decide about each certificate that is unknown otherwise. It gets the hub's `HOST:DEFAULT_PORT` and the
     /// fingerprint, and must not block.
-    pub fn known(mut self, decide: impl Fn(&str, Fingerprint) -> bool + Send + Sync + 'static) -> Self {
-        self.trust.known = Some(Arc::new(decide));
+    pub fn fingerprint_verifier(mut self, verify: impl Fn(&str, Fingerprint) -> bool + Send + Sync + 'static) -> Self {
+        self.tls.verifier = Some(Arc::new(verify));
         self
     }
 
@@ -115,18 +116,18 @@ impl Options {
     ///
     /// # Errors
     /// [`Error::BadArgument`] if they cannot be used.
-    pub fn certificate(mut self, certificate: &[u8], key: &[u8]) -> Result<Self, Error> {
-        self.trust.identify(certificate, key)?;
+    pub fn client_certificate(mut self, cert_chain: &[u8], key: &[u8]) -> Result<Self, Error> {
+        self.tls.set_identity(cert_chain, key)?;
         Ok(self)
     }
 
     /// Adapts the addresses that a hub sent to the configured ones. If one of those uses TLS, all do. Behind an HTTP address
     /// they are dropped: they would bypass the proxy and its encryption.
-    pub(crate) fn adapt(&self, sent: &mut Vec<String>) {
+    pub(crate) fn apply_transport(&self, advertised: &mut Vec<String>) {
         if self.servers.iter().any(|server| is_http(server)) {
-            sent.clear();
+            advertised.clear();
         } else if self.servers.iter().any(|server| server.starts_with(TLS)) {
-            addresses::encrypted(sent);
+            addresses::require_tls(advertised);
         }
     }
 
@@ -187,22 +188,22 @@ impl Options {
 
     /// Whether this client takes direct messages. Default: yes. Say no if the program shows them to nobody: they then wait for
     /// another connection of that person.
-    pub fn direct(mut self, direct: bool) -> Self {
-        self.direct = direct;
+    pub fn direct_messages(mut self, accept: bool) -> Self {
+        self.direct_messages = accept;
         self
     }
 
     /// The timeout of one attempt to connect, including the hub's reply to `hello`. Default 5 s. If it is too
     /// short, distant hubs time out; if it is too long, the next address is tried late. With several addresses, a
     /// reconnecting client starts with 1 s per attempt, and doubles that in each round up to this value.
-    pub fn connect_timeout(mut self, limit: Duration) -> Self {
-        self.connect_timeout = limit;
+    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
+        self.connect_timeout = timeout;
         self
     }
 
     /// The timeout of one command, including the wait for a lost connection. Default 5 s.
-    pub fn command_timeout(mut self, limit: Duration) -> Self {
-        self.command_timeout = limit;
+    pub fn command_timeout(mut self, timeout: Duration) -> Self {
+        self.command_timeout = timeout;
         self
     }
 
@@ -217,8 +218,8 @@ impl Options {
     /// silent hub several times before. Default: five [heartbeats](Self::heartbeat). Without heartbeats only TCP
     /// detects a dead host, after a quarter of an hour or never. If it is too short, the client gives up on a busy
     /// hub.
-    pub fn dead_after(mut self, silence: Duration) -> Self {
-        self.dead_after = Some(silence);
+    pub fn idle_timeout(mut self, timeout: Duration) -> Self {
+        self.idle_timeout = Some(timeout);
         self
     }
 
@@ -232,8 +233,8 @@ impl Options {
     /// has more clients than the others, is full, or is about to stop. The client then connects there before
     /// [`Self::connect`] returns, at most once, and returns if nobody answers there. Default: yes. If not, the
     /// client stays or is refused; use that if your program needs one particular server.
-    pub fn follow(mut self, follow: bool) -> Self {
-        self.follow = follow;
+    pub fn follow_redirects(mut self, follow_redirects: bool) -> Self {
+        self.follow_redirects = follow_redirects;
         self
     }
 
@@ -246,21 +247,21 @@ impl Options {
 
     /// How many messages a [`crate::Subscription`] queues for a slow reader, up to 64 MiB. Default 100,000. Further
     /// messages are lost for this subscription, and reported as [`crate::Delivery::Gap`].
-    pub fn queue(mut self, messages: usize) -> Self {
-        self.queue = messages.max(1);
+    pub fn queue_capacity(mut self, messages: usize) -> Self {
+        self.queue_capacity = messages.max(1);
         self
     }
 
     /// The longest silence of the hub, if there is a limit.
-    pub(crate) fn longest_silence(&self) -> Option<Duration> {
-        self.dead_after.or(self.heartbeat.map(|seconds| Duration::from_secs(seconds) * LOOKS))
+    pub(crate) fn effective_idle_timeout(&self) -> Option<Duration> {
+        self.idle_timeout.or(self.heartbeat.map(|seconds| Duration::from_secs(seconds) * IDLE_CHECKS))
     }
 
     /// Connects and sends `hello`.
     ///
     /// # Errors
     /// [`Error::Connect`] and [`Error::Timeout`] if no address answers, [`Error::Refused`] if the hub refuses this
-    /// client (a taken name, a wrong password, a full server), [`Error::Untrusted`] if its certificate is unknown,
+    /// client (a taken name, a wrong password, a full server), [`Error::UntrustedCertificate`] if its certificate is unknown,
     /// [`Error::BadArgument`] for an address without a port.
     pub async fn connect(self) -> Result<Client, Error> {
         if self.servers.is_empty() {

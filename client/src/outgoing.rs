@@ -16,24 +16,24 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// How many bytes may wait for the writer. A guess: a few writes (a loopback socket accepts some 200 KiB at once).
 /// Beyond that, senders wait. One more line may exceed it.
-const MAX_WAITING: usize = 256 << 10;
+const MAX_BUFFERED: usize = 256 << 10;
 /// How many bytes without a reply are kept for the next connection. A guess: what a hub takes in some milliseconds, and
 /// 10 MB a second over a line that answers within 100 ms. Beyond that, senders wait. One more line may exceed it.
-const MAX_UNANSWERED: usize = 1 << 20;
+const MAX_UNCONFIRMED: usize = 1 << 20;
 /// A buffer that a long line has enlarged beyond this is released after it is written.
-const MAX_KEPT: usize = 1 << 20;
+const MAX_IDLE_CAPACITY: usize = 1 << 20;
 
 #[derive(Debug, Default)]
-pub(crate) struct Outgoing {
+pub(crate) struct SendBuffer {
     state: Mutex<State>,
     /// Wakes the writer when there are bytes.
-    work: Event,
+    data_ready: Event,
     /// Wakes senders when there is room and a connection.
-    room: Event,
+    space_ready: Event,
     /// Wakes the connection's retry loop.
-    pub(crate) refused: Event,
+    pub(crate) retry_needed: Event,
     /// Wakes everything that must end with the client.
-    over: Event,
+    close_event: Event,
     /// The longest line, from the hub's reply to `hello`. It is outside the lock because every line is checked.
     max_line: AtomicUsize,
 }
@@ -43,28 +43,28 @@ struct State {
     bytes: Vec<u8>,
     gate: Gate,
     /// How many lines without acknowledgement were sent, and how many of them the hub is known to have processed.
-    forgotten: u64,
-    confirmed: u64,
+    unacked_sent: u64,
+    unacked_confirmed: u64,
     /// Some of these lines were lost with a connection, and the user does not know yet.
-    lost: Option<String>,
+    loss_reason: Option<String>,
     /// Whether such lines are kept for the next connection instead.
-    keeps: bool,
+    resends: bool,
     /// Those lines, in parts. A ping ends each part.
-    kept: VecDeque<Kept>,
-    kept_bytes: usize,
+    unconfirmed: VecDeque<UnackedSegment>,
+    unconfirmed_bytes: usize,
     /// Bytes of such lines that the session has adopted to retry them.
     adopted_bytes: usize,
     /// Whether a ping is under way that will confirm some of them.
-    is_asking: bool,
+    checkpoint_in_flight: bool,
 }
 
 /// Consecutive lines without acknowledgement.
 #[derive(Debug)]
-pub(crate) struct Kept {
+pub(crate) struct UnackedSegment {
     /// How many were sent before them.
-    before: u64,
+    start: u64,
     /// How many were sent up to the last of them.
-    last: u64,
+    end: u64,
     lines: Vec<u8>,
 }
 
@@ -72,62 +72,62 @@ pub(crate) struct Kept {
 #[derive(Debug, Default)]
 pub(crate) struct Adoption {
     /// Whether it has adopted all kept lines.
-    pub(crate) takes_kept: bool,
+    pub(crate) adopts_all: bool,
     /// Bytes of adopted lines that have been accepted or have failed.
-    pub(crate) released: usize,
+    pub(crate) released_bytes: usize,
 }
 
-impl Kept {
+impl UnackedSegment {
     #[cfg(test)]
-    pub(crate) fn new(before: u64, line: &[u8]) -> Self {
-        Kept { before, last: before + 1, lines: line.to_owned() }
+    pub(crate) fn new(start: u64, line: &[u8]) -> Self {
+        UnackedSegment { start, end: start + 1, lines: line.to_owned() }
     }
 
     /// Each line, with how many were sent up to it.
     pub(crate) fn lines(&self) -> impl Iterator<Item = (u64, &[u8])> {
-        (self.before + 1..).zip(self.lines.split_inclusive(|byte| *byte == b'\n'))
+        (self.start + 1..).zip(self.lines.split_inclusive(|byte| *byte == b'\n'))
     }
 }
 
 impl State {
-    fn keep(&mut self, line: &[u8]) {
-        if self.kept.is_empty() {
-            let before = self.forgotten - 1;
-            self.kept.push_back(Kept { before, last: before, lines: Vec::new() });
+    fn store_unacked(&mut self, line: &[u8]) {
+        if self.unconfirmed.is_empty() {
+            let start = self.unacked_sent - 1;
+            self.unconfirmed.push_back(UnackedSegment { start, end: start, lines: Vec::new() });
         }
-        if let Some(kept) = self.kept.back_mut() {
-            kept.lines.extend_from_slice(line);
-            kept.last = self.forgotten;
+        if let Some(segment) = self.unconfirmed.back_mut() {
+            segment.lines.extend_from_slice(line);
+            segment.end = self.unacked_sent;
         }
-        self.kept_bytes += line.len();
-        if !self.is_asking {
-            self.ask();
+        self.unconfirmed_bytes += line.len();
+        if !self.checkpoint_in_flight {
+            self.send_checkpoint();
         }
     }
 
     /// Sends a ping whose answer shows that the hub has everything that was sent before. The next line starts a new part.
-    fn ask(&mut self) {
-        self.is_asking = true;
-        writeln!(self.bytes, r#"{{"op":"ping","id":"{CHECKPOINT}{}"}}"#, self.forgotten)
+    fn send_checkpoint(&mut self) {
+        self.checkpoint_in_flight = true;
+        writeln!(self.bytes, r#"{{"op":"ping","id":"{CHECKPOINT_PREFIX}{}"}}"#, self.unacked_sent)
             .expect("a vector takes all");
-        let before = self.forgotten;
-        self.kept.push_back(Kept { before, last: before, lines: Vec::new() });
+        let start = self.unacked_sent;
+        self.unconfirmed.push_back(UnackedSegment { start, end: start, lines: Vec::new() });
     }
 }
 
 /// The ids of these pings start with this.
-const CHECKPOINT: &str = "sent-";
+const CHECKPOINT_PREFIX: &str = "sent-";
 
 /// How many lines without acknowledgement the hub has, if this is the `re` of a reply that tells that.
-pub(crate) fn checkpoint(re: &str) -> Option<u64> {
-    re.strip_prefix('"')?.strip_prefix(CHECKPOINT)?.strip_suffix('"')?.parse().ok()
+pub(crate) fn parse_checkpoint(re: &str) -> Option<u64> {
+    re.strip_prefix('"')?.strip_prefix(CHECKPOINT_PREFIX)?.strip_suffix('"')?.parse().ok()
 }
 
 #[derive(Debug, Default)]
 enum Gate {
     /// There is no connection.
     #[default]
-    Shut,
+    Disconnected,
     /// There is a connection, but the hub has not confirmed all subscriptions yet.
     Restoring,
     Open,
@@ -135,11 +135,11 @@ enum Gate {
     Closed(String),
 }
 
-impl Outgoing {
+impl SendBuffer {
     /// An empty buffer without a connection. `keeps` says whether lines without acknowledgement are kept for the next
     /// connection if one is lost.
-    pub(crate) fn new(keeps: bool) -> Self {
-        Outgoing { state: Mutex::new(State { keeps, ..State::default() }), ..Outgoing::default() }
+    pub(crate) fn new(resends: bool) -> Self {
+        SendBuffer { state: Mutex::new(State { resends, ..State::default() }), ..SendBuffer::default() }
     }
 
     /// Appends a line as soon as there is a connection and room. `on_append` runs at that moment, before the reply
@@ -148,44 +148,44 @@ impl Outgoing {
     pub(crate) async fn send(
         &self,
         line: &[u8],
-        forget: bool,
+        is_unacked: bool,
         mut on_append: impl FnMut(u64),
     ) -> Result<(), Error> {
-        let mut attempt = || {
+        let mut try_append = || {
             let mut state = self.state.lock();
             match &state.gate {
-                Gate::Closed(why) => return Some(Err(Error::disconnected(why.clone()))),
-                Gate::Open if state.bytes.len() >= MAX_WAITING => return None,
-                Gate::Open if forget && state.kept_bytes + state.adopted_bytes >= MAX_UNANSWERED => {
+                Gate::Closed(reason) => return Some(Err(Error::disconnected(reason.clone()))),
+                Gate::Open if state.bytes.len() >= MAX_BUFFERED => return None,
+                Gate::Open if is_unacked && state.unconfirmed_bytes + state.adopted_bytes >= MAX_UNCONFIRMED => {
                     return None
                 }
                 Gate::Open => {}
                 _ => return None,
             }
-            on_append(state.forgotten);
-            let idle = state.bytes.is_empty();
+            on_append(state.unacked_sent);
+            let was_empty = state.bytes.is_empty();
             state.bytes.extend_from_slice(line);
-            if forget {
-                state.forgotten += 1;
-                if state.keeps {
-                    state.keep(line);
+            if is_unacked {
+                state.unacked_sent += 1;
+                if state.resends {
+                    state.store_unacked(line);
                 }
             }
             drop(state);
-            if idle {
-                self.work.notify(1);
+            if was_empty {
+                self.data_ready.notify(1);
             }
             Some(Ok(()))
         };
         loop {
-            if let Some(done) = attempt() {
-                return done;
+            if let Some(result) = try_append() {
+                return result;
             }
-            let change = self.room.listen();
-            if let Some(done) = attempt() {
-                return done;
+            let listener = self.space_ready.listen();
+            if let Some(result) = try_append() {
+                return result;
             }
-            change.await;
+            listener.await;
         }
     }
 
@@ -200,51 +200,51 @@ impl Outgoing {
     }
 
     /// Like [`Self::send_now`]. `write` also gets the kept lines, and may adopt them.
-    pub(crate) fn update(&self, write: impl FnOnce(&mut Vec<u8>, &VecDeque<Kept>) -> Adoption) {
+    pub(crate) fn update(&self, write: impl FnOnce(&mut Vec<u8>, &VecDeque<UnackedSegment>) -> Adoption) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
-        let (queued, mut dropped) = (state.bytes.len(), Vec::new());
+        let (queued, mut discarded) = (state.bytes.len(), Vec::new());
         let is_attached = matches!(state.gate, Gate::Restoring | Gate::Open);
-        let adoption = write(if is_attached { &mut state.bytes } else { &mut dropped }, &state.kept);
-        if adoption.takes_kept {
-            state.kept.clear();
-            state.adopted_bytes += std::mem::take(&mut state.kept_bytes);
+        let adoption = write(if is_attached { &mut state.bytes } else { &mut discarded }, &state.unconfirmed);
+        if adoption.adopts_all {
+            state.unconfirmed.clear();
+            state.adopted_bytes += std::mem::take(&mut state.unconfirmed_bytes);
         }
-        state.adopted_bytes -= adoption.released;
-        let has_work = state.bytes.len() > queued;
+        state.adopted_bytes -= adoption.released_bytes;
+        let has_new_data = state.bytes.len() > queued;
         drop(guard);
 
-        if has_work {
-            self.work.notify(1);
+        if has_new_data {
+            self.data_ready.notify(1);
         }
-        if adoption.released > 0 {
-            self.room.notify(usize::MAX);
+        if adoption.released_bytes > 0 {
+            self.space_ready.notify(usize::MAX);
         }
     }
 
     /// Waits until all adopted lines have been accepted or have failed.
-    pub(crate) async fn retried(&self) -> Result<(), Error> {
+    pub(crate) async fn wait_for_retries(&self) -> Result<(), Error> {
         loop {
-            let change = self.room.listen();
+            let listener = self.space_ready.listen();
             match &*self.state.lock() {
                 State { adopted_bytes: 0, .. } => return Ok(()),
-                State { gate: Gate::Closed(why), .. } => return Err(Error::disconnected(why.clone())),
+                State { gate: Gate::Closed(reason), .. } => return Err(Error::disconnected(reason.clone())),
                 _ => {}
             }
-            change.await;
+            listener.await;
         }
     }
 
     /// There is a new connection. The lines that restore the client's state come first. `write` also repeats the lines
     /// that were kept.
-    pub(crate) fn attach(&self, max_line: usize, write: impl FnOnce(&mut Vec<u8>, &VecDeque<Kept>)) {
+    pub(crate) fn attach(&self, max_line: usize, write: impl FnOnce(&mut Vec<u8>, &VecDeque<UnackedSegment>)) {
         let state = &mut *self.state.lock();
-        if matches!(state.gate, Gate::Shut) {
+        if matches!(state.gate, Gate::Disconnected) {
             self.max_line.store(max_line, Ordering::Relaxed);
             state.gate = Gate::Restoring;
-            write(&mut state.bytes, &state.kept);
-            if state.kept_bytes > 0 {
-                state.ask();
+            write(&mut state.bytes, &state.unconfirmed);
+            if state.unconfirmed_bytes > 0 {
+                state.send_checkpoint();
             }
         }
     }
@@ -253,24 +253,24 @@ impl Outgoing {
     /// closed and nothing is left.
     pub(crate) async fn take(&self, buffer: &mut Vec<u8>) -> bool {
         buffer.clear();
-        if buffer.capacity() > MAX_KEPT {
+        if buffer.capacity() > MAX_IDLE_CAPACITY {
             *buffer = Vec::new();
         }
         loop {
-            let work = {
+            let listener = {
                 let mut state = self.state.lock();
                 if !state.bytes.is_empty() {
                     std::mem::swap(&mut state.bytes, buffer);
                     drop(state);
-                    self.room.notify(usize::MAX);
+                    self.space_ready.notify(usize::MAX);
                     return true;
                 }
                 if matches!(state.gate, Gate::Closed(_)) {
                     return false;
                 }
-                self.work.listen()
+                self.data_ready.listen()
             };
-            work.await;
+            listener.await;
         }
     }
 
@@ -281,40 +281,40 @@ impl Outgoing {
             state.gate = Gate::Open;
         }
         drop(state);
-        self.room.notify(usize::MAX);
+        self.space_ready.notify(usize::MAX);
     }
 
     /// The connection is lost. Drops the unwritten bytes, and makes users wait.
-    pub(crate) fn shut(&self, why: &str) {
+    pub(crate) fn detach(&self, reason: &str) {
         let mut state = self.state.lock();
         state.bytes = Vec::new();
-        state.is_asking = false;
-        if !state.keeps && state.forgotten > state.confirmed {
-            state.lost = Some(why.to_owned());
-            state.confirmed = state.forgotten;
+        state.checkpoint_in_flight = false;
+        if !state.resends && state.unacked_sent > state.unacked_confirmed {
+            state.loss_reason = Some(reason.to_owned());
+            state.unacked_confirmed = state.unacked_sent;
         }
         if !matches!(state.gate, Gate::Closed(_)) {
-            state.gate = Gate::Shut;
+            state.gate = Gate::Disconnected;
         }
     }
 
     /// Closes the gate for good. What is in the buffer is still written.
-    pub(crate) fn close(&self, why: &str) {
+    pub(crate) fn close(&self, reason: &str) {
         let mut state = self.state.lock();
         if !matches!(state.gate, Gate::Closed(_)) {
-            state.gate = Gate::Closed(why.to_owned());
+            state.gate = Gate::Closed(reason.to_owned());
         }
         drop(state);
-        for event in [&self.work, &self.room, &self.over] {
+        for event in [&self.data_ready, &self.space_ready, &self.close_event] {
             event.notify(usize::MAX);
         }
     }
 
     /// Waits until the client is closed.
     pub(crate) async fn closed(&self) {
-        let over = self.over.listen();
+        let listener = self.close_event.listen();
         if !self.is_closed() {
-            over.await;
+            listener.await;
         }
     }
 
@@ -334,32 +334,32 @@ impl Outgoing {
     }
 
     /// How many lines without acknowledgement were sent, for [`Self::confirm`].
-    pub(crate) fn forgotten(&self) -> u64 {
-        self.state.lock().forgotten
+    pub(crate) fn unacked_sent(&self) -> u64 {
+        self.state.lock().unacked_sent
     }
 
     /// The hub has processed all lines up to this count. If any were lost with a connection since the last call,
     /// returns the reason.
-    pub(crate) fn confirm(&self, forgotten: u64) -> Option<String> {
+    pub(crate) fn confirm(&self, count: u64) -> Option<String> {
         let state = &mut *self.state.lock();
-        state.confirmed = state.confirmed.max(forgotten);
-        while let Some(kept) = state.kept.pop_front_if(|kept| kept.last <= forgotten) {
-            state.kept_bytes -= kept.lines.len();
+        state.unacked_confirmed = state.unacked_confirmed.max(count);
+        while let Some(segment) = state.unconfirmed.pop_front_if(|segment| segment.end <= count) {
+            state.unconfirmed_bytes -= segment.lines.len();
         }
-        state.lost.take()
+        state.loss_reason.take()
     }
 
     /// The answer to a ping has come: the hub has all lines up to this count. Asks again if there are more.
-    pub(crate) fn passed(&self, forgotten: u64) {
-        self.confirm(forgotten);
+    pub(crate) fn on_checkpoint(&self, count: u64) {
+        self.confirm(count);
         let mut state = self.state.lock();
-        state.is_asking = false;
-        if state.kept_bytes > 0 && matches!(state.gate, Gate::Restoring | Gate::Open) {
-            state.ask();
-            self.work.notify(1);
+        state.checkpoint_in_flight = false;
+        if state.unconfirmed_bytes > 0 && matches!(state.gate, Gate::Restoring | Gate::Open) {
+            state.send_checkpoint();
+            self.data_ready.notify(1);
         }
         drop(state);
-        self.room.notify(usize::MAX);
+        self.space_ready.notify(usize::MAX);
     }
 }
 
@@ -369,103 +369,103 @@ mod tests {
     use super::*;
     use futures::FutureExt;
 
-    fn connected() -> Outgoing {
-        let out = Outgoing::default();
-        out.attach(1 << 20, |_, _| ());
-        out.open();
-        out
+    fn connected() -> SendBuffer {
+        let send_buffer = SendBuffer::default();
+        send_buffer.attach(1 << 20, |_, _| ());
+        send_buffer.open();
+        send_buffer
     }
 
-    fn taken(out: &Outgoing) -> Option<Vec<u8>> {
+    fn try_take(send_buffer: &SendBuffer) -> Option<Vec<u8>> {
         let mut buffer = Vec::new();
-        out.take(&mut buffer).now_or_never().map(|_| buffer)
+        send_buffer.take(&mut buffer).now_or_never().map(|_| buffer)
     }
 
     #[test]
-    fn lines_wait_for_the_gate_and_for_room() {
-        let out = Outgoing::default();
-        out.open();
-        out.send_now(|bytes| bytes.extend(b"nowhere\n"));
-        let mut early = Box::pin(out.send(b"early\n", false, |_| ()));
+    fn send_waits_for_connection_and_buffer_space() {
+        let send_buffer = SendBuffer::default();
+        send_buffer.open();
+        send_buffer.send_now(|bytes| bytes.extend(b"nowhere\n"));
+        let mut early = Box::pin(send_buffer.send(b"early\n", false, |_| ()));
         assert!(early.as_mut().now_or_never().is_none());
-        out.attach(1 << 20, |bytes, _| bytes.extend(b"restore\n"));
-        out.send_now(|bytes| bytes.extend(b"more\n"));
+        send_buffer.attach(1 << 20, |bytes, _| bytes.extend(b"restore\n"));
+        send_buffer.send_now(|bytes| bytes.extend(b"more\n"));
         assert!(early.as_mut().now_or_never().is_none());
-        assert_eq!(taken(&out).unwrap(), b"restore\nmore\n");
-        out.open();
+        assert_eq!(try_take(&send_buffer).unwrap(), b"restore\nmore\n");
+        send_buffer.open();
         assert!(early.now_or_never().unwrap().is_ok());
-        let long = vec![b'x'; MAX_WAITING];
-        assert!(out.send(&long, false, |_| ()).now_or_never().unwrap().is_ok());
-        let mut late = Box::pin(out.send(b"late\n", false, |_| ()));
+        let long = vec![b'x'; MAX_BUFFERED];
+        assert!(send_buffer.send(&long, false, |_| ()).now_or_never().unwrap().is_ok());
+        let mut late = Box::pin(send_buffer.send(b"late\n", false, |_| ()));
         assert!(late.as_mut().now_or_never().is_none(), "the buffer is full");
-        assert_eq!(taken(&out).unwrap().len(), MAX_WAITING + 6);
+        assert_eq!(try_take(&send_buffer).unwrap().len(), MAX_BUFFERED + 6);
         assert!(late.now_or_never().unwrap().is_ok());
     }
 
     #[test]
-    fn a_lost_connection_drops_the_buffer_and_reports_it_once() {
-        let out = connected();
-        assert!(out.send(b"a\n", true, |_| ()).now_or_never().unwrap().is_ok());
-        assert_eq!(out.confirm(out.forgotten()), None);
-        out.shut("no reason");
-        assert_eq!(out.confirm(out.forgotten()), None, "everything was confirmed before");
-        out.attach(1 << 20, |_, _| ());
-        out.open();
-        assert!(out.send(b"b\n", true, |_| ()).now_or_never().unwrap().is_ok());
-        out.shut("reset");
-        assert!(taken(&out).is_none());
-        assert_eq!(out.confirm(out.forgotten()).as_deref(), Some("reset"));
-        assert_eq!(out.confirm(out.forgotten()), None);
+    fn disconnect_discards_buffer_and_reports_loss_once() {
+        let send_buffer = connected();
+        assert!(send_buffer.send(b"a\n", true, |_| ()).now_or_never().unwrap().is_ok());
+        assert_eq!(send_buffer.confirm(send_buffer.unacked_sent()), None);
+        send_buffer.detach("no reason");
+        assert_eq!(send_buffer.confirm(send_buffer.unacked_sent()), None, "everything was confirmed before");
+        send_buffer.attach(1 << 20, |_, _| ());
+        send_buffer.open();
+        assert!(send_buffer.send(b"b\n", true, |_| ()).now_or_never().unwrap().is_ok());
+        send_buffer.detach("reset");
+        assert!(try_take(&send_buffer).is_none());
+        assert_eq!(send_buffer.confirm(send_buffer.unacked_sent()).as_deref(), Some("reset"));
+        assert_eq!(send_buffer.confirm(send_buffer.unacked_sent()), None);
     }
 
     #[test]
-    fn what_the_hub_may_not_have_is_kept_for_the_next_connection() {
-        let out = Outgoing::new(true);
-        let repeated = || {
+    fn unconfirmed_lines_are_resent_after_reconnect() {
+        let send_buffer = SendBuffer::new(true);
+        let reconnect = || {
             let mut lines = Vec::new();
-            let each = |kept: &VecDeque<Kept>| {
-                kept.iter().flat_map(Kept::lines).map(|(n, l)| (n, l.to_vec())).collect()
+            let collect_lines = |unconfirmed: &VecDeque<UnackedSegment>| {
+                unconfirmed.iter().flat_map(UnackedSegment::lines).map(|(n, l)| (n, l.to_vec())).collect()
             };
-            out.attach(1 << 20, |_, kept| lines = each(kept));
-            out.open();
+            send_buffer.attach(1 << 20, |_, unconfirmed| lines = collect_lines(unconfirmed));
+            send_buffer.open();
             lines
         };
-        let send = |line: &str| out.send(line.as_bytes(), true, |_| ()).now_or_never().unwrap().unwrap();
-        assert!(repeated().is_empty());
+        let send = |line: &str| send_buffer.send(line.as_bytes(), true, |_| ()).now_or_never().unwrap().unwrap();
+        assert!(reconnect().is_empty());
         send("a\n");
         send("b\n");
         // One ping is under way at a time.
-        assert_eq!(taken(&out).unwrap(), b"a\n{\"op\":\"ping\",\"id\":\"sent-1\"}\nb\n");
-        assert_eq!(checkpoint("\"sent-1\""), Some(1));
-        out.passed(1);
-        assert_eq!(taken(&out).unwrap(), b"{\"op\":\"ping\",\"id\":\"sent-2\"}\n");
+        assert_eq!(try_take(&send_buffer).unwrap(), b"a\n{\"op\":\"ping\",\"id\":\"sent-1\"}\nb\n");
+        assert_eq!(parse_checkpoint("\"sent-1\""), Some(1));
+        send_buffer.on_checkpoint(1);
+        assert_eq!(try_take(&send_buffer).unwrap(), b"{\"op\":\"ping\",\"id\":\"sent-2\"}\n");
         send("c\n");
-        out.shut("reset");
-        assert_eq!(repeated(), [(2, b"b\n".to_vec()), (3, b"c\n".to_vec())]);
-        assert_eq!(taken(&out).unwrap(), b"{\"op\":\"ping\",\"id\":\"sent-3\"}\n");
-        out.passed(3);
-        out.shut("reset");
-        assert!(repeated().is_empty() && taken(&out).is_none());
-        assert_eq!(out.confirm(3), None, "nothing was lost");
-        let long = "x".repeat(MAX_UNANSWERED) + "\n";
+        send_buffer.detach("reset");
+        assert_eq!(reconnect(), [(2, b"b\n".to_vec()), (3, b"c\n".to_vec())]);
+        assert_eq!(try_take(&send_buffer).unwrap(), b"{\"op\":\"ping\",\"id\":\"sent-3\"}\n");
+        send_buffer.on_checkpoint(3);
+        send_buffer.detach("reset");
+        assert!(reconnect().is_empty() && try_take(&send_buffer).is_none());
+        assert_eq!(send_buffer.confirm(3), None, "nothing was lost");
+        let long = "x".repeat(MAX_UNCONFIRMED) + "\n";
         send(&long);
-        assert_eq!(taken(&out).unwrap().len(), long.len() + 28);
-        let mut late = Box::pin(out.send(b"late\n", true, |_| ()));
+        assert_eq!(try_take(&send_buffer).unwrap().len(), long.len() + 28);
+        let mut late = Box::pin(send_buffer.send(b"late\n", true, |_| ()));
         assert!(late.as_mut().now_or_never().is_none(), "too much is unanswered");
-        out.passed(4);
+        send_buffer.on_checkpoint(4);
         assert!(late.now_or_never().unwrap().is_ok());
     }
 
     #[test]
-    fn after_closing_the_buffer_is_written_and_accepts_nothing() {
-        let out = connected();
-        out.send_now(|bytes| bytes.extend(b"last\n"));
-        out.close("done");
-        out.attach(1 << 20, |_, _| ());
-        out.open();
-        let refused = out.send(b"x\n", false, |_| ()).now_or_never().unwrap();
-        assert!(matches!(refused, Err(Error::Disconnected { why }) if why == "done"));
-        assert_eq!(taken(&out).unwrap(), b"last\n");
-        assert!(!out.take(&mut Vec::new()).now_or_never().unwrap());
+    fn closed_buffer_drains_and_rejects_new_lines() {
+        let send_buffer = connected();
+        send_buffer.send_now(|bytes| bytes.extend(b"last\n"));
+        send_buffer.close("done");
+        send_buffer.attach(1 << 20, |_, _| ());
+        send_buffer.open();
+        let result = send_buffer.send(b"x\n", false, |_| ()).now_or_never().unwrap();
+        assert!(matches!(result, Err(Error::Disconnected { reason }) if reason == "done"));
+        assert_eq!(try_take(&send_buffer).unwrap(), b"last\n");
+        assert!(!send_buffer.take(&mut Vec::new()).now_or_never().unwrap());
     }
 }

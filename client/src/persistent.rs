@@ -37,8 +37,8 @@ use futures::future::{select, Either};
 use futures::lock::Mutex;
 use futures::pin_mut;
 use hubbub_shared::names::quote;
-use hubbub_shared::persistent::classes::{is_prefix, MODULES};
-use hubbub_shared::persistent::{Form, CLOSE, OPEN, OWN, PING, SHUTDOWN};
+use hubbub_shared::persistent::classes::{is_module_prefix, MODULES};
+use hubbub_shared::persistent::{Dialect, CLOSE, OPEN, RESERVED_NAMES, PING, SHUTDOWN};
 use hubbub_shared::DEFAULT_CLIENT_ADDR;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
@@ -47,7 +47,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
-use wire::Wire;
+use wire::Framed;
 
 /// The reason why a call failed.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +56,7 @@ pub enum Error {
     /// The server replied with an error. The connection stays open, unless the error is about opening it or about a
     /// frame that was too long.
     #[error("{description} ({code})")]
-    Refused {
+    Rejected {
         /// An HTTP status code: 404 if nobody offers the service, 408 if the reply took too long, 503 if the
         /// service's providers are gone.
         code: u16,
@@ -69,16 +69,16 @@ pub enum Error {
 }
 
 impl Error {
-    fn disconnected(why: impl Into<String>) -> Self {
-        Error::Client(ClientError::disconnected(why))
+    fn disconnected(reason: impl Into<String>) -> Self {
+        Error::Client(ClientError::disconnected(reason))
     }
 
-    fn bad_reply(why: impl fmt::Display) -> Self {
-        Error::Client(ClientError::BadReply(why.to_string()))
+    fn bad_reply(message: impl fmt::Display) -> Self {
+        Error::Client(ClientError::BadReply(message.to_string()))
     }
 
-    fn bad_argument(why: impl fmt::Display) -> Self {
-        Error::Client(ClientError::BadArgument(why.to_string()))
+    fn bad_argument(message: impl fmt::Display) -> Self {
+        Error::Client(ClientError::BadArgument(message.to_string()))
     }
 }
 
@@ -99,20 +99,20 @@ impl Error {
 #[derive(Debug, Clone)]
 pub struct Options {
     addr: String,
-    form: Form,
-    modules: String,
+    dialect: Dialect,
+    module_prefix: String,
     connect_timeout: Duration,
     request_timeout: Duration,
     keep_alive: Option<Duration>,
 }
 
 impl Options {
-    /// The plain form, to `HOST:PORT`. All other settings have their defaults.
+    /// The plain form, to `HOST:DEFAULT_PORT`. All other settings have their defaults.
     pub fn new(addr: impl Into<String>) -> Self {
         Options {
             addr: addr.into(),
-            form: Form::Plain,
-            modules: MODULES.to_owned(),
+            dialect: Dialect::Plain,
+            module_prefix: MODULES.to_owned(),
             connect_timeout: Duration::from_secs(5),
             request_timeout: Duration::from_secs(10),
             keep_alive: Some(Duration::from_secs(20)),
@@ -121,91 +121,91 @@ impl Options {
 
     /// Uses the form of jsonpickle: classes instead of names.
     pub fn pickle(mut self) -> Self {
-        self.form = Form::Pickle;
+        self.dialect = Dialect::Pickle;
         self
     }
 
     /// What comes before `requests` in the classes of requests, for [`Self::pickle`]. Default `pc_protocol.m`;
     /// responses are then in `pc_protocol.mresponses`.
-    pub fn modules(mut self, modules: impl Into<String>) -> Self {
-        self.modules = modules.into();
+    pub fn module_prefix(mut self, module_prefix: impl Into<String>) -> Self {
+        self.module_prefix = module_prefix.into();
         self
     }
 
     /// The timeout for connecting and opening together. Default 5 s.
-    pub fn connect_timeout(mut self, limit: Duration) -> Self {
-        self.connect_timeout = limit;
+    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
+        self.connect_timeout = timeout;
         self
     }
 
     /// The timeout of one request, including the wait for earlier ones. Default 10 s: the hub gives a service 5 s,
     /// and its error should arrive first.
-    pub fn request_timeout(mut self, limit: Duration) -> Self {
-        self.request_timeout = limit;
+    pub fn request_timeout(mut self, timeout: Duration) -> Self {
+        self.request_timeout = timeout;
         self
     }
 
     /// How long without a request before a ping is sent. Default 20 s. By default, a hub closes a connection of
     /// this protocol after 60 s of silence. Short intervals cost packets, and those above the hub's limit lose the
     /// connection. `None` sends no pings.
-    pub fn keep_alive(mut self, every: Option<Duration>) -> Self {
-        self.keep_alive = every.filter(|every| !every.is_zero());
+    pub fn keep_alive(mut self, interval: Option<Duration>) -> Self {
+        self.keep_alive = interval.filter(|interval| !interval.is_zero());
         self
     }
 
     /// Connects, and opens the connection.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the server refuses this client; [`ClientError::Connect`] and [`ClientError::Timeout`]
+    /// [`Error::Rejected`] if the server refuses this client; [`ClientError::Connect`] and [`ClientError::Timeout`]
     /// if nobody answers; [`ClientError::BadArgument`] for an address without a port, or invalid modules.
     pub async fn connect(self) -> Result<Connection, Error> {
         if !has_port(&self.addr) {
             let addr = quote(&self.addr);
-            let why = format!("{addr} is not an address: write HOST:PORT, such as {DEFAULT_CLIENT_ADDR}");
-            return Err(Error::bad_argument(why));
+            let message = format!("{addr} is not an address: write HOST:PORT, such as {DEFAULT_CLIENT_ADDR}");
+            return Err(Error::bad_argument(message));
         }
         if self.addr.starts_with(TLS) {
-            let why = "this protocol is spoken without encryption here: write HOST:PORT without tls://";
-            return Err(Error::bad_argument(why));
+            let message = "this protocol is spoken without encryption here: write HOST:PORT without tls://";
+            return Err(Error::bad_argument(message));
         }
-        if !is_prefix(&self.modules) {
-            let modules = quote(&self.modules);
+        if !is_module_prefix(&self.module_prefix) {
+            let module_prefix = quote(&self.module_prefix);
             return Err(Error::bad_argument(format!(
-                "{modules} cannot stand before requests: write modules and a letter, such as {MODULES}"
+                "{module_prefix} cannot stand before requests: write modules and a letter, such as {MODULES}"
             )));
         }
-        let limit = self.connect_timeout;
+        let timeout = self.connect_timeout;
         let opening = async {
             let connected = rt::connect(&self.addr).await;
             let stream =
                 connected.map_err(|source| ClientError::Connect { addr: self.addr.clone(), source })?;
-            let mut wire = Wire::new(stream, self.form, self.modules.clone());
-            let opened: Opened = wire.exchange(OPEN, &()).await?;
+            let mut framed = Framed::new(stream, self.dialect, self.module_prefix.clone());
+            let opened: OpenResponse = framed.exchange(OPEN, &()).await?;
             if opened.status != "OK" {
                 return Err(Error::bad_reply(format!("open: the status is {}", quote(&opened.status))));
             }
-            Ok((wire, opened))
+            Ok((framed, opened))
         };
-        let opened = rt::within(limit, opening).await;
-        let timeout = || ClientError::Timeout { what: format!("connecting to {}", self.addr), after: limit };
-        let (wire, opened) = opened.unwrap_or_else(|| Err(timeout().into()))?;
+        let opened = rt::timeout(timeout, opening).await;
+        let timed_out = || ClientError::Timeout { operation: format!("connecting to {}", self.addr), after: timeout };
+        let (framed, opened) = opened.unwrap_or_else(|| Err(timed_out().into()))?;
         let shared = Arc::new(Shared {
             last_used: parking_lot::Mutex::new(Instant::now()),
-            wire: Mutex::new(wire),
-            limit: self.request_timeout,
+            framed: Mutex::new(framed),
+            request_timeout: self.request_timeout,
         });
-        let (dropped, over) = oneshot::channel();
-        if let Some(every) = self.keep_alive {
+        let (stop_tx, stop_rx) = oneshot::channel();
+        if let Some(interval) = self.keep_alive {
             // It ends with the connection.
-            drop(rt::spawn(keep_alive(Arc::downgrade(&shared), every, over)));
+            drop(rt::spawn(keep_alive(Arc::downgrade(&shared), interval, stop_rx)));
         }
-        Ok(Connection { shared, process_id: opened.process_id, addr: self.addr, _dropped: dropped })
+        Ok(Connection { shared, process_id: opened.process_id, addr: self.addr, _stop_tx: stop_tx })
     }
 }
 
 /// The server's response to `open`.
 #[derive(Debug, Deserialize)]
-struct Opened {
+struct OpenResponse {
     status: String,
     process_id: u64,
 }
@@ -216,14 +216,14 @@ pub struct Connection {
     process_id: u64,
     addr: String,
     /// Ends the keep-alive task when it is dropped.
-    _dropped: oneshot::Sender<()>,
+    _stop_tx: oneshot::Sender<()>,
 }
 
 struct Shared {
-    wire: Mutex<Wire>,
+    framed: Mutex<Framed>,
     /// When the last response arrived.
     last_used: parking_lot::Mutex<Instant>,
-    limit: Duration,
+    request_timeout: Duration,
 }
 
 impl fmt::Debug for Connection {
@@ -256,7 +256,7 @@ impl Connection {
     /// times out does not harm the connection: its response is skipped.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the service or the server refuses; [`ClientError::BadReply`] if the response has
+    /// [`Error::Rejected`] if the service or the server refuses; [`ClientError::BadReply`] if the response has
     /// another type; [`ClientError::BadArgument`] for `open`, `ping`, `close` and `shutdown`, which have their own
     /// methods, and for names without a class; [`ClientError::Timeout`] and [`ClientError::Disconnected`].
     pub async fn call<Q, A>(&self, service: &str, data: &Q) -> Result<A, Error>
@@ -264,7 +264,7 @@ impl Connection {
         Q: Serialize + ?Sized,
         A: DeserializeOwned,
     {
-        if OWN.contains(&service) {
+        if RESERVED_NAMES.contains(&service) {
             return Err(Error::bad_argument(format!(
                 "{service} is not a service: use the method of the connection"
             )));
@@ -292,7 +292,7 @@ impl Connection {
     /// Asks the server to stop. It then accepts no more connections, and closes all that it has.
     ///
     /// # Errors
-    /// [`Error::Refused`] with 403 if the server does not allow it; otherwise as for [`Self::call`].
+    /// [`Error::Rejected`] with 403 if the server does not allow it; otherwise as for [`Self::call`].
     pub async fn shutdown(&self) -> Result<(), Error> {
         let _: IgnoredAny = self.shared.exchange(SHUTDOWN, &()).await?;
         Ok(())
@@ -301,7 +301,7 @@ impl Connection {
     /// The same for an operator with the server's token.
     ///
     /// # Errors
-    /// [`Error::Refused`] with 403 if the token is wrong; otherwise as for [`Self::call`].
+    /// [`Error::Rejected`] with 403 if the token is wrong; otherwise as for [`Self::call`].
     pub async fn shutdown_as_operator(&self, token: &str) -> Result<(), Error> {
         let _: IgnoredAny = self.shared.exchange(SHUTDOWN, &BTreeMap::from([("token", token)])).await?;
         Ok(())
@@ -323,27 +323,27 @@ impl Shared {
         Q: Serialize + ?Sized,
         A: DeserializeOwned,
     {
-        let exchange = async { self.wire.lock().await.exchange(name, data).await };
-        let answer = rt::within(self.limit, exchange).await;
+        let exchange = async { self.framed.lock().await.exchange(name, data).await };
+        let response = rt::timeout(self.request_timeout, exchange).await;
         *self.last_used.lock() = Instant::now();
-        let timeout = || ClientError::Timeout { what: format!("the answer of {name}"), after: self.limit };
-        answer.unwrap_or_else(|| Err(timeout().into()))
+        let timed_out = || ClientError::Timeout { operation: format!("the answer of {name}"), after: self.request_timeout };
+        response.unwrap_or_else(|| Err(timed_out().into()))
     }
 }
 
 /// Sends a ping after each idle interval, until the connection is dropped or lost.
-async fn keep_alive(shared: Weak<Shared>, every: Duration, mut over: oneshot::Receiver<()>) {
+async fn keep_alive(shared: Weak<Shared>, interval: Duration, mut stop_rx: oneshot::Receiver<()>) {
     loop {
-        let Some(due) = shared.upgrade().map(|shared| *shared.last_used.lock() + every) else { return };
-        let left = due.saturating_duration_since(Instant::now());
-        if left.is_zero() {
+        let Some(due) = shared.upgrade().map(|shared| *shared.last_used.lock() + interval) else { return };
+        let remaining = due.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
             let Some(shared) = shared.upgrade() else { return };
             let ping = shared.exchange::<_, IgnoredAny>(PING, &());
             pin_mut!(ping);
-            match select(&mut over, ping).await {
+            match select(&mut stop_rx, ping).await {
                 Either::Right((Ok(_), _)) => {}
                 // The connection is still usable after each of these.
-                Either::Right((Err(Error::Refused { .. }), _)) => {}
+                Either::Right((Err(Error::Rejected { .. }), _)) => {}
                 Either::Right((
                     Err(Error::Client(ClientError::BadReply(_) | ClientError::Timeout { .. })),
                     _,
@@ -352,9 +352,9 @@ async fn keep_alive(shared: Weak<Shared>, every: Duration, mut over: oneshot::Re
                 Either::Right((Err(_), _)) | Either::Left(_) => return,
             }
         } else {
-            let sleep = rt::sleep(left);
+            let sleep = rt::sleep(remaining);
             pin_mut!(sleep);
-            if let Either::Left(_) = select(&mut over, sleep).await {
+            if let Either::Left(_) = select(&mut stop_rx, sleep).await {
                 return;
             }
         }

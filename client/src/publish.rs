@@ -3,7 +3,7 @@
 use crate::client::Client;
 use crate::error::Error;
 use crate::line::Line;
-use hubbub_shared::names::channel_str;
+use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::reply::PublishedReply;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -40,8 +40,8 @@ pub struct PublishBuilder<'a> {
 
 impl<'a> PublishBuilder<'a> {
     pub(crate) fn new(client: &'a Client, channel: &str, data: impl Serialize) -> Self {
-        let line = channel_str(channel)
-            .map_err(Error::Refused)
+        let line = validate_channel_name(channel)
+            .map_err(Error::Rejected)
             .and_then(|channel| Line::publish(channel, client.next_key(channel), data));
         PublishBuilder { client, line, headers: BTreeMap::new() }
     }
@@ -53,31 +53,31 @@ impl<'a> PublishBuilder<'a> {
     }
 
     /// Names the channel for replies.
-    pub fn reply(mut self, channel: &str) -> Self {
-        self.line = self.line.and_then(|line| Ok(line.text("reply", channel_str(channel)?)));
+    pub fn reply_to(mut self, channel: &str) -> Self {
+        self.line = self.line.and_then(|line| Ok(line.text("reply", validate_channel_name(channel)?)));
         self
     }
 
     /// Publishes, and waits for the hub's reply: the message's `seq`, and the number of subscribers.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the hub refuses the message; `storage` is retried until the command timeout. After [`Error::Timeout`] and [`Error::Disconnected`] it
+    /// [`Error::Rejected`] if the hub refuses the message; `storage` is retried until the command timeout. After [`Error::Timeout`] and [`Error::Disconnected`] it
     /// may have been published or not.
     pub async fn send(self) -> Result<PublishedReply, Error> {
         let (client, line) = self.finish()?;
-        client.asked("publish", line).await
+        client.call("publish", line).await
     }
 
     /// Publishes without waiting for the hub's reply, only for room in the write buffer. A refusal arrives as
-    /// [`crate::Event::Refused`] and is returned by the next [`Client::flush`]. If the connection is lost, the next one
+    /// [`crate::Event::Rejected`] and is returned by the next [`Client::flush`]. If the connection is lost, the next one
     /// repeats what the hub may not have. A client that does not reconnect learns from `flush` that messages may be lost.
     ///
     /// # Errors
-    /// [`Error::Timeout`] if there is no connection or no room within the command timeout; [`Error::Refused`] if
+    /// [`Error::Timeout`] if there is no connection or no room within the command timeout; [`Error::Rejected`] if
     /// the message is invalid or too long.
-    pub async fn forget(self) -> Result<(), Error> {
+    pub async fn send_unacked(self) -> Result<(), Error> {
         let (client, line) = self.finish()?;
-        client.send_unanswered(line.finish(None)).await
+        client.send_unacked(line.finish(None)).await
     }
 
     fn finish(self) -> Result<(&'a Client, Line), Error> {

@@ -3,7 +3,7 @@
 //! the lock.
 
 use futures::Stream;
-use hubbub_shared::Refusal;
+use hubbub_shared::ProtocolError;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -17,7 +17,7 @@ const BATCH_ITEMS: usize = 256;
 const BATCH_BYTES: usize = 1 << 20;
 
 /// An item of a queue.
-pub(crate) trait Item {
+pub(crate) trait QueueItem {
     /// Roughly how many bytes it holds. Marks that must never be lost count nothing.
     fn cost(&self) -> usize;
 }
@@ -36,11 +36,11 @@ struct State<T> {
     bytes: usize,
     waker: Option<Waker>,
     /// Who waits for room.
-    wants_room: Option<Waker>,
+    producer_waker: Option<Waker>,
     /// No more items will come. The reader gets the remaining ones, and then the end.
     ended: bool,
     /// The refusal that ended the queue.
-    refusal: Option<Refusal>,
+    error: Option<ProtocolError>,
     /// The reader is gone.
     abandoned: bool,
 }
@@ -53,14 +53,14 @@ pub(crate) struct Receiver<T> {
 }
 
 /// Creates a queue for at most this many items and bytes.
-pub(crate) fn queue<T: Item>(max_items: usize, max_bytes: usize) -> (Arc<Queue<T>>, Receiver<T>) {
+pub(crate) fn queue<T: QueueItem>(max_items: usize, max_bytes: usize) -> (Arc<Queue<T>>, Receiver<T>) {
     let (items, bytes, ended, abandoned) = (VecDeque::new(), 0, false, false);
-    let state = State { items, bytes, waker: None, wants_room: None, ended, refusal: None, abandoned };
+    let state = State { items, bytes, waker: None, producer_waker: None, ended, error: None, abandoned };
     let queue = Arc::new(Queue { state: Mutex::new(state), max_items, max_bytes });
     (queue.clone(), Receiver { queue, batch: VecDeque::new() })
 }
 
-impl<T: Item> Queue<T> {
+impl<T: QueueItem> Queue<T> {
     /// Adds an item, or returns it if the queue is full.
     pub(crate) fn push(&self, item: T) -> Result<(), T> {
         let mut state = self.state.lock();
@@ -78,7 +78,7 @@ impl<T: Item> Queue<T> {
     }
 
     /// Adds an item even if the queue is full. Returns whether it is full now: then wait for [`Self::room`].
-    pub(crate) fn push_anyway(&self, item: T) -> bool {
+    pub(crate) fn force_push(&self, item: T) -> bool {
         let mut state = self.state.lock();
         if state.ended || state.abandoned {
             return false;
@@ -90,41 +90,41 @@ impl<T: Item> Queue<T> {
         is_full
     }
 
-    fn is_full(&self, state: &State<T>, more: usize) -> bool {
-        state.items.len() >= self.max_items || state.bytes + more > self.max_bytes
+    fn is_full(&self, state: &State<T>, additional: usize) -> bool {
+        state.items.len() >= self.max_items || state.bytes + additional > self.max_bytes
     }
 
     /// Waits until the queue is not full, or nobody reads it any more. For one waiter.
-    pub(crate) async fn room(&self) {
-        let room = |cx: &mut Context<'_>| {
+    pub(crate) async fn wait_for_capacity(&self) {
+        let poll_capacity = |cx: &mut Context<'_>| {
             let mut state = self.state.lock();
             if state.ended || state.abandoned || !self.is_full(&state, 0) {
                 return Poll::Ready(());
             }
-            state.wants_room = Some(cx.waker().clone());
+            state.producer_waker = Some(cx.waker().clone());
             Poll::Pending
         };
-        poll_fn(room).await
+        poll_fn(poll_capacity).await
     }
 
     /// Changes the items in place, for marks that must be queued beyond the limits. Only items that cost nothing
     /// may be added or removed.
-    pub(crate) fn mark(&self, change: impl FnOnce(&mut VecDeque<T>)) {
+    pub(crate) fn edit_markers(&self, edit: impl FnOnce(&mut VecDeque<T>)) {
         let mut state = self.state.lock();
         if !state.ended && !state.abandoned {
-            change(&mut state.items);
+            edit(&mut state.items);
             wake(state);
         }
     }
 
     /// Ends the queue, because of a refusal or not. The reader still gets the remaining items.
-    pub(crate) fn end(&self, refusal: Option<&Refusal>) {
+    pub(crate) fn end(&self, error: Option<&ProtocolError>) {
         let mut state = self.state.lock();
         state.ended = true;
-        state.refusal = refusal.cloned();
-        let wants_room = state.wants_room.take();
+        state.error = error.cloned();
+        let producer_waker = state.producer_waker.take();
         wake(state);
-        wants_room.into_iter().for_each(Waker::wake);
+        producer_waker.into_iter().for_each(Waker::wake);
     }
 
     /// Whether the reader is gone.
@@ -142,7 +142,7 @@ fn wake<T>(mut state: parking_lot::MutexGuard<'_, State<T>>) {
     }
 }
 
-impl<T: Item + Unpin> Stream for Receiver<T> {
+impl<T: QueueItem + Unpin> Stream for Receiver<T> {
     type Item = T;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<T>> {
@@ -151,14 +151,14 @@ impl<T: Item + Unpin> Stream for Receiver<T> {
         }
         let this = &mut *self;
         let mut state = this.queue.state.lock();
-        let mut taken = 0;
-        while this.batch.len() < BATCH_ITEMS && taken < BATCH_BYTES {
+        let mut batch_bytes = 0;
+        while this.batch.len() < BATCH_ITEMS && batch_bytes < BATCH_BYTES {
             let Some(item) = state.items.pop_front() else { break };
-            taken += item.cost();
+            batch_bytes += item.cost();
             this.batch.push_back(item);
         }
-        state.bytes -= taken;
-        if let Some(waker) = state.wants_room.take() {
+        state.bytes -= batch_bytes;
+        if let Some(waker) = state.producer_waker.take() {
             waker.wake();
         }
         match this.batch.pop_front() {
@@ -179,8 +179,8 @@ impl<T> Receiver<T> {
     }
 
     /// Returns the refusal that ended the queue.
-    pub(crate) fn refusal(&self) -> Option<Refusal> {
-        self.queue.state.lock().refusal.clone()
+    pub(crate) fn error(&self) -> Option<ProtocolError> {
+        self.queue.state.lock().error.clone()
     }
 
     /// Takes all items.
@@ -197,12 +197,12 @@ impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         let mut state = self.queue.state.lock();
         state.abandoned = true;
-        let left = (std::mem::take(&mut state.items), state.waker.take());
-        let wants_room = state.wants_room.take();
+        let remaining = (std::mem::take(&mut state.items), state.waker.take());
+        let producer_waker = state.producer_waker.take();
         // Dropping the items may run other code, so it happens without the lock.
         drop(state);
-        drop(left);
-        wants_room.into_iter().for_each(Waker::wake);
+        drop(remaining);
+        producer_waker.into_iter().for_each(Waker::wake);
     }
 }
 
@@ -212,14 +212,14 @@ mod tests {
     use super::*;
     use futures::{FutureExt, StreamExt};
 
-    impl Item for Vec<u8> {
+    impl QueueItem for Vec<u8> {
         fn cost(&self) -> usize {
             self.len()
         }
     }
 
     #[test]
-    fn both_bounds_hold_and_room_comes_back() {
+    fn item_and_byte_limits_are_enforced() {
         let (queue, mut receiver) = queue::<Vec<u8>>(3, 10);
         assert!(queue.push(vec![0; 50]).is_ok(), "one item always fits");
         assert!(queue.push(vec![1]).is_err(), "the bytes are used up");
@@ -228,28 +228,28 @@ mod tests {
             assert!(queue.push(vec![n]).is_ok());
         }
         assert_eq!(queue.push(vec![4]), Err(vec![4]), "the items are used up");
-        queue.mark(|items| items.push_back(Vec::new()));
+        queue.edit_markers(|items| items.push_back(Vec::new()));
         queue.end(None);
         let rest: Vec<_> = receiver.collect().now_or_never().unwrap();
         assert_eq!(rest, [vec![1], vec![2], vec![3], vec![]]);
     }
 
     #[test]
-    fn who_may_lose_nothing_waits_for_room() {
+    fn lossless_producer_waits_for_capacity() {
         let (queue, mut receiver) = queue::<Vec<u8>>(2, 10);
-        assert!(!queue.push_anyway(vec![1]));
-        assert!(queue.room().now_or_never().is_some());
-        assert!(queue.push_anyway(vec![2]) && queue.push_anyway(vec![3]));
-        assert!(queue.room().now_or_never().is_none());
+        assert!(!queue.force_push(vec![1]));
+        assert!(queue.wait_for_capacity().now_or_never().is_some());
+        assert!(queue.force_push(vec![2]) && queue.force_push(vec![3]));
+        assert!(queue.wait_for_capacity().now_or_never().is_none());
         assert_eq!(receiver.next().now_or_never().unwrap().unwrap(), [1]);
-        assert!(queue.room().now_or_never().is_some());
-        assert!(queue.push_anyway(vec![0; 20]));
+        assert!(queue.wait_for_capacity().now_or_never().is_some());
+        assert!(queue.force_push(vec![0; 20]));
         drop(receiver);
-        assert!(queue.room().now_or_never().is_some(), "nobody reads it any more");
+        assert!(queue.wait_for_capacity().now_or_never().is_some(), "nobody reads it any more");
     }
 
     #[test]
-    fn a_reader_that_is_gone_costs_nothing() {
+    fn items_are_discarded_after_receiver_is_dropped() {
         let (queue, receiver) = queue::<Vec<u8>>(1, 10);
         drop(receiver);
         assert!(queue.is_abandoned());

@@ -8,17 +8,17 @@ use futures::{pin_mut, select_biased, FutureExt, StreamExt};
 use std::time::Duration;
 
 /// Runs attempts in order. The first success wins, and the others are dropped. After a failure the next attempt
-/// starts at once; after `patience` without a result it starts in parallel. A failure for which `final_one` returns
+/// starts at once; after `patience` without a result it starts in parallel. A failure for which `is_fatal` returns
 /// true ends the race.
 ///
 /// # Errors
 /// All failures in order of arrival. A final one is the last.
 pub(crate) async fn race<'a, A, T, E>(
     candidates: impl IntoIterator<Item = A>,
-    patience: Duration,
+    stagger: Duration,
     // Boxed, so that the compiler can prove that the future is `Send`.
     mut attempt: impl FnMut(A) -> BoxFuture<'a, Result<T, E>>,
-    final_one: impl Fn(&E) -> bool,
+    is_fatal: impl Fn(&E) -> bool,
 ) -> Result<T, Vec<E>> {
     let mut candidates = candidates.into_iter().peekable();
     let mut running = FuturesUnordered::new();
@@ -30,26 +30,26 @@ pub(crate) async fn race<'a, A, T, E>(
             return Err(failures);
         }
         let is_last = candidates.peek().is_none();
-        let waiting = async {
+        let next_start = async {
             match is_last {
                 true => pending().await,
-                false => rt::sleep(patience).await,
+                false => rt::sleep(stagger).await,
             }
         }
         .fuse();
-        pin_mut!(waiting);
+        pin_mut!(next_start);
         select_biased! {
-            ended = running.select_next_some() => match ended {
-                Ok(done) => return Ok(done),
-                Err(why) => {
-                    let is_final = final_one(&why);
-                    failures.push(why);
-                    if is_final {
+            result = running.select_next_some() => match result {
+                Ok(value) => return Ok(value),
+                Err(error) => {
+                    let should_stop = is_fatal(&error);
+                    failures.push(error);
+                    if should_stop {
                         return Err(failures);
                     }
                 }
             },
-            () = waiting => {}
+            () = next_start => {}
         }
     }
 }
@@ -63,10 +63,10 @@ mod tests {
     const LONG: Duration = Duration::from_secs(3600);
 
     /// `!x` fails, `?x` never ends, everything else succeeds.
-    fn raced(candidates: &str, patience: Duration) -> (Result<String, Vec<String>>, usize) {
-        let begun = RefCell::new(0);
+    fn run_race(candidates: &str, stagger: Duration) -> (Result<String, Vec<String>>, usize) {
+        let started = RefCell::new(0);
         let attempt = |word: &str| {
-            *begun.borrow_mut() += 1;
+            *started.borrow_mut() += 1;
             let word = word.to_owned();
             async move {
                 match word.as_bytes()[0] {
@@ -78,24 +78,24 @@ mod tests {
             .boxed()
         };
         let result =
-            block_on(race(candidates.split_whitespace(), patience, attempt, |why: &String| why == "!final"));
-        (result, begun.into_inner())
+            block_on(race(candidates.split_whitespace(), stagger, attempt, |error: &String| error == "!final"));
+        (result, started.into_inner())
     }
 
     #[test]
-    fn a_failure_starts_the_next_at_once() {
-        assert_eq!(raced("!a !b c d", LONG), (Ok("c".into()), 3));
-        assert_eq!(raced("!a !b", LONG), (Err(vec!["!a".into(), "!b".into()]), 2));
-        assert_eq!(raced("", LONG), (Err(vec![]), 0));
+    fn failure_starts_next_attempt_immediately() {
+        assert_eq!(run_race("!a !b c d", LONG), (Ok("c".into()), 3));
+        assert_eq!(run_race("!a !b", LONG), (Err(vec!["!a".into(), "!b".into()]), 2));
+        assert_eq!(run_race("", LONG), (Err(vec![]), 0));
     }
 
     #[test]
-    fn a_silent_attempt_does_not_block_the_next() {
-        assert_eq!(raced("?a ?b !c d", Duration::from_millis(1)), (Ok("d".into()), 4));
+    fn stalled_attempt_does_not_block_next() {
+        assert_eq!(run_race("?a ?b !c d", Duration::from_millis(1)), (Ok("d".into()), 4));
     }
 
     #[test]
-    fn a_final_failure_ends_it() {
-        assert_eq!(raced("!a !final c", LONG), (Err(vec!["!a".into(), "!final".into()]), 2));
+    fn fatal_error_ends_race() {
+        assert_eq!(run_race("!a !final c", LONG), (Err(vec!["!a".into(), "!final".into()]), 2));
     }
 }

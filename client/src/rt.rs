@@ -6,9 +6,9 @@ use std::io;
 use std::time::Duration;
 
 pub(crate) use async_std::net::TcpStream;
-pub(crate) use async_std::task::{sleep, spawn, spawn_blocking as unblock, yield_now, JoinHandle};
+pub(crate) use async_std::task::{sleep, spawn, spawn_blocking, yield_now, JoinHandle};
 
-/// Connects to `HOST:PORT`, trying all addresses of the host. Small writes are sent at once, because they are
+/// Connects to `HOST:DEFAULT_PORT`, trying all addresses of the host. Small writes are sent at once, because they are
 /// already collected before they reach the socket.
 pub(crate) async fn connect(addr: &str) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(addr).await?;
@@ -17,6 +17,6 @@ pub(crate) async fn connect(addr: &str) -> io::Result<TcpStream> {
 }
 
 /// The result of a future, or `None` after the timeout.
-pub(crate) async fn within<F: Future>(limit: Duration, future: F) -> Option<F::Output> {
-    async_std::future::timeout(limit, future).await.ok()
+pub(crate) async fn timeout<F: Future>(duration: Duration, future: F) -> Option<F::Output> {
+    async_std::future::timeout(duration, future).await.ok()
 }

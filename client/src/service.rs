@@ -3,10 +3,10 @@
 use crate::client::Client;
 use crate::error::Error;
 use crate::line::{self, Line};
-use crate::queue::{Item, Receiver};
+use crate::queue::{QueueItem, Receiver};
 use futures::Stream;
 use hubbub_shared::event::Request;
-use hubbub_shared::Refusal;
+use hubbub_shared::ProtocolError;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::pin::Pin;
@@ -17,7 +17,7 @@ use std::task::{Context, Poll};
 pub(crate) const MAX_REQUESTS: usize = 1_000;
 pub(crate) const MAX_BYTES: usize = 16 << 20;
 
-impl Item for Request {
+impl QueueItem for Request {
     fn cost(&self) -> usize {
         256 + self.data.get().len()
     }
@@ -53,8 +53,8 @@ pub struct Requests {
 impl Requests {
     /// Returns the refusal with which the hub ended the service: a right or the login was revoked, or it could not be
     /// restored after a reconnect. `None` while it is active, and if it ended for another reason.
-    pub fn refusal(&self) -> Option<Refusal> {
-        self.receiver.refusal()
+    pub fn error(&self) -> Option<ProtocolError> {
+        self.receiver.error()
     }
 
     /// Withdraws the service, and waits until the hub has processed that. Requests that were not taken are answered
@@ -101,12 +101,12 @@ pub struct IncomingRequest {
     pub data: Box<RawValue>,
     /// The id of the request.
     pub request_id: String,
-    owed: Owed,
+    responder: Responder,
 }
 
 /// A reply that must still be sent.
 #[derive(Debug)]
-struct Owed {
+struct Responder {
     client: Client,
     /// Empty after the reply.
     request_id: String,
@@ -115,8 +115,8 @@ struct Owed {
 impl IncomingRequest {
     fn new(request: Request, client: &Client) -> Self {
         let Request { request_id, service, from, data } = request;
-        let owed = Owed { client: client.clone(), request_id: request_id.clone() };
-        IncomingRequest { service, from, data, request_id, owed }
+        let responder = Responder { client: client.clone(), request_id: request_id.clone() };
+        IncomingRequest { service, from, data, request_id, responder }
     }
 
     /// Replies, and waits for the hub to confirm that the reply was in time.
@@ -126,7 +126,7 @@ impl IncomingRequest {
     /// that it came on is gone.
     pub async fn respond(self, data: impl Serialize) -> Result<(), Error> {
         let line = Line::new("respond").text("request_id", &self.request_id).value("data", data)?;
-        self.owed.give(line).await
+        self.responder.send(line).await
     }
 
     /// Replies with an error.
@@ -135,24 +135,24 @@ impl IncomingRequest {
     /// As for [`Self::respond`].
     pub async fn fail(self, error: &str) -> Result<(), Error> {
         let line = Line::new("respond").text("request_id", &self.request_id).text("error", error);
-        self.owed.give(line).await
+        self.responder.send(line).await
     }
 }
 
-impl Owed {
-    async fn give(mut self, line: Line) -> Result<(), Error> {
+impl Responder {
+    async fn send(mut self, line: Line) -> Result<(), Error> {
         let client = self.client.clone();
         // From here on the hub has the reply, or the connection that the request came on is gone.
         self.request_id.clear();
-        client.ask("respond", line).await.map(drop)
+        client.call_raw("respond", line).await.map(drop)
     }
 }
 
-impl Drop for Owed {
+impl Drop for Responder {
     fn drop(&mut self) {
         if !self.request_id.is_empty() {
-            let why = "the provider dropped the request";
-            self.client.send_now(|session| line::respond_error(&self.request_id, why, session.next_id()));
+            let reason = "the provider dropped the request";
+            self.client.send_now(|session| line::respond_error(&self.request_id, reason, session.next_id()));
         }
     }
 }

@@ -4,90 +4,90 @@
 
 mod retry;
 
-pub(crate) use retry::Repeat;
+pub(crate) use retry::Resend;
 
-use crate::addresses::Known;
+use crate::addresses::ClusterAddrs;
 use crate::error::Error;
 use crate::events::{self, Event};
 use crate::line::{self, Line};
 use crate::login::Login;
-use crate::outgoing::checkpoint;
+use crate::outgoing::parse_checkpoint;
 use crate::queue::{Queue, Receiver};
-use crate::routes::{Id, Routes};
+use crate::routes::{SubscriptionId, Router};
 use futures::channel::oneshot;
 use hubbub_shared::cursor::Cursor;
 use hubbub_shared::event::{self, Closing, Incoming, Notice, Request};
 use hubbub_shared::reply::{HelloReply, SubscribedReply};
-use hubbub_shared::{Code, Refusal};
+use hubbub_shared::{Code, ProtocolError};
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// The reply to a command.
-pub(crate) type Answer = Result<Box<RawValue>, Error>;
+pub(crate) type ReplyResult = Result<Box<RawValue>, Error>;
 
 #[derive(Debug)]
 pub(crate) struct Session {
-    pub(crate) routes: Routes,
+    pub(crate) router: Router,
     hello: HelloReply,
     /// The address of the current connection.
     addr: String,
     /// The local and the peer address of its socket.
     pub(crate) socket_addrs: Option<(SocketAddr, SocketAddr)>,
     /// The server of the previous connection, and its run.
-    before: String,
-    before_origin: String,
+    previous_server: String,
+    previous_origin: String,
     /// Whether the client wants its own messages.
     echo: bool,
     /// Other addresses of the cluster.
-    pub(crate) known: Known,
+    pub(crate) cluster_addrs: ClusterAddrs,
     /// Whether the user chose the name, so that it must be restored.
-    named: bool,
+    has_explicit_name: bool,
     /// Whether publishes have keys, and are kept until the hub has them.
-    pub(crate) keeps_publishes: bool,
+    pub(crate) resends_publishes: bool,
     /// What to log in with on a new connection.
     pub(crate) login: Option<Login>,
     /// The `id` of the last command. `hello` has 0.
     last_id: u64,
-    pending: HashMap<u64, Pending>,
+    pending: HashMap<u64, PendingCommand>,
     services: BTreeMap<String, Service>,
     listeners: Vec<Arc<Queue<Event>>>,
     /// The first event stream, which contains the events since connecting.
-    first: Option<Receiver<Event>>,
+    first_event_stream: Option<Receiver<Event>>,
     /// How many commands that restore the state are still unanswered.
-    restoring: usize,
+    pending_restores: usize,
     ended: bool,
     /// The first refusal of something whose sender did not wait, until the next flush.
-    refused: Option<Refusal>,
+    unacked_error: Option<ProtocolError>,
     /// The client has sent `close`, so the end of this connection is no loss.
-    pub(crate) leaving: bool,
+    pub(crate) is_closing: bool,
 }
 
 #[derive(Debug)]
-struct Pending {
-    to: Option<oneshot::Sender<Answer>>,
-    about: About,
+struct PendingCommand {
+    reply_tx: Option<oneshot::Sender<ReplyResult>>,
+    kind: CommandKind,
     /// Whether it restores the client's state on a new connection.
-    restores: bool,
+    is_restore: bool,
     /// What to send again after a `storage` refusal or a lost connection.
-    repeat: Option<Repeat>,
+    resend: Option<Resend>,
 }
 
 /// What the session must do when a reply arrives.
 #[derive(Debug, Clone)]
-pub(crate) enum About {
+pub(crate) enum CommandKind {
     /// Nothing.
     Other,
     /// Confirm a subscription, or end it.
-    Subscribe(Id),
+    Subscribe(SubscriptionId),
     /// Confirm a service, or end it.
     Serve(String),
 }
 
 #[derive(Debug)]
 struct Service {
-    about: String,
+    description: String,
     queue: Arc<Queue<Request>>,
 }
 
@@ -99,42 +99,42 @@ pub(crate) struct Effects {
     /// All subscriptions and services are restored.
     pub(crate) restored: bool,
     /// How many lines without acknowledgement the hub has, if it told.
-    pub(crate) passed: Option<u64>,
+    pub(crate) checkpoint: Option<u64>,
     /// The hub's closing event.
     pub(crate) closing: Option<Closing>,
     /// The hub has refused a command with `storage`, which is to be retried.
-    pub(crate) retries: bool,
+    pub(crate) needs_retry: bool,
     /// The `storage` refusal of a publish without acknowledgement.
-    pub(crate) unidentified: Option<Refusal>,
+    pub(crate) unacked_storage_error: Option<ProtocolError>,
     /// Bytes of adopted publishes that have ended.
-    pub(crate) released: usize,
+    pub(crate) released_bytes: usize,
 }
 
 impl Session {
     /// The session of a new client, from the reply to its first `hello`.
-    pub(crate) fn new(hello: HelloReply, named: bool, echo: bool) -> Self {
-        let (listener, first) = events::listener();
+    pub(crate) fn new(hello: HelloReply, has_explicit_name: bool, echo: bool) -> Self {
+        let (listener, first_event_stream) = events::event_queue();
         Session {
-            routes: Routes::new(echo),
-            before: hello.server.clone(),
-            before_origin: String::new(),
+            router: Router::new(echo),
+            previous_server: hello.server.clone(),
+            previous_origin: String::new(),
             echo,
             hello,
             addr: String::new(),
             socket_addrs: None,
-            known: Known::default(),
-            named,
-            keeps_publishes: false,
+            cluster_addrs: ClusterAddrs::default(),
+            has_explicit_name,
+            resends_publishes: false,
             login: None,
             last_id: 0,
             pending: HashMap::new(),
             services: BTreeMap::new(),
             listeners: vec![listener],
-            first: Some(first),
-            restoring: 0,
+            first_event_stream: Some(first_event_stream),
+            pending_restores: 0,
             ended: false,
-            refused: None,
-            leaving: false,
+            unacked_error: None,
+            is_closing: false,
         }
     }
 
@@ -149,19 +149,19 @@ impl Session {
     }
 
     /// The name to ask for on a new connection.
-    pub(crate) fn wanted_name(&self) -> Option<&str> {
-        self.named.then_some(self.hello.name.as_str())
+    pub(crate) fn requested_name(&self) -> Option<&str> {
+        self.has_explicit_name.then_some(self.hello.name.as_str())
     }
 
     /// The client has a new name.
     pub(crate) fn rename(&mut self, name: String) {
         self.hello.name = name;
-        self.named = true;
+        self.has_explicit_name = true;
     }
 
     /// The client has logged in, and does so again on a new connection. The operator token ends with the server, so a login
     /// without an account does not last.
-    pub(crate) fn logged_in(&mut self, hello: HelloReply, login: Login) {
+    pub(crate) fn on_login(&mut self, hello: HelloReply, login: Login) {
         self.login = Some(login).filter(|_| hello.account.is_some());
         self.hello = hello;
     }
@@ -173,41 +173,41 @@ impl Session {
     }
 
     /// Registers the receiver of a reply. Call it when the command is sent.
-    pub(crate) fn expect(
+    pub(crate) fn add_pending(
         &mut self,
         id: u64,
-        to: oneshot::Sender<Answer>,
-        about: About,
-        repeat: Option<Repeat>,
+        reply_tx: oneshot::Sender<ReplyResult>,
+        kind: CommandKind,
+        resend: Option<Resend>,
     ) {
-        self.pending.insert(id, Pending { to: Some(to), about, restores: false, repeat });
+        self.pending.insert(id, PendingCommand { reply_tx: Some(reply_tx), kind, is_restore: false, resend });
     }
 
     /// Removes the receiver of a reply. A command that was answered early stays.
-    pub(crate) fn forget(&mut self, id: u64) {
-        if self.pending.get(&id).is_some_and(|pending| pending.to.is_some()) {
+    pub(crate) fn cancel_pending(&mut self, id: u64) {
+        if self.pending.get(&id).is_some_and(|pending| pending.reply_tx.is_some()) {
             self.pending.remove(&id);
         }
     }
 
     /// Adds a service. Returns false if this client already offers it.
-    pub(crate) fn serve(&mut self, service: &str, about: &str, queue: Arc<Queue<Request>>) -> bool {
-        let free = !self.services.contains_key(service);
-        if free {
-            self.services.insert(service.to_owned(), Service { about: about.to_owned(), queue });
+    pub(crate) fn serve(&mut self, service: &str, description: &str, queue: Arc<Queue<Request>>) -> bool {
+        let is_new = !self.services.contains_key(service);
+        if is_new {
+            self.services.insert(service.to_owned(), Service { description: description.to_owned(), queue });
         }
-        free
+        is_new
     }
 
     /// Removes a service. Returns false if this client did not offer it.
-    pub(crate) fn unserve(&mut self, service: &str, refusal: Option<&Refusal>) -> bool {
-        self.services.remove(service).map(|service| service.queue.end(refusal)).is_some()
+    pub(crate) fn unserve(&mut self, service: &str, error: Option<&ProtocolError>) -> bool {
+        self.services.remove(service).map(|service| service.queue.end(error)).is_some()
     }
 
     /// A new event stream. The first has the events since connecting, later ones only new events.
-    pub(crate) fn listen(&mut self) -> Receiver<Event> {
-        self.first.take().unwrap_or_else(|| {
-            let (listener, receiver) = events::listener();
+    pub(crate) fn event_stream(&mut self) -> Receiver<Event> {
+        self.first_event_stream.take().unwrap_or_else(|| {
+            let (listener, receiver) = events::event_queue();
             match self.ended {
                 true => listener.end(None),
                 false => self.listeners.push(listener),
@@ -217,7 +217,7 @@ impl Session {
     }
 
     /// Sends an event to all event streams.
-    pub(crate) fn tell(&mut self, event: Event) {
+    pub(crate) fn emit(&mut self, event: Event) {
         self.listeners.retain(|listener| !listener.is_abandoned());
         for listener in &self.listeners {
             events::push(listener, event.clone());
@@ -225,8 +225,8 @@ impl Session {
     }
 
     /// The first refusal, since the last call, of something whose sender did not wait.
-    pub(crate) fn take_refused(&mut self) -> Option<Refusal> {
-        self.refused.take()
+    pub(crate) fn take_unacked_error(&mut self) -> Option<ProtocolError> {
+        self.unacked_error.take()
     }
 
     /// Handles an event or a reply from the hub.
@@ -234,27 +234,27 @@ impl Session {
         match incoming {
             Incoming::Event(event::Event::Message(message)) => {
                 // Somebody has to do a job, whoever published it.
-                if !self.echo && message.delivery.is_none() && self.is_own_again(&message) {
+                if !self.echo && message.delivery.is_none() && self.is_own_replayed(&message) {
                     return;
                 }
-                if let Some(gap) = self.routes.deliver(message) {
-                    self.tell(Event::Gap(gap));
+                if let Some(gap) = self.router.deliver(message) {
+                    self.emit(Event::Gap(gap));
                 }
-                if let Some(id) = self.routes.began() {
-                    self.began(id);
+                if let Some(id) = self.router.take_replay_started() {
+                    self.on_replay_started(id);
                 }
             }
-            Incoming::Reply { re, result } => self.answered(re.as_deref(), result, effects),
-            Incoming::Event(event::Event::Direct(direct)) => self.tell(Event::Direct(direct)),
-            Incoming::Event(event::Event::Request(request)) => self.requested(request, &mut effects.lines),
+            Incoming::Reply { re, result } => self.handle_reply(re.as_deref(), result, effects),
+            Incoming::Event(event::Event::Direct(direct)) => self.emit(Event::Direct(direct)),
+            Incoming::Event(event::Event::Request(request)) => self.handle_request(request, &mut effects.lines),
             Incoming::Event(event::Event::Notice(notice)) => {
-                self.tell(Event::Notice(notice.clone()));
+                self.emit(Event::Notice(notice.clone()));
                 if notice.code == "access" {
                     self.revoke(notice, &mut effects.lines);
                 }
             }
             Incoming::Event(event::Event::Closing(closing)) => {
-                self.tell(Event::Closing(closing.clone()));
+                self.emit(Event::Closing(closing.clone()));
                 effects.closing = Some(closing);
             }
             // Any byte answers a heartbeat, and the hub ignores blank lines.
@@ -267,174 +267,174 @@ impl Session {
 
     /// Ends the subscription or the service that an `access` notice names.
     fn revoke(&mut self, notice: Notice, lines: &mut Vec<u8>) {
-        let refusal = Refusal::new(Code::NotAllowed, notice.message);
+        let error = ProtocolError::new(Code::NotAllowed, notice.message);
         if let Some(channel) = &notice.channel {
-            let unused = self.routes.close(channel, &refusal);
+            let unused = self.router.revoke(channel, &error);
             if !unused.is_empty() {
                 lines.extend(line::unsubscribe(&unused, self.next_id()));
             }
         }
         if let Some(service) = &notice.service {
-            self.unserve(service, Some(&refusal));
+            self.unserve(service, Some(&error));
         }
     }
 
     /// Whether this client has published a message. The hub does not send it back unless it replays, for a subscription
     /// that is not confirmed yet. Any other message under its name comes from another connection that uses it.
-    fn is_own_again(&self, message: &event::Message) -> bool {
+    fn is_own_replayed(&self, message: &event::Message) -> bool {
         message.from == self.hello.name
             && (message.origin == self.hello.origin
-                || message.origin == self.before_origin
+                || message.origin == self.previous_origin
                 || message.id.is_some_and(|id| id.position().is_some()))
-            && self.pending.values().any(|pending| matches!(pending.about, About::Subscribe(_)))
+            && self.pending.values().any(|pending| matches!(pending.kind, CommandKind::Subscribe(_)))
     }
 
     /// A subscription has got its first message from the past. The reply comes after the last one, and somebody must read
     /// them before: so the caller gets the subscription now.
-    fn began(&mut self, id: Id) {
-        let is_it = |pending: &&mut Pending| matches!(pending.about, About::Subscribe(other) if other == id);
-        let waiting = self.pending.values_mut().find(is_it).and_then(|pending| pending.to.take());
-        if let Some(to) = waiting {
-            drop(to.send(Ok(RawValue::NULL.to_owned())));
+    fn on_replay_started(&mut self, id: SubscriptionId) {
+        let is_match = |pending: &&mut PendingCommand| matches!(pending.kind, CommandKind::Subscribe(other) if other == id);
+        let reply_tx = self.pending.values_mut().find(is_match).and_then(|pending| pending.reply_tx.take());
+        if let Some(reply_tx) = reply_tx {
+            drop(reply_tx.send(Ok(RawValue::NULL.to_owned())));
         }
     }
 
-    fn answered(
+    fn handle_reply(
         &mut self,
         re: Option<&RawValue>,
-        result: Result<Box<RawValue>, Refusal>,
+        result: Result<Box<RawValue>, ProtocolError>,
         effects: &mut Effects,
     ) {
         let Some(re) = re.filter(|re| re.get() != "null") else {
             match result {
-                Err(refusal) if refusal.code == Code::Storage && self.keeps_publishes => {
-                    effects.retries = true;
-                    effects.unidentified.get_or_insert(refusal);
+                Err(error) if error.code == Code::Storage && self.resends_publishes => {
+                    effects.needs_retry = true;
+                    effects.unacked_storage_error.get_or_insert(error);
                 }
-                Err(refusal) => self.report(refusal),
+                Err(error) => self.report(error),
                 Ok(_) => {}
             }
             return;
         };
         let Ok(id) = re.get().parse::<u64>() else {
-            effects.passed = checkpoint(re.get()).or(effects.passed);
+            effects.checkpoint = parse_checkpoint(re.get()).or(effects.checkpoint);
             return;
         };
         // If nobody waits for it, it arrived after its timeout.
         let Some(mut pending) = self.pending.remove(&id) else { return };
-        if let (Some(repeat), Err(refusal)) = (&mut pending.repeat, &result) {
-            let retries = refusal.code == Code::Storage && repeat.retry_after(refusal);
+        if let (Some(resend), Err(error)) = (&mut pending.resend, &result) {
+            let should_retry = error.code == Code::Storage && resend.record_failure(error);
             // A draining hub did nothing, and is about to close the connection.
-            if retries || refusal.code == Code::Draining && repeat.survives_disconnect {
-                effects.retries |= retries;
+            if should_retry || error.code == Code::Draining && resend.survives_disconnect {
+                effects.needs_retry |= should_retry;
                 self.pending.insert(id, pending);
                 return;
             }
         }
-        if let Some(bytes @ 1..) = pending.repeat.as_ref().map(Repeat::detached_bytes) {
-            effects.released += bytes;
-            return result.map_or_else(|refusal| self.report(refusal), drop);
+        if let Some(bytes @ 1..) = pending.resend.as_ref().map(Resend::adopted_bytes) {
+            effects.released_bytes += bytes;
+            return result.map_or_else(|error| self.report(error), drop);
         }
-        match (&pending.about, &result) {
-            (About::Other, _) => {}
-            (About::Subscribe(id), Ok(ok)) => self.routes.confirm(*id, start(ok)),
-            (About::Subscribe(id), Err(refusal)) => self.unsubscribe(*id, Some(refusal), &mut effects.lines),
-            (About::Serve(_), Ok(_)) => {}
-            (About::Serve(service), Err(refusal)) => drop(self.unserve(service, Some(refusal))),
+        match (&pending.kind, &result) {
+            (CommandKind::Other, _) => {}
+            (CommandKind::Subscribe(id), Ok(ok)) => self.router.confirm(*id, start_cursor(ok)),
+            (CommandKind::Subscribe(id), Err(error)) => self.unsubscribe(*id, Some(error), &mut effects.lines),
+            (CommandKind::Serve(_), Ok(_)) => {}
+            (CommandKind::Serve(service), Err(error)) => drop(self.unserve(service, Some(error))),
         }
-        match pending.to {
-            Some(to) => drop(to.send(result.map_err(Error::Refused))),
+        match pending.reply_tx {
+            Some(reply_tx) => drop(reply_tx.send(result.map_err(Error::Rejected))),
             None => {
-                if let Err(refusal) = result {
-                    self.tell(Event::Refused(refusal));
+                if let Err(error) = result {
+                    self.emit(Event::Rejected(error));
                 }
-                if pending.restores {
-                    self.restoring -= 1;
-                    effects.restored |= self.restoring == 0;
+                if pending.is_restore {
+                    self.pending_restores -= 1;
+                    effects.restored |= self.pending_restores == 0;
                 }
             }
         }
     }
 
-    fn requested(&mut self, request: Request, lines: &mut Vec<u8>) {
-        let (request, why) = match self.services.get(&request.service) {
+    fn handle_request(&mut self, request: Request, lines: &mut Vec<u8>) {
+        let (request, reason) = match self.services.get(&request.service) {
             None => (request, "this client no longer offers that service"),
             Some(service) => match service.queue.push(request) {
                 Ok(()) => return,
                 Err(request) => (request, "this client has too many requests waiting already"),
             },
         };
-        lines.extend(line::respond_error(&request.request_id, why, self.next_id()));
+        lines.extend(line::respond_error(&request.request_id, reason, self.next_id()));
     }
 
     /// Ends a subscription here. Also unsubscribes from those patterns at the hub that no other subscription has.
-    pub(crate) fn unsubscribe(&mut self, id: Id, refusal: Option<&Refusal>, lines: &mut Vec<u8>) {
-        let gone = self.routes.remove(id, refusal);
-        if !gone.is_empty() {
-            lines.extend(line::unsubscribe(&gone, self.next_id()));
+    pub(crate) fn unsubscribe(&mut self, id: SubscriptionId, error: Option<&ProtocolError>, lines: &mut Vec<u8>) {
+        let unused = self.router.remove(id, error);
+        if !unused.is_empty() {
+            lines.extend(line::unsubscribe(&unused, self.next_id()));
         }
     }
 
     /// The connection is lost. Pending commands fail, except those that the next connection repeats.
-    pub(crate) fn lost(&mut self, why: &str) {
-        let survives = |pending: &Pending| pending.repeat.as_ref().is_some_and(|it| it.survives_disconnect);
+    pub(crate) fn on_disconnected(&mut self, reason: &str) {
+        let survives = |pending: &PendingCommand| pending.resend.as_ref().is_some_and(|resend| resend.survives_disconnect);
         for (_, pending) in self.pending.extract_if(|_, pending| !survives(pending)) {
-            if let Some(to) = pending.to {
-                drop(to.send(Err(Error::disconnected(why))));
+            if let Some(reply_tx) = pending.reply_tx {
+                drop(reply_tx.send(Err(Error::disconnected(reason))));
             }
         }
-        self.restoring = 0;
-        self.routes.lost(!self.leaving);
-        if !self.leaving {
-            self.tell(Event::Disconnected { why: why.to_owned() });
+        self.pending_restores = 0;
+        self.router.on_disconnected(!self.is_closing);
+        if !self.is_closing {
+            self.emit(Event::Disconnected { reason: reason.to_owned() });
         }
     }
 
     /// There is a new connection. Writes the lines that restore the client's state, and returns whether there are
     /// none.
     pub(crate) fn restore(&mut self, hello: HelloReply, addr: &str, lines: &mut Vec<u8>) -> bool {
-        if let Some(wanted) = self.wanted_name().filter(|wanted| *wanted != hello.name) {
-            let message = format!("{wanted} is taken on this server; the name is {} now", hello.name);
-            self.named = false;
-            self.tell(Event::Notice(Notice { code: "rename".into(), message, channel: None, service: None }));
+        if let Some(requested) = self.requested_name().filter(|requested| *requested != hello.name) {
+            let message = format!("{requested} is taken on this server; the name is {} now", hello.name);
+            self.has_explicit_name = false;
+            self.emit(Event::Notice(Notice { code: "rename".into(), message, channel: None, service: None }));
         }
-        self.known.remember(&hello.servers);
+        self.cluster_addrs.update(&hello.servers);
         self.addr = addr.to_owned();
-        let before = std::mem::replace(&mut self.hello, hello);
-        (self.before, self.before_origin) = (before.server, before.origin);
+        let previous = std::mem::replace(&mut self.hello, hello);
+        (self.previous_server, self.previous_origin) = (previous.server, previous.origin);
         let mut id = self.last_id;
-        let mut expect = |about| {
+        let mut add_restore = |kind| {
             id += 1;
-            self.pending.insert(id, Pending { to: None, about, restores: true, repeat: None });
+            self.pending.insert(id, PendingCommand { reply_tx: None, kind, is_restore: true, resend: None });
             id
         };
-        for (sub, patterns, member, since) in self.routes.all() {
-            let line = Line::subscribe(patterns, member, since);
-            lines.extend(line.finish(Some(expect(About::Subscribe(sub)))));
+        for (sub, patterns, membership, since) in self.router.restore_args() {
+            let line = Line::subscribe(patterns, membership, since);
+            lines.extend(line.finish(Some(add_restore(CommandKind::Subscribe(sub)))));
         }
         for (name, service) in &self.services {
-            lines.extend(Line::serve(name, &service.about).finish(Some(expect(About::Serve(name.clone())))));
+            lines.extend(Line::serve(name, &service.description).finish(Some(add_restore(CommandKind::Serve(name.clone())))));
         }
-        self.restoring = (id - self.last_id) as usize;
+        self.pending_restores = (id - self.last_id) as usize;
         self.last_id = id;
-        self.restoring == 0
+        self.pending_restores == 0
     }
 
     /// Everything is restored.
-    pub(crate) fn reconnected(&mut self) {
-        self.routes.restored();
+    pub(crate) fn on_reconnected(&mut self) {
+        self.router.on_restored();
         let (name, server) = (self.hello.name.clone(), self.hello.server.clone());
-        let (addr, before) = (self.addr.clone(), self.before.clone());
-        self.tell(Event::Reconnected { name, server, addr, before });
+        let (addr, before) = (self.addr.clone(), self.previous_server.clone());
+        self.emit(Event::Reconnected { name, server, addr, previous_server: before });
     }
 
     /// The client is closed for good. All streams end, with the refusal if the hub has refused its login.
-    pub(crate) fn end(&mut self, refusal: Option<&Refusal>) {
+    pub(crate) fn end(&mut self, error: Option<&ProtocolError>) {
         self.ended = true;
         self.pending.clear();
-        self.routes.end(refusal);
+        self.router.end(error);
         for (_, service) in std::mem::take(&mut self.services) {
-            service.queue.end(refusal);
+            service.queue.end(error);
         }
         for listener in self.listeners.drain(..) {
             listener.end(None);
@@ -443,9 +443,9 @@ impl Session {
 }
 
 /// Where a subscription starts, from the reply to `subscribe`.
-pub(crate) fn start(reply: &RawValue) -> Option<Cursor> {
+pub(crate) fn start_cursor(reply: &RawValue) -> Option<Cursor> {
     let SubscribedReply { id, position, .. } = serde_json::from_str(reply.get()).ok()?;
-    Some(Cursor { id: id?, position: position.map(|id| id.place) })
+    Some(Cursor { id: id?, position: position.map(|id| id.hlc) })
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use hubbub_shared::cursor::Cursor;
 use hubbub_shared::duration;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::quote;
-use hubbub_shared::Refusal;
+use hubbub_shared::ProtocolError;
 use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, Instant, SystemTime};
@@ -51,10 +51,10 @@ impl Since {
     }
 
     /// The same point to keep for later: an age becomes a time by this machine's clock.
-    pub fn fixed(self) -> Since {
+    pub fn to_absolute(self) -> Since {
         match self.0 {
-            Point::Ago(age, then) => {
-                let time = SystemTime::now().checked_sub(age.saturating_add(then.elapsed()));
+            Point::Ago(age, created) => {
+                let time = SystemTime::now().checked_sub(age.saturating_add(created.elapsed()));
                 time.unwrap_or(SystemTime::UNIX_EPOCH).into()
             }
             _ => self,
@@ -88,9 +88,9 @@ impl From<Duration> for Since {
 }
 
 impl FromStr for Since {
-    type Err = Refusal;
+    type Err = ProtocolError;
 
-    fn from_str(text: &str) -> Result<Self, Refusal> {
+    fn from_str(text: &str) -> Result<Self, ProtocolError> {
         if let Ok(cursor) = text.parse::<Cursor>() {
             return Ok(cursor.into());
         }
@@ -98,8 +98,8 @@ impl FromStr for Since {
             return Ok(SystemTime::from(time).into());
         }
         duration::parse(text).map(Since::from).map_err(|_| {
-            let wanted = "a message's id, a time such as 2026-05-01T09:30:00Z, or an age such as 10m";
-            Refusal::bad_argument(format!("{} is not {wanted}", quote(text)))
+            let expected = "a message's id, a time such as 2026-05-01T09:30:00Z, or an age such as 10m";
+            ProtocolError::bad_argument(format!("{} is not {expected}", quote(text)))
         })
     }
 }
@@ -113,7 +113,7 @@ impl fmt::Display for Since {
                 let time = chrono::DateTime::<chrono::Utc>::from(time);
                 f.write_str(&time.to_rfc3339_opts(chrono::SecondsFormat::Millis, true))
             }
-            Point::Ago(age, then) => write!(f, "{}ms", age.saturating_add(then.elapsed()).as_millis()),
+            Point::Ago(age, created) => write!(f, "{}ms", age.saturating_add(created.elapsed()).as_millis()),
         }
     }
 }
@@ -124,15 +124,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hub_reads_what_is_written() {
+    fn parses_and_formats_in_wire_syntax() {
         for text in ["Ve5QRQ800H39", "2026-05-01T09:30:00.000Z"] {
             assert_eq!(text.parse::<Since>().unwrap().to_string(), text);
         }
         let hour = "1h".parse::<Since>().unwrap().to_string();
         let ms: u64 = hour.strip_suffix("ms").unwrap().parse().unwrap();
         assert!((3_600_000..3_660_000).contains(&ms), "{hour}");
-        for wrong in ["", "17", "yesterday", "Ve5QRQ800H3-"] {
-            assert!(wrong.parse::<Since>().is_err(), "{wrong}");
+        for invalid in ["", "17", "yesterday", "Ve5QRQ800H3-"] {
+            assert!(invalid.parse::<Since>().is_err(), "{invalid}");
         }
     }
 }

@@ -4,15 +4,15 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::events::Delivery;
 use crate::queue::Receiver;
-use crate::routes::Id;
+use crate::routes::SubscriptionId;
 use futures::Stream;
 use hubbub_shared::cursor::Cursor;
-use hubbub_shared::Refusal;
+use hubbub_shared::ProtocolError;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 /// A subscription: a stream of [`Delivery`]. It ends when it or the client is closed, or when the hub revokes it or
-/// refuses to restore it ([`Subscription::refusal`] has the reason). Dropping it unsubscribes.
+/// refuses to restore it ([`Subscription::error`] has the reason). Dropping it unsubscribes.
 ///
 /// ```no_run
 /// use futures::StreamExt;
@@ -37,7 +37,7 @@ use std::task::{Context, Poll};
 #[derive(Debug)]
 pub struct Subscription {
     pub(crate) client: Client,
-    pub(crate) id: Id,
+    pub(crate) id: SubscriptionId,
     pub(crate) start: Option<Cursor>,
     pub(crate) receiver: Receiver<Delivery>,
 }
@@ -45,14 +45,14 @@ pub struct Subscription {
 impl Subscription {
     /// Where the subscription starts: every message after this cursor is received, and a later subscription may start
     /// there too. `None` for one that started in the past, and for hubs without ids.
-    pub fn start(&self) -> Option<Cursor> {
+    pub fn start_cursor(&self) -> Option<Cursor> {
         self.start
     }
 
     /// Returns the refusal with which the hub ended the subscription: a right or the login was revoked, or it could not be
     /// restored after a reconnect. `None` while it is active, and if it ended for another reason.
-    pub fn refusal(&self) -> Option<Refusal> {
-        self.receiver.refusal()
+    pub fn error(&self) -> Option<ProtocolError> {
+        self.receiver.error()
     }
 
     /// Ends the subscription, and waits until the hub has processed that.

@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::rt::{self, TcpStream};
 use crate::websocket::WebSocket;
 use futures::{AsyncRead, AsyncWrite, FutureExt};
-use hubbub_shared::{Fingerprint, Refusal};
+use hubbub_shared::{Fingerprint, ProtocolError};
 use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::WebPkiServerVerifier;
@@ -27,24 +27,24 @@ use std::sync::{Arc, OnceLock};
 use std::task::{ready, Context, Poll};
 
 /// How many encrypted bytes may wait for a hub that does not read. A guess.
-const BUFFERED: usize = 64 << 10;
+const SEND_BUFFER_LIMIT: usize = 64 << 10;
 /// The first bytes of the protocol's records (RFC 8446, 5.1).
-const RECORDS: std::ops::RangeInclusive<u8> = 0x14..=0x17;
+const CONTENT_TYPES: std::ops::RangeInclusive<u8> = 0x14..=0x17;
 
-/// Decides about a server: gets its `HOST:PORT` and the fingerprint of its certificate.
-type Known = Arc<dyn Fn(&str, Fingerprint) -> bool + Send + Sync>;
+/// Decides about a server: gets its `HOST:DEFAULT_PORT` and the fingerprint of its certificate.
+type FingerprintVerifier = Arc<dyn Fn(&str, Fingerprint) -> bool + Send + Sync>;
 
 /// Who is trusted besides the system's authorities, and who this client is.
 #[derive(Clone, Default)]
-pub(crate) struct Trust {
+pub(crate) struct TlsSettings {
     pub(crate) fingerprints: Vec<Fingerprint>,
-    pub(crate) known: Option<Known>,
+    pub(crate) verifier: Option<FingerprintVerifier>,
     /// Those of the other servers of the cluster, which a trusted one has told.
     cluster: Arc<Mutex<Vec<Fingerprint>>>,
     identity: Option<Arc<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>>,
 }
 
-impl fmt::Debug for Trust {
+impl fmt::Debug for TlsSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let has_identity = self.identity.is_some();
         f.debug_struct("Trust")
@@ -54,18 +54,18 @@ impl fmt::Debug for Trust {
     }
 }
 
-impl Trust {
+impl TlsSettings {
     /// Takes what a trusted server told of the others. Earlier ones stay for a while: a server that has just started may
     /// not know the others yet.
-    pub(crate) fn learn(&self, told: &[Fingerprint]) {
-        let mut known = self.cluster.lock();
-        known.retain(|before| !told.contains(before));
-        known.splice(..0, told.iter().copied());
-        known.truncate(MAX_ADDRESSES);
+    pub(crate) fn add_cluster_fingerprints(&self, advertised: &[Fingerprint]) {
+        let mut cluster = self.cluster.lock();
+        cluster.retain(|existing| !advertised.contains(existing));
+        cluster.splice(..0, advertised.iter().copied());
+        cluster.truncate(MAX_ADDRESSES);
     }
 
     /// Takes the certificate that proves who this client is, and its private key, both as PEM.
-    pub(crate) fn identify(&mut self, certificate: &[u8], key: &[u8]) -> Result<(), Error> {
+    pub(crate) fn set_identity(&mut self, certificate: &[u8], key: &[u8]) -> Result<(), Error> {
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate).collect();
         let chain = chain.ok().filter(|chain| !chain.is_empty());
         let chain = chain.ok_or_else(|| Error::BadArgument("there is no certificate in PEM form".into()))?;
@@ -73,57 +73,57 @@ impl Trust {
             Error::BadArgument("there is no private key without a password in PEM form".into())
         })?;
         // Finds out now whether they belong together.
-        let roots = ClientConfig::builder_with_provider(base().provider.clone())
+        let builder = ClientConfig::builder_with_provider(globals().provider.clone())
             .with_safe_default_protocol_versions();
-        let builder = roots.map_err(bad_argument)?.with_root_certificates(RootCertStore::empty());
+        let builder = builder.map_err(bad_argument)?.with_root_certificates(RootCertStore::empty());
         builder.with_client_auth_cert(chain.clone(), key.clone_key()).map_err(bad_argument)?;
         self.identity = Some(Arc::new((chain, key)));
         Ok(())
     }
 }
 
-fn bad_argument(why: rustls::Error) -> Error {
-    Error::BadArgument(format!("the client certificate cannot be used: {why}"))
+fn bad_argument(error: rustls::Error) -> Error {
+    Error::BadArgument(format!("the client certificate cannot be used: {error}"))
 }
 
 /// What all connections share.
-struct Base {
+struct Globals {
     provider: Arc<CryptoProvider>,
     /// Asks the system's authorities, if it has any.
-    system: OnceLock<Option<Arc<WebPkiServerVerifier>>>,
+    system_verifier: OnceLock<Option<Arc<WebPkiServerVerifier>>>,
 }
 
-fn base() -> &'static Base {
-    static BASE: OnceLock<Base> = OnceLock::new();
-    let new = || Base { provider: Arc::new(crypto::aws_lc_rs::default_provider()), system: OnceLock::new() };
-    BASE.get_or_init(new)
+fn globals() -> &'static Globals {
+    static GLOBALS: OnceLock<Globals> = OnceLock::new();
+    let new = || Globals { provider: Arc::new(crypto::aws_lc_rs::default_provider()), system_verifier: OnceLock::new() };
+    GLOBALS.get_or_init(new)
 }
 
 /// Reads the certificates of the system's authorities.
-fn system() -> Option<Arc<WebPkiServerVerifier>> {
+fn load_system_verifier() -> Option<Arc<WebPkiServerVerifier>> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), base().provider.clone()).build().ok()
+    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), globals().provider.clone()).build().ok()
 }
 
 /// Checks the certificate of one server.
 #[derive(Debug)]
 struct Verifier {
-    /// The servers whose certificate it may be, as `HOST:PORT` and by name: first the one that is connected to, then those
+    /// The servers whose certificate it may be, as `HOST:DEFAULT_PORT` and by name: first the one that is connected to, then those
     /// that the user gave. A hub names the others of its cluster by their IP addresses, which few certificates have.
     servers: Vec<(String, ServerName<'static>)>,
-    trust: Trust,
+    settings: TlsSettings,
     /// The fingerprint that was not known.
-    stranger: OnceLock<Fingerprint>,
+    rejected_fingerprint: OnceLock<Fingerprint>,
 }
 
 impl Verifier {
     fn is_pinned(&self, certificate: &CertificateDer<'_>) -> bool {
-        let fingerprint = Fingerprint::of(certificate);
-        let is_accepted = |known: &Known| self.servers.iter().any(|(server, _)| known(server, fingerprint));
-        self.trust.fingerprints.contains(&fingerprint)
-            || self.trust.cluster.lock().contains(&fingerprint)
-            || self.trust.known.as_ref().is_some_and(is_accepted)
+        let fingerprint = Fingerprint::from_der(certificate);
+        let is_accepted = |verify: &FingerprintVerifier| self.servers.iter().any(|(server, _)| verify(server, fingerprint));
+        self.settings.fingerprints.contains(&fingerprint)
+            || self.settings.cluster.lock().contains(&fingerprint)
+            || self.settings.verifier.as_ref().is_some_and(is_accepted)
     }
 }
 
@@ -140,11 +140,11 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let vouched = |(_, name): &(_, ServerName<'static>)| {
-            let system = base().system.get()?.as_ref()?;
-            system.verify_server_cert(certificate, intermediates, name, ocsp, now).ok()
+        let verify_with_roots = |(_, name): &(_, ServerName<'static>)| {
+            let verifier = globals().system_verifier.get()?.as_ref()?;
+            verifier.verify_server_cert(certificate, intermediates, name, ocsp, now).ok()
         };
-        if let Some(verified) = self.servers.iter().find_map(vouched) {
+        if let Some(verified) = self.servers.iter().find_map(verify_with_roots) {
             return Ok(verified);
         }
 
@@ -157,7 +157,7 @@ impl ServerCertVerifier for Verifier {
         {
             return Ok(ServerCertVerified::assertion());
         }
-        let _ = self.stranger.set(Fingerprint::of(certificate));
+        let _ = self.rejected_fingerprint.set(Fingerprint::from_der(certificate));
         Err(CertificateError::UnknownIssuer.into())
     }
 
@@ -167,7 +167,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &base().provider.signature_verification_algorithms;
+        let algorithms = &globals().provider.signature_verification_algorithms;
         crypto::verify_tls12_signature(message, certificate, signature, algorithms)
     }
 
@@ -177,74 +177,74 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &base().provider.signature_verification_algorithms;
+        let algorithms = &globals().provider.signature_verification_algorithms;
         crypto::verify_tls13_signature(message, certificate, signature, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        base().provider.signature_verification_algorithms.supported_schemes()
+        globals().provider.signature_verification_algorithms.supported_schemes()
     }
 }
 
-/// An address `HOST:PORT`, and the name of its host.
-fn named(addr: &str) -> Option<(String, ServerName<'static>)> {
+/// An address `HOST:DEFAULT_PORT`, and the name of its host.
+fn with_server_name(addr: &str) -> Option<(String, ServerName<'static>)> {
     let host = addr.rsplit_once(':')?.0.trim_start_matches('[').trim_end_matches(']');
     Some((addr.to_owned(), ServerName::try_from(host.to_owned()).ok()?))
 }
 
-/// Returns the `HOST:PORT` of an address that requires TLS.
-fn encrypted_host(addr: &str) -> Option<&str> {
+/// Returns the `HOST:DEFAULT_PORT` of an address that requires TLS.
+fn tls_authority(addr: &str) -> Option<&str> {
     addr.strip_prefix(TLS).or(addr.strip_prefix(HTTPS))
 }
 
 /// Connects to an address, over TLS if it begins with `tls://` or `https://`. It performs no WebSocket handshake.
 /// A certificate may also be that of one of the `configured` addresses.
 pub(crate) async fn connect_socket(
-    given: &str,
+    url: &str,
     configured: &[String],
-    trust: &Trust,
+    settings: &TlsSettings,
 ) -> Result<Stream, Error> {
-    let failed = |source: io::Error| Error::Connect { addr: given.to_owned(), source };
-    let Some(addr) = encrypted_host(given) else {
-        return rt::connect(given.strip_prefix(HTTP).unwrap_or(given))
+    let connect_error = |source: io::Error| Error::Connect { addr: url.to_owned(), source };
+    let Some(addr) = tls_authority(url) else {
+        return rt::connect(url.strip_prefix(HTTP).unwrap_or(url))
             .await
             .map(Stream::Plain)
-            .map_err(failed);
+            .map_err(connect_error);
     };
-    let server = named(addr).ok_or_else(|| Error::BadArgument(format!("{addr} has no valid host name")))?;
+    let server = with_server_name(addr).ok_or_else(|| Error::BadArgument(format!("{addr} has no valid host name")))?;
     let name = server.1.clone();
-    if base().system.get().is_none() {
-        let found = rt::unblock(system).await;
-        base().system.get_or_init(|| found);
+    if globals().system_verifier.get().is_none() {
+        let verifier = rt::spawn_blocking(load_system_verifier).await;
+        globals().system_verifier.get_or_init(|| verifier);
     }
-    let others = configured.iter().filter_map(|other| named(encrypted_host(other)?));
+    let configured_names = configured.iter().filter_map(|other| with_server_name(tls_authority(other)?));
     let verifier = Arc::new(Verifier {
-        servers: std::iter::once(server).chain(others).collect(),
-        trust: trust.clone(),
-        stranger: OnceLock::new(),
+        servers: std::iter::once(server).chain(configured_names).collect(),
+        settings: settings.clone(),
+        rejected_fingerprint: OnceLock::new(),
     });
-    let config = || {
-        let builder = ClientConfig::builder_with_provider(base().provider.clone());
+    let new_connection = || {
+        let builder = ClientConfig::builder_with_provider(globals().provider.clone());
         let builder = builder.with_safe_default_protocol_versions()?.dangerous();
         let builder = builder.with_custom_certificate_verifier(verifier.clone());
-        let config = match trust.identity.as_deref() {
+        let config = match settings.identity.as_deref() {
             None => builder.with_no_client_auth(),
             Some((chain, key)) => builder.with_client_auth_cert(chain.clone(), key.clone_key())?,
         };
         ClientConnection::new(Arc::new(config), name)
     };
-    let mut tls = config().map_err(|why| failed(io::Error::other(why)))?;
-    tls.set_buffer_limit(Some(BUFFERED));
-    let tcp = rt::connect(addr).await.map_err(failed)?;
-    let session = Session { tls, sealed: Vec::new(), unread: 0..0, out: Vec::new(), sent: 0 };
-    let stream = Encrypted { tcp, session: Mutex::new(session) };
-    match poll_fn(|context| stream.poll_handshake(context)).await {
+    let mut tls = new_connection().map_err(|error| connect_error(io::Error::other(error)))?;
+    tls.set_buffer_limit(Some(SEND_BUFFER_LIMIT));
+    let tcp = rt::connect(addr).await.map_err(connect_error)?;
+    let session = TlsSession { tls, ciphertext: Vec::new(), unread: 0..0, out: Vec::new(), sent: 0 };
+    let stream = TlsStream { tcp, session: Mutex::new(session) };
+    match poll_fn(|cx| stream.poll_handshake(cx)).await {
         Ok(()) => Ok(Stream::Tls(Box::new(stream))),
-        Err(why) => Err(match (verifier.stranger.get(), stream.plain_answer()) {
-            (Some(fingerprint), _) => Error::Untrusted { addr: addr.to_owned(), fingerprint: *fingerprint },
-            (None, Some(Some(refusal))) => Error::Refused(refusal),
-            (None, Some(None)) => failed(io::Error::other("the server does not answer with TLS")),
-            (None, None) => failed(why),
+        Err(error) => Err(match (verifier.rejected_fingerprint.get(), stream.plaintext_response()) {
+            (Some(fingerprint), _) => Error::UntrustedCertificate { addr: addr.to_owned(), fingerprint: *fingerprint },
+            (None, Some(Some(rejection))) => Error::Rejected(rejection),
+            (None, Some(None)) => connect_error(io::Error::other("the server does not answer with TLS")),
+            (None, None) => connect_error(error),
         }),
     }
 }
@@ -253,7 +253,7 @@ pub(crate) async fn connect_socket(
 #[derive(Debug)]
 pub(crate) enum Stream {
     Plain(TcpStream),
-    Tls(Box<Encrypted>),
+    Tls(Box<TlsStream>),
     WebSocket(Box<WebSocket>),
 }
 
@@ -272,14 +272,14 @@ impl Stream {
     }
 
     /// Says that nothing more will be written.
-    pub(crate) fn end(&self) {
+    pub(crate) fn shutdown(&self) {
         if let Stream::WebSocket(stream) = self {
             return stream.close();
         }
         if let Stream::Tls(stream) = self {
             stream.session.lock().tls.send_close_notify();
             // If the socket takes nothing more, the end of the connection says the same.
-            let _ = poll_fn(|context| stream.poll_send(context)).now_or_never();
+            let _ = poll_fn(|cx| stream.poll_send(cx)).now_or_never();
         }
         let _ = self.tcp().shutdown(Shutdown::Write);
     }
@@ -288,77 +288,77 @@ impl Stream {
 impl AsyncRead for &Stream {
     fn poll_read(
         self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        room: &mut [u8],
+        cx: &mut Context<'_>,
+        buf: &mut [u8],
     ) -> Poll<io::Result<usize>> {
         match *self {
-            Stream::Plain(tcp) => Pin::new(&mut &*tcp).poll_read(context, room),
-            Stream::Tls(stream) => stream.poll_read(context, room),
-            Stream::WebSocket(stream) => stream.poll_read(context, room),
+            Stream::Plain(tcp) => Pin::new(&mut &*tcp).poll_read(cx, buf),
+            Stream::Tls(stream) => stream.poll_read(cx, buf),
+            Stream::WebSocket(stream) => stream.poll_read(cx, buf),
         }
     }
 }
 
 impl AsyncWrite for &Stream {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match *self {
-            Stream::Plain(tcp) => Pin::new(&mut &*tcp).poll_write(context, bytes),
-            Stream::Tls(stream) => stream.poll_write(context, bytes),
-            Stream::WebSocket(stream) => stream.poll_write(context, bytes),
+            Stream::Plain(tcp) => Pin::new(&mut &*tcp).poll_write(cx, bytes),
+            Stream::Tls(stream) => stream.poll_write(cx, bytes),
+            Stream::WebSocket(stream) => stream.poll_write(cx, bytes),
         }
     }
 
-    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match *self {
             Stream::Plain(_) => Poll::Ready(Ok(())),
-            Stream::Tls(stream) => stream.poll_send(context),
-            Stream::WebSocket(stream) => stream.poll_flush(context),
+            Stream::Tls(stream) => stream.poll_send(cx),
+            Stream::WebSocket(stream) => stream.poll_flush(cx),
         }
     }
 
     fn poll_close(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.end();
+        self.shutdown();
         Poll::Ready(Ok(()))
     }
 }
 
 /// An encrypted connection. One task reads and writes.
 #[derive(Debug)]
-pub(crate) struct Encrypted {
+pub(crate) struct TlsStream {
     tcp: TcpStream,
-    session: Mutex<Session>,
+    session: Mutex<TlsSession>,
 }
 
 #[derive(Debug)]
-struct Session {
+struct TlsSession {
     tls: ClientConnection,
     /// Received bytes, and the part that is not decrypted yet.
-    sealed: Vec<u8>,
+    ciphertext: Vec<u8>,
     unread: Range<usize>,
     /// Encrypted bytes, and how many of them are sent.
     out: Vec<u8>,
     sent: usize,
 }
 
-impl Session {
+impl TlsSession {
     /// Reads once if nothing is left, and decrypts a part. Returns its length, which is 0 at the end of the stream.
     fn poll_fill(
         &mut self,
         tcp: &TcpStream,
-        context: &mut Context<'_>,
-        room: usize,
+        cx: &mut Context<'_>,
+        read_size: usize,
     ) -> Poll<io::Result<usize>> {
         if self.unread.is_empty() {
-            self.sealed.resize(room, 0);
-            self.unread = 0..ready!(Pin::new(&mut &*tcp).poll_read(context, &mut self.sealed))?;
+            self.ciphertext.resize(read_size, 0);
+            self.unread = 0..ready!(Pin::new(&mut &*tcp).poll_read(cx, &mut self.ciphertext))?;
         }
-        let length = self.tls.read_tls(&mut &self.sealed[self.unread.clone()])?;
+        let length = self.tls.read_tls(&mut &self.ciphertext[self.unread.clone()])?;
         self.unread.start += length;
         let processed = self.tls.process_new_packets();
-        Poll::Ready(processed.map(|_| length).map_err(|why| io::Error::new(ErrorKind::InvalidData, why)))
+        Poll::Ready(processed.map(|_| length).map_err(|error| io::Error::new(ErrorKind::InvalidData, error)))
     }
 
-    fn poll_send(&mut self, tcp: &TcpStream, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_send(&mut self, tcp: &TcpStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             while self.tls.wants_write() {
                 self.tls.write_tls(&mut self.out)?;
@@ -368,7 +368,7 @@ impl Session {
                 self.sent = 0;
                 return Poll::Ready(Ok(()));
             }
-            match ready!(Pin::new(&mut &*tcp).poll_write(context, &self.out[self.sent..]))? {
+            match ready!(Pin::new(&mut &*tcp).poll_write(cx, &self.out[self.sent..]))? {
                 0 => return Poll::Ready(Err(ErrorKind::WriteZero.into())),
                 count => self.sent += count,
             }
@@ -376,20 +376,20 @@ impl Session {
     }
 }
 
-impl Encrypted {
-    fn poll_handshake(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+impl TlsStream {
+    fn poll_handshake(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         /// Bytes per read. Most certificates fit.
-        const ROOM: usize = 4 << 10;
+        const READ_SIZE: usize = 4 << 10;
         let session = &mut *self.session.lock();
         while session.tls.is_handshaking() {
-            ready!(session.poll_send(&self.tcp, context))?;
-            match ready!(session.poll_fill(&self.tcp, context, ROOM)) {
+            ready!(session.poll_send(&self.tcp, cx))?;
+            match ready!(session.poll_fill(&self.tcp, cx, READ_SIZE)) {
                 Ok(0) => return Poll::Ready(Err(ErrorKind::UnexpectedEof.into())),
                 Ok(_) => {}
-                Err(why) => {
+                Err(error) => {
                     // Tells the server why.
-                    let _ = session.poll_send(&self.tcp, context);
-                    return Poll::Ready(Err(why));
+                    let _ = session.poll_send(&self.tcp, cx);
+                    return Poll::Ready(Err(error));
                 }
             }
         }
@@ -397,43 +397,43 @@ impl Encrypted {
     }
 
     /// What a server said that does not speak TLS here, or not with this client: its refusal, if it is one.
-    fn plain_answer(&self) -> Option<Option<Refusal>> {
+    fn plaintext_response(&self) -> Option<Option<ProtocolError>> {
         let session = self.session.lock();
-        let received = &session.sealed[..session.unread.end];
-        let is_plain = received.first().is_some_and(|first| !RECORDS.contains(first));
-        is_plain.then(|| received.split(|byte| *byte == b'\n').find_map(Refusal::of_closing_line))
+        let received = &session.ciphertext[..session.unread.end];
+        let is_plain = received.first().is_some_and(|first| !CONTENT_TYPES.contains(first));
+        is_plain.then(|| received.split(|byte| *byte == b'\n').find_map(ProtocolError::from_closing_line))
     }
 
-    fn poll_read(&self, context: &mut Context<'_>, room: &mut [u8]) -> Poll<io::Result<usize>> {
+    fn poll_read(&self, cx: &mut Context<'_>, buf: &mut [u8]) -> Poll<io::Result<usize>> {
         let session = &mut *self.session.lock();
         loop {
-            match session.tls.reader().read(room) {
-                Err(why) if why.kind() == ErrorKind::WouldBlock => {}
+            match session.tls.reader().read(buf) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 // The library's text is for programmers.
-                Err(why) if why.kind() == ErrorKind::UnexpectedEof => {
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
                     let message = "the connection was cut without a goodbye";
-                    return Poll::Ready(Err(io::Error::new(why.kind(), message)));
+                    return Poll::Ready(Err(io::Error::new(error.kind(), message)));
                 }
                 read => return Poll::Ready(read),
             }
-            ready!(session.poll_fill(&self.tcp, context, room.len()))?;
+            ready!(session.poll_fill(&self.tcp, cx, buf.len()))?;
             // Answers of the protocol itself. What does not fit now goes with the next write.
             if session.tls.wants_write() {
-                let _ = session.poll_send(&self.tcp, context)?;
+                let _ = session.poll_send(&self.tcp, cx)?;
             }
         }
     }
 
-    fn poll_write(&self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(&self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let session = &mut *self.session.lock();
-        ready!(session.poll_send(&self.tcp, context))?;
+        ready!(session.poll_send(&self.tcp, cx))?;
         let written = session.tls.writer().write(bytes)?;
         // The rest goes with the next write, or the flush that follows the last one.
-        let _ = session.poll_send(&self.tcp, context)?;
+        let _ = session.poll_send(&self.tcp, cx)?;
         Poll::Ready(Ok(written))
     }
 
-    fn poll_send(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.session.lock().poll_send(&self.tcp, context)
+    fn poll_send(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.session.lock().poll_send(&self.tcp, cx)
     }
 }

@@ -10,7 +10,7 @@ use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 use tungstenite::{Bytes, Error, Message};
 
 /// Bytes per read. tungstenite zeroes them each time.
-const READ: usize = 16 << 10;
+const READ_SIZE: usize = 16 << 10;
 
 /// A WebSocket after its handshake. One task reads and writes.
 #[derive(Debug)]
@@ -32,28 +32,28 @@ impl WebSocket {
     /// Wraps a socket, from which `unread` was read after the handshake.
     pub(crate) fn new(socket: Stream, unread: Vec<u8>) -> Self {
         // The hub does not fragment its messages.
-        let config = WebSocketConfig::default().read_buffer_size(READ);
+        let config = WebSocketConfig::default().read_buffer_size(READ_SIZE);
         let config = config.max_frame_size(config.max_message_size);
         let framing = WebSocketContext::from_partially_read(unread, Role::Client, Some(config));
         WebSocket { socket, state: Mutex::new(State { framing, incoming: None, outgoing: Vec::new() }) }
     }
 
-    pub(crate) fn poll_read(&self, context: &mut Context<'_>, room: &mut [u8]) -> Poll<io::Result<usize>> {
+    pub(crate) fn poll_read(&self, cx: &mut Context<'_>, buf: &mut [u8]) -> Poll<io::Result<usize>> {
         let state = &mut *self.state.lock();
         let mut rest = loop {
             if let Some(rest) = state.incoming.take() {
                 break rest;
             }
-            match ready!(to_poll(state.framing.read(&mut NonBlocking(&self.socket, context))))? {
+            match ready!(to_poll(state.framing.read(&mut NonBlocking(&self.socket, cx))))? {
                 Message::Close(_) => return Poll::Ready(Ok(0)),
                 Message::Text(text) => state.incoming = Some(text.into()),
                 _ => {}
             }
         };
 
-        let length = rest.len().min(room.len());
-        room[..length].copy_from_slice(&rest.split_to(length));
-        let Some(end) = room.get_mut(length) else {
+        let length = rest.len().min(buf.len());
+        buf[..length].copy_from_slice(&rest.split_to(length));
+        let Some(end) = buf.get_mut(length) else {
             state.incoming = Some(rest);
             return Poll::Ready(Ok(length));
         };
@@ -62,30 +62,30 @@ impl WebSocket {
     }
 
     /// Accepts all of `bytes` once the earlier ones are sent.
-    pub(crate) fn poll_write(&self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_flush(context))?;
+    pub(crate) fn poll_write(&self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(self.poll_flush(cx))?;
 
         let state = &mut *self.state.lock();
-        for part in bytes.split_inclusive(|byte| *byte == b'\n') {
-            state.outgoing.extend_from_slice(part);
+        for chunk in bytes.split_inclusive(|byte| *byte == b'\n') {
+            state.outgoing.extend_from_slice(chunk);
             if state.outgoing.pop_if(|last| *last == b'\n').is_some() {
                 let line =
                     String::from_utf8(std::mem::take(&mut state.outgoing)).map_err(io::Error::other)?;
                 // A message that would block stays in the write buffer.
-                let _ = to_poll(state.framing.write(&mut NonBlocking(&self.socket, context), line.into()))?;
+                let _ = to_poll(state.framing.write(&mut NonBlocking(&self.socket, cx), line.into()))?;
             }
         }
         Poll::Ready(Ok(bytes.len()))
     }
 
-    pub(crate) fn poll_flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        to_poll(self.state.lock().framing.flush(&mut NonBlocking(&self.socket, context)))
+    pub(crate) fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        to_poll(self.state.lock().framing.flush(&mut NonBlocking(&self.socket, cx)))
     }
 
     /// Sends a close frame, if the socket accepts it at once.
     pub(crate) fn close(&self) {
-        let mut context = Context::from_waker(std::task::Waker::noop());
-        let _ = self.state.lock().framing.close(&mut NonBlocking(&self.socket, &mut context), None);
+        let mut cx = Context::from_waker(std::task::Waker::noop());
+        let _ = self.state.lock().framing.close(&mut NonBlocking(&self.socket, &mut cx), None);
     }
 }
 
@@ -109,8 +109,8 @@ fn from_poll<T>(poll: Poll<io::Result<T>>) -> io::Result<T> {
 }
 
 impl Read for NonBlocking<'_, '_> {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        from_poll(Pin::new(&mut self.0).poll_read(self.1, room))
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        from_poll(Pin::new(&mut self.0).poll_read(self.1, buf))
     }
 }
 

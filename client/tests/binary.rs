@@ -11,12 +11,12 @@ fn hubbub(argument: &str) -> String {
 }
 
 #[test]
-fn it_tells_its_version() {
+fn prints_version() {
     assert_eq!(hubbub("--version"), format!("hubbub {}\n", env!("CARGO_PKG_VERSION")));
 }
 
 #[test]
-fn it_tells_its_subcommands_and_exit_codes() {
+fn help_lists_subcommands_and_exit_codes() {
     let help = hubbub("--help");
     for part in ["--server", "pub", "sub", "request", "serve", "Exit codes"] {
         assert!(help.contains(part), "no {part} in:\n{help}");

@@ -10,7 +10,7 @@ use std::process::{Command, Output};
 use std::sync::LazyLock;
 
 /// A server on a free port that does this with each client, each in a thread of its own.
-fn server(serve: impl Fn(TcpStream) + Clone + Send + 'static) -> SocketAddr {
+fn spawn_server(serve: impl Fn(TcpStream) + Clone + Send + 'static) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
     std::thread::spawn(move || {
@@ -23,34 +23,34 @@ fn server(serve: impl Fn(TcpStream) + Clone + Send + 'static) -> SocketAddr {
 }
 
 /// A server that writes this to everybody and closes when the client has.
-fn says(answer: impl Into<Vec<u8>>) -> SocketAddr {
-    let answer = answer.into();
-    server(move |mut client| {
-        let _ = client.write_all(&answer);
+fn fixed_response_server(response: impl Into<Vec<u8>>) -> SocketAddr {
+    let response = response.into();
+    spawn_server(move |mut client| {
+        let _ = client.write_all(&response);
         let _ = client.shutdown(std::net::Shutdown::Write);
         // Closing with unread input would reset the connection.
         let _ = std::io::copy(&mut client, &mut std::io::sink());
     })
 }
 
-fn run(addr: SocketAddr, words: &str) -> Output {
+fn run(addr: SocketAddr, args: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_hubbub"));
-    command.arg("legacy").args(words.split(' ')).args(["--at", &addr.to_string()]).env("TZ", "UTC");
+    command.arg("legacy").args(args.split(' ')).args(["--at", &addr.to_string()]).env("TZ", "UTC");
     command.output().unwrap()
 }
 
 #[track_caller]
-fn ok(addr: SocketAddr, words: &str) -> String {
-    let output = run(addr, words);
-    assert_eq!(output.status.code(), Some(0), "{words}: {output:?}");
-    assert!(output.stderr.is_empty(), "{words}: {output:?}");
+fn expect_success(addr: SocketAddr, args: &str) -> String {
+    let output = run(addr, args);
+    assert_eq!(output.status.code(), Some(0), "{args}: {output:?}");
+    assert!(output.stderr.is_empty(), "{args}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
 #[track_caller]
-fn failed(addr: SocketAddr, words: &str, code: i32) -> String {
-    let output = run(addr, words);
-    assert_eq!(output.status.code(), Some(code), "{words}: {output:?}");
+fn expect_failure(addr: SocketAddr, args: &str, code: i32) -> String {
+    let output = run(addr, args);
+    assert_eq!(output.status.code(), Some(code), "{args}: {output:?}");
     String::from_utf8(output.stderr).unwrap()
 }
 
@@ -59,7 +59,7 @@ fn framed(json: &str) -> Vec<u8> {
 }
 
 /// The 121212th Fibonacci number, by adding up.
-static LONG: LazyLock<String> = LazyLock::new(|| {
+static LARGE_FIBONACCI: LazyLock<String> = LazyLock::new(|| {
     const LIMB: u64 = 1_000_000_000_000_000_000;
     let (mut last, mut next) = (vec![0_u64], vec![1_u64]);
     for _ in 0..121_212 {
@@ -81,14 +81,14 @@ static LONG: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// The blob server, as far as these tests ask it.
-fn answer(request: &str) -> &str {
+fn blob_response(request: &str) -> &str {
     match request {
         "{\"factor\": 75}" => "[3, 5, 5]",
         "{\"factor\": 75757575}" => "[3, 5, 5, 73, 101, 137]",
         "{\"factor\": 757575}" => "[3, 3, 5, 5, 7, 13, 37]",
         "{\"palindrome\": \"was it a cat i saw\"}" => "true",
         "{\"fibonacci\": 12}" => "144",
-        "{\"fibonacci\": 121212}" => &LONG,
+        "{\"fibonacci\": 121212}" => &LARGE_FIBONACCI,
         "{\"factor\": 99999999999999999999999999999999999999999999}" => {
             "{\"error\": \"value too large to process\"}"
         }
@@ -96,14 +96,14 @@ fn answer(request: &str) -> &str {
     }
 }
 
-fn blob() -> SocketAddr {
-    server(|mut client| {
+fn blob_server() -> SocketAddr {
+    spawn_server(|mut client| {
         let mut head = [0; 4];
         client.read_exact(&mut head).unwrap();
         if head[0] != b'{' {
             let mut body = vec![0; u32::from_le_bytes(head) as usize];
             client.read_exact(&mut body).unwrap();
-            let _ = client.write_all(&framed(answer(std::str::from_utf8(&body).unwrap())));
+            let _ = client.write_all(&framed(blob_response(std::str::from_utf8(&body).unwrap())));
             return;
         }
         let mut bare = head.to_vec();
@@ -112,48 +112,48 @@ fn blob() -> SocketAddr {
             client.read_exact(&mut byte).unwrap();
             bare.push(byte[0]);
         }
-        let _ = client.write_all(format!("{}\n", answer(std::str::from_utf8(&bare).unwrap())).as_bytes());
+        let _ = client.write_all(format!("{}\n", blob_response(std::str::from_utf8(&bare).unwrap())).as_bytes());
     })
 }
 
 #[test]
-fn blob_asks_one_thing_and_prints_the_answer_as_it_came() {
-    let server = blob();
+fn blob_prints_response_verbatim() {
+    let server = blob_server();
     for bare in ["", " --bare"] {
-        assert_eq!(ok(server, &format!("blob factor 75{bare}")), "[3, 5, 5]\n");
-        assert_eq!(ok(server, &format!("blob factor 75 --json{bare}")), "[3,5,5]\n");
-        assert_eq!(ok(server, &format!("blob palindrome was it a cat i saw{bare}")), "true\n");
-        assert_eq!(ok(server, &format!("blob fibonacci 12{bare}")), "144\n");
-        let long = ok(server, &format!("blob fibonacci 121212{bare}"));
+        assert_eq!(expect_success(server, &format!("blob factor 75{bare}")), "[3, 5, 5]\n");
+        assert_eq!(expect_success(server, &format!("blob factor 75 --json{bare}")), "[3,5,5]\n");
+        assert_eq!(expect_success(server, &format!("blob palindrome was it a cat i saw{bare}")), "true\n");
+        assert_eq!(expect_success(server, &format!("blob fibonacci 12{bare}")), "144\n");
+        let long = expect_success(server, &format!("blob fibonacci 121212{bare}"));
         assert_eq!(long.len(), 25_333);
-        assert_eq!(failed(server, &format!("blob factor -7{bare}"), 1), "hubbub: invalid request\n");
+        assert_eq!(expect_failure(server, &format!("blob factor -7{bare}"), 1), "hubbub: invalid request\n");
     }
     let huge = "9".repeat(44);
-    assert_eq!(failed(server, &format!("blob factor {huge}"), 1), "hubbub: value too large to process\n");
+    assert_eq!(expect_failure(server, &format!("blob factor {huge}"), 1), "hubbub: value too large to process\n");
 }
 
 #[test]
-fn blob_tells_what_is_no_answer() {
-    let told = failed(says([&9_u32.to_le_bytes()[..], b"[3, 5"].concat()), "blob factor 75", 3);
-    assert!(told.contains("its answer ends after 5 of 9 bytes"), "{told}");
-    let told = failed(says([0xff; 8]), "blob factor 75", 1);
-    assert!(told.contains("announces 4294967295 bytes") && told.contains("16777216 are the most"), "{told}");
-    let told = failed(says("* welcome to alpha\n"), "blob factor 75 --bare", 1);
-    assert!(told.contains("no JSON"), "{told}");
-    let told = failed(says(""), "blob factor 75", 3);
-    assert!(told.contains("without an answer"), "{told}");
+fn blob_reports_invalid_responses() {
+    let stderr = expect_failure(fixed_response_server([&9_u32.to_le_bytes()[..], b"[3, 5"].concat()), "blob factor 75", 3);
+    assert!(stderr.contains("its answer ends after 5 of 9 bytes"), "{stderr}");
+    let stderr = expect_failure(fixed_response_server([0xff; 8]), "blob factor 75", 1);
+    assert!(stderr.contains("announces 4294967295 bytes") && stderr.contains("16777216 are the most"), "{stderr}");
+    let stderr = expect_failure(fixed_response_server("* welcome to alpha\n"), "blob factor 75 --bare", 1);
+    assert!(stderr.contains("no JSON"), "{stderr}");
+    let stderr = expect_failure(fixed_response_server(""), "blob factor 75", 3);
+    assert!(stderr.contains("without an answer"), "{stderr}");
     let closed = port::reserve();
-    let told = failed(closed, "blob factor 75", 3);
-    assert!(told.contains(&closed.to_string()), "{told}");
-    let silent = server(|mut client| drop(client.read_to_end(&mut Vec::new())));
-    let told = failed(silent, "blob factor 75 --timeout 200ms", 4);
-    assert!(told.contains("has not answered in 200ms"), "{told}");
+    let stderr = expect_failure(closed, "blob factor 75", 3);
+    assert!(stderr.contains(&closed.to_string()), "{stderr}");
+    let unresponsive = spawn_server(|mut client| drop(client.read_to_end(&mut Vec::new())));
+    let stderr = expect_failure(unresponsive, "blob factor 75 --timeout 200ms", 4);
+    assert!(stderr.contains("has not answered in 200ms"), "{stderr}");
 }
 
 #[test]
-fn the_demo_logs_as_the_old_clients_did() {
-    for words in ["blob demo", "blob demo --bare"] {
-        let log = ok(blob(), words);
+fn demo_log_matches_legacy_client_format() {
+    for args in ["blob demo", "blob demo --bare"] {
+        let log = expect_success(blob_server(), args);
         let lines: Vec<&str> = log.lines().collect();
         let expected = [
             "Sent 14 bytes: {\"factor\": 75}",
@@ -174,38 +174,38 @@ fn the_demo_logs_as_the_old_clients_did() {
 }
 
 #[test]
-fn busy_checks_every_answer_and_tells_the_old_figures() {
-    let server = blob();
-    for words in [
+fn busy_verifies_responses_and_reports_legacy_baseline() {
+    let server = blob_server();
+    for args in [
         "blob busy --clients 5 --json",
         "blob busy --clients 3 --processes --json",
         "blob busy --clients 2 --processes --bare --json",
     ] {
-        let figures: serde_json::Value = serde_json::from_str(&ok(server, words)).unwrap();
-        let clients = figures["clients"].as_u64().unwrap();
+        let report: serde_json::Value = serde_json::from_str(&expect_success(server, args)).unwrap();
+        let clients = report["clients"].as_u64().unwrap();
         assert_eq!(
-            (&figures["requests"], &figures["failed"]),
+            (&report["requests"], &report["failed"]),
             (&(4 * clients).into(), &0.into()),
-            "{figures}"
+            "{report}"
         );
-        assert!(figures["request_us"]["p99"].as_f64().is_some_and(|us| us > 0.0), "{figures}");
-        assert_eq!(figures["old"][0]["seconds"], 24.059);
+        assert!(report["request_us"]["p99"].as_f64().is_some_and(|us| us > 0.0), "{report}");
+        assert_eq!(report["old"][0]["seconds"], 24.059);
     }
-    let table = ok(server, "blob busy --clients 2");
+    let table = expect_success(server, "blob busy --clients 2");
     assert!(table.contains("the old server optimised") && table.contains("0.059"), "{table}");
 }
 
 #[test]
-fn busy_fails_with_what_failed() {
-    let wrong = server(|mut client| {
+fn busy_reports_failed_requests() {
+    let wrong = spawn_server(|mut client| {
         let _ = client.read(&mut [0; 4096]);
         let _ = client.write_all(&framed("[3,5,5]"));
     });
-    let told = failed(wrong, "blob busy --clients 2", 1);
-    assert!(told.contains("8 of 8 requests failed") && told.contains("[3,5,5] instead of"), "{told}");
-    assert!(failed(port::reserve(), "blob busy --clients 2", 3).contains("8 of 8 requests failed"));
+    let stderr = expect_failure(wrong, "blob busy --clients 2", 1);
+    assert!(stderr.contains("8 of 8 requests failed") && stderr.contains("[3,5,5] instead of"), "{stderr}");
+    assert!(expect_failure(port::reserve(), "blob busy --clients 2", 3).contains("8 of 8 requests failed"));
     assert!(
-        failed(port::reserve(), "blob busy --clients 2 --processes", 3).contains("8 of 8 requests failed")
+        expect_failure(port::reserve(), "blob busy --clients 2 --processes", 3).contains("8 of 8 requests failed")
     );
 }
 
@@ -217,75 +217,75 @@ fn points() -> Vec<u8> {
 }
 
 fn points_server(bytes: Vec<u8>) -> SocketAddr {
-    server(move |mut client| drop(client.write_all(&bytes)))
+    spawn_server(move |mut client| drop(client.write_all(&bytes)))
 }
 
 #[test]
 fn points_prints_two_lines() {
     let server = points_server(points());
     assert_eq!(
-        ok(server, "points"),
+        expect_success(server, "points"),
         "First point:  A ( -0.602543241252, 0.697890207567 )\n\
          Second point: B ( 0.244899004988, -0.202252262552 )\n"
     );
-    let json: serde_json::Value = serde_json::from_str(&ok(server, "points --json")).unwrap();
+    let json: serde_json::Value = serde_json::from_str(&expect_success(server, "points --json")).unwrap();
     assert!((json["a"][0].as_f64().unwrap() + 0.602_543_241_252).abs() < 1e-12);
     assert_eq!(json["bytes"].as_str().unwrap().len(), 32);
 }
 
 #[test]
-fn points_tells_what_are_not_the_81_bytes() {
-    let told = failed(points_server(points()[..80].to_vec()), "points", 3);
-    assert!(told.contains("closed the connection after 80 of 81 bytes"), "{told}");
-    let told = failed(points_server([points(), vec![b'x']].concat()), "points", 1);
-    assert!(told.contains("more than the 81 bytes"), "{told}");
-    let told = failed(points_server(b"* welcome".to_vec()), "points", 1);
-    assert!(told.contains("not a points server"), "{told}");
-    let silent = server(|mut client| drop(client.read_to_end(&mut Vec::new())));
-    assert!(failed(silent, "points --timeout 200ms", 4).contains("200ms"));
-    failed(port::reserve(), "points", 3);
+fn points_rejects_malformed_responses() {
+    let stderr = expect_failure(points_server(points()[..80].to_vec()), "points", 3);
+    assert!(stderr.contains("closed the connection after 80 of 81 bytes"), "{stderr}");
+    let stderr = expect_failure(points_server([points(), vec![b'x']].concat()), "points", 1);
+    assert!(stderr.contains("more than the 81 bytes"), "{stderr}");
+    let stderr = expect_failure(points_server(b"* welcome".to_vec()), "points", 1);
+    assert!(stderr.contains("not a points server"), "{stderr}");
+    let unresponsive = spawn_server(|mut client| drop(client.read_to_end(&mut Vec::new())));
+    assert!(expect_failure(unresponsive, "points --timeout 200ms", 4).contains("200ms"));
+    expect_failure(port::reserve(), "points", 3);
 }
 
 #[test]
-fn the_experiment_puts_two_servers_side_by_side() {
+fn load_test_compares_two_servers() {
     let server = points_server(points());
     let dir = tempfile::tempdir().unwrap();
     let svg = dir.path().join("points.svg");
-    let words = format!("points --clients 50 --at-once 50 --json --svg {}", svg.display());
-    let report: serde_json::Value = serde_json::from_str(&ok(server, &words)).unwrap();
+    let args = format!("points --clients 50 --at-once 50 --json --svg {}", svg.display());
+    let report: serde_json::Value = serde_json::from_str(&expect_success(server, &args)).unwrap();
     for side in ["door", "blocking"] {
         let side = &report[side];
         assert_eq!((&side["served"], &side["most_at_once"]), (&50.into(), &50.into()), "{report}");
         assert_eq!(side["failed"]["refused"], 0);
     }
-    let drawn = std::fs::read_to_string(&svg).unwrap();
-    assert!(drawn.starts_with("<svg ") && drawn.contains("50 clients, 50 at once"), "{drawn}");
-    let alone = ok(server, "points --clients 20 --at-once 5 --no-comparison");
-    assert!(alone.contains("the server at") && !alone.contains("blocking"), "{alone}");
-    failed(server, "points --clients 5 --svg /nonexistent/points.svg", 2);
+    let svg_text = std::fs::read_to_string(&svg).unwrap();
+    assert!(svg_text.starts_with("<svg ") && svg_text.contains("50 clients, 50 at once"), "{svg_text}");
+    let output = expect_success(server, "points --clients 20 --at-once 5 --no-comparison");
+    assert!(output.contains("the server at") && !output.contains("blocking"), "{output}");
+    expect_failure(server, "points --clients 5 --svg /nonexistent/points.svg", 2);
 }
 
 #[test]
-fn the_experiment_tells_what_failed() {
-    let told = failed(points_server(points()[..40].to_vec()), "points --clients 5 --no-comparison", 1);
-    assert!(told.contains("5 of 5 clients were not served") && told.contains("40 of 81"), "{told}");
-    failed(port::reserve(), "points --clients 5 --no-comparison", 3);
+fn load_test_reports_failures() {
+    let stderr = expect_failure(points_server(points()[..40].to_vec()), "points --clients 5 --no-comparison", 1);
+    assert!(stderr.contains("5 of 5 clients were not served") && stderr.contains("40 of 81"), "{stderr}");
+    expect_failure(port::reserve(), "points --clients 5 --no-comparison", 3);
 }
 
 #[test]
-fn too_few_descriptors_are_told_before_anything_starts() {
+fn low_descriptor_limit_is_reported_upfront() {
     let script =
         format!("ulimit -n 200 && exec '{}' legacy points --clients 500", env!("CARGO_BIN_EXE_hubbub"));
     let output = Command::new("sh").arg("-c").arg(script).output().unwrap();
-    let told = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(2), "{told}");
-    assert!(told.contains("200 (soft limit)") && told.contains("200 (hard limit)"), "{told}");
-    assert!(told.contains("ulimit -Hn"), "{told}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(2), "{stderr}");
+    assert!(stderr.contains("200 (soft limit)") && stderr.contains("200 (hard limit)"), "{stderr}");
+    assert!(stderr.contains("ulimit -Hn"), "{stderr}");
 }
 
 #[test]
-fn old_scripts_need_no_legacy() {
+fn legacy_subcommand_prefix_is_optional() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_hubbub"));
-    let output = command.args(["blob", "factor", "75", "--at", &blob().to_string()]).output().unwrap();
+    let output = command.args(["blob", "factor", "75", "--at", &blob_server().to_string()]).output().unwrap();
     assert_eq!((output.status.code(), &*output.stdout), (Some(0), &b"[3, 5, 5]\n"[..]), "{output:?}");
 }

@@ -2,4 +2,4 @@
 
 use hubbub_shared::Encoding;
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| hubbub_fuzz::run(Encoding::Json, data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| hubbub_fuzz::fuzz_decoder(Encoding::Json, data));

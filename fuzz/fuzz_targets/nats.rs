@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| hubbub_fuzz::converse("nats", data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| hubbub_fuzz::fuzz_session("nats", data));

@@ -3,10 +3,10 @@
 
 mod conversation;
 
-pub use conversation::converse;
+pub use conversation::fuzz_session;
 
 use hubbub_shared::command::Command;
-use hubbub_shared::encoding::{Decoder, Encoding, Step};
+use hubbub_shared::encoding::{Decoder, Encoding, Decoded};
 use hubbub_shared::limits::Limits;
 
 /// Limits that short inputs reach.
@@ -15,47 +15,47 @@ fn limits() -> Limits {
 }
 
 /// Runs one input through the decoder of an encoding. The first byte tells how the rest is cut.
-pub fn run(encoding: Encoding, data: &[u8]) {
-    let Some((&cut, bytes)) = data.split_first() else { return };
-    if bytes.first().is_none_or(|&first| Encoding::of_first_byte(first) != encoding) {
+pub fn fuzz_decoder(encoding: Encoding, data: &[u8]) {
+    let Some((&chunk_size, bytes)) = data.split_first() else { return };
+    if bytes.first().is_none_or(|&first| Encoding::from_first_byte(first) != encoding) {
         return;
     }
     let whole = decode(&[bytes]);
-    let pieces: Vec<&[u8]> = bytes.chunks(usize::from(cut).max(1)).collect();
-    assert_eq!(whole, decode(&pieces), "the units depend on how the bytes arrive");
+    let chunks: Vec<&[u8]> = bytes.chunks(usize::from(chunk_size).max(1)).collect();
+    assert_eq!(whole, decode(&chunks), "the units depend on how the bytes arrive");
     for unit in whole.iter().flatten() {
         if let Some(Ok(command)) = encoding.parse(unit) {
-            ask(&command);
+            read_arguments(&command);
         }
     }
 }
 
 /// The units, and `None` for the refusal that ends the stream.
-fn decode(pieces: &[&[u8]]) -> Vec<Option<Vec<u8>>> {
-    let (mut decoder, mut unread, mut units) = (Decoder::default(), Vec::new(), Vec::new());
-    for piece in pieces {
-        unread.extend_from_slice(piece);
+fn decode(chunks: &[&[u8]]) -> Vec<Option<Vec<u8>>> {
+    let (mut decoder, mut buffer, mut units) = (Decoder::default(), Vec::new(), Vec::new());
+    for chunk in chunks {
+        buffer.extend_from_slice(chunk);
         loop {
-            match decoder.step(&unread, &limits()) {
-                Step::More => break,
-                Step::Unit(unit, used) => {
+            match decoder.decode(&buffer, &limits()) {
+                Decoded::Incomplete => break,
+                Decoded::Unit(unit, used) => {
                     units.push(Some(unit.to_vec()));
-                    unread.drain(..used);
+                    buffer.drain(..used);
                 }
-                Step::Broken(_) => {
+                Decoded::Fatal(_) => {
                     units.push(None);
                     return units;
                 }
             }
         }
-        assert!(unread.len() <= 600, "more than a unit is kept");
+        assert!(buffer.len() <= 600, "more than a unit is kept");
     }
     units
 }
 
 /// Reads every argument in every way.
-fn ask(command: &Command<'_>) {
-    for arg in command.verb.args {
+fn read_arguments(command: &Command<'_>) {
+    for arg in command.spec.args {
         let _ = (
             command.text(arg.name),
             command.number(arg.name),

@@ -7,8 +7,8 @@
 mod network;
 
 use hubbub_server::cluster::Load;
-use network::fleet::{addr, Fleet};
-use network::Weather;
+use network::fleet::{addr, SimCluster};
+use network::Conditions;
 use std::time::{Duration, Instant};
 
 /// Bytes of an Ethernet frame, IP and UDP around a packet are not counted; these would be 46.
@@ -21,54 +21,54 @@ struct Row {
     wall_s: f64,
 }
 
-fn weather() -> Weather {
-    Weather { delay: (Duration::from_micros(50), Duration::from_millis(5)), lost: 100, doubled: 0 }
+fn network_conditions() -> Conditions {
+    Conditions { delay: (Duration::from_micros(50), Duration::from_millis(5)), loss_per_10k: 100, duplicates_per_10k: 0 }
 }
 
 /// Bytes and packets that each server sends in a second.
-fn rate(fleet: &mut Fleet, seconds: u64, loads: bool) -> (f64, f64) {
-    let sum = |fleet: &Fleet| {
-        let traffic = fleet.living().into_iter().map(|s| fleet.at(s).traffic());
+fn measure_traffic(cluster: &mut SimCluster, seconds: u64, loads: bool) -> (f64, f64) {
+    let sum = |cluster: &SimCluster| {
+        let traffic = cluster.active_servers().into_iter().map(|s| cluster.membership(s).traffic());
         traffic.fold((0, 0), |(bytes, packets), t| (bytes + t.bytes_out, packets + t.packets_out))
     };
-    let before = sum(fleet);
-    let servers = fleet.living();
+    let before = sum(cluster);
+    let servers = cluster.active_servers();
     for tick in 0..seconds * 10 {
         // Each server tells its load every five seconds, and not all at the same time.
         for server in servers.iter().filter(|s| loads && (**s as u64 + tick).is_multiple_of(50)) {
-            fleet.with(*server, |m, now| m.set_load(now, Load { clients: tick as u32, ..Load::default() }));
+            cluster.with_membership(*server, |m, now| m.set_load(now, Load { clients: tick as u32, ..Load::default() }));
         }
-        fleet.run(Duration::from_millis(100));
+        cluster.run_for(Duration::from_millis(100));
     }
-    let after = sum(fleet);
-    let of = |n: u64| n as f64 / servers.len() as f64 / seconds as f64;
-    (of(after.0 - before.0), of(after.1 - before.1))
+    let after = sum(cluster);
+    let per_server_second = |n: u64| n as f64 / servers.len() as f64 / seconds as f64;
+    (per_server_second(after.0 - before.0), per_server_second(after.1 - before.1))
 }
 
-fn measure(servers: usize, seconds: u64, settle: u64, tries: u64) -> Row {
-    let begin = Instant::now();
-    let mut fleet = Fleet::acquainted(1, servers, weather());
-    fleet.run(Duration::from_secs(settle));
-    let quiet = rate(&mut fleet, seconds, false);
-    let loads = rate(&mut fleet, seconds, true);
+fn measure(servers: usize, seconds: u64, warmup_s: u64, trials: u64) -> Row {
+    let started = Instant::now();
+    let mut cluster = SimCluster::start_converged(1, servers, network_conditions());
+    cluster.run_for(Duration::from_secs(warmup_s));
+    let quiet = measure_traffic(&mut cluster, seconds, false);
+    let loads = measure_traffic(&mut cluster, seconds, true);
     let (mut join_s, mut detect_s) = (Vec::new(), Vec::new());
     let limit = Duration::from_secs(120);
-    for attempt in 0..tries {
-        if attempt > 0 {
-            fleet = Fleet::acquainted(1 + attempt, servers, weather());
-            fleet.run(Duration::from_secs(settle) + Duration::from_millis(attempt * 67));
+    for trial in 0..trials {
+        if trial > 0 {
+            cluster = SimCluster::start_converged(1 + trial, servers, network_conditions());
+            cluster.run_for(Duration::from_secs(warmup_s) + Duration::from_millis(trial * 67));
         }
         let last = servers - 1;
-        fleet.kill(last);
-        let gone = |fleet: &Fleet| fleet.living().iter().all(|s| !fleet.view(*s).contains(&addr(last)));
-        detect_s.push(fleet.until(limit, gone).map_or(f64::INFINITY, |t| t.as_secs_f64()));
-        fleet.boot(last, &[0]);
-        let known = |fleet: &Fleet| (0..last).all(|s| fleet.view(s).contains(&addr(last)));
-        join_s.push(fleet.until(limit, known).map_or(f64::INFINITY, |t| t.as_secs_f64()));
+        cluster.kill(last);
+        let is_detected = |cluster: &SimCluster| cluster.active_servers().iter().all(|s| !cluster.view(*s).contains(&addr(last)));
+        detect_s.push(cluster.run_until(limit, is_detected).map_or(f64::INFINITY, |t| t.as_secs_f64()));
+        cluster.start_server(last, &[0]);
+        let has_joined = |cluster: &SimCluster| (0..last).all(|s| cluster.view(s).contains(&addr(last)));
+        join_s.push(cluster.run_until(limit, has_joined).map_or(f64::INFINITY, |t| t.as_secs_f64()));
     }
     join_s.sort_by(f64::total_cmp);
     detect_s.sort_by(f64::total_cmp);
-    Row { servers, quiet, loads, join_s, detect_s, wall_s: begin.elapsed().as_secs_f64() }
+    Row { servers, quiet, loads, join_s, detect_s, wall_s: started.elapsed().as_secs_f64() }
 }
 
 fn quantile(sorted: &[f64], q: f64) -> f64 {
@@ -80,10 +80,10 @@ fn main() {
     let json = args.next();
     println!("servers  quiet B/s (packets/s)  with loads B/s (packets/s)  join s p50/max  detect s p50/p99/max  took s");
     let mut rows = Vec::new();
-    for (servers, seconds, settle, tries) in
+    for (servers, seconds, warmup_s, trials) in
         [(5, 60, 5, 200), (20, 30, 5, 20), (100, 20, 5, 3), (1000, 3, 2, 1)]
     {
-        let row = measure(servers, seconds, settle, tries);
+        let row = measure(servers, seconds, warmup_s, trials);
         println!(
             "{:7}  {:9.0} ({:9.1})  {:14.0} ({:9.1})  {:6.2}/{:6.2}  {:7.2}/{:5.2}/{:5.2}  {:6.1}",
             row.servers,

@@ -3,15 +3,15 @@
 
 use divan::counter::{BytesCount, ItemsCount};
 use divan::{black_box, Bencher};
-use hubbub_hub::block::{Block, Encoded};
-use hubbub_hub::outbox::{Next, Outbox, Push};
+use hubbub_hub::block::{Block, EncodedBlock};
+use hubbub_hub::outbox::{NextWrite, Outbox, PushResult};
 use hubbub_hub::{
-    format, Batch, ChannelManager, Client, ClientManager, Item, Now, Publisher, Reach, Subscription,
+    format, TurnContext, ChannelManager, Client, ClientManager, Item, Now, Publisher, DeliveryScope, Subscription,
 };
-use hubbub_server::cluster::handshake::{take_message, Accepting, Dialing, Open, Ours, Seal};
+use hubbub_server::cluster::handshake::{take_message, Responder, Initiator, Decryptor, HandshakeConfig, Encryptor};
 use hubbub_server::cluster::sealed::KeyRing;
 use hubbub_server::cluster::Member;
-use hubbub_shared::encoding::{Decoder, Encoding, Head, MessageRef, Payload, Step, Utf8Window};
+use hubbub_shared::encoding::{Decoder, Encoding, PublishPrefix, MessageRef, Payload, Decoded, Utf8Window};
 use hubbub_shared::limits::Limits;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::Pattern;
@@ -42,7 +42,7 @@ fn input(encoding: Encoding) -> Vec<u8> {
 
 fn decode<'a>(bytes: &'a [u8], mut unit: impl FnMut(Encoding, &'a [u8])) {
     let (mut decoder, limits, mut used) = (Decoder::default(), Limits::default(), 0);
-    while let Step::Unit(body, length) = decoder.step(&bytes[used..], &limits) {
+    while let Decoded::Unit(body, length) = decoder.decode(&bytes[used..], &limits) {
         used += length;
         if let Some(encoding) = decoder.encoding() {
             unit(encoding, body);
@@ -66,17 +66,17 @@ fn decode_and_parse(bencher: Bencher, encoding: Encoding) {
 #[divan::bench(args = Encoding::ALL)]
 fn decode_with_head(bencher: Bencher, encoding: Encoding) {
     let bytes = input(encoding);
-    let mut head = Head::default();
+    let mut head = PublishPrefix::default();
     decode(&bytes, |encoding, unit| {
         if let Some(Ok(command)) = encoding.parse(unit) {
-            head.learn(unit, &command);
+            head.update(unit, &command);
         }
     });
     let bencher = bencher.counter(ItemsCount::new(MESSAGES)).counter(BytesCount::of_slice(&bytes));
     bencher.bench(|| {
         let mut utf8 = Utf8Window::new(&bytes);
         decode(black_box(&bytes), |encoding, unit| {
-            let _ = black_box(utf8.text(unit).and_then(|unit| head.payload(encoding, unit)));
+            let _ = black_box(utf8.text(unit).and_then(|unit| head.match_exact(encoding, unit)));
         })
     });
 }
@@ -94,7 +94,7 @@ fn encode(bencher: Bencher, encoding: Encoding) {
         channel: "ops.builds",
         from: "bob",
         seq: 123_456,
-        id: Some(MessageId { place: MessageId::place_at(1_777_627_800_123), server: 7 }),
+        id: Some(MessageId { hlc: MessageId::hlc_at(1_777_627_800_123), server: 7 }),
         origin: "alpha-3f2a9c",
         at: "2026-05-01T09:30:00.123Z",
         payload,
@@ -111,35 +111,35 @@ fn encode(bencher: Bencher, encoding: Encoding) {
 }
 
 /// Takes out all that is queued, as if a socket had taken it.
-fn empty(outbox: &Outbox) {
-    let mut next = outbox.next(Default::default());
-    while let Next::Chunk(spent) = next {
-        next = outbox.next(spent);
+fn drain(outbox: &Outbox) {
+    let mut next = outbox.next_chunk(Default::default());
+    while let NextWrite::Chunk(chunk) = next {
+        next = outbox.next_chunk(chunk);
     }
 }
 
 /// One small append to an outbox, and its way out.
 #[divan::bench]
 fn outbox_append(bencher: Bencher) {
-    let (outbox, block, mut pressed) =
-        (Outbox::new(1 << 20), Encoded::new(Block::from(vec![b'x'; 160])), false);
+    let (outbox, block, mut congested) =
+        (Outbox::new(1 << 20), EncodedBlock::new(Block::from(vec![b'x'; 160])), false);
     bencher.counter(ItemsCount::new(1usize)).bench_local(|| {
-        if outbox.push(black_box(&block), 1, &mut pressed) == Push::Flush {
-            empty(&outbox);
+        if outbox.push(black_box(&block), 1, &mut congested) == PushResult::Flush {
+            drain(&outbox);
         }
     });
 }
 
-struct World {
+struct Fixture {
     channels: ChannelManager,
     clients: ClientManager,
     now: Now,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let limits = limits();
-        World {
+        Fixture {
             channels: ChannelManager::new(&limits),
             clients: ClientManager::new(limits.max_queue),
             now: Now::read(),
@@ -153,20 +153,20 @@ impl World {
     fn subscribe(&self, client: &Arc<Client>, pattern: &str) {
         let pattern = Pattern::parse(pattern).expect("a pattern");
         self.channels
-            .subscribe(client, Subscription::to(pattern), usize::MAX, self.now)
+            .subscribe(client, Subscription::new(pattern), usize::MAX, self.now)
             .expect("room for it");
     }
 
     /// Publishes one message to a channel, and lets the outboxes be emptied.
     fn publish(&self, channel: &str, count: usize) {
-        let mut batch = Batch::new(self.now);
+        let mut turn = TurnContext::new(self.now);
         let channel = self.channels.open(channel, self.now).expect("a channel");
-        let publisher = Publisher::named("bob", Reach::Cluster);
+        let publisher = Publisher::named("bob", DeliveryScope::Cluster);
         let items = vec![Item::new(Payload::Text(PAYLOAD)); count];
-        let published = self.channels.publish(&channel, &publisher, &items, "alpha-3f2a9c", &mut batch);
+        let published = self.channels.publish(&channel, &publisher, &items, "alpha-3f2a9c", &mut turn);
         black_box(published.expect("published"));
-        for client in batch.into_dirty().clients {
-            empty(&client.outbox);
+        for client in turn.into_dirty().clients {
+            drain(&client.outbox);
         }
     }
 }
@@ -174,13 +174,13 @@ impl World {
 /// A publish to nobody, to one of so many channels in turn.
 #[divan::bench(args = [1, 10_000, 1_000_000])]
 fn publish_with_channels(bencher: Bencher, channels: usize) {
-    let world = World::new();
+    let fixture = Fixture::new();
     let names: Vec<String> = (0..channels).map(|n| format!("ops.c{n}")).collect();
-    names.iter().for_each(|name| world.publish(name, 1));
-    let mut turn = 0;
+    names.iter().for_each(|name| fixture.publish(name, 1));
+    let mut index = 0;
     bencher.counter(ItemsCount::new(1usize)).bench_local(|| {
-        turn = (turn + 7919) % channels;
-        world.publish(&names[turn], 1);
+        index = (index + 7919) % channels;
+        fixture.publish(&names[index], 1);
     });
 }
 
@@ -188,18 +188,18 @@ fn publish_with_channels(bencher: Bencher, channels: usize) {
 /// time by a new channel.
 #[divan::bench(args = [0, 1_000, 100_000])]
 fn first_publish_with_patterns(bencher: Bencher, patterns: usize) {
-    let world = World::new();
-    let mut client = world.client();
+    let fixture = Fixture::new();
+    let mut client = fixture.client();
     for n in 0..patterns {
         if n % 1_000 == 0 {
-            client = world.client();
+            client = fixture.client();
         }
-        world.subscribe(&client, &format!("elsewhere.{}.p{n}.*", n % 100));
+        fixture.subscribe(&client, &format!("elsewhere.{}.p{n}.*", n % 100));
     }
-    let mut fresh = 0;
+    let mut counter = 0;
     bencher.counter(ItemsCount::new(1usize)).bench_local(|| {
-        fresh += 1;
-        world.publish(&format!("elsewhere.7.x{}", fresh % 500_000), 1);
+        counter += 1;
+        fixture.publish(&format!("elsewhere.7.x{}", counter % 500_000), 1);
     });
 }
 
@@ -207,16 +207,16 @@ fn first_publish_with_patterns(bencher: Bencher, patterns: usize) {
 /// how many there are.
 #[divan::bench(args = [10, 1_000, 100_000], sample_count = 20)]
 fn fan_out(bencher: Bencher, subscribers: usize) {
-    const RUN: usize = 100;
-    let world = World::new();
+    const BATCH_LEN: usize = 100;
+    let fixture = Fixture::new();
     for _ in 0..subscribers {
-        world.subscribe(&world.client(), "ops");
+        fixture.subscribe(&fixture.client(), "ops");
     }
-    bencher.counter(ItemsCount::new(RUN * subscribers)).bench_local(|| world.publish("ops", RUN));
+    bencher.counter(ItemsCount::new(BATCH_LEN * subscribers)).bench_local(|| fixture.publish("ops", BATCH_LEN));
 }
 
 /// One end's sealing half and the other end's opening half of a link.
-fn link() -> (Seal, Open) {
+fn link() -> (Encryptor, Decryptor) {
     let keys = KeyRing::new("bench", &["secret".to_owned()]);
     let addr = SocketAddr::from(([10, 0, 0, 1], 7412));
     let member = |id| Member {
@@ -229,26 +229,26 @@ fn link() -> (Seal, Open) {
         version: "1".to_owned(),
     };
     let (a, b) = (member(1), member(2));
-    let ours = |me| Ours { keys: &keys, me, is_local: false, tls: None };
-    let take = |mut bytes| take_message(&mut bytes).expect("it is short").expect("it is whole");
-    let (dialing, hello) = Dialing::new(ours(&a), b.id).expect("random bytes");
-    let mut answer = Vec::new();
-    let accepting = Accepting::new(ours(&b), &take(hello), |_| Ok(()), &mut answer);
-    let (at_a, proof) = dialing.finish(&take(answer)).expect("one secret");
-    let at_b = accepting.and_then(|accepting| accepting.finish(&take(proof))).expect("one secret");
-    (at_a.seal, at_b.open)
+    let local = |me| HandshakeConfig { keys: &keys, me, is_local: false, tls: None };
+    let unframe = |mut bytes| take_message(&mut bytes).expect("it is short").expect("it is whole");
+    let (initiator, hello) = Initiator::new(local(&a), b.id).expect("random bytes");
+    let mut response = Vec::new();
+    let responder = Responder::new(local(&b), &unframe(hello), |_| Ok(()), &mut response);
+    let (session_a, proof) = initiator.finish(&unframe(response)).expect("one secret");
+    let session_b = responder.and_then(|responder| responder.finish(&unframe(proof))).expect("one secret");
+    (session_a.encryptor, session_b.decryptor)
 }
 
 /// Sealing and opening what goes between two servers, in writes of so many bytes.
 #[divan::bench(args = [1024, 16 * 1024, 64 * 1024])]
 fn seal_and_open_records(bencher: Bencher, size: usize) {
-    let plain = vec![7; size];
+    let plaintext = vec![7; size];
     let (mut seal, mut open) = link();
     let (mut wire, mut opened) = (Vec::new(), Vec::new());
     bencher.counter(BytesCount::new(size)).bench_local(|| {
         opened.clear();
-        seal.seal(&[black_box(&plain[..])], &mut wire);
-        open.open(&mut wire, &mut opened).expect("nobody touched it");
+        seal.encrypt(&[black_box(&plaintext[..])], &mut wire);
+        open.decrypt(&mut wire, &mut opened).expect("nobody touched it");
         black_box(opened.len())
     });
 }

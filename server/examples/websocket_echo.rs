@@ -1,7 +1,7 @@
 //! An echo server around the hub's WebSocket decoder and encoder, for the Autobahn test suite (`tests/clients/autobahn.py`).
 //! It prints its port, and serves until it is killed.
 
-use hubbub_server::net::websocket::{push_frame, push_pong, Decoder, Received};
+use hubbub_server::net::websocket::{push_frame, push_pong, Decoder, Decoded};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use tungstenite::handshake::derive_accept_key;
@@ -45,12 +45,12 @@ fn echo(mut socket: &TcpStream) -> io::Result<()> {
         while let Some((received, consumed)) = decoder.next(&unread, MAX_MESSAGE) {
             unread.drain(..consumed);
             match received {
-                Received::Nothing => {}
-                Received::Message(kind, payload) => {
+                Decoded::Pending => {}
+                Decoded::Message(kind, payload) => {
                     push_frame(OpCode::Data(kind), &mut out, |out| out.extend(payload));
                 }
-                Received::Ping(payload) => push_pong(&payload, &mut out),
-                Received::Close(close) => close.push(&mut out),
+                Decoded::Ping(payload) => push_pong(&payload, &mut out),
+                Decoded::Close(close) => close.push(&mut out),
             }
         }
         socket.write_all(&out)?;

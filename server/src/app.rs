@@ -1,26 +1,26 @@
 //! The assembly: builds the parts of one server, starts them, and stops them in the right order. Only this file
 //! knows them all.
 
-use crate::cluster::discovery::RunDir;
-use crate::cluster::peer_port::{advertised, on_loopback, PeerPort, ANYWHERE};
+use crate::cluster::discovery::RuntimeDir;
+use crate::cluster::peer_port::{advertised, on_loopback, PeerPort, ROUTE_PROBE_ADDR};
 use crate::cluster::sealed::KeyRing;
-use crate::cluster::shell::{Setup, Shell};
+use crate::cluster::shell::{DriverConfig, Driver};
 use crate::cluster::{joining, Member};
 use crate::config::{Config, JoinAddr, StoreConfig};
-use crate::control::{self, Serving};
+use crate::control::{self, ReadyInfo};
 use crate::data_dir::Marker;
 use crate::engine;
-use crate::engine::registry::{self, Registry};
+use crate::engine::registry::{self, PeerRegistry};
 use crate::groups::GroupTasks;
 use crate::net::listener::{Listener, Port};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::protocols::Protocols;
-use crate::reload::Reload;
+use crate::reload::Reloader;
 use crate::rt;
 use crate::scheduler;
-use crate::start::{self, Opened, Started};
-use crate::store::{self, OnDisk, Store};
+use crate::start::{self, OpenDatabase, BoundServer};
+use crate::store::{self, DatabaseArchive, Store};
 use crate::supervisor;
 use crate::systemd;
 use crate::watch;
@@ -28,7 +28,7 @@ use anyhow::Context;
 use async_signal::{Signal, Signals};
 use futures::future::{join_all, select, Either};
 use futures::StreamExt;
-use hubbub_hub::{memory, Batch, Hub, Now, SysEvent};
+use hubbub_hub::{memory, TurnContext, Hub, Now, SysEvent};
 use hubbub_shared::fingerprint::Fingerprint;
 use sd_notify::NotifyState;
 use std::future::Future;
@@ -42,31 +42,31 @@ use std::time::{Duration, Instant};
 
 /// What is left of a drain's time when clients that still wait for replies are told that none will come. A
 /// guess: some round trips, and a busy machine.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+const DRAIN_CLOSE_MARGIN: Duration = Duration::from_millis(500);
 /// How long the links have at least to send what waits on them. A guess: some round trips.
-const LEAVING: Duration = Duration::from_secs(1);
+const MIN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest wait for a time of the wall clock. A guess: somebody may set the clock, or the machine may sleep.
-const LOOK_AT_CLOCK: Duration = Duration::from_secs(60);
+const MAX_SLEEP: Duration = Duration::from_secs(60);
 
 /// Serves until it is told to stop, and has stopped.
 ///
 /// systemd may have opened sockets already, where clients connect.
-pub fn run(config: Config, sockets: Vec<TcpListener>, reload: Reload) -> anyhow::Result<()> {
+pub fn run(config: Config, sockets: Vec<TcpListener>, reloader: Reloader) -> anyhow::Result<()> {
     let now = Now::read();
     supervisor::install();
     memory::set_limit(config.limits.max_memory);
-    let started = start::start(&config, sockets, now)?;
-    rt::run(serve(config, started, reload, now))
+    let bound = start::start(&config, sockets, now)?;
+    rt::run(serve(config, bound, reloader, now))
 }
 
-async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -> anyhow::Result<()> {
-    let Started { services, cluster, listener, others, peer_port, run_dir, .. } = started;
-    let Started { data_dir, database: Opened { mut database, home, .. }, serving, held, .. } = started;
-    let is_shared = !matches!(config.store, StoreConfig::MemoryCluster);
+async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: Now) -> anyhow::Result<()> {
+    let BoundServer { services, cluster, listener, extra_listeners, peer_port, runtime_dir, .. } = bound;
+    let BoundServer { data_dir, database: OpenDatabase { mut database, marker_dir, .. }, ready_info, guards, .. } = bound;
+    let has_shared_state = !matches!(config.store, StoreConfig::MemoryCluster);
     let policy = start::load_retention(&mut *database, &mut config);
-    let explain =
-        |error| start::with_recovery(error, home.as_ref().unwrap_or(&data_dir), config.store.postgres());
-    let policy = policy.map_err(explain)?;
+    let add_hint =
+        |error| start::with_recovery_hint(error, marker_dir.as_ref().unwrap_or(&data_dir), config.store.postgres());
+    let policy = policy.map_err(add_hint)?;
     let hub = Hub::new(
         &cluster.name,
         &cluster.origin,
@@ -75,37 +75,37 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     );
     let writer = Writer::start(Arc::new(hub));
     let hub = &writer.hub;
-    hub.channels.history.set_rules(config.keep.clone());
-    let watch = is_shared.then(|| database.watch()).transpose().context("cannot watch the database")?;
-    if is_shared {
-        store::restore(&mut *database, &policy, hub).map_err(explain)?;
-        store::acl::restore(&mut *database.reader()?, &cluster.access).map_err(explain)?;
+    hub.channels.history.set_rules(config.retention_rules.clone());
+    let watch = has_shared_state.then(|| database.watch()).transpose().context("cannot watch the database")?;
+    if has_shared_state {
+        store::restore(&mut *database, &policy, hub).map_err(add_hint)?;
+        store::acl::restore(&mut *database.reader()?, &cluster.access).map_err(add_hint)?;
     }
-    let store = Arc::new(Store::start(database, home.as_deref().map(Marker::new), hub).map_err(explain)?);
+    let store = Arc::new(Store::start(database, marker_dir.as_deref().map(Marker::new), hub).map_err(add_hint)?);
     let server = Server::new(hub.clone(), services, cluster, Some(store.clone()));
-    let server = Arc::new(if is_shared { server } else { server.without_shared_state() });
+    let server = Arc::new(if has_shared_state { server } else { server.without_shared_state() });
     if let Ok(engine) = server.engine() {
         server.channel_sync.refresh(engine).await.context("cannot load the channels")?;
     }
-    let signals = Signals::new(signals()).context("cannot wait for signals")?;
-    held.pid_file.write(&serving).context("cannot write beside the pid file")?;
-    let ready_file = RemovedAtEnd(config.ready_file.clone());
+    let signals = Signals::new(handled_signals()).context("cannot wait for signals")?;
+    guards.pid_file.write_ready_info(&ready_info).context("cannot write beside the pid file")?;
+    let ready_file = RemoveOnDrop(config.ready_file.clone());
 
     // This opens the descriptors that it needs. Later there may be none left.
     rt::yield_now().await;
-    let mut batch = Batch::new(now);
-    hub.announce(&SysEvent::ServerJoined { name: &hub.name, origin: &hub.origin }, &mut batch);
-    writer.finish(batch).await;
+    let mut turn = TurnContext::new(now);
+    hub.announce(&SysEvent::ServerJoined { name: &hub.name, origin: &hub.origin }, &mut turn);
+    writer.finish_turn(turn).await;
     server.services.pool.set_max_threads(config.workers);
     server.passwords.set_max_threads(config.workers);
     rt::spawn(expire_provisional(server.clone(), writer.clone()));
     rt::spawn(expire_replies(server.clone(), writer.clone()));
     rt::spawn(forward_hints(server.clone(), writer.clone()));
     rt::spawn(deliver_results(server.clone(), writer.clone()));
-    rt::spawn(engine::run_completions(store.clone(), writer.clone()));
-    if is_shared {
+    rt::spawn(engine::run_store_callbacks(store.clone(), writer.clone()));
+    if has_shared_state {
         let (on_disk, services) = (store.clone(), server.services.clone());
-        let on_disk = OnDisk {
+        let on_disk = DatabaseArchive {
             store: on_disk,
             services,
             server: hub.channels.history.id(0).server,
@@ -114,7 +114,7 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
         let _ = server.services.archive.set(Arc::new(on_disk));
         rt::spawn(engine::follow_commits(store.clone(), writer.clone()));
     }
-    rt::spawn(enforce(server.clone(), writer.clone()));
+    rt::spawn(enforce_acls(server.clone(), writer.clone()));
     if let Ok(engine) = server.engine() {
         server.acl.start(engine, &writer);
         server.channel_sync.start(engine, &writer);
@@ -122,7 +122,7 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     }
     let groups = GroupTasks::start(&server, &writer).await.context("cannot load the consumer groups")?;
     if let Some(tls) = &listener.tls {
-        rt::spawn(tls.clone().keep_current());
+        rt::spawn(tls.clone().reload_on_change());
         let _ = server.cluster.tls.set(tls.clone());
     }
     let protocols = Protocols::new(&server, &config.web, &data_dir);
@@ -130,7 +130,7 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
         signals,
         server.clone(),
         config.drain_deadline,
-        reload,
+        reloader,
         protocols.lame_duck(&writer),
     ));
     if config.until_stdin_ends {
@@ -138,19 +138,19 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
             .context("cannot wait for the end of standard input")?;
     }
     protocols
-        .start(&writer, |name| serving.ports.get(name).map(|bound| reached(&config, *bound)))
+        .start(&writer, |name| ready_info.ports.get(name).map(|addr| advertised_addr(&config, *addr)))
         .await
         .context("cannot load the MQTT state")?;
-    let (shell, expected) = join_cluster(&server, &writer, &config, peer_port, &run_dir, now).await?;
+    let (driver, expected_peers) = join_cluster(&server, &writer, &config, peer_port, &runtime_dir, now).await?;
 
     let mut failure = None;
-    let within = {
-        let others =
-            others.into_iter().filter_map(|(name, listener)| Some((listener, protocols.port(name)?)));
-        let ports = std::iter::once((listener, protocols.client_port())).chain(others);
+    let timeout = {
+        let extra_ports =
+            extra_listeners.into_iter().filter_map(|(name, listener)| Some((listener, protocols.port(name)?)));
+        let ports = std::iter::once((listener, protocols.client_port())).chain(extra_ports);
         let accept = |(listener, port): (Listener, Port)| listener.run(Arc::new(port), writer.clone());
         let accepting = pin!(async {
-            joining::linked(&shell, &expected, &config.cluster).await;
+            joining::wait_for_links(&driver, &expected_peers, &config.cluster).await;
             if let Ok(engine) = server.engine() {
                 // Changes did not wait for this server until now. After an error, the next poll repeats this.
                 let _ = server.channel_sync.refresh(engine).await;
@@ -166,28 +166,28 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
                     .await
                     .context("cannot start a thread")?;
             }
-            tell_ready(
+            announce_ready(
                 &config,
-                &serving,
+                &ready_info,
                 server.cluster.fingerprint(),
                 server.access.has_accounts(),
                 &data_dir,
             )?;
-            systemd::tell(&[NotifyState::Ready]);
-            rt::spawn(systemd::keep_told(writer.hub.clone()));
+            systemd::notify(&[NotifyState::Ready]);
+            rt::spawn(systemd::report_status(writer.hub.clone()));
             let draining = server.clone();
-            let stop = async move { drain_wanted(&draining).await };
+            let stop = async move { wait_for_drain_request(&draining).await };
             rt::spawn(scheduler::publish_due(server.clone(), writer.clone(), stop));
             join_all(ports.map(accept)).await;
             Ok(())
         });
-        let (drain_wanted, conflicted) = (pin!(drain_wanted(&server)), pin!(shell.conflict()));
-        match select(accepting, select(drain_wanted, conflicted)).await {
-            Either::Left((ended, _)) => {
-                failure = ended.err();
+        let (drain_requested, name_conflict) = (pin!(wait_for_drain_request(&server)), pin!(driver.wait_for_conflict()));
+        match select(accepting, select(drain_requested, name_conflict)).await {
+            Either::Left((result, _)) => {
+                failure = result.err();
                 config.drain_deadline
             }
-            Either::Right((Either::Left((within, _)), _)) => within,
+            Either::Right((Either::Left((timeout, _)), _)) => timeout,
             Either::Right((Either::Right((message, _)), _)) => {
                 failure = Some(anyhow::Error::msg(message));
                 config.drain_deadline
@@ -195,32 +195,32 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
         }
         // The listening sockets close here: new clients are refused by the kernel at once.
     };
-    systemd::tell(&[NotifyState::Stopping]);
-    let deadline = Instant::now() + within;
-    shell.drain();
+    systemd::notify(&[NotifyState::Stopping]);
+    let deadline = Instant::now() + timeout;
+    driver.drain();
     protocols.drain(&writer).await;
     drain(&server, &writer, deadline).await;
     if let Some(groups) = groups {
-        rt::before(deadline.max(Instant::now() + LEAVING), groups.stop()).await;
+        rt::timeout_at(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT), groups.stop()).await;
     }
-    rt::before(deadline.max(Instant::now() + LEAVING), protocols.flush()).await;
+    rt::timeout_at(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT), protocols.flush()).await;
     // Other servers must not lose anything because of a client that does not read.
-    shell.leave(deadline.max(Instant::now() + LEAVING)).await;
+    driver.leave(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT)).await;
     if let Ok(engine) = server.engine() {
-        server.acl.save_uses(engine);
+        server.acl.save_token_uses(engine);
     }
     // Nothing changes any more.
-    rt::before(Instant::now() + LEAVING, protocols.flush()).await;
+    rt::timeout_at(Instant::now() + MIN_FLUSH_TIMEOUT, protocols.flush()).await;
     registry::unregister(&store, server.cluster.id);
-    let saved = rt::unblock(move || store.close()).await.context("not everything could be saved");
-    drop((ready_file, held));
+    let closed = rt::unblock(move || store.close()).await.context("not everything could be saved");
+    drop((ready_file, guards));
     if let Some(failure) = failure {
-        if let Err(error) = saved {
+        if let Err(error) = closed {
             log::error!("{error:#}");
         }
         return Err(failure);
     }
-    saved?;
+    closed?;
     log::info!(
         seconds = server.cluster.uptime_s(Now::read()), clients_total = hub.counters.clients_total.get(),
         messages_in = hub.counters.messages_in.get(), messages_out = hub.counters.messages_out.get();
@@ -230,24 +230,24 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
 }
 
 /// Says that clients are served from now on, in the ready file and in the log.
-fn tell_ready(
+fn announce_ready(
     config: &Config,
-    serving: &Serving,
+    ready_info: &ReadyInfo,
     tls: Option<Fingerprint>,
     has_accounts: bool,
     data_dir: &Path,
 ) -> anyhow::Result<()> {
     if let Some(path) = &config.ready_file {
-        control::write_ready_file(path, serving)
+        control::write_ready_file(path, ready_info)
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
-    let (addr, peer_addr) = (serving.client_addr, serving.peer_addr.map(|addr| addr.to_string()));
+    let (addr, peer_addr) = (ready_info.client_addr, ready_info.peer_addr.map(|addr| addr.to_string()));
     let scheme = if tls.is_some() { "https" } else { "http" };
     log::info!(
-        name = serving.name.as_str(), addr:% = addr, pid = serving.pid, version = env!("CARGO_PKG_VERSION"),
+        name = ready_info.name.as_str(), addr:% = addr, pid = ready_info.pid, version = env!("CARGO_PKG_VERSION"),
         peer_addr = peer_addr.as_deref(), cluster = config.cluster.name.as_str(), threads = config.threads,
         max_clients = config.limits.max_clients, data_dir:% = data_dir.display(),
-        database = serving.database.as_deref();
+        database = ready_info.database.as_deref();
         "ready; open {scheme}://{} in a browser", on_loopback(addr)
     );
     if let Some(fingerprint) = tls {
@@ -256,10 +256,10 @@ fn tell_ready(
             "TLS on the same port; connect with: hubbub --server tls://{}", on_loopback(addr)
         );
     }
-    for (name, addr) in &serving.ports {
+    for (name, addr) in &ready_info.ports {
         log::info!(protocol = name.as_str(), addr:% = addr; "listening for {} clients", name.to_uppercase());
     }
-    for (name, addr) in &serving.legacy {
+    for (name, addr) in &ready_info.legacy {
         log::info!(protocol = name.as_str(), addr:% = addr; "listening for clients of the {name} system");
     }
     if (!addr.ip().is_loopback() || config.web.base_url.is_some() && !config.insecure) && !has_accounts {
@@ -279,15 +279,15 @@ async fn join_cluster(
     writer: &Arc<Writer>,
     config: &Config,
     peer_port: PeerPort,
-    run_dir: &RunDir,
+    runtime_dir: &RuntimeDir,
     now: Now,
-) -> anyhow::Result<(Arc<Shell>, Vec<String>)> {
+) -> anyhow::Result<(Arc<Driver>, Vec<String>)> {
     let cluster = &server.cluster;
-    let reached = |bound| reached(config, bound);
-    let client_addr = cluster.client_addr().map_or(peer_port.addr, reached);
-    let peer_addr = reached(peer_port.addr);
-    cluster.serves_at(client_addr, Some(peer_addr));
-    let me = Member {
+    let advertise = |bound| advertised_addr(config, bound);
+    let client_addr = cluster.client_addr().map_or(peer_port.addr, advertise);
+    let peer_addr = advertise(peer_port.addr);
+    cluster.set_addrs(client_addr, Some(peer_addr));
+    let local_member = Member {
         id: cluster.id,
         generation: 0,
         name: cluster.name.clone(),
@@ -298,79 +298,79 @@ async fn join_cluster(
     };
     let name = &config.cluster.name;
     let registry = match server.engine() {
-        Ok(engine) => Some(Registry::join(engine.store.clone(), name, &me).await?),
+        Ok(engine) => Some(PeerRegistry::join(engine.store.clone(), name, &local_member).await?),
         Err(_) => None,
     };
     let secrets: Vec<_> = config.cluster.secrets.iter().map(|secret| secret.expose().to_owned()).collect();
-    let keys = registry.as_ref().map_or_else(|| KeyRing::new(name, &secrets), Registry::keys);
+    let keys = registry.as_ref().map_or_else(|| KeyRing::new(name, &secrets), PeerRegistry::keys);
 
-    let setup = Setup { me, cluster: name.clone(), keys, tcp: peer_port.tcp, udp: peer_port.udp };
-    let shell = Shell::start(writer, cluster, setup, now)
+    let driver_config = DriverConfig { me: local_member, cluster: name.clone(), keys, tcp: peer_port.tcp, udp: peer_port.udp };
+    let driver = Driver::start(writer, cluster, driver_config, now)
         .with_context(|| format!("cannot serve other servers on {}", peer_port.addr))?;
-    joining::start(&shell, registry.is_none().then_some(run_dir), &config.cluster)
+    joining::start(&driver, registry.is_none().then_some(runtime_dir), &config.cluster)
         .context("cannot look for servers by multicast")?;
-    let expected = match registry {
+    let expected_peers = match registry {
         Some(registry) => {
-            let others = registry.others();
-            rt::spawn(registry.run(shell.clone()));
-            others
+            let run_ids = registry.peer_run_ids();
+            rt::spawn(registry.run(driver.clone()));
+            run_ids
         }
-        None => joining::others(&shell, run_dir).await.into_iter().map(|run| run.id).collect(),
+        None => joining::local_peers(&driver, runtime_dir).await.into_iter().map(|peer| peer.id).collect(),
     };
-    Ok((shell, expected))
+    Ok((driver, expected_peers))
 }
 
 /// The address at which others reach a socket.
-fn reached(config: &Config, bound: SocketAddr) -> SocketAddr {
-    advertised(bound, Some(config.cluster.join.iter().find_map(JoinAddr::ip).unwrap_or(ANYWHERE)))
+fn advertised_addr(config: &Config, bound: SocketAddr) -> SocketAddr {
+    advertised(bound, Some(config.cluster.join.iter().find_map(JoinAddr::ip).unwrap_or(ROUTE_PROBE_ADDR)))
 }
 
-async fn drain_wanted(server: &Server) -> Duration {
+async fn wait_for_drain_request(server: &Server) -> Duration {
     loop {
-        let wanted = server.drain_wanted.listen();
-        if let Some(within) = server.drain_asked() {
-            return within;
+        let requested = server.drain_requested.listen();
+        if let Some(timeout) = server.drain_timeout() {
+            return timeout;
         }
-        wanted.await;
+        requested.await;
     }
 }
 
 /// Sends everyone away, clients that wait for a reply or owe one last, and waits until all that was queued is
 /// sent and all sockets are closed.
 async fn drain(server: &Server, writer: &Writer, deadline: Instant) {
-    let within = deadline.saturating_duration_since(Instant::now());
+    let timeout = deadline.saturating_duration_since(Instant::now());
     let (clients, sockets) = (&server.hub.clients, &writer.sockets);
-    log::info!(clients = clients.count(), within_ms = within.as_millis() as u64; "draining");
-    let give_up = deadline.checked_sub(LAST_WORDS.min(within / 2)).unwrap_or(deadline);
+    log::info!(clients = clients.count(), within_ms = timeout.as_millis() as u64; "draining");
+    let force_close_at = deadline.checked_sub(DRAIN_CLOSE_MARGIN.min(timeout / 2)).unwrap_or(deadline);
     loop {
-        let change = select(server.services.settled.listen(), sockets.closed.listen());
-        let mut batch = Batch::new(Now::read());
-        server.send_away(true, &mut batch);
-        writer.finish(batch).await;
+        let change = select(server.services.reply_sent.listen(), sockets.closed.listen());
+        let mut turn = TurnContext::new(Now::read());
+        server.drain_clients(true, &mut turn);
+        writer.finish_turn(turn).await;
         if clients.count() == 0 {
             break;
         }
-        if rt::before(give_up, change).await.is_none() {
-            let mut batch = Batch::new(Now::read());
-            server.send_away(false, &mut batch);
-            writer.finish(batch).await;
+        if rt::timeout_at(force_close_at, change).await.is_none() {
+            let mut turn = TurnContext::new(Now::read());
+            server.drain_clients(false, &mut turn);
+            writer.finish_turn(turn).await;
             break;
         }
     }
     loop {
         let closed = sockets.closed.listen();
-        if sockets.open() == 0 {
+        if sockets.count() == 0 {
             return;
         }
-        if rt::before(deadline, closed).await.is_none() {
-            log::warn!(left = sockets.open(); "the deadline is over before all clients were gone");
+        if rt::timeout_at(deadline, closed).await.is_none() {
+            log::warn!(left = sockets.count(); "the deadline is over before all clients were gone");
             return;
         }
     }
 }
 
 /// The signals to wait for. After `nohup`, SIGHUP stays without effect.
-fn signals() -> Vec<Signal> {
+fn handled_signals() -> Vec<Signal> {
     let ignores_hangup = || -> Option<bool> {
         let status = std::fs::read_to_string("/proc/self/status").ok()?;
         let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
@@ -388,15 +388,15 @@ fn signals() -> Vec<Signal> {
 async fn watch_signals(
     mut signals: Signals,
     server: Arc<Server>,
-    within: Duration,
-    reload: Reload,
+    timeout: Duration,
+    reloader: Reloader,
     lame_duck: impl Future<Output = ()> + Send + 'static,
 ) {
     let mut lame_duck = Some(lame_duck);
     let has_terminal = || std::fs::File::open("/dev/tty").is_ok();
-    let (mut is_told, mut had_terminal) = (false, has_terminal());
+    let (mut is_stopping, mut had_terminal) = (false, has_terminal());
     loop {
-        let signal = match rt::before(Instant::now() + LOOK_AT_CLOCK, signals.next()).await {
+        let signal = match rt::timeout_at(Instant::now() + MAX_SLEEP, signals.next()).await {
             Some(Some(Ok(signal))) => signal,
             Some(_) => return,
             // It may have been closed without a signal.
@@ -406,7 +406,7 @@ async fn watch_signals(
             }
         };
         if signal == Signal::Hup && has_terminal() == had_terminal {
-            reload.run().await;
+            reloader.run().await;
             continue;
         }
         // The scripts of mosquitto and nats-server send these to save, to rotate the log, and for lame duck mode.
@@ -422,28 +422,28 @@ async fn watch_signals(
                 let server = server.clone();
                 rt::spawn(async move {
                     lame_duck.await;
-                    server.ask_drain(within);
+                    server.request_drain(timeout);
                 });
             }
             continue;
         }
-        if std::mem::replace(&mut is_told, true) {
+        if std::mem::replace(&mut is_stopping, true) {
             log::warn!(signal:? = signal; "told twice to stop: ending at once");
             crate::logging::finish();
             std::process::exit(1);
         }
         log::info!(signal:? = signal; "told to stop");
-        server.ask_drain(within);
+        server.request_drain(timeout);
     }
 }
 
 /// The end of standard input asks for a drain. Reading it blocks, so a thread of its own does.
-fn watch_stdin(server: Arc<Server>, within: Duration) -> io::Result<()> {
+fn watch_stdin(server: Arc<Server>, timeout: Duration) -> io::Result<()> {
     let watcher = thread::Builder::new().name("stdin".into());
     let watch = move || {
         let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
         log::info!("standard input has ended");
-        server.ask_drain(within);
+        server.request_drain(timeout);
     };
     watcher.spawn(watch).map(drop)
 }
@@ -453,26 +453,26 @@ async fn expire_provisional(server: Arc<Server>, writer: Arc<Writer>) {
     const INTERVAL: Duration = Duration::from_millis(500);
     loop {
         let added = server.hub.provisional.added.listen();
-        let clients = server.hub.provisional.all();
+        let clients = server.hub.provisional.connections();
         if clients.is_empty() {
             added.await;
         }
-        let mut batch = Batch::new(Now::read());
+        let mut turn = TurnContext::new(Now::read());
         for client in clients {
-            server.expire_provisional(&client, &mut batch);
-            writer.pace(&mut batch).await;
+            server.expire_provisional(&client, &mut turn);
+            writer.yield_if_needed(&mut turn).await;
         }
-        writer.finish(batch).await;
+        writer.finish_turn(turn).await;
         rt::sleep(INTERVAL).await;
     }
 }
 
 /// Sends the pool's results to the clients.
 async fn deliver_results(server: Arc<Server>, writer: Arc<Writer>) {
-    while let Some(outcome) = server.services.pool.outcome().await {
-        let mut batch = Batch::new(Now::read());
-        server.services.worked(&outcome, &server.hub, &mut batch);
-        writer.finish(batch).await;
+    while let Some(outcome) = server.services.pool.next_outcome().await {
+        let mut turn = TurnContext::new(Now::read());
+        server.services.on_pool_outcome(&outcome, &server.hub, &mut turn);
+        writer.finish_turn(turn).await;
     }
 }
 
@@ -482,37 +482,37 @@ async fn forward_hints(server: Arc<Server>, writer: Arc<Writer>) {
     let outgoing = peers.hints.outgoing();
     loop {
         let hints = outgoing.next().await.into_iter().collect();
-        let mut batch = Batch::new(Now::read());
-        peers.send_hints(hints, &mut batch);
-        writer.finish(batch).await;
+        let mut turn = TurnContext::new(Now::read());
+        peers.send_hints(hints, &mut turn);
+        writer.finish_turn(turn).await;
     }
 }
 
 /// Re-authorizes connected clients after ACL changes and token expiry.
-async fn enforce(server: Arc<Server>, writer: Arc<Writer>) {
+async fn enforce_acls(server: Arc<Server>, writer: Arc<Writer>) {
     // The first round always enforces: a crash may have come between a revocation and its cleanup.
-    let (mut stamp, mut next_end) = (None, None);
+    let (mut acl_version, mut next_expiry) = (None, None);
     loop {
         let changed = server.access.changed.listen();
-        let mut batch = Batch::new(Now::read());
-        let awaiting = Arc::new(server.acl.take_awaiting());
-        let now_ms = batch.now.unix_ms;
-        let has_ended = next_end.is_some_and(|at_ms| at_ms <= now_ms);
-        next_end = server.access.records().next_expiry(now_ms);
-        if has_ended || stamp != Some(server.access.stamp(None)) {
-            stamp = Some(server.access.stamp(None));
-            rt::spawn(scheduler::delete_revoked(server.clone(), awaiting.clone()));
+        let mut turn = TurnContext::new(Now::read());
+        let waiters = Arc::new(server.acl.take_enforcement_waiters());
+        let now_ms = turn.now.unix_ms;
+        let has_expired = next_expiry.is_some_and(|at_ms| at_ms <= now_ms);
+        next_expiry = server.access.cache().next_expiry(now_ms);
+        if has_expired || acl_version != Some(server.access.acl_version(None)) {
+            acl_version = Some(server.access.acl_version(None));
+            rt::spawn(scheduler::delete_revoked(server.clone(), waiters.clone()));
             for client in server.hub.clients.all() {
-                server.enforce(&client, &mut batch);
-                writer.pace(&mut batch).await;
+                server.enforce_acl(&client, &mut turn);
+                writer.yield_if_needed(&mut turn).await;
             }
         }
-        drop(awaiting);
-        writer.finish(batch).await;
-        let left = next_end.map_or(LOOK_AT_CLOCK, |at_ms| {
+        drop(waiters);
+        writer.finish_turn(turn).await;
+        let remaining = next_expiry.map_or(MAX_SLEEP, |at_ms| {
             Duration::from_millis(u64::try_from(at_ms - Now::read().unix_ms).unwrap_or_default())
         });
-        rt::before(Instant::now() + left.min(LOOK_AT_CLOCK), changed).await;
+        rt::timeout_at(Instant::now() + remaining.min(MAX_SLEEP), changed).await;
     }
 }
 
@@ -520,15 +520,15 @@ async fn enforce(server: Arc<Server>, writer: Arc<Writer>) {
 async fn expire_replies(server: Arc<Server>, writer: Arc<Writer>) {
     let services = &server.services;
     loop {
-        let sooner = services.alarm.listen();
+        let deadline_changed = services.deadline_changed.listen();
         match services.next_deadline() {
-            None => sooner.await,
+            None => deadline_changed.await,
             Some(deadline) => {
-                if rt::before(deadline, sooner).await.is_none() {
-                    let mut batch = Batch::new(Now::read());
-                    services.expire(&server.hub, &mut batch);
-                    writer.finish(batch).await;
-                    rt::turn_of_long_work().await;
+                if rt::timeout_at(deadline, deadline_changed).await.is_none() {
+                    let mut turn = TurnContext::new(Now::read());
+                    services.expire(&server.hub, &mut turn);
+                    writer.finish_turn(turn).await;
+                    rt::acquire_time_slice().await;
                 }
             }
         }
@@ -536,9 +536,9 @@ async fn expire_replies(server: Arc<Server>, writer: Arc<Writer>) {
 }
 
 /// The ready file goes when the server stops serving.
-struct RemovedAtEnd(Option<PathBuf>);
+struct RemoveOnDrop(Option<PathBuf>);
 
-impl Drop for RemovedAtEnd {
+impl Drop for RemoveOnDrop {
     fn drop(&mut self) {
         if let Some(path) = &self.0 {
             let _ = std::fs::remove_file(path);

@@ -1,7 +1,7 @@
 //! The certificates for clients that connect over TLS: reads and checks their files, and makes a self-signed one. Called
 //! at the start, when the files change, and by `hubbubd check`. It holds no connection and starts no task.
 
-use crate::files::write_whole;
+use crate::files::write_atomic;
 use anyhow::{bail, Context};
 use hubbub_shared::fingerprint::Fingerprint;
 use rcgen::{CertificateParams, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};
@@ -24,14 +24,14 @@ use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::Certificate;
 
 /// The files of the self-signed certificate, in the data folder.
-const OWN_CERTIFICATE: &str = "tls-cert.pem";
-const OWN_KEY: &str = "tls-key.pem";
+const SELF_SIGNED_CERT_FILE: &str = "tls-cert.pem";
+const SELF_SIGNED_KEY_FILE: &str = "tls-key.pem";
 /// The longest file, in bytes. The list of all public authorities has some 200 KiB.
-const MAX_FILE: u64 = 4 << 20;
+const MAX_FILE_BYTES: u64 = 4 << 20;
 
 /// The files that a server's TLS depends on.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Files {
+pub struct TlsFiles {
     /// The certificate, followed by those of the authorities between it and the root.
     pub certificate: PathBuf,
     /// Its private key.
@@ -41,7 +41,7 @@ pub struct Files {
 }
 
 /// What was read from the files.
-pub struct Loaded {
+pub struct LoadedTls {
     /// How TLS is spoken.
     pub config: ServerConfig,
     /// The certificate's fingerprint.
@@ -51,26 +51,26 @@ pub struct Loaded {
 }
 
 /// Which version of the files is there. It changes when one of them is written to or replaced.
-pub type Version = Vec<Option<(u64, u64, i64, i64)>>;
+pub type FileVersions = Vec<Option<(u64, u64, i64, i64)>>;
 
-impl Files {
-    fn all(&self) -> impl Iterator<Item = &PathBuf> {
+impl TlsFiles {
+    fn paths(&self) -> impl Iterator<Item = &PathBuf> {
         [&self.certificate, &self.key].into_iter().chain(&self.client_ca)
     }
 
     /// The version of the files. Reads none of them.
-    pub fn version(&self) -> Version {
+    pub fn version(&self) -> FileVersions {
         let look = |path: &PathBuf| fs::metadata(path).ok();
-        let version = self.all().map(look);
+        let version = self.paths().map(look);
         version.map(|it| it.map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec()))).collect()
     }
 
     /// Reads and checks the files.
-    pub fn load(&self) -> anyhow::Result<Loaded> {
-        let chain = certificates(&self.certificate)?;
-        let own = chain.first().context("a chain has a first certificate")?;
-        let fingerprint = Fingerprint::of(own);
-        let warning = out_of_date(own).map(|why| format!("{}: {why}", self.certificate.display()));
+    pub fn load(&self) -> anyhow::Result<LoadedTls> {
+        let chain = read_certificates(&self.certificate)?;
+        let leaf = chain.first().context("a chain has a first certificate")?;
+        let fingerprint = Fingerprint::from_der(leaf);
+        let warning = validity_problem(leaf).map(|problem| format!("{}: {problem}", self.certificate.display()));
         let mut provider = default_provider();
         // The library prefers P-384 to X25519. One thread serves everybody, and X25519 is many times faster.
         provider.kx_groups =
@@ -82,7 +82,7 @@ impl Files {
             None => builder.with_no_client_auth(),
             Some(path) => {
                 let mut roots = RootCertStore::empty();
-                for certificate in certificates(path)? {
+                for certificate in read_certificates(path)? {
                     roots
                         .add(certificate)
                         .with_context(|| format!("{}: not an authority's certificate", path.display()))?;
@@ -92,7 +92,7 @@ impl Files {
             }
         };
         let mut config =
-            builder.with_single_cert(chain, private_key(&self.key)?).map_err(|error| match error {
+            builder.with_single_cert(chain, read_private_key(&self.key)?).map_err(|error| match error {
                 rustls::Error::InconsistentKeys(_) => anyhow::anyhow!(
                     "the private key in {} does not belong to the certificate in {}",
                     self.key.display(),
@@ -106,7 +106,7 @@ impl Files {
         // certificate is checked each time.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        Ok(Loaded { config, fingerprint, warning })
+        Ok(LoadedTls { config, fingerprint, warning })
     }
 }
 
@@ -119,23 +119,23 @@ pub fn self_signed(
     server: &str,
     mut names: Vec<String>,
     public_host: Option<&str>,
-) -> anyhow::Result<Files> {
+) -> anyhow::Result<TlsFiles> {
     let files =
-        Files { certificate: data_dir.join(OWN_CERTIFICATE), key: data_dir.join(OWN_KEY), client_ca: None };
+        TlsFiles { certificate: data_dir.join(SELF_SIGNED_CERT_FILE), key: data_dir.join(SELF_SIGNED_KEY_FILE), client_ca: None };
     let write = |path: &Path, text: &[u8]| {
-        write_whole(path, text, 0o600).with_context(|| format!("cannot write {}", path.display()))
+        write_atomic(path, text, 0o600).with_context(|| format!("cannot write {}", path.display()))
     };
     let public_host = public_host.and_then(|host| ServerName::try_from(host).ok());
     names.extend(public_host.iter().map(|host| host.to_str().into_owned()));
 
     if !files.certificate.exists() {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let certificate = params(server, names)?.self_signed(&key)?;
+        let certificate = certificate_params(server, names)?.self_signed(&key)?;
         // The certificate comes last: it shows that both are there.
         write(&files.key, key.serialize_pem().as_bytes())?;
         write(&files.certificate, certificate.pem().as_bytes())?;
     } else if let Some(host) = public_host {
-        let current = certificates(&files.certificate)?.swap_remove(0);
+        let current = read_certificates(&files.certificate)?.swap_remove(0);
         let parsed = Certificate::from_der(&current)?;
         let is_self_signed = parsed.tbs_certificate().issuer() == parsed.tbs_certificate().subject();
         if !is_self_signed || verify_server_name(&ParsedCertificate::try_from(&current)?, &host).is_ok() {
@@ -144,10 +144,10 @@ pub fn self_signed(
 
         let host = host.to_str();
         names.extend(host_names(&parsed));
-        let mut params = params(server, names)?;
+        let mut params = certificate_params(server, names)?;
         // OpenSSL finds a trusted certificate by its subject, so each one in the file needs its own.
         params.distinguished_name.push(DnType::OrganizationalUnitName, &*host);
-        let certificate = params.self_signed(&KeyPair::try_from(&private_key(&files.key)?)?)?;
+        let certificate = params.self_signed(&KeyPair::try_from(&read_private_key(&files.key)?)?)?;
         write(&files.certificate, &[certificate.pem().into_bytes(), read(&files.certificate)?].concat())?;
         log::warn!(
             "reissued the self-signed certificate for {host}; hubbub still accepts its earlier fingerprint, but clients with \
@@ -158,7 +158,7 @@ pub fn self_signed(
     Ok(files)
 }
 
-fn params(server: &str, mut names: Vec<String>) -> anyhow::Result<CertificateParams> {
+fn certificate_params(server: &str, mut names: Vec<String>) -> anyhow::Result<CertificateParams> {
     names.sort();
     names.dedup();
     let mut params = CertificateParams::new(names)?;
@@ -171,7 +171,7 @@ fn host_names(certificate: &Certificate) -> Vec<String> {
     let Ok(Some((_, names))) = certificate.tbs_certificate().get_extension::<SubjectAltName>() else {
         return Vec::new();
     };
-    let text = |name: &GeneralName| match name {
+    let to_string = |name: &GeneralName| match name {
         GeneralName::DnsName(name) => Some(name.to_string()),
         GeneralName::IpAddress(octets) => {
             let v4 = <[u8; 4]>::try_from(octets.as_bytes()).map(IpAddr::from);
@@ -180,16 +180,16 @@ fn host_names(certificate: &Certificate) -> Vec<String> {
         }
         _ => None,
     };
-    names.0.iter().filter_map(text).collect()
+    names.0.iter().filter_map(to_string).collect()
 }
 
 /// The fingerprint of the certificate in a file.
 pub fn fingerprint(path: &Path) -> anyhow::Result<Fingerprint> {
-    Ok(Fingerprint::of(&certificates(path)?[0]))
+    Ok(Fingerprint::from_der(&read_certificates(path)?[0]))
 }
 
 /// The name in a client's certificate: the subject's common name, or else the first DNS name or email address.
-pub fn name(certificate: &CertificateDer<'_>) -> Option<String> {
+pub fn subject_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let certificate = Certificate::from_der(certificate).ok()?;
     let certificate = certificate.tbs_certificate();
     if let Ok(Some(name)) = certificate.subject().common_name() {
@@ -210,25 +210,25 @@ pub fn not_before(certificate: &CertificateDer<'_>) -> Option<u64> {
 
 fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    let read = fs::File::open(path).and_then(|file| file.take(MAX_FILE).read_to_end(&mut bytes));
-    read.with_context(|| format!("cannot read {}", path.display()))?;
+    let result = fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
+    result.with_context(|| format!("cannot read {}", path.display()))?;
     Ok(bytes)
 }
 
 /// The certificates in a PEM file, at least one.
-fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
-    let found = found.with_context(|| format!("{} is not a valid PEM file", path.display()))?;
-    if found.is_empty() {
+fn read_certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
+    let chain = chain.with_context(|| format!("{} is not a valid PEM file", path.display()))?;
+    if chain.is_empty() {
         bail!(
             "{} has no certificate: it must be a PEM file, with -----BEGIN CERTIFICATE-----",
             path.display()
         );
     }
-    Ok(found)
+    Ok(chain)
 }
 
-fn private_key(path: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
+fn read_private_key(path: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
     let bytes = read(path)?;
     PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| {
         let path = path.display();
@@ -245,7 +245,7 @@ fn private_key(path: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
 }
 
 /// Whether the certificate has expired or is not valid yet. Clients will refuse it, unless they know its fingerprint.
-fn out_of_date(certificate: &CertificateDer<'_>) -> Option<String> {
+fn validity_problem(certificate: &CertificateDer<'_>) -> Option<String> {
     let certificate = Certificate::from_der(certificate).ok()?;
     let validity = certificate.tbs_certificate().validity();
     let (from, until) = (validity.not_before.to_system_time(), validity.not_after.to_system_time());
@@ -265,36 +265,36 @@ mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
 
-    fn made(dir: &Path) -> Files {
+    fn generate(dir: &Path) -> TlsFiles {
         self_signed(dir, "alpha", vec!["localhost".into(), "127.0.0.1".into()], None).unwrap()
     }
 
-    fn told(files: &Files) -> String {
+    fn load_error(files: &TlsFiles) -> String {
         format!("{:#}", files.load().err().expect("it is wrong"))
     }
 
     #[test]
-    fn a_self_signed_certificate_is_made_once_and_kept_private() {
+    fn self_signed_certificate_is_created_once_with_mode_0600() {
         let dir = tempfile::tempdir().unwrap();
-        let files = made(dir.path());
+        let files = generate(dir.path());
         let first = files.load().unwrap();
         assert_eq!(first.warning, None);
         let version = files.version();
-        assert_eq!(made(dir.path()), files);
+        assert_eq!(generate(dir.path()), files);
         assert_eq!((files.version(), files.load().unwrap().fingerprint), (version, first.fingerprint));
         assert_eq!(fingerprint(&files.certificate).unwrap(), first.fingerprint);
         assert_eq!(fs::metadata(&files.key).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(name(&certificates(&files.certificate).unwrap()[0]).as_deref(), Some("alpha"));
+        assert_eq!(subject_name(&read_certificates(&files.certificate).unwrap()[0]).as_deref(), Some("alpha"));
     }
 
     #[test]
-    fn a_certificate_is_reissued_once_for_a_new_public_host_and_keeps_its_names() {
+    fn new_public_host_reissues_certificate_once_preserving_names() {
         let dir = tempfile::tempdir().unwrap();
         let chain = |names: &[&str], host| {
             let names = names.iter().map(ToString::to_string).collect();
             let files = self_signed(dir.path(), "alpha", names, Some(host)).unwrap();
             files.load().unwrap();
-            certificates(&files.certificate).unwrap()
+            read_certificates(&files.certificate).unwrap()
         };
         let names = |chain: &[CertificateDer<'_>]| host_names(&Certificate::from_der(&chain[0]).unwrap());
 
@@ -309,31 +309,31 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_file_and_what_is_wrong() {
+    fn errors_name_file_and_cause() {
         let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (mut files, other) = (made(one.path()), made(two.path()));
+        let (mut files, other) = (generate(one.path()), generate(two.path()));
         let certificate = files.certificate.clone();
         files.key = other.key;
-        assert!(told(&files).contains("does not belong to the certificate in"), "{}", told(&files));
+        assert!(load_error(&files).contains("does not belong to the certificate in"), "{}", load_error(&files));
         files.key = certificate.clone();
-        assert!(told(&files).contains("tls-cert.pem has no private key"), "{}", told(&files));
-        let wrong = one.path().join("wrong.pem");
+        assert!(load_error(&files).contains("tls-cert.pem has no private key"), "{}", load_error(&files));
+        let encrypted = one.path().join("wrong.pem");
         fs::write(
-            &wrong,
+            &encrypted,
             "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n",
         )
         .unwrap();
-        files.key = wrong.clone();
-        assert!(told(&files).contains("has a password"), "{}", told(&files));
-        files.certificate = wrong.clone();
-        assert!(told(&files).contains("wrong.pem has no certificate"), "{}", told(&files));
+        files.key = encrypted.clone();
+        assert!(load_error(&files).contains("has a password"), "{}", load_error(&files));
+        files.certificate = encrypted.clone();
+        assert!(load_error(&files).contains("wrong.pem has no certificate"), "{}", load_error(&files));
         files.certificate = one.path().join("absent.pem");
         assert!(
-            told(&files).contains("cannot read") && told(&files).contains("absent.pem"),
+            load_error(&files).contains("cannot read") && load_error(&files).contains("absent.pem"),
             "{}",
-            told(&files)
+            load_error(&files)
         );
-        files = Files { certificate, key: one.path().join(OWN_KEY), client_ca: Some(wrong) };
-        assert!(told(&files).contains("wrong.pem has no certificate"), "{}", told(&files));
+        files = TlsFiles { certificate, key: one.path().join(SELF_SIGNED_KEY_FILE), client_ca: Some(encrypted) };
+        assert!(load_error(&files).contains("wrong.pem has no certificate"), "{}", load_error(&files));
     }
 }

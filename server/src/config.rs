@@ -1,7 +1,7 @@
 //! The server's configuration, decided once before anything starts. [`sources`] collects the raw texts and
 //! where they came from; this file turns them into checked values and reports all errors at once. `main`
 //! calls it. Reads no clock, starts nothing and creates no folders; what it needs to know about the machine
-//! comes in as [`Surroundings`].
+//! comes in as [`HostInfo`].
 
 mod cluster;
 mod legacy;
@@ -16,41 +16,41 @@ mod web;
 
 pub use cluster::{ClusterConfig, JoinAddr, Secret, DEFAULT_CLUSTER, DEFAULT_PEER_PORT};
 pub use options::{command, example, CHECK_DATABASE, OPTIONS};
-pub use places::{find, Finding, PID_FILE};
+pub use places::{load_selector, ServerSelector, PID_FILE};
 pub use sources::Source;
 pub use store::StoreConfig;
-pub use tls::Tls;
-pub use web::Web;
+pub use tls::TlsConfig;
+pub use web::WebConfig;
 
 use crate::logging::LogFormat;
 use crate::retention;
 use clap::ArgMatches;
-use hubbub_hub::quota::Allowance;
+use hubbub_hub::quota::TenantLimits;
 use hubbub_hub::Retention;
 use hubbub_shared::limits::{Limits, MAX_DURATION};
 use hubbub_shared::names::Pattern;
 use log::LevelFilter;
-use places::Places;
-use sources::{Raw, RawValue};
+use places::Paths;
+use sources::{RawConfig, RawValue};
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use values::{bytes, count, duration, one_of, seconds, show_bytes, show_duration, Parsed};
+use values::{bytes, count, duration, one_of, seconds, format_bytes, format_duration, ParseResult};
 
 /// The default of `--peer-timeout`. A guess: a hundred round trips between machines, and still a wait that people accept.
 pub const DEFAULT_PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// File descriptors reserved from clients: for listeners, the log, files and the runtime. Protocol.
-pub const SPARE_DESCRIPTORS: u64 = 64;
+pub const RESERVED_FDS: u64 = 64;
 /// The most clients ever expected. Stands in if the system has no limit. A guess.
-const MOST_CLIENTS: usize = 1 << 20;
+const MAX_CLIENTS: usize = 1 << 20;
 
 /// The highest allowed limit for Fibonacci indexes. A guess: the result has two million digits, which take a
 /// worker several seconds and fill a quarter of a client's queue.
-const MOST_FIBONACCI: u64 = 10_000_000;
+const MAX_FIBONACCI: u64 = 10_000_000;
 
-const LEVELS: &[(&str, LevelFilter)] = &[
+const LOG_LEVELS: &[(&str, LevelFilter)] = &[
     ("off", LevelFilter::Off),
     ("error", LevelFilter::Error),
     ("warn", LevelFilter::Warn),
@@ -58,12 +58,12 @@ const LEVELS: &[(&str, LevelFilter)] = &[
     ("debug", LevelFilter::Debug),
     ("trace", LevelFilter::Trace),
 ];
-const FORMATS: &[(&str, LogFormat)] = &[("text", LogFormat::Text), ("json", LogFormat::Json)];
+const LOG_FORMATS: &[(&str, LogFormat)] = &[("text", LogFormat::Text), ("json", LogFormat::Json)];
 
 /// A value that remembers whether it was configured. A configured value is binding; a default may change if
 /// other servers are already running.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Choice<T> {
+pub struct MaybeDefault<T> {
     /// The value.
     pub value: T,
     /// Whether it is the default.
@@ -74,9 +74,9 @@ pub struct Choice<T> {
 #[derive(Debug, Clone)]
 pub struct Config {
     /// Where clients connect.
-    pub listen: Choice<SocketAddr>,
+    pub listen: MaybeDefault<SocketAddr>,
     /// Where other servers connect, over TCP and UDP.
-    pub peer_listen: Choice<SocketAddr>,
+    pub peer_listen: MaybeDefault<SocketAddr>,
     /// Listeners for clients of older systems.
     pub legacy: legacy::Listeners,
     /// Whether any client on this machine may shut the server down over the persistent protocol.
@@ -84,7 +84,7 @@ pub struct Config {
     /// Whether the server stops when standard input ends.
     pub until_stdin_ends: bool,
     /// The server's name, which follows the rules for client names.
-    pub name: Choice<String>,
+    pub name: MaybeDefault<String>,
     /// The cluster, and how to find its servers.
     pub cluster: ClusterConfig,
     /// Executor threads.
@@ -92,7 +92,7 @@ pub struct Config {
     /// Threads for heavy requests.
     pub workers: usize,
     /// The folder for this server's data.
-    pub data_dir: Choice<PathBuf>,
+    pub data_dir: MaybeDefault<PathBuf>,
     /// The pid file, if it is not in the data folder.
     pub pid_file: Option<PathBuf>,
     /// The ready file, if there is to be one.
@@ -100,9 +100,9 @@ pub struct Config {
     /// Whether to accept connections from other machines without authentication.
     pub insecure: bool,
     /// How clients may connect over TLS, if they may.
-    pub tls: Option<Tls>,
+    pub tls: Option<TlsConfig>,
     /// How HTTP clients reach the hub.
-    pub web: Web,
+    pub web: WebConfig,
     /// Ports that speak one protocol alone, with its name.
     pub ports: Vec<(&'static str, SocketAddr)>,
     /// Where durable state is stored.
@@ -110,11 +110,11 @@ pub struct Config {
     /// The directory of the cluster's SQLite file. `None` with `--data-dir`, which then decides.
     pub database_dir: Option<PathBuf>,
     /// How long the messages of some channels are kept on disk. Of the rules that cover a channel, the first one counts.
-    pub keep: Vec<(Pattern, Retention)>,
+    pub retention_rules: Vec<(Pattern, Retention)>,
     /// The limits.
     pub limits: Limits,
     /// What each user may do.
-    pub allowance: Allowance,
+    pub tenant_limits: TenantLimits,
     /// The log level.
     pub log_level: LevelFilter,
     /// The log format.
@@ -129,7 +129,7 @@ pub struct Config {
 
 /// The environment that the configuration depends on.
 #[derive(Debug, Clone)]
-pub struct Surroundings {
+pub struct HostInfo {
     /// All environment variables.
     pub environment: Vec<(OsString, OsString)>,
     /// The machine's host name.
@@ -139,11 +139,11 @@ pub struct Surroundings {
     /// The user's runtime directory, if there is one. The system deletes it at the end of the session.
     pub runtime_dir: Option<PathBuf>,
     /// The user id.
-    pub user: u32,
+    pub uid: u32,
     /// Whether people read standard output: on a terminal or in the journal of systemd.
-    pub for_people: bool,
+    pub prefers_text_logs: bool,
     /// The limit on open files; `None` if there is none.
-    pub descriptors: Option<u64>,
+    pub fd_limit: Option<u64>,
     /// How many threads can run in parallel.
     pub cores: usize,
     /// The memory of the machine or of the container, in bytes.
@@ -163,7 +163,7 @@ pub struct Setting {
 
 /// A configuration and how it came about.
 #[derive(Debug)]
-pub struct Loaded {
+pub struct LoadedConfig {
     /// What is in force.
     pub config: Config,
     /// The same values, one row per option.
@@ -178,123 +178,123 @@ pub struct Loaded {
 /// All errors in a configuration, one per line, each with its source.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.join("\n"))]
-pub struct Wrong(pub Vec<String>);
+pub struct ConfigErrors(pub Vec<String>);
 
 /// Reads and checks the configuration.
-pub fn load(matches: &ArgMatches, around: &Surroundings) -> Result<Loaded, Wrong> {
-    let raw = sources::gather(matches, &around.environment).map_err(Wrong)?;
-    let mut stage = Stage::new(raw);
-    let config = stage.check(around);
-    if !stage.errors.is_empty() {
-        return Err(Wrong(stage.errors));
+pub fn load(matches: &ArgMatches, host: &HostInfo) -> Result<LoadedConfig, ConfigErrors> {
+    let raw = sources::collect(matches, &host.environment).map_err(ConfigErrors)?;
+    let mut resolver = Resolver::new(raw);
+    let config = resolver.resolve_all(host);
+    if !resolver.errors.is_empty() {
+        return Err(ConfigErrors(resolver.errors));
     }
-    let Stage { raw, mut settings, temporary_dir, .. } = stage;
+    let Resolver { raw, mut settings, temporary_dir, .. } = resolver;
     settings.sort_by_key(|setting| OPTIONS.iter().position(|option| option.name == setting.name));
-    Ok(Loaded { config, settings, warnings: raw.warnings, temporary_dir })
+    Ok(LoadedConfig { config, settings, warnings: raw.warnings, temporary_dir })
 }
 
 /// The state of the second stage while it goes through the options.
-struct Stage {
-    raw: Raw,
+struct Resolver {
+    raw: RawConfig,
     settings: Vec<Setting>,
     errors: Vec<String>,
     temporary_dir: Option<PathBuf>,
 }
 
-impl Stage {
-    fn new(raw: Raw) -> Stage {
-        Stage { raw, settings: Vec::new(), errors: Vec::new(), temporary_dir: None }
+impl Resolver {
+    fn new(raw: RawConfig) -> Resolver {
+        Resolver { raw, settings: Vec::new(), errors: Vec::new(), temporary_dir: None }
     }
 
     /// Checks one option and returns its value or default. Notes an error and continues with the default, so
     /// that the other options are checked too.
-    fn take<T>(
+    fn resolve<T>(
         &mut self,
         name: &'static str,
         default: T,
-        parse: impl Fn(&str) -> Parsed<T>,
-        show: impl Fn(&T) -> String,
+        parse: impl Fn(&str) -> ParseResult<T>,
+        display: impl Fn(&T) -> String,
     ) -> T {
         let (value, source) = match self.raw.values.get(name) {
             None => (default, Source::Default),
             Some(raw) => match parse(&raw.text) {
                 Ok(value) => (value, raw.source.clone()),
-                Err(why) => {
-                    self.errors.push(format!("{}: {why}", raw.place(name)));
+                Err(message) => {
+                    self.errors.push(format!("{}: {message}", raw.location(name)));
                     (default, Source::Default)
                 }
             },
         };
-        self.settings.push(Setting { name, value: show(&value), source });
+        self.settings.push(Setting { name, value: display(&value), source });
         value
     }
 
-    /// Like [`Stage::take`], but remembers whether the value was configured.
-    fn choose<T>(
+    /// Like [`Resolver::resolve`], but remembers whether the value was configured.
+    fn resolve_maybe_default<T>(
         &mut self,
         name: &'static str,
         default: T,
-        parse: impl Fn(&str) -> Parsed<T>,
-        show: impl Fn(&T) -> String,
-    ) -> Choice<T> {
-        let value = self.take(name, default, parse, show);
-        Choice { value, is_default: !self.is_given(name) }
+        parse: impl Fn(&str) -> ParseResult<T>,
+        display: impl Fn(&T) -> String,
+    ) -> MaybeDefault<T> {
+        let value = self.resolve(name, default, parse, display);
+        MaybeDefault { value, is_default: !self.is_set(name) }
     }
 
-    fn is_given(&self, name: &str) -> bool {
+    fn is_set(&self, name: &str) -> bool {
         self.raw.values.contains_key(name)
     }
 
     /// An option that is an optional path.
-    fn take_path(&mut self, name: &'static str) -> Option<PathBuf> {
-        let show = |path: &Option<PathBuf>| path.as_deref().map_or_else(|| "none".into(), show_path);
-        self.take(name, None, |text| values::path(text).map(Some), show)
+    fn resolve_path(&mut self, name: &'static str) -> Option<PathBuf> {
+        let display = |path: &Option<PathBuf>| path.as_deref().map_or_else(|| "none".into(), format_path);
+        self.resolve(name, None, |text| values::path(text).map(Some), display)
     }
 
-    fn refuse(&mut self, name: &'static str, why: String) {
-        let place = self.raw.values.get(name).map(|raw: &RawValue| raw.place(name));
-        self.errors.push(format!("{}: {why}", place.unwrap_or_else(|| format!("--{name}"))));
+    fn reject(&mut self, name: &'static str, message: String) {
+        let location = self.raw.values.get(name).map(|raw: &RawValue| raw.location(name));
+        self.errors.push(format!("{}: {message}", location.unwrap_or_else(|| format!("--{name}"))));
     }
 
-    fn check(&mut self, around: &Surroundings) -> Config {
-        let own = SocketAddr::from(([127, 0, 0, 1], 7411));
-        let listen = self.choose("listen", own, values::listen(own.port()), SocketAddr::to_string);
-        let insecure = self.take("insecure", false, values::yes_no, bool::to_string);
+    fn resolve_all(&mut self, host: &HostInfo) -> Config {
+        let default_listen = SocketAddr::from(([127, 0, 0, 1], 7411));
+        let listen = self.resolve_maybe_default("listen", default_listen, values::listen(default_listen.port()), SocketAddr::to_string);
+        let insecure = self.resolve("insecure", false, values::boolean, bool::to_string);
         let tls = self.tls();
         let ports = self.ports(insecure || tls.is_some());
         let web = self.web();
         let legacy = self.legacy(insecure);
-        let allow_shutdown = self.take("allow-shutdown", false, values::yes_no, bool::to_string);
-        let until_stdin_ends = self.take("until-stdin-ends", false, values::yes_no, bool::to_string);
-        let threads = self.take("threads", 1, count(1..=256), usize::to_string);
+        let allow_shutdown = self.resolve("allow-shutdown", false, values::boolean, bool::to_string);
+        let until_stdin_ends = self.resolve("until-stdin-ends", false, values::boolean, bool::to_string);
+        let threads = self.resolve("threads", 1, count(1..=256), usize::to_string);
         // Leaves one core to the sockets.
-        let spare_cores = around.cores.saturating_sub(1).clamp(1, 256);
-        let workers = self.take("workers", spare_cores, count(1..=256), usize::to_string);
-        let Places { name, data_dir, pid_file } = self.places(around);
-        let run_dir = self.run_dir(around);
+        let spare_cores = host.cores.saturating_sub(1).clamp(1, 256);
+        let workers = self.resolve("workers", spare_cores, count(1..=256), usize::to_string);
+        let Paths { name, data_dir, pid_file } = self.paths(host);
+        let run_dir = self.run_dir(host);
         let (cluster, peer_listen) = self.cluster(run_dir);
-        let ready_file = self.take_path("ready-file");
+        let ready_file = self.resolve_path("ready-file");
         let log_level =
-            self.take("log-level", LevelFilter::Info, one_of(LEVELS), |level| word(LEVELS, level));
-        let format = if around.for_people { LogFormat::Text } else { LogFormat::Json };
-        let log_format = self.take("log-format", format, one_of(FORMATS), |format| word(FORMATS, format));
+            self.resolve("log-level", LevelFilter::Info, one_of(LOG_LEVELS), |level| keyword_for(LOG_LEVELS, level));
+        let default_format = if host.prefers_text_logs { LogFormat::Text } else { LogFormat::Json };
+        let log_format = self.resolve("log-format", default_format, one_of(LOG_FORMATS), |format| keyword_for(LOG_FORMATS, format));
         let store = self.store(&cluster, &peer_listen);
-        let database_dir = places::database_dir(&data_dir, &cluster.name, around);
-        let keep = self.take("keep", Vec::new(), retention::rules, |rules| retention::show_rules(rules));
-        let limits = self.limits(around);
-        let any = |text: &str| count(0..=1_000_000_000)(text).map(|n| n as u64);
-        let allowance = Allowance {
-            connections: self.take("user-connections", 0, any, u64::to_string) as u32,
-            messages: self.take("user-messages", 0, any, u64::to_string),
-            bytes: self.take("user-bytes", 0, bytes(0..=1 << 40), show_bytes) as u64,
+        let database_dir = places::database_dir(&data_dir, &cluster.name, host);
+        let retention_rules = self.resolve("keep", Vec::new(), retention::parse_rules, |rules| retention::format_rules(rules));
+        let limits = self.limits(host);
+        let parse_quota = |text: &str| count(0..=1_000_000_000)(text).map(|n| n as u64);
+        let tenant_limits = TenantLimits {
+            connections: self.resolve("user-connections", 0, parse_quota, u64::to_string) as u32,
+            messages: self.resolve("user-messages", 0, parse_quota, u64::to_string),
+            bytes: self.resolve("user-bytes", 0, bytes(0..=1 << 40), format_bytes) as u64,
         };
         let drain = duration(Duration::ZERO..=Duration::from_secs(3600));
-        let drain_deadline = self.take("drain-deadline", Duration::from_secs(5), drain, show_duration);
+        let drain_deadline = self.resolve("drain-deadline", Duration::from_secs(5), drain, format_duration);
         let timeout = duration(Duration::from_millis(100)..=Duration::from_secs(20));
-        let peer_timeout = self.take("peer-timeout", DEFAULT_PEER_TIMEOUT, timeout, show_duration);
+        let peer_timeout = self.resolve("peer-timeout", DEFAULT_PEER_TIMEOUT, timeout, format_duration);
 
-        if beyond(listen.value) && !insecure && tls.is_none() {
-            self.refuse(
+        if is_external(listen.value) && !insecure && tls.is_none() {
+            self.reject(
                 "listen",
                 format!(
                     "{} can be reached from other machines, so clients must encrypt and log in. Start it with \
@@ -323,9 +323,9 @@ impl Stage {
             ports,
             store,
             database_dir,
-            keep,
+            retention_rules,
             limits,
-            allowance,
+            tenant_limits,
             log_level,
             log_format,
             drain_deadline,
@@ -335,55 +335,55 @@ impl Stage {
     }
 
     /// The limits are wide: they catch mistakes (a missing unit, an extra digit), not preferences.
-    fn limits(&mut self, around: &Surroundings) -> Limits {
+    fn limits(&mut self, host: &HostInfo) -> Limits {
         const KIB: usize = 1 << 10;
         const MIB: usize = 1 << 20;
         const GIB: usize = 1 << 30;
-        let own = Limits::default();
-        let room = clients_for(around.descriptors);
-        let max_memory = self.take("max-memory", around.memory / 4, bytes(32 * MIB..=1024 * GIB), show_bytes);
-        let max_clients = self.take("max-clients", room, count(1..=MOST_CLIENTS), usize::to_string);
+        let defaults = Limits::default();
+        let capacity = max_clients_for_fd_limit(host.fd_limit);
+        let max_memory = self.resolve("max-memory", host.memory / 4, bytes(32 * MIB..=1024 * GIB), format_bytes);
+        let max_clients = self.resolve("max-clients", capacity, count(1..=MAX_CLIENTS), usize::to_string);
         // 128, so that `operator` and its token still fit. A frame's first byte is at most 8, so its length
         // stays below 144 MiB.
-        let max_line = self.take("max-line", own.max_line, bytes(128..=64 * MIB), show_bytes);
-        let max_frame = self.take("max-frame", own.max_frame, bytes(128..=128 * MIB), show_bytes);
+        let max_line = self.resolve("max-line", defaults.max_line, bytes(128..=64 * MIB), format_bytes);
+        let max_frame = self.resolve("max-frame", defaults.max_frame, bytes(128..=128 * MIB), format_bytes);
         // An operator who has changed the limit of the other protocols expects it of MQTT too.
-        let default_packet = if max_frame == own.max_frame { own.max_packet } else { max_frame };
-        let max_packet = self.take("max-packet", default_packet, bytes(128..=128 * MIB), show_bytes);
-        let max_queue = self.take("max-queue", own.max_queue, bytes(KIB..=4 * GIB), show_bytes);
-        let show_s = |s: &u64| show_duration(&Duration::from_secs(*s));
-        let stall_timeout_s = self.take("stall-timeout", own.stall_timeout_s, seconds(1..=3600), show_s);
-        let idle_timeout_s = self.take("idle-timeout", own.idle_timeout_s, seconds(1..=86_400), show_s);
+        let default_packet = if max_frame == defaults.max_frame { defaults.max_packet } else { max_frame };
+        let max_packet = self.resolve("max-packet", default_packet, bytes(128..=128 * MIB), format_bytes);
+        let max_queue = self.resolve("max-queue", defaults.max_queue, bytes(KIB..=4 * GIB), format_bytes);
+        let format_seconds = |s: &u64| format_duration(&Duration::from_secs(*s));
+        let stall_timeout_s = self.resolve("stall-timeout", defaults.stall_timeout_s, seconds(1..=3600), format_seconds);
+        let idle_timeout_s = self.resolve("idle-timeout", defaults.idle_timeout_s, seconds(1..=86_400), format_seconds);
         let persistent_timeout_s =
-            self.take("persistent-timeout", own.persistent_timeout_s, seconds(1..=86_400), show_s);
+            self.resolve("persistent-timeout", defaults.persistent_timeout_s, seconds(1..=86_400), format_seconds);
         let max_subscriptions =
-            self.take("max-subscriptions", own.max_subscriptions, count(1..=10_000_000), usize::to_string);
+            self.resolve("max-subscriptions", defaults.max_subscriptions, count(1..=10_000_000), usize::to_string);
         let max_channels =
-            self.take("max-channels", own.max_channels, count(1..=100_000_000), usize::to_string);
+            self.resolve("max-channels", defaults.max_channels, count(1..=100_000_000), usize::to_string);
         let max_job_bytes =
-            self.take("max-job-bytes", own.max_job_bytes, bytes(1..=65_536 * GIB), show_bytes);
+            self.resolve("max-job-bytes", defaults.max_job_bytes, bytes(1..=65_536 * GIB), format_bytes);
         let history_messages =
-            self.take("history-messages", own.history_messages, count(0..=10_000_000), usize::to_string);
-        let history_bytes = self.take("history-bytes", own.history_bytes, bytes(0..=64 * GIB), show_bytes);
+            self.resolve("history-messages", defaults.history_messages, count(0..=10_000_000), usize::to_string);
+        let history_bytes = self.resolve("history-bytes", defaults.history_bytes, bytes(0..=64 * GIB), format_bytes);
         let history_age_s =
-            self.take("history-age", own.history_age_s as u64, seconds(1..=MAX_DURATION.as_secs()), show_s)
+            self.resolve("history-age", defaults.history_age_s as u64, seconds(1..=MAX_DURATION.as_secs()), format_seconds)
                 as usize;
         let history_disk_bytes =
-            self.take("history-disk-bytes", own.history_disk_bytes, bytes(0..=65_536 * GIB), show_bytes);
+            self.resolve("history-disk-bytes", defaults.history_disk_bytes, bytes(0..=65_536 * GIB), format_bytes);
         // The history must leave room for large messages on a small machine.
-        let default_total = own.history_total_bytes.min(max_memory / 8);
+        let default_total = defaults.history_total_bytes.min(max_memory / 8);
         let history_total_bytes =
-            self.take("history-total-bytes", default_total, bytes(0..=1024 * GIB), show_bytes);
+            self.resolve("history-total-bytes", default_total, bytes(0..=1024 * GIB), format_bytes);
         let max_factor_bits =
-            self.take("max-factor-bits", own.max_factor_bits as usize, count(1..=64), usize::to_string)
+            self.resolve("max-factor-bits", defaults.max_factor_bits as usize, count(1..=64), usize::to_string)
                 as u32;
-        let most = MOST_FIBONACCI as usize;
+        let fibonacci_bound = MAX_FIBONACCI as usize;
         let max_fibonacci =
-            self.take("max-fibonacci", own.max_fibonacci as usize, count(0..=most), usize::to_string) as u64;
+            self.resolve("max-fibonacci", defaults.max_fibonacci as usize, count(0..=fibonacci_bound), usize::to_string) as u64;
 
-        if max_clients > room {
+        if max_clients > capacity {
             self.raw.warnings.push(format!(
-                "max-clients is {max_clients}, but the limit on open files leaves room for {room}: \
+                "max-clients is {max_clients}, but the limit on open files leaves room for {capacity}: \
                  raise it (`ulimit -Hn`, or LimitNOFILE= in systemd)"
             ));
         }
@@ -391,9 +391,9 @@ impl Stage {
             self.raw.warnings.push(format!(
                 "max-queue ({}) is less than the longest message that max-frame ({}) and max-line ({}) \
                  allow: messages above half of max-queue are refused",
-                show_bytes(&max_queue),
-                show_bytes(&max_frame),
-                show_bytes(&max_line)
+                format_bytes(&max_queue),
+                format_bytes(&max_frame),
+                format_bytes(&max_line)
             ));
         }
         Limits {
@@ -421,22 +421,22 @@ impl Stage {
 }
 
 /// How many clients fit into a limit on file descriptors.
-fn clients_for(descriptors: Option<u64>) -> usize {
-    let room = descriptors.map_or(MOST_CLIENTS as u64, |all| all.saturating_sub(SPARE_DESCRIPTORS));
-    usize::try_from(room).unwrap_or(MOST_CLIENTS).clamp(1, MOST_CLIENTS)
+fn max_clients_for_fd_limit(fd_limit: Option<u64>) -> usize {
+    let capacity = fd_limit.map_or(MAX_CLIENTS as u64, |limit| limit.saturating_sub(RESERVED_FDS));
+    usize::try_from(capacity).unwrap_or(MAX_CLIENTS).clamp(1, MAX_CLIENTS)
 }
 
 /// Whether other machines can reach the address.
-fn beyond(addr: SocketAddr) -> bool {
+fn is_external(addr: SocketAddr) -> bool {
     !addr.ip().to_canonical().is_loopback()
 }
 
-fn show_path(path: &Path) -> String {
+fn format_path(path: &Path) -> String {
     path.display().to_string()
 }
 
-fn word<T: PartialEq>(words: &[(&'static str, T)], value: &T) -> String {
-    words.iter().find(|(_, known)| known == value).map(|(word, _)| (*word).to_owned()).unwrap_or_default()
+fn keyword_for<T: PartialEq>(keywords: &[(&'static str, T)], value: &T) -> String {
+    keywords.iter().find(|(_, candidate)| candidate == value).map(|(keyword, _)| (*keyword).to_owned()).unwrap_or_default()
 }
 
 #[cfg(test)]

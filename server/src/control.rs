@@ -11,7 +11,7 @@ mod shutdown;
 mod status;
 
 pub use database::{backup, check_database, rotate_secret};
-pub use hubbub_shared::run::Serving;
+pub use hubbub_shared::run::ReadyInfo;
 pub use migrate::{merge, migrate_from, migrate_to};
 pub use pid_file::PidFile;
 pub use port_holder::port_holder;
@@ -23,8 +23,8 @@ use std::io;
 use std::path::Path;
 
 /// Writes the ready file. It appears with its whole content, so programs that wait for it can read it at once.
-pub fn write_ready_file(path: &Path, serving: &Serving) -> io::Result<()> {
-    files::write_whole(path, &serving.to_json(), 0o644)
+pub fn write_ready_file(path: &Path, ready_info: &ReadyInfo) -> io::Result<()> {
+    files::write_atomic(path, &ready_info.to_json(), 0o644)
 }
 
 #[cfg(test)]
@@ -34,8 +34,8 @@ mod tests {
     use std::collections::BTreeMap;
     use std::fs;
 
-    pub fn example() -> Serving {
-        Serving {
+    pub fn example() -> ReadyInfo {
+        ReadyInfo {
             pid: std::process::id(),
             name: "alpha".into(),
             origin: "alpha-3f2a9c".into(),
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ready_file_has_the_protocols_shape() {
+    fn ready_file_matches_documented_format() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("ready");
         write_ready_file(&path, &example()).unwrap();
@@ -63,6 +63,6 @@ mod tests {
                  \"doors\":{{\"blob\":\"127.0.0.1:9500\"}}}}\n"
             )
         );
-        assert_eq!(serde_json::from_str::<Serving>(&written).unwrap(), example());
+        assert_eq!(serde_json::from_str::<ReadyInfo>(&written).unwrap(), example());
     }
 }

@@ -30,7 +30,7 @@ pub fn has_own_database(data_dir: &Path) -> io::Result<bool> {
     let exists = |suffix| data_dir.join(format!("{SQLITE_FILE}{suffix}")).exists();
     Ok(Marker::new(data_dir)
         .location()?
-        .map_or_else(|| ["", "-wal", ".lock"].into_iter().any(exists), |it| it == Location::Own))
+        .map_or_else(|| ["", "-wal", ".lock"].into_iter().any(exists), |location| location == Location::Own))
 }
 
 /// Follows [`Location::Shared`] from a directory, and returns the one that has the SQLite file.
@@ -108,14 +108,14 @@ impl Marker {
     /// Records the database. Preserves the flags.
     pub fn set_location(&self, location: &Location) -> io::Result<()> {
         let old = self.read()?;
-        let store = match location {
+        let first_line = match location {
             Location::Own => SQLITE_FILE.to_owned(),
             Location::Shared(directory) => directory.join(SQLITE_FILE).display().to_string(),
             Location::Postgres(address) => address.clone(),
         };
-        let new = format!("{store}\n{}", old.split_once('\n').map_or("", |(_, flags)| flags));
+        let new = format!("{first_line}\n{}", old.split_once('\n').map_or("", |(_, flags)| flags));
         if new != old {
-            files::write_whole(&self.0, new.as_bytes(), 0o600)?;
+            files::write_atomic(&self.0, new.as_bytes(), 0o600)?;
         }
         Ok(())
     }

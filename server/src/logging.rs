@@ -31,91 +31,91 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-/// Lines that may wait for the real output. A guess: a few seconds of a busy log. Together with [`MAX_LINE`],
+/// Lines that may wait for the real output. A guess: a few seconds of a busy log. Together with [`MAX_LINE_BYTES`],
 /// it bounds the memory.
-const QUEUE: usize = 1024;
+const QUEUE_CAPACITY: usize = 1024;
 /// The most bytes of one event in femme's format; longer ones are cut. A guess: data from outside is quoted
 /// and shortened where it is logged.
-const MAX_LINE: usize = 16 << 10;
+const MAX_LINE_BYTES: usize = 16 << 10;
 /// The most bytes to write at once when many lines wait. A pipe accepts this much without blocking.
-const BATCH: usize = 64 << 10;
+const BATCH_BYTES: usize = 64 << 10;
 /// How long the last lines may take to be written. Longer than any disk needs, and short for anyone who waits.
-const FLUSH: Duration = Duration::from_millis(500);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause before retrying if the real output is non-blocking and full.
-const FULL_PAUSE: Duration = Duration::from_millis(10);
+const WOULD_BLOCK_DELAY: Duration = Duration::from_millis(10);
 
 /// Signals that the log's last line is written. Global, as the log and standard output are, so that any code
 /// that ends the process can call [`finish`] first.
-static ENDED: Mutex<Option<Receiver<()>>> = Mutex::new(None);
+static WRITER_DONE: Mutex<Option<Receiver<()>>> = Mutex::new(None);
 
 /// Starts the log. Call it once, before any other thread runs and before anything is printed. Call [`finish`]
 /// before the process ends, or the last lines are lost.
 pub fn start(level: LevelFilter, format: LogFormat) -> io::Result<()> {
-    let real = File::from(rustix::io::fcntl_dupfd_cloexec(io::stdout(), 3)?);
-    let is_journal = format == LogFormat::Text && is_journal(&real);
+    let output = File::from(rustix::io::fcntl_dupfd_cloexec(io::stdout(), 3)?);
+    let is_journal = format == LogFormat::Text && is_journal(&output);
     let format = if is_journal { LogFormat::Journal } else { format };
-    let style = Style { format, colour: format == LogFormat::Text && wants_colour(&real) };
+    let style = Style { format, color: format == LogFormat::Text && use_color(&output) };
     let (read_end, write_end) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?;
-    let (lines, queue) = mpsc::sync_channel(QUEUE);
+    let (lines, queue) = mpsc::sync_channel(QUEUE_CAPACITY);
     let dropped = Arc::new(AtomicU64::new(0));
-    let (end, ended) = mpsc::channel();
+    let (done_tx, done_rx) = mpsc::channel();
 
     let counter = dropped.clone();
     thread::Builder::new()
         .name("log-reader".into())
-        .spawn(move || pass_events(File::from(read_end), &lines, &counter, style))?;
+        .spawn(move || read_events(File::from(read_end), &lines, &counter, style))?;
     thread::Builder::new().name("log-writer".into()).spawn(move || {
-        write_lines(&queue, real, &dropped, style);
-        let _ = end.send(());
+        write_lines(&queue, output, &dropped, style);
+        let _ = done_tx.send(());
     })?;
 
     rustix::stdio::dup2_stdout(&write_end)?;
     femme::with_level(level);
     std::panic::set_hook(Box::new(log_panic));
-    *ENDED.lock() = Some(ended);
+    *WRITER_DONE.lock() = Some(done_rx);
     Ok(())
 }
 
 /// Ends the log. Writes the lines logged so far, within half a second, and discards later ones. Does nothing
 /// if the log is not running.
 pub fn finish() {
-    let Some(ended) = ENDED.lock().take() else { return };
+    let Some(done_rx) = WRITER_DONE.lock().take() else { return };
     log::set_max_level(LevelFilter::Off);
     // Standard output is the last writing end of the pipe. Closing it ends the reader, and then the writer.
-    let closed = File::options().write(true).open("/dev/null").and_then(|nowhere| {
+    let closed = File::options().write(true).open("/dev/null").and_then(|null| {
         // Take the lock, so that no other thread's line is cut in two.
-        let _whole = io::stdout().lock();
-        rustix::stdio::dup2_stdout(&nowhere).map_err(io::Error::from)
+        let _guard = io::stdout().lock();
+        rustix::stdio::dup2_stdout(&null).map_err(io::Error::from)
     });
     if closed.is_ok() {
-        let _ = ended.recv_timeout(FLUSH);
+        let _ = done_rx.recv_timeout(FLUSH_TIMEOUT);
     }
 }
 
-fn wants_colour(output: &File) -> bool {
+fn use_color(output: &File) -> bool {
     // https://no-color.org: any value but an empty one.
-    let refused = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    output.is_terminal() && !refused && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
+    let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+    output.is_terminal() && !no_color && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
 }
 
 /// Whether systemd has connected the output to its journal (systemd.exec(5)).
 pub fn is_journal(output: impl AsFd) -> bool {
     let Ok(stream) = std::env::var("JOURNAL_STREAM") else { return false };
-    rustix::fs::fstat(output).is_ok_and(|about| stream == format!("{}:{}", about.st_dev, about.st_ino))
+    rustix::fs::fstat(output).is_ok_and(|stat| stream == format!("{}:{}", stat.st_dev, stat.st_ino))
 }
 
 /// Logs a panic with its location. If the log is off, prints it to standard error.
 fn log_panic(panic: &PanicHookInfo<'_>) {
-    let place = panic.location().map(|place| place.to_string()).unwrap_or_default();
+    let location = panic.location().map(|location| location.to_string()).unwrap_or_default();
     let payload = panic.payload();
     let text =
         payload.downcast_ref::<&str>().copied().or_else(|| payload.downcast_ref::<String>().map(|s| &**s));
-    let what = text.unwrap_or("a value that is not text");
+    let message = text.unwrap_or("a value that is not text");
     let thread = thread::current().name().unwrap_or("unnamed").to_owned();
     if log::log_enabled!(log::Level::Error) {
-        log::error!(place = place, thread = thread; "panic: {what}");
+        log::error!(place = location, thread = thread; "panic: {message}");
     } else {
-        let _ = writeln!(io::stderr(), "hubbubd: panic at {place} in thread {thread}: {what}");
+        let _ = writeln!(io::stderr(), "hubbubd: panic at {location} in thread {thread}: {message}");
     }
 }
 
@@ -124,15 +124,15 @@ fn now_ms() -> i64 {
 }
 
 /// The reader thread: turns events into lines and queues them. Never waits for the queue.
-fn pass_events(source: impl Read, lines: &SyncSender<String>, dropped: &AtomicU64, style: Style) {
-    let mut source = BufReader::with_capacity(BATCH, source);
+fn read_events(source: impl Read, lines: &SyncSender<String>, dropped: &AtomicU64, style: Style) {
+    let mut source = BufReader::with_capacity(BATCH_BYTES, source);
     let mut raw = Vec::new();
     loop {
         match read_event(&mut source, &mut raw) {
             // An error here can only be a bug of ours. Returning would close the pipe while femme still
             // writes to it.
             Ok(None) | Err(_) => return,
-            Ok(Some(event)) => match lines.try_send(event.line(style)) {
+            Ok(Some(event)) => match lines.try_send(event.render(style)) {
                 Ok(()) => {}
                 Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => {
                     dropped.fetch_add(1, Ordering::Relaxed);
@@ -145,16 +145,16 @@ fn pass_events(source: impl Read, lines: &SyncSender<String>, dropped: &AtomicU6
 /// The next event, or `None` at the end. `raw` is a buffer to reuse.
 fn read_event(source: &mut impl BufRead, raw: &mut Vec<u8>) -> io::Result<Option<Event>> {
     raw.clear();
-    if source.by_ref().take(MAX_LINE as u64).read_until(b'\n', raw)? == 0 {
+    if source.by_ref().take(MAX_LINE_BYTES as u64).read_until(b'\n', raw)? == 0 {
         return Ok(None);
     }
-    if raw.len() < MAX_LINE || raw.ends_with(b"\n") {
-        return Ok(Some(Event::read(raw, now_ms())));
+    if raw.len() < MAX_LINE_BYTES || raw.ends_with(b"\n") {
+        return Ok(Some(Event::parse(raw, now_ms())));
     }
     source.skip_until(b'\n')?;
     raw.truncate(200);
     let start = String::from_utf8_lossy(raw).into_owned();
-    let message = format!("an event of over {MAX_LINE} bytes was cut");
+    let message = format!("an event of over {MAX_LINE_BYTES} bytes was cut");
     Ok(Some(Event::new(now_ms(), Level::Warn, message, vec![("start".into(), start.into())])))
 }
 
@@ -164,7 +164,7 @@ fn write_lines(queue: &Receiver<String>, mut output: impl Write, dropped: &Atomi
     let mut torn = false;
     while let Ok(first) = queue.recv() {
         let (mut batch, mut count) = (first, 1);
-        while batch.len() < BATCH {
+        while batch.len() < BATCH_BYTES {
             let Ok(line) = queue.try_recv() else { break };
             batch.push_str(&line);
             count += 1;
@@ -175,7 +175,7 @@ fn write_lines(queue: &Receiver<String>, mut output: impl Write, dropped: &Atomi
         if lost > 0 {
             let message = "dropped log lines because nobody read standard output";
             let fields = vec![("dropped".into(), lost.into())];
-            let line = Event::new(now_ms(), Level::Warn, message.into(), fields).line(style);
+            let line = Event::new(now_ms(), Level::Warn, message.into(), fields).render(style);
             write_or_count(&mut output, &line, lost, dropped, &mut torn);
         }
     }
@@ -184,8 +184,8 @@ fn write_lines(queue: &Receiver<String>, mut output: impl Write, dropped: &Atomi
 /// Writes lines, or counts them as dropped if that fails. `torn` remembers that a line was written in part,
 /// so that the next one starts on a new line.
 fn write_or_count(output: &mut impl Write, lines: &str, count: u64, dropped: &AtomicU64, torn: &mut bool) {
-    let lead = if *torn { "\n" } else { "" };
-    match write_patiently(output, lead.as_bytes()).and_then(|()| write_patiently(output, lines.as_bytes())) {
+    let separator = if *torn { "\n" } else { "" };
+    match write_all_blocking(output, separator.as_bytes()).and_then(|()| write_all_blocking(output, lines.as_bytes())) {
         Ok(()) => *torn = false,
         Err(_) => {
             *torn = true;
@@ -196,13 +196,13 @@ fn write_or_count(output: &mut impl Write, lines: &str, count: u64, dropped: &At
 
 /// Like `write_all`, but also waits for a non-blocking output. A terminal may be non-blocking because another
 /// program that shares it made it so.
-fn write_patiently(output: &mut impl Write, mut bytes: &[u8]) -> io::Result<()> {
+fn write_all_blocking(output: &mut impl Write, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         match output.write(bytes) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(written) => bytes = &bytes[written..],
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => thread::sleep(FULL_PAUSE),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => thread::sleep(WOULD_BLOCK_DELAY),
             Err(error) => return Err(error),
         }
     }
@@ -214,7 +214,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    const TEXT: Style = Style { format: LogFormat::Text, colour: false };
+    const TEXT: Style = Style { format: LogFormat::Text, color: false };
 
     fn femme(message: &str) -> String {
         format!("{{\"level\":30,\"time\":0,\"msg\":\"{message}\"}}\n")
@@ -222,20 +222,20 @@ mod tests {
 
     /// An output that the test can read, and that fails on request.
     #[derive(Clone, Default)]
-    struct Output {
+    struct MockOutput {
         written: Arc<Mutex<String>>,
         errors: Arc<Mutex<Vec<io::ErrorKind>>>,
     }
 
-    impl Write for Output {
+    impl Write for MockOutput {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             if let Some(kind) = self.errors.lock().pop() {
                 return Err(kind.into());
             }
             // Accepts a few bytes at a time, like a pipe that is nearly full.
-            let bite = &bytes[..bytes.len().min(7)];
-            self.written.lock().push_str(&String::from_utf8_lossy(bite));
-            Ok(bite.len())
+            let chunk = &bytes[..bytes.len().min(7)];
+            self.written.lock().push_str(&String::from_utf8_lossy(chunk));
+            Ok(chunk.len())
         }
 
         fn flush(&mut self) -> io::Result<()> {
@@ -244,31 +244,31 @@ mod tests {
     }
 
     #[test]
-    fn lines_keep_their_order_and_a_full_queue_reports_drops() {
+    fn full_queue_preserves_order_and_reports_drops() {
         let (lines, queue) = mpsc::sync_channel(3);
         let dropped = AtomicU64::new(0);
         let events: String = (1..=5).map(|n| femme(&format!("event {n}"))).collect();
-        pass_events(events.as_bytes(), &lines, &dropped, TEXT);
+        read_events(events.as_bytes(), &lines, &dropped, TEXT);
         assert_eq!(dropped.load(Ordering::Relaxed), 2);
         drop(lines);
 
-        let output = Output::default();
+        let output = MockOutput::default();
         write_lines(&queue, output.clone(), &dropped, TEXT);
         let written = output.written.lock();
-        let got: Vec<&str> = written.lines().map(|line| line.split_at(31).1).collect();
-        assert_eq!(got[..3], ["event 1", "event 2", "event 3"]);
-        assert!(got[3].ends_with("dropped=2") && got.len() == 4, "{got:?}");
+        let messages: Vec<&str> = written.lines().map(|line| line.split_at(31).1).collect();
+        assert_eq!(messages[..3], ["event 1", "event 2", "event 3"]);
+        assert!(messages[3].ends_with("dropped=2") && messages.len() == 4, "{messages:?}");
     }
 
     #[test]
-    fn an_output_that_fails_and_comes_back() {
+    fn writer_recovers_from_output_errors() {
         let (lines, queue) = mpsc::sync_channel(9);
-        let output = Output::default();
+        let output = MockOutput::default();
         use io::ErrorKind::{BrokenPipe, Interrupted, StorageFull, WouldBlock};
         // Popped from the end: the batch fails, then the notice, then writing works, but slowly.
         *output.errors.lock() = vec![WouldBlock, Interrupted, BrokenPipe, StorageFull];
-        let to = output.clone();
-        let writer = thread::spawn(move || write_lines(&queue, to, &AtomicU64::new(0), TEXT));
+        let writer_output = output.clone();
+        let writer = thread::spawn(move || write_lines(&queue, writer_output, &AtomicU64::new(0), TEXT));
         lines.send("lost\n".into()).unwrap();
         while output.errors.lock().len() > 2 {
             thread::yield_now();
@@ -281,21 +281,21 @@ mod tests {
     }
 
     #[test]
-    fn an_endless_event_is_cut_and_the_next_one_is_intact() {
-        let text = format!("{}{}", femme(&"x".repeat(3 * MAX_LINE)), femme("next"));
+    fn oversized_event_is_truncated_without_affecting_next() {
+        let text = format!("{}{}", femme(&"x".repeat(3 * MAX_LINE_BYTES)), femme("next"));
         let mut source = BufReader::new(text.as_bytes());
         let mut raw = Vec::new();
-        let mut next = || read_event(&mut source, &mut raw).unwrap().map(|event| event.line(TEXT));
-        let cut = next().unwrap();
-        assert!(cut.contains("WARN  an event of over 16384 bytes was cut") && cut.len() < 500, "{cut}");
+        let mut next = || read_event(&mut source, &mut raw).unwrap().map(|event| event.render(TEXT));
+        let truncated = next().unwrap();
+        assert!(truncated.contains("WARN  an event of over 16384 bytes was cut") && truncated.len() < 500, "{truncated}");
         assert!(next().unwrap().ends_with("next\n"));
         assert_eq!(next(), None);
     }
 
     #[test]
-    fn an_event_without_a_line_end_is_still_logged() {
+    fn unterminated_event_is_logged() {
         let mut raw = Vec::new();
         let event = read_event(&mut BufReader::new(&b"half"[..]), &mut raw).unwrap().unwrap();
-        assert!(event.line(TEXT).ends_with("half\n"));
+        assert!(event.render(TEXT).ends_with("half\n"));
     }
 }

@@ -3,8 +3,8 @@
 
 use anyhow::Context;
 use clap::ArgMatches;
-use hubbub_server::config::{self, Loaded, Surroundings, SPARE_DESCRIPTORS};
-use hubbub_server::reload::Reload;
+use hubbub_server::config::{self, LoadedConfig, HostInfo, RESERVED_FDS};
+use hubbub_server::reload::Reloader;
 use hubbub_server::{app, control, files, logging, systemd};
 use log::LevelFilter;
 use rustix::process::{getrlimit, getuid, setrlimit, Resource, Rlimit};
@@ -16,84 +16,84 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Exit code: the hub could not start, or ended with an error.
-const FAILED: u8 = 1;
+const EXIT_FAILURE: u8 = 1;
 /// Exit code: wrong usage or configuration, as in the command line parser.
-const WRONG_USE: u8 = 2;
+const EXIT_USAGE: u8 = 2;
 
 /// The most open files to allocate space for at the start: half a megabyte of kernel memory. A guess.
-const MOST_DESCRIPTORS_AT_ONCE: u64 = 64 << 10;
+const MAX_PREALLOCATED_FDS: u64 = 64 << 10;
 
 fn main() -> ExitCode {
     let matches = config::command().get_matches();
-    let around = surroundings(raise_descriptor_limit());
-    let outcome = match matches.subcommand() {
+    let host = host_info(raise_fd_limit());
+    let result = match matches.subcommand() {
         Some(("check", options)) if options.get_flag(config::CHECK_DATABASE) => {
-            check_database(&matches, &around, options.get_flag("json"))
+            check_database(&matches, &host, options.get_flag("json"))
         }
-        Some(("backup", options)) => backup(&matches, &around, options),
-        Some(("migrate", options)) => migrate(&matches, &around, options),
-        Some(("rotate-secret", _)) => rotate_secret(&matches, &around),
-        Some(("check", options)) => check(&matches, &around, options.get_flag("json")),
-        Some(("status", options)) => status(&matches, &around, options.get_flag("json")),
-        Some(("shutdown", options)) => shutdown(&matches, &around, options),
+        Some(("backup", options)) => backup(&matches, &host, options),
+        Some(("migrate", options)) => migrate(&matches, &host, options),
+        Some(("rotate-secret", _)) => rotate_secret(&matches, &host),
+        Some(("check", options)) => check(&matches, &host, options.get_flag("json")),
+        Some(("status", options)) => status(&matches, &host, options.get_flag("json")),
+        Some(("shutdown", options)) => shutdown(&matches, &host, options),
         Some(("config", _)) => print(config::example().as_bytes()),
         Some(("man", options)) => man(options),
         Some(("completions", options)) => completions(options),
-        _ => serve(matches, around),
+        _ => serve(matches, host),
     };
-    match outcome {
+    match result {
         Ok(code) => ExitCode::from(code),
         Err(error) => {
             // One prefix per line, so that a list of errors is easy to read and search.
             for line in format!("{error:#}").lines() {
                 let _ = writeln!(io::stderr(), "hubbubd: {line}");
             }
-            ExitCode::from(WRONG_USE)
+            ExitCode::from(EXIT_USAGE)
         }
     }
 }
 
-fn serve(matches: ArgMatches, around: Surroundings) -> anyhow::Result<u8> {
-    let loaded = config::load(&matches, &around)?;
+fn serve(matches: ArgMatches, host: HostInfo) -> anyhow::Result<u8> {
+    let loaded = config::load(&matches, &host)?;
     // People already see the error in the log. Elsewhere the log may go to a file, so print it here
     // too.
-    let logged = around.for_people && loaded.config.log_level != LevelFilter::Off;
-    let reload = Reload::new(Arc::new(move || config::load(&matches, &around)), loaded.settings.clone());
-    let outcome = start(loaded, reload);
-    if let Err(error) = &outcome {
+    let log_is_visible = host.prefers_text_logs && loaded.config.log_level != LevelFilter::Off;
+    let reloader = Reloader::new(Arc::new(move || config::load(&matches, &host)), loaded.settings.clone());
+    let result = start(loaded, reloader);
+    if let Err(error) = &result {
         log::error!("{error:#}");
     }
     logging::finish();
-    Ok(match outcome {
+    Ok(match result {
         Ok(()) => 0,
         Err(error) => {
-            if !logged {
+            if !log_is_visible {
                 let _ = writeln!(io::stderr(), "hubbubd: {error:#}");
             }
-            FAILED
+            EXIT_FAILURE
         }
     })
 }
 
-fn start(loaded: Loaded, reload: Reload) -> anyhow::Result<()> {
-    let Loaded { config, warnings, temporary_dir, .. } = loaded;
+fn start(loaded: LoadedConfig, reloader: Reloader) -> anyhow::Result<()> {
+    let LoadedConfig { config, warnings, temporary_dir, .. } = loaded;
     // async-std reads this on first use. Set before any thread starts, because the environment is not
     // thread-safe.
     std::env::set_var("ASYNC_STD_THREAD_COUNT", config.threads.to_string());
-    let sockets = systemd::sockets().context("cannot use the sockets of systemd")?;
-    make_room_for_descriptors(config.limits.max_clients);
+    let sockets = systemd::take_listeners().context("cannot use the sockets of systemd")?;
+    preallocate_fd_table(config.limits.max_clients);
     logging::start(config.log_level, config.log_format).context("cannot start the log")?;
     for warning in &warnings {
         log::warn!("{warning}");
     }
     if let Some(dir) = &temporary_dir {
-        files::claim_private_dir(dir)?;
+        files::ensure_private_dir(dir)?;
     }
-    app::run(config, sockets, reload)
+    app::run(config, sockets, reloader)
 }
 
-fn check(matches: &ArgMatches, around: &Surroundings, json: bool) -> anyhow::Result<u8> {
-    let Loaded { settings, mut warnings, config, .. } = config::load(matches, around)?;
+fn check(matches: &ArgMatches, host: &HostInfo, json: bool) -> anyhow::Result<u8> {
+    let LoadedConfig { settings, mut warnings, config, .. } = config::load(matches, host)?;
     if let Some(files) = config.tls.and_then(|tls| tls.files) {
         warnings.extend(files.load()?.warning);
     }
@@ -117,56 +117,56 @@ fn check(matches: &ArgMatches, around: &Surroundings, json: bool) -> anyhow::Res
 }
 
 /// Returns the configured store, or the default if any option is wrong: that must not prevent a backup.
-fn store(matches: &ArgMatches, around: &Surroundings) -> config::StoreConfig {
-    config::load(matches, around).map_or(config::StoreConfig::Sqlite, |loaded| loaded.config.store)
+fn store_or_default(matches: &ArgMatches, host: &HostInfo) -> config::StoreConfig {
+    config::load(matches, host).map_or(config::StoreConfig::Sqlite, |loaded| loaded.config.store)
 }
 
-fn check_database(matches: &ArgMatches, around: &Surroundings, json: bool) -> anyhow::Result<u8> {
+fn check_database(matches: &ArgMatches, host: &HostInfo, json: bool) -> anyhow::Result<u8> {
     control::check_database(
-        &config::find(matches, around)?,
-        &store(matches, around),
+        &config::load_selector(matches, host)?,
+        &store_or_default(matches, host),
         json,
         &mut io::stdout().lock(),
     )
 }
 
-fn backup(matches: &ArgMatches, around: &Surroundings, options: &ArgMatches) -> anyhow::Result<u8> {
-    let to: &PathBuf = options.get_one("file").expect("the argument is required");
-    control::backup(&config::find(matches, around)?, &store(matches, around), to, &mut io::stdout().lock())
+fn backup(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow::Result<u8> {
+    let destination: &PathBuf = options.get_one("file").expect("the argument is required");
+    control::backup(&config::load_selector(matches, host)?, &store_or_default(matches, host), destination, &mut io::stdout().lock())
 }
 
-fn migrate(matches: &ArgMatches, around: &Surroundings, options: &ArgMatches) -> anyhow::Result<u8> {
-    let (wanted, out) = (config::find(matches, around)?, &mut io::stdout().lock());
+fn migrate(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow::Result<u8> {
+    let (selector, out) = (config::load_selector(matches, host)?, &mut io::stdout().lock());
     // Not by the command line parser, whose errors would show the password.
-    let address = |way| {
-        let address = options.get_one::<String>(way).map(|url| url.parse());
-        address.transpose().map_err(|why| anyhow::anyhow!("--{way}: {why}"))
+    let address = |flag| {
+        let address = options.get_one::<String>(flag).map(|url| url.parse());
+        address.transpose().map_err(|error| anyhow::anyhow!("--{flag}: {error}"))
     };
     let directories: Vec<PathBuf> = options.get_many("directory").into_iter().flatten().cloned().collect();
     if let Some(store) = address("from")? {
-        return control::migrate_from(&wanted, &store, &directories, out).map(|()| 0);
+        return control::migrate_from(&selector, &store, &directories, out).map(|()| 0);
     }
 
     let store = address("to")?;
-    let home = control::merge(&wanted, &directories, out)?;
-    store.map_or(Ok(()), |store| control::migrate_to(&wanted, &home, &store, out)).map(|()| 0)
+    let db_dir = control::merge(&selector, &directories, out)?;
+    store.map_or(Ok(()), |store| control::migrate_to(&selector, &db_dir, &store, out)).map(|()| 0)
 }
 
-fn rotate_secret(matches: &ArgMatches, around: &Surroundings) -> anyhow::Result<u8> {
-    let store = config::load(matches, around)?.config.store;
-    control::rotate_secret(&config::find(matches, around)?, &store, &mut io::stdout().lock())
+fn rotate_secret(matches: &ArgMatches, host: &HostInfo) -> anyhow::Result<u8> {
+    let store = config::load(matches, host)?.config.store;
+    control::rotate_secret(&config::load_selector(matches, host)?, &store, &mut io::stdout().lock())
 }
 
-fn status(matches: &ArgMatches, around: &Surroundings, json: bool) -> anyhow::Result<u8> {
-    control::status(&config::find(matches, around)?, json, &mut io::stdout().lock())
+fn status(matches: &ArgMatches, host: &HostInfo, json: bool) -> anyhow::Result<u8> {
+    control::status(&config::load_selector(matches, host)?, json, &mut io::stdout().lock())
 }
 
-fn shutdown(matches: &ArgMatches, around: &Surroundings, options: &ArgMatches) -> anyhow::Result<u8> {
-    let limit: Duration = *options.get_one("timeout").expect("the option has a default");
+fn shutdown(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow::Result<u8> {
+    let timeout: Duration = *options.get_one("timeout").expect("the option has a default");
     control::shutdown(
-        &config::find(matches, around)?,
+        &config::load_selector(matches, host)?,
         options.get_flag("all"),
-        limit,
+        timeout,
         &mut io::stdout().lock(),
     )
 }
@@ -176,8 +176,8 @@ fn man(options: &ArgMatches) -> anyhow::Result<u8> {
     let mut command = config::command();
     command.build();
     if let Some(name) = options.get_one::<String>("command") {
-        let found = command.find_subcommand(name).cloned();
-        command = found.with_context(|| format!("there is no command {name}"))?;
+        let subcommand = command.find_subcommand(name).cloned();
+        command = subcommand.with_context(|| format!("there is no command {name}"))?;
     }
     let mut page = Vec::new();
     clap_mangen::Man::new(command).source(concat!("hubbub ", env!("CARGO_PKG_VERSION"))).render(&mut page)?;
@@ -200,7 +200,7 @@ fn print(text: &[u8]) -> anyhow::Result<u8> {
 }
 
 /// Raises the limit on open files as far as this process may, and returns it. Every client needs one.
-fn raise_descriptor_limit() -> Option<u64> {
+fn raise_fd_limit() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
     match setrlimit(Resource::Nofile, raised) {
@@ -211,9 +211,9 @@ fn raise_descriptor_limit() -> Option<u64> {
 
 /// Makes the kernel's table of open files large enough for all clients. Otherwise it grows as they connect,
 /// which stops a multi-threaded process for 10 to 20 ms each time.
-fn make_room_for_descriptors(clients: usize) {
-    let most = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).min(MOST_DESCRIPTORS_AT_ONCE);
-    let highest = most.min(clients as u64 + SPARE_DESCRIPTORS).saturating_sub(1);
+fn preallocate_fd_table(clients: usize) {
+    let max_fds = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).min(MAX_PREALLOCATED_FDS);
+    let highest = max_fds.min(clients as u64 + RESERVED_FDS).saturating_sub(1);
     // If this fails, the table grows later.
     drop(i32::try_from(highest).map(|highest| rustix::io::fcntl_dupfd_cloexec(io::stderr(), highest)));
 }
@@ -222,33 +222,33 @@ fn make_room_for_descriptors(clients: usize) {
 /// not exist.
 fn runtime_dir() -> Option<PathBuf> {
     let path = PathBuf::from(std::env::var_os("XDG_RUNTIME_DIR")?);
-    let found = std::fs::metadata(&path).ok()?;
-    (path.is_absolute() && found.is_dir() && found.uid() == getuid().as_raw()).then_some(path)
+    let metadata = std::fs::metadata(&path).ok()?;
+    (path.is_absolute() && metadata.is_dir() && metadata.uid() == getuid().as_raw()).then_some(path)
 }
 
-fn surroundings(descriptors: Option<u64>) -> Surroundings {
-    Surroundings {
+fn host_info(fd_limit: Option<u64>) -> HostInfo {
+    HostInfo {
         environment: std::env::vars_os().collect(),
         host_name: rustix::system::uname().nodename().to_string_lossy().into_owned(),
         temp_dir: std::env::temp_dir(),
         runtime_dir: runtime_dir(),
-        user: getuid().as_raw(),
-        for_people: io::stdout().is_terminal() || logging::is_journal(io::stdout()),
-        descriptors,
+        uid: getuid().as_raw(),
+        prefers_text_logs: io::stdout().is_terminal() || logging::is_journal(io::stdout()),
+        fd_limit,
         cores: std::thread::available_parallelism().map_or(1, usize::from),
-        memory: memory(),
+        memory: memory_limit(),
     }
 }
 
 /// The memory that this process may use: the machine's, or less in a container or service with a limit.
-fn memory() -> usize {
-    let machine = rustix::system::sysinfo();
-    let all = (machine.totalram as u64).saturating_mul(u64::from(machine.mem_unit.max(1)));
-    let group = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let group = group.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
-    let folders = Path::new("/sys/fs/cgroup").join(group);
-    let limit = |folder: &Path| std::fs::read_to_string(folder.join("memory.max")).ok()?.trim().parse().ok();
+fn memory_limit() -> usize {
+    let sysinfo = rustix::system::sysinfo();
+    let total = (sysinfo.totalram as u64).saturating_mul(u64::from(sysinfo.mem_unit.max(1)));
+    let cgroup = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let cgroup = cgroup.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
+    let cgroup_dir = Path::new("/sys/fs/cgroup").join(cgroup);
+    let limit = |dir: &Path| std::fs::read_to_string(dir.join("memory.max")).ok()?.trim().parse().ok();
     let limits =
-        folders.ancestors().take_while(|folder| folder.starts_with("/sys/fs/cgroup")).filter_map(limit);
-    usize::try_from(limits.fold(all, u64::min)).unwrap_or(usize::MAX)
+        cgroup_dir.ancestors().take_while(|dir| dir.starts_with("/sys/fs/cgroup")).filter_map(limit);
+    usize::try_from(limits.fold(total, u64::min)).unwrap_or(usize::MAX)
 }

@@ -10,31 +10,31 @@ use std::time::Duration;
 
 /// Reads a time and a limit.
 pub fn parse(text: &str) -> Result<Retention, String> {
-    let wrong =
+    let invalid =
         || format!("{}: a time such as 30d or forever, perhaps with a limit, such as 30d/1GiB", quote(text));
     let (time, bytes) = text.split_once('/').map_or((text, None), |(time, bytes)| (time, Some(bytes)));
     let seconds = match time {
         "forever" => None,
-        _ => Some(duration::parse(time).map_err(|_| wrong())?.as_secs().max(1)),
+        _ => Some(duration::parse(time).map_err(|_| invalid())?.as_secs().max(1)),
     };
     let bytes = bytes.map(|bytes| bytes.parse::<ByteSize>().map(|size| size.as_u64())).transpose();
-    Ok(Retention { seconds, bytes: bytes.map_err(|_| wrong())? })
+    Ok(Retention { seconds, bytes: bytes.map_err(|_| invalid())? })
 }
 
 /// Reads rules such as `alerts.>=30d,audit=forever/1GiB`.
-pub fn rules(text: &str) -> Result<Vec<(Pattern, Retention)>, String> {
-    let rule = |rule: &str| {
+pub fn parse_rules(text: &str) -> Result<Vec<(Pattern, Retention)>, String> {
+    let parse_rule = |rule: &str| {
         // The names of channels may contain `=` too.
         let (pattern, time) = rule
             .rsplit_once('=')
             .ok_or_else(|| format!("{}: a rule is CHANNEL=TIME, such as alerts.>=30d", quote(rule)))?;
-        Ok((Pattern::parse(pattern).map_err(|refusal| refusal.message)?, parse(time)?))
+        Ok((Pattern::parse(pattern).map_err(|error| error.message)?, parse(time)?))
     };
-    text.split(',').map(str::trim).filter(|part| !part.is_empty() && *part != "none").map(rule).collect()
+    text.split(',').map(str::trim).filter(|part| !part.is_empty() && *part != "none").map(parse_rule).collect()
 }
 
 /// Formats a retention as [`parse`] reads it.
-pub fn show(Retention { seconds, bytes }: Retention) -> String {
+pub fn format(Retention { seconds, bytes }: Retention) -> String {
     let time =
         seconds.map_or("forever".into(), |s| humantime::format_duration(Duration::from_secs(s)).to_string());
     let bytes = bytes.map(|bytes| format!("/{}", ByteSize(bytes).display().iec())).unwrap_or_default();
@@ -42,20 +42,20 @@ pub fn show(Retention { seconds, bytes }: Retention) -> String {
 }
 
 /// Formats the retention of non-durable channels, which also limits the number of messages.
-pub fn show_default(limits: &Limits) -> String {
+pub fn format_default(limits: &Limits) -> String {
     let retention =
         Retention { seconds: Some(limits.history_age_s as u64), bytes: Some(limits.history_bytes as u64) };
-    format!("{}/{}msgs", show(retention), limits.history_messages)
+    format!("{}/{}msgs", format(retention), limits.history_messages)
 }
 
 /// Writes rules so that they can be read again.
-pub fn show_rules(rules: &[(Pattern, Retention)]) -> String {
+pub fn format_rules(rules: &[(Pattern, Retention)]) -> String {
     if rules.is_empty() {
         return "none".into();
     }
     rules
         .iter()
-        .map(|(pattern, retention)| format!("{pattern}={}", show(*retention)))
+        .map(|(pattern, retention)| format!("{pattern}={}", format(*retention)))
         .collect::<Vec<_>>()
         .join(",")
 }
@@ -65,15 +65,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_are_read_and_written() {
+    fn rules_round_trip() {
         let text = "alerts.>=30days,audit=forever/1.0GiB,a=b=1h";
-        let all = rules(text).expect("rules");
-        assert_eq!(all[0].1, Retention { seconds: Some(30 * 86_400), bytes: None });
-        assert_eq!(all[1].1, Retention { seconds: None, bytes: Some(1 << 30) });
-        assert_eq!((all[2].0.as_str(), show_rules(&all).as_str()), ("a=b", text));
-        assert_eq!(rules(&show_rules(&[])), Ok(vec![]));
-        for wrong in ["alerts", "alerts=soon", "a=30d/lots", "a..b=30d"] {
-            assert!(rules(wrong).is_err(), "{wrong}");
+        let parsed = parse_rules(text).expect("rules");
+        assert_eq!(parsed[0].1, Retention { seconds: Some(30 * 86_400), bytes: None });
+        assert_eq!(parsed[1].1, Retention { seconds: None, bytes: Some(1 << 30) });
+        assert_eq!((parsed[2].0.as_str(), format_rules(&parsed).as_str()), ("a=b", text));
+        assert_eq!(parse_rules(&format_rules(&[])), Ok(vec![]));
+        for invalid in ["alerts", "alerts=soon", "a=30d/lots", "a..b=30d"] {
+            assert!(parse_rules(invalid).is_err(), "{invalid}");
         }
     }
 }

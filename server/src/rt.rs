@@ -18,7 +18,7 @@ pub type Socket = async_io::Async<TcpStream>;
 /// A non-blocking listening socket.
 pub type Acceptor = async_io::Async<TcpListener>;
 /// A non-blocking UDP socket.
-pub type Packets = async_io::Async<UdpSocket>;
+pub type DatagramSocket = async_io::Async<UdpSocket>;
 
 /// A fair mutex that may be held across an `await`.
 pub type Mutex<T> = async_std::sync::Mutex<T>;
@@ -51,7 +51,7 @@ pub async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stati
 }
 
 /// Frees a large value on a thread for blocking work.
-pub fn free(value: impl Send + 'static) {
+pub fn drop_in_background(value: impl Send + 'static) {
     drop(async_std::task::spawn_blocking(move || drop(value)));
 }
 
@@ -79,25 +79,25 @@ pub async fn yield_now() {
 
 /// Waits until a task may do its next piece of long work, of about a millisecond. All long work on this server takes
 /// turns: after some pieces, everything that is ready runs first, however many tasks have long work.
-pub async fn turn_of_long_work() {
+pub async fn acquire_time_slice() {
     /// How long pieces run one after the other. It delays everybody else. A guess.
-    const TOGETHER: Duration = Duration::from_millis(5);
+    const YIELD_INTERVAL: Duration = Duration::from_millis(5);
     /// When the other tasks had their last turn.
-    static SINCE: OnceLock<async_std::sync::Mutex<Instant>> = OnceLock::new();
-    let since = SINCE.get_or_init(|| async_std::sync::Mutex::new(Instant::now()));
-    let mut since = since.lock().await;
-    if since.elapsed() >= TOGETHER {
+    static LAST_YIELD: OnceLock<async_std::sync::Mutex<Instant>> = OnceLock::new();
+    let last_yield = LAST_YIELD.get_or_init(|| async_std::sync::Mutex::new(Instant::now()));
+    let mut last_yield = last_yield.lock().await;
+    if last_yield.elapsed() >= YIELD_INTERVAL {
         yield_now().await;
-        *since = Instant::now();
+        *last_yield = Instant::now();
     }
 }
 
 /// A timer for a deadline that moves on all the time. To set a timer wakes the reactor, so this one is set again only when
 /// it has rung too early, or would ring too late.
 #[derive(Default)]
-pub struct Alarm(Option<Box<(Instant, async_io::Timer)>>);
+pub struct LazyTimer(Option<Box<(Instant, async_io::Timer)>>);
 
-impl Alarm {
+impl LazyTimer {
     /// Ready when the deadline has come.
     pub fn poll(&mut self, deadline: Option<Instant>, context: &mut Context<'_>) -> Poll<()> {
         let Some(deadline) = deadline else {
@@ -105,7 +105,7 @@ impl Alarm {
             return Poll::Pending;
         };
         loop {
-            self.0.take_if(|set| set.0 > deadline);
+            self.0.take_if(|armed| armed.0 > deadline);
             let (at, timer) =
                 &mut **self.0.get_or_insert_with(|| Box::new((deadline, async_io::Timer::at(deadline))));
             ready!(Pin::new(timer).poll(context));
@@ -119,7 +119,7 @@ impl Alarm {
 }
 
 /// Waits for a future until a deadline; `None` if the deadline came first.
-pub async fn before<T>(deadline: Instant, future: impl Future<Output = T>) -> Option<T> {
+pub async fn timeout_at<T>(deadline: Instant, future: impl Future<Output = T>) -> Option<T> {
     let future = std::pin::pin!(future);
     match futures::future::select(future, async_io::Timer::at(deadline)).await {
         futures::future::Either::Left((value, _)) => Some(value),

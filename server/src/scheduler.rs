@@ -11,8 +11,8 @@ use crate::operations::Server;
 use crate::rt;
 use futures::future::{select, Either};
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{escaped_len, Batch, Now};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_hub::{escaped_len, TurnContext, Now};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_store::repository::queue::{self, Claim, Job};
 use std::future::Future;
 use std::pin::pin;
@@ -68,25 +68,25 @@ async fn publish(server: &Server, writer: &Writer, consumer: &Consumer, due: Vec
     };
     let mut due = due.into_iter().filter_map(decode).peekable();
     while due.peek().is_some() {
-        let (mut batch, mut bytes, mut receipts) = (Batch::new(Now::read()), 0, Vec::new());
+        let (mut turn, mut bytes, mut receipts) = (TurnContext::new(Now::read()), 0, Vec::new());
         while let Some((lease, schedule)) = due.next_if(|_| bytes <= server.hub.limits.max_queue / 8) {
             let item = schedule.message.item();
             bytes += escaped_len(&item.payload.to_str()) + item.headers.map_or(0, escaped_len);
-            let receipt = server.publish_scheduled(&schedule, lease, &mut batch);
+            let receipt = server.publish_scheduled(&schedule, lease, &mut turn);
             receipts.push((lease, schedule, receipt));
-            writer.pace(&mut batch).await;
+            writer.yield_if_needed(&mut turn).await;
         }
-        writer.finish(batch).await;
+        writer.finish_turn(turn).await;
 
         let (mut denied, mut full, mut failed) = (Vec::new(), Vec::new(), Vec::new());
         for (lease, schedule, receipt) in receipts {
             let published = match receipt {
                 Ok(receipt) => receipt.await,
-                Err(refusal) => Err(refusal),
+                Err(error) => Err(error),
             };
-            let Err(refusal) = published else { continue };
-            log_failure(&schedule, &refusal);
-            match refusal.code {
+            let Err(error) = published else { continue };
+            log_failure(&schedule, &error);
+            match error.code {
                 Code::TooMany => full.push(lease),
                 Code::Storage => failed.push(lease),
                 _ => denied.push(lease),
@@ -101,10 +101,10 @@ async fn publish(server: &Server, writer: &Writer, consumer: &Consumer, due: Vec
     }
 }
 
-fn log_failure(schedule: &Schedule, refusal: &Refusal) {
-    let again = matches!(refusal.code, Code::TooMany | Code::Storage);
+fn log_failure(schedule: &Schedule, error: &ProtocolError) {
+    let will_retry = matches!(error.code, Code::TooMany | Code::Storage);
     log::warn!(
-        channel = schedule.channel(), from = schedule.value.from.as_str(), again = again;
-        "cannot publish what was scheduled: {refusal}"
+        channel = schedule.channel(), from = schedule.value.from.as_str(), again = will_retry;
+        "cannot publish what was scheduled: {error}"
     );
 }

@@ -5,22 +5,22 @@
 mod database;
 mod locate;
 
-pub use database::{load_retention, with_recovery, Opened};
+pub use database::{load_retention, with_recovery_hint, OpenDatabase};
 
-use crate::access::operator::Token;
-use crate::access::{Access, AnonymousPolicy};
-use crate::certificates::{self, Files};
-use crate::cluster::discovery::{Registered, RunDir};
-use crate::cluster::peer_port::{advertised, bind_choice, PeerPort, ANYWHERE};
+use crate::access::operator::OperatorToken;
+use crate::access::{AccessControl, AnonymousPolicy};
+use crate::certificates::{self, TlsFiles};
+use crate::cluster::discovery::{Registration, RuntimeDir};
+use crate::cluster::peer_port::{advertised, bind_choice, PeerPort, ROUTE_PROBE_ADDR};
 use crate::cluster::ServerManager;
-use crate::config::{Choice, Config, Tls, PID_FILE};
-use crate::control::{port_holder, PidFile, Serving};
+use crate::config::{MaybeDefault, Config, TlsConfig, PID_FILE};
+use crate::control::{port_holder, PidFile, ReadyInfo};
 use crate::net;
 use crate::net::listener::Listener;
 use crate::services::Services;
 use anyhow::{bail, Context};
 use hubbub_hub::Now;
-use hubbub_shared::legacy::System;
+use hubbub_shared::legacy::LegacyProtocol;
 use hubbub_shared::limits::MAX_NAME_BYTES;
 use hubbub_shared::run::RunFile;
 use std::cell::RefCell;
@@ -32,7 +32,7 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 /// A server that listens but does not serve yet.
-pub struct Started {
+pub struct BoundServer {
     /// The cluster as this server sees it.
     pub cluster: Arc<ServerManager>,
     /// The services that it offers.
@@ -40,26 +40,26 @@ pub struct Started {
     /// Where clients connect.
     pub listener: Listener,
     /// Listeners for one protocol or one older system, with its name.
-    pub others: Vec<(&'static str, Listener)>,
+    pub extra_listeners: Vec<(&'static str, Listener)>,
     /// Where other servers connect.
     pub peer_port: PeerPort,
     /// The run folder, where servers on this machine find each other.
-    pub run_dir: RunDir,
+    pub runtime_dir: RuntimeDir,
     /// The data folder.
     pub data_dir: PathBuf,
     /// The database.
-    pub database: Opened,
+    pub database: OpenDatabase,
     /// What it publishes about itself.
-    pub serving: Serving,
+    pub ready_info: ReadyInfo,
     /// What it holds until it ends.
-    pub held: Held,
+    pub guards: Guards,
 }
 
 /// Dropped at the end, in this order: first the run file, so that nobody finds the server any more, and last
 /// the pid file.
-pub struct Held {
+pub struct Guards {
     /// The file in the run folder.
-    _registered: Registered,
+    _registration: Registration,
     /// The lock on the data directory.
     _data_dir: std::fs::File,
     /// The pid file.
@@ -67,14 +67,14 @@ pub struct Held {
 }
 
 /// Chooses and takes everything that the server needs, and starts to listen.
-pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Result<Started> {
-    let run_dir = RunDir::open(&config.cluster.run_dir)
+pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Result<BoundServer> {
+    let runtime_dir = RuntimeDir::open(&config.cluster.run_dir)
         .with_context(|| format!("cannot use the run folder {}", config.cluster.run_dir.display()))?;
     let context = || format!("cannot use the run folder {}", config.cluster.run_dir.display());
     // Held until this server has its name and ports, so that servers starting at the same time wait.
-    let guard = run_dir.lock().with_context(context)?;
-    run_dir.sweep(&guard).with_context(context)?;
-    let running = run_dir.running().with_context(context)?;
+    let guard = runtime_dir.lock().with_context(context)?;
+    runtime_dir.remove_stale(&guard).with_context(context)?;
+    let running = runtime_dir.running().with_context(context)?;
 
     let name = choose_name(&config.name, &config.cluster.name, &running)?;
     let data_dir = choose_data_dir(config, &name, &running)?;
@@ -87,47 +87,47 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
         .with_context(|| format!("cannot read {}", data_dir.display()))?;
     let database = database::open(config, &data_dir, &name, &running)?;
 
-    let held = RefCell::new(sockets);
-    let listen = |addr| match take(&mut held.borrow_mut(), addr) {
-        Some(socket) => Listener::of(socket),
+    let inherited = RefCell::new(sockets);
+    let listen = |addr| match take_inherited(&mut inherited.borrow_mut(), addr) {
+        Some(socket) => Listener::from_std(socket),
         None => Listener::bind(addr),
     };
-    let (mut listener, taken) = bind_choice(&config.listen, listen)
+    let (mut listener, busy_ports) = bind_choice(&config.listen, listen)
         .with_context(|| format!("cannot listen on {}", config.listen.value))?;
-    let client_addr = listener.addr().context("the listening socket has no address")?;
-    tell_other_port("clients", client_addr, &taken, &running);
+    let client_addr = listener.local_addr().context("the listening socket has no address")?;
+    log_fallback_port("clients", client_addr, &busy_ports, &running);
     let certificate = match &config.tls {
         None => None,
-        Some(tls) => Some(serve_tls(tls, &mut listener, &name, config.web.host(), &data_dir)?),
+        Some(tls) => Some(enable_tls(tls, &mut listener, &name, config.web.host(), &data_dir)?),
     };
-    let (mut others, mut ports) = (Vec::new(), BTreeMap::new());
+    let (mut extra_listeners, mut ports) = (Vec::new(), BTreeMap::new());
     for &(protocol, addr) in &config.ports {
-        let mut other = listen(addr)
+        let mut extra = listen(addr)
             .with_context(|| format!("cannot listen for {} on {addr}", protocol.to_uppercase()))?;
-        other.tls.clone_from(&listener.tls);
+        extra.tls.clone_from(&listener.tls);
         ports
             .entry(protocol.to_owned())
-            .or_insert(other.addr().context("a listening socket has no address")?);
-        others.push((protocol, other));
+            .or_insert(extra.local_addr().context("a listening socket has no address")?);
+        extra_listeners.push((protocol, extra));
     }
-    let (peer_port, taken) = bind_choice(&config.peer_listen, PeerPort::bind)
+    let (peer_port, busy_ports) = bind_choice(&config.peer_listen, PeerPort::bind)
         .with_context(|| format!("cannot listen for other servers on {}", config.peer_listen.value))?;
-    tell_other_port("other servers", peer_port.addr, &taken, &running);
+    log_fallback_port("other servers", peer_port.addr, &busy_ports, &running);
     let mut legacy_addrs = BTreeMap::new();
-    for (system, addr) in &config.legacy {
-        let listener = listen(*addr).map_err(|error| cannot_listen(system, *addr, error, &running))?;
-        let addr = listener.addr().context("a listening socket has no address")?;
-        legacy_addrs.insert(system.name.to_owned(), addr);
-        others.push((system.name, listener));
+    for (protocol, addr) in &config.legacy {
+        let listener = listen(*addr).map_err(|error| legacy_bind_error(protocol, *addr, error, &running))?;
+        let addr = listener.local_addr().context("a listening socket has no address")?;
+        legacy_addrs.insert(protocol.name.to_owned(), addr);
+        extra_listeners.push((protocol.name, listener));
     }
 
-    if let Some(socket) = held.into_inner().first() {
+    if let Some(socket) = inherited.into_inner().first() {
         let addr = socket.local_addr().context("a socket of systemd has no address")?;
         bail!("systemd listens on {addr} for this server, but no option has that address, such as --listen {addr}");
     }
 
     // Only now: a start that fails above must not replace the token of a server that uses this directory.
-    let token = Token::create(&data_dir)
+    let token = OperatorToken::create(&data_dir)
         .with_context(|| format!("cannot write the operator token in {}", data_dir.display()))?;
 
     let services = Arc::<Services>::default();
@@ -138,14 +138,14 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
         && !config.web.is_public();
     let anonymous =
         if is_private || config.insecure { AnonymousPolicy::Open } else { AnonymousPolicy::Closed };
-    let mut access = Access::new(token, anonymous);
+    let mut access = AccessControl::new(token, anonymous);
     access.allow_shutdown = config.allow_shutdown;
-    access.allowance = config.allowance;
+    access.quota = config.tenant_limits;
     let mut cluster = ServerManager::new(&name, Uuid::now_v7(), now, services.clone(), access.into());
     cluster.peer_timeout = config.peer_timeout;
     let cluster = Arc::new(cluster);
-    cluster.serves_at(client_addr, Some(peer_port.addr));
-    let serving = Serving {
+    cluster.set_addrs(client_addr, Some(peer_port.addr));
+    let ready_info = ReadyInfo {
         pid: std::process::id(),
         name,
         origin: cluster.origin.clone(),
@@ -156,22 +156,22 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
         tls: certificate,
         database: database.description.clone(),
     };
-    let run = RunFile {
+    let run_file = RunFile {
         id: cluster.id.to_string(),
         cluster: config.cluster.name.clone(),
-        serving: serving.clone(),
-        data_dir: from_root(&data_dir)?,
-        pid_file: from_root(&pid_path)?,
+        ready: ready_info.clone(),
+        data_dir: absolute_utf8(&data_dir)?,
+        pid_file: absolute_utf8(&pid_path)?,
     };
-    let registered = run_dir.register(&run, &guard).with_context(context)?;
-    let held = Held { _registered: registered, _data_dir: data_dir_lock, pid_file };
+    let registration = runtime_dir.register(&run_file, &guard).with_context(context)?;
+    let guards = Guards { _registration: registration, _data_dir: data_dir_lock, pid_file };
     drop(guard);
-    Ok(Started { cluster, services, listener, others, peer_port, run_dir, data_dir, database, serving, held })
+    Ok(BoundServer { cluster, services, listener, extra_listeners, peer_port, runtime_dir, data_dir, database, ready_info, guards })
 }
 
 /// Has a listener speak TLS too. Returns the file with the certificate.
-fn serve_tls(
-    tls: &Tls,
+fn enable_tls(
+    tls: &TlsConfig,
     listener: &mut Listener,
     name: &str,
     public_host: Option<&str>,
@@ -180,123 +180,123 @@ fn serve_tls(
     let files = match &tls.files {
         Some(files) => files.clone(),
         None => {
-            let addr = listener.addr().context("the listening socket has no address")?;
+            let addr = listener.local_addr().context("the listening socket has no address")?;
             let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
             let addrs = [
-                advertised(addr, Some(ANYWHERE)).ip(),
+                advertised(addr, Some(ROUTE_PROBE_ADDR)).ip(),
                 Ipv4Addr::LOCALHOST.into(),
                 Ipv6Addr::LOCALHOST.into(),
             ];
             let names = ["localhost".to_owned(), host].into_iter().chain(addrs.map(|ip| ip.to_string()));
-            let own = certificates::self_signed(data_dir, name, names.collect(), public_host)
+            let generated = certificates::self_signed(data_dir, name, names.collect(), public_host)
                 .context("cannot make a TLS certificate")?;
-            Files { client_ca: tls.client_ca.clone(), ..own }
+            TlsFiles { client_ca: tls.client_ca.clone(), ..generated }
         }
     };
-    let certificate = from_root(&files.certificate)?;
+    let certificate = absolute_utf8(&files.certificate)?;
     listener.tls = Some(Arc::new(
-        net::tls::Tls::open(files, tls.is_required, tls.is_nats_first).context("cannot serve TLS")?,
+        net::tls::TlsAcceptor::open(files, tls.is_required, tls.is_nats_first).context("cannot serve TLS")?,
     ));
     Ok(certificate)
 }
 
 /// The server's name: the configured one, if it is free in the cluster; else the host's, with the first free
 /// number if it is taken. The name is unique among all clusters on this machine, and so is the data folder.
-fn choose_name(wanted: &Choice<String>, cluster: &str, running: &[RunFile]) -> anyhow::Result<String> {
-    let of = |name: &str| running.iter().filter(|run| run.serving.name.eq_ignore_ascii_case(name)).collect();
-    let same: Vec<&RunFile> = of(&wanted.value);
-    if !wanted.is_default {
-        if let Some(other) = same.iter().find(|run| run.cluster.eq_ignore_ascii_case(cluster)) {
+fn choose_name(preferred: &MaybeDefault<String>, cluster: &str, running: &[RunFile]) -> anyhow::Result<String> {
+    let servers_named = |name: &str| running.iter().filter(|server| server.ready.name.eq_ignore_ascii_case(name)).collect();
+    let conflicts: Vec<&RunFile> = servers_named(&preferred.value);
+    if !preferred.is_default {
+        if let Some(other) = conflicts.iter().find(|server| server.cluster.eq_ignore_ascii_case(cluster)) {
             bail!(
                 "the name {} is taken in the cluster {}: by pid {} at {}; give this server another --name, or \
                  stop the other one with `hubbubd shutdown --name {}`",
-                wanted.value,
+                preferred.value,
                 other.cluster,
-                other.serving.pid,
-                other.serving.client_addr,
-                other.serving.name
+                other.ready.pid,
+                other.ready.client_addr,
+                other.ready.name
             );
         }
-        return Ok(wanted.value.clone());
+        return Ok(preferred.value.clone());
     }
-    let Some(other) = same.first() else { return Ok(wanted.value.clone()) };
+    let Some(other) = conflicts.first() else { return Ok(preferred.value.clone()) };
     let name = (2_usize..)
-        .map(|number| numbered(&wanted.value, number))
-        .find(|name| Vec::is_empty(&of(name)))
+        .map(|number| with_number(&preferred.value, number))
+        .find(|name| Vec::is_empty(&servers_named(name)))
         .expect("numbers never run out");
     log::info!(
-        name = name.as_str(), taken = wanted.value.as_str(), by = other.serving.pid;
+        name = name.as_str(), taken = preferred.value.as_str(), by = other.ready.pid;
         "the host's name is taken by another server: added a number"
     );
     Ok(name)
 }
 
 /// Appends a number to the name, and shortens the name if the result is too long.
-fn numbered(name: &str, number: usize) -> String {
-    let end = format!("-{number}");
+fn with_number(name: &str, number: usize) -> String {
+    let suffix = format!("-{number}");
     // Names are ASCII, so every byte is a character boundary.
-    let room = MAX_NAME_BYTES - end.len();
-    format!("{}{end}", &name[..name.len().min(room)])
+    let max_len = MAX_NAME_BYTES - suffix.len();
+    format!("{}{suffix}", &name[..name.len().min(max_len)])
 }
 
 /// The server's data folder: the configured one; the one for its configured name, which the configuration
 /// already contains; else the default one for the first server, and a subfolder for any other.
 fn choose_data_dir(config: &Config, name: &str, running: &[RunFile]) -> anyhow::Result<PathBuf> {
-    let Choice { value: base, is_default } = &config.data_dir;
+    let MaybeDefault { value: base, is_default } = &config.data_dir;
     if !is_default || !config.name.is_default {
         return Ok(base.clone());
     }
-    let whole = from_root(base)?;
-    let is_first = config.name.value == name && !running.iter().any(|run| run.data_dir == whole);
+    let absolute = absolute_utf8(base)?;
+    let is_first = config.name.value == name && !running.iter().any(|server| server.data_dir == absolute);
     Ok(if is_first { base.clone() } else { base.join(name) })
 }
 
-fn tell_other_port(whose: &str, addr: SocketAddr, taken: &[u16], running: &[RunFile]) {
-    let Some(usual) = taken.first() else { return };
-    let has_it = |run: &&RunFile| {
-        let peer_port = run.serving.peer_addr.map(|addr| addr.port());
-        run.serving.client_addr.port() == *usual || peer_port == Some(*usual)
+fn log_fallback_port(purpose: &str, addr: SocketAddr, busy_ports: &[u16], running: &[RunFile]) {
+    let Some(usual) = busy_ports.first() else { return };
+    let uses_port = |server: &&RunFile| {
+        let peer_port = server.ready.peer_addr.map(|addr| addr.port());
+        server.ready.client_addr.port() == *usual || peer_port == Some(*usual)
     };
-    match running.iter().find(has_it) {
-        Some(run) => log::info!(
-            addr:% = addr, usual, by = run.serving.name.as_str(), pid = run.serving.pid;
-            "the usual port for {whose} is taken by another server: this one uses port {}", addr.port()
+    match running.iter().find(uses_port) {
+        Some(server) => log::info!(
+            addr:% = addr, usual, by = server.ready.name.as_str(), pid = server.ready.pid;
+            "the usual port for {purpose} is taken by another server: this one uses port {}", addr.port()
         ),
         None => log::info!(
             addr:% = addr, usual;
-            "the usual port for {whose} is taken by another program: this server uses port {}", addr.port()
+            "the usual port for {purpose} is taken by another program: this server uses port {}", addr.port()
         ),
     }
 }
 
 /// Clients of an older system expect its port, so there is no alternative. The error names the program that
 /// occupies it.
-fn cannot_listen(system: &System, addr: SocketAddr, error: io::Error, running: &[RunFile]) -> anyhow::Error {
-    let name = system.name;
-    let what = format!("cannot listen for clients of the {name} system at {addr}");
+fn legacy_bind_error(protocol: &LegacyProtocol, addr: SocketAddr, error: io::Error, running: &[RunFile]) -> anyhow::Error {
+    let name = protocol.name;
+    let context = format!("cannot listen for clients of the {name} system at {addr}");
     if error.kind() != io::ErrorKind::AddrInUse {
-        return anyhow::Error::new(error).context(what);
+        return anyhow::Error::new(error).context(context);
     }
-    let has_it = |run: &&RunFile| run.serving.legacy.values().any(|taken| taken.port() == addr.port());
-    let by = match running.iter().find(has_it) {
-        Some(run) => format!("the server {} (pid {})", run.serving.name, run.serving.pid),
+    let uses_port = |server: &&RunFile| server.ready.legacy.values().any(|bound| bound.port() == addr.port());
+    let holder = match running.iter().find(uses_port) {
+        Some(server) => format!("the server {} (pid {})", server.ready.name, server.ready.pid),
         None => port_holder(addr).unwrap_or_else(|| "another program".to_owned()),
     };
     anyhow::anyhow!(
-        "{what}: {by} uses that port; stop it, or choose another port with --legacy {name}=127.0.0.1:PORT"
+        "{context}: {holder} uses that port; stop it, or choose another port with --legacy {name}=127.0.0.1:PORT"
     )
 }
 
 /// Takes the socket that systemd holds for an address.
-fn take(sockets: &mut Vec<TcpListener>, addr: SocketAddr) -> Option<TcpListener> {
-    let at = sockets.iter().position(|socket| socket.local_addr().is_ok_and(|held| held == addr))?;
-    Some(sockets.swap_remove(at))
+fn take_inherited(sockets: &mut Vec<TcpListener>, addr: SocketAddr) -> Option<TcpListener> {
+    let index = sockets.iter().position(|socket| socket.local_addr().is_ok_and(|bound| bound == addr))?;
+    Some(sockets.swap_remove(index))
 }
 
 /// An absolute path for other processes. It is published as JSON, so they cannot find one that is not UTF-8.
-fn from_root(path: &Path) -> anyhow::Result<PathBuf> {
-    let whole = std::path::absolute(path).with_context(|| format!("cannot find {}", path.display()))?;
-    Ok(whole.to_string_lossy().into_owned().into())
+fn absolute_utf8(path: &Path) -> anyhow::Result<PathBuf> {
+    let absolute = std::path::absolute(path).with_context(|| format!("cannot find {}", path.display()))?;
+    Ok(absolute.to_string_lossy().into_owned().into())
 }
 
 #[cfg(test)]
@@ -305,10 +305,10 @@ mod tests {
     use super::*;
 
     fn running(names: &[(&str, &str)]) -> Vec<RunFile> {
-        let of = |(name, cluster): &(&str, &str)| RunFile {
+        let run_file = |(name, cluster): &(&str, &str)| RunFile {
             id: uuid::Uuid::now_v7().to_string(),
             cluster: (*cluster).into(),
-            serving: Serving {
+            ready: ReadyInfo {
                 pid: 4711,
                 name: (*name).into(),
                 origin: format!("{name}-3f2a9c"),
@@ -322,31 +322,31 @@ mod tests {
             data_dir: Path::new("/data").join(name),
             pid_file: "/data/hubbubd.pid".into(),
         };
-        names.iter().map(of).collect()
+        names.iter().map(run_file).collect()
     }
 
-    fn chosen(name: &str, is_default: bool, others: &[(&str, &str)]) -> Result<String, String> {
-        let wanted = Choice { value: name.to_owned(), is_default };
-        choose_name(&wanted, "hubbub", &running(others)).map_err(|error| error.to_string())
+    fn choose(name: &str, is_default: bool, running_names: &[(&str, &str)]) -> Result<String, String> {
+        let preferred = MaybeDefault { value: name.to_owned(), is_default };
+        choose_name(&preferred, "hubbub", &running(running_names)).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn the_hosts_name_gets_the_first_free_number() {
-        assert_eq!(chosen("box", true, &[]), Ok("box".into()));
-        assert_eq!(chosen("box", true, &[("alpha", "hubbub")]), Ok("box".into()));
-        assert_eq!(chosen("box", true, &[("Box", "hubbub")]), Ok("box-2".into()));
-        let some = [("box", "hubbub"), ("box-2", "hubbub"), ("box-4", "hubbub")];
-        assert_eq!(chosen("box", true, &some), Ok("box-3".into()));
-        assert_eq!(chosen("box", true, &[("box", "blue")]), Ok("box-2".into()), "one of another cluster");
+    fn default_name_gets_first_free_number() {
+        assert_eq!(choose("box", true, &[]), Ok("box".into()));
+        assert_eq!(choose("box", true, &[("alpha", "hubbub")]), Ok("box".into()));
+        assert_eq!(choose("box", true, &[("Box", "hubbub")]), Ok("box-2".into()));
+        let existing = [("box", "hubbub"), ("box-2", "hubbub"), ("box-4", "hubbub")];
+        assert_eq!(choose("box", true, &existing), Ok("box-3".into()));
+        assert_eq!(choose("box", true, &[("box", "blue")]), Ok("box-2".into()), "one of another cluster");
         let long = "n".repeat(32);
-        assert_eq!(chosen(&long, true, &[(&long, "hubbub")]), Ok(format!("{}-2", "n".repeat(30))));
+        assert_eq!(choose(&long, true, &[(&long, "hubbub")]), Ok(format!("{}-2", "n".repeat(30))));
     }
 
     #[test]
-    fn a_given_name_that_is_taken_is_refused() {
-        assert_eq!(chosen("alpha", false, &[("beta", "hubbub")]), Ok("alpha".into()));
-        assert_eq!(chosen("alpha", false, &[("alpha", "blue")]), Ok("alpha".into()));
-        let told = chosen("alpha", false, &[("Alpha", "Hubbub")]).unwrap_err();
-        assert!(told.contains("pid 4711 at 127.0.0.1:7411") && told.contains("--name"), "{told}");
+    fn configured_name_in_use_is_rejected() {
+        assert_eq!(choose("alpha", false, &[("beta", "hubbub")]), Ok("alpha".into()));
+        assert_eq!(choose("alpha", false, &[("alpha", "blue")]), Ok("alpha".into()));
+        let error = choose("alpha", false, &[("Alpha", "Hubbub")]).unwrap_err();
+        assert!(error.contains("pid 4711 at 127.0.0.1:7411") && error.contains("--name"), "{error}");
     }
 }

@@ -38,9 +38,9 @@ pub fn install() {
 
 /// Runs `work`, and returns `None` if it panics.
 pub fn isolate<T>(work: impl FnOnce() -> T) -> Option<T> {
-    let outer = IS_ISOLATED.replace(true);
+    let was_isolated = IS_ISOLATED.replace(true);
     let result = panic::catch_unwind(AssertUnwindSafe(work));
-    IS_ISOLATED.set(outer);
+    IS_ISOLATED.set(was_isolated);
     result.ok()
 }
 

@@ -3,22 +3,22 @@
 use crate::operations::Incoming;
 use crate::store::Store;
 use hubbub_hub::{Hub, Now};
-use hubbub_store::{Error, Promise, Watch};
+use hubbub_store::{Error, Replication, Watch};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 /// How often the replicas are checked. A guess.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const REPLICATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after the database has failed. A guess.
-const AGAIN: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Starts the thread that watches the database. It ends when the server drains.
 pub fn start(watch: Box<dyn Watch>, store: &Arc<Store>, hub: &Arc<Hub>) -> std::io::Result<()> {
-    let mut watcher = Watcher { watch, store: store.clone(), hub: hub.clone(), taking: None };
+    let mut watcher = Watcher { watch, store: store.clone(), hub: hub.clone(), in_flight: None };
     // The first client may ask for the promise.
-    watcher.look();
+    watcher.check_replication();
     thread::Builder::new().name("watch".to_owned()).spawn(|| watcher.run()).map(drop)
 }
 
@@ -27,49 +27,49 @@ struct Watcher {
     store: Arc<Store>,
     hub: Arc<Hub>,
     /// Tells when the writer has taken the messages of applications.
-    taking: Option<Receiver<bool>>,
+    in_flight: Option<Receiver<bool>>,
 }
 
 impl Watcher {
     fn run(mut self) {
-        let mut next_look = Instant::now() + LOOK_EVERY;
+        let mut next_check = Instant::now() + REPLICATION_CHECK_INTERVAL;
         while !self.hub.is_draining() {
-            if let Err(error) = self.take(next_look.saturating_duration_since(Instant::now())) {
+            if let Err(error) = self.poll_incoming(next_check.saturating_duration_since(Instant::now())) {
                 log::debug!("cannot watch the database: {error}");
-                self.store.note_promise(Promise::Unavailable);
-                thread::sleep(AGAIN);
-                next_look = Instant::now();
+                self.store.set_replication(Replication::Unavailable);
+                thread::sleep(RETRY_DELAY);
+                next_check = Instant::now();
             }
-            if next_look <= Instant::now() {
-                self.look();
-                next_look = Instant::now() + LOOK_EVERY;
+            if next_check <= Instant::now() {
+                self.check_replication();
+                next_check = Instant::now() + REPLICATION_CHECK_INTERVAL;
             }
         }
     }
 
     /// Has the next messages of applications published, or waits so long for that, or for new ones.
-    fn take(&mut self, most: Duration) -> Result<(), Error> {
-        match self.taking.as_ref().map(|taking| taking.recv_timeout(most)) {
+    fn poll_incoming(&mut self, timeout: Duration) -> Result<(), Error> {
+        match self.in_flight.as_ref().map(|in_flight| in_flight.recv_timeout(timeout)) {
             Some(Err(RecvTimeoutError::Timeout)) => return Ok(()),
-            Some(Ok(false)) => thread::sleep(AGAIN),
+            Some(Ok(false)) => thread::sleep(RETRY_DELAY),
             _ => {}
         }
-        self.taking = None;
-        let names = self.watch.incoming(Incoming::MOST)?;
+        self.in_flight = None;
+        let names = self.watch.incoming(Incoming::MAX_MESSAGES)?;
         // Messages wait while there is no room for their channel.
         let open = |name: &String| self.hub.channels.open(name, Now::read()).ok();
         let channels: Vec<_> = names.iter().filter_map(open).collect();
         if channels.is_empty() {
-            return self.watch.wait(most);
+            return self.watch.wait(timeout);
         }
-        let (done, taking) = mpsc::channel();
+        let (done, in_flight) = mpsc::channel();
         self.store.write(Box::new(Incoming::new(channels, done)));
-        self.taking = Some(taking);
+        self.in_flight = Some(in_flight);
         Ok(())
     }
 
     /// Records what a commit survives right now.
-    fn look(&mut self) {
-        self.store.note_promise(self.watch.promise().unwrap_or(Promise::Unavailable));
+    fn check_replication(&mut self) {
+        self.store.set_replication(self.watch.replication().unwrap_or(Replication::Unavailable));
     }
 }

@@ -11,7 +11,7 @@ fn hubbubd(argument: &str) -> String {
 }
 
 #[test]
-fn it_prints_its_version() {
+fn version_flag_prints_version() {
     assert_eq!(hubbubd("--version"), format!("hubbubd {}\n", env!("CARGO_PKG_VERSION")));
 }
 

@@ -3,18 +3,18 @@
 //!     UPDATE_DOCS=1 cargo test -p hubbub-server --test documents
 
 use hubbub_server::config::OPTIONS;
-use hubbub_shared::command::{Arg, Kind, Needs, Spoken, Verb, VERBS};
+use hubbub_shared::command::{Arg, ArgKind, RequiredAccess, Encodings, CommandSpec, COMMANDS};
 use std::path::Path;
 
 /// Compares the part of a document between `<!-- name -->` and `<!-- /name -->` with what it should be, or
 /// writes it.
-fn check_part(document: &str, name: &str, wanted: &str) {
+fn check_section(document: &str, name: &str, expected: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(document);
     let text = std::fs::read_to_string(&path).expect("the document is there");
     let (start, end) = (format!("<!-- {name} -->\n"), format!("<!-- /{name} -->"));
     let (before, rest) = text.split_once(&start).expect("the part's start is marked");
-    let (now, after) = rest.split_once(&end).expect("the part's end is marked");
-    if now == wanted {
+    let (actual, after) = rest.split_once(&end).expect("the part's end is marked");
+    if actual == expected {
         return;
     }
     assert!(
@@ -22,59 +22,59 @@ fn check_part(document: &str, name: &str, wanted: &str) {
         "the table `{name}` of {document} is out of date: renew it with\n  \
          UPDATE_DOCS=1 cargo test -p hubbub-server --test documents"
     );
-    std::fs::write(&path, format!("{before}{start}{wanted}{end}{after}")).expect("the document is written");
+    std::fs::write(&path, format!("{before}{start}{expected}{end}{after}")).expect("the document is written");
 }
 
 /// A `|` would end the cell.
-fn cell(text: &str) -> String {
+fn escape_cell(text: &str) -> String {
     text.replace('|', "\\|")
 }
 
 #[test]
-fn configuration_has_the_table_of_options() {
+fn options_table_is_up_to_date() {
     let mut table = "| option | default | meaning |\n|---|---|---|\n".to_owned();
     for option in OPTIONS {
-        let (value, default, about) = (cell(option.value), cell(option.default), cell(option.about));
+        let (value, default, about) = (escape_cell(option.value), escape_cell(option.default), escape_cell(option.about));
         table += &format!("| `--{} {value}` | {default} | {about} |\n", option.name);
     }
-    check_part("reference/configuration.md", "options", &table);
+    check_section("reference/configuration.md", "options", &table);
 }
 
 #[test]
-fn protocol_has_the_table_of_commands() {
+fn commands_table_is_up_to_date() {
     let mut table = "| text | also | JSON arguments | does |\n|---|---|---|---|\n".to_owned();
-    for verb in VERBS {
-        let aliases: Vec<_> = verb.aliases.iter().map(|alias| format!("`{alias}`")).collect();
-        let in_json = verb.args.iter().filter(|_| verb.spoken != Spoken::TextOnly);
-        let arguments: Vec<_> = in_json.map(argument).collect();
+    for spec in COMMANDS {
+        let aliases: Vec<_> = spec.aliases.iter().map(|alias| format!("`{alias}`")).collect();
+        let json_args = spec.args.iter().filter(|_| spec.encodings != Encodings::TextOnly);
+        let arguments: Vec<_> = json_args.map(format_argument).collect();
         let (aliases, arguments) = (aliases.join(", "), arguments.join(", "));
-        table += &format!("| {} | {aliases} | {arguments} | {} |\n", text_form(verb), meaning(verb));
+        table += &format!("| {} | {aliases} | {arguments} | {} |\n", text_syntax(spec), description(spec));
     }
-    check_part("reference/protocol.md", "commands", &table);
+    check_section("reference/protocol.md", "commands", &table);
 }
 
-fn argument(arg: &Arg) -> String {
+fn format_argument(arg: &Arg) -> String {
     format!("`{}{}`", arg.name, if arg.required { "" } else { "?" })
 }
 
 /// With the `name=VALUE` arguments that the short form in `help` leaves out.
-fn text_form(verb: &Verb) -> String {
-    let mut form = verb.usage_line();
-    for arg in verb.args.iter().filter(|arg| arg.kind == Kind::Flag) {
+fn text_syntax(spec: &CommandSpec) -> String {
+    let mut syntax = spec.usage_line();
+    for arg in spec.args.iter().filter(|arg| arg.kind == ArgKind::Flag) {
         let flag = format!("{}=", arg.name);
-        if !form.contains(&flag) {
-            form += &format!(" [{flag}…]");
+        if !syntax.contains(&flag) {
+            syntax += &format!(" [{flag}…]");
         }
     }
-    format!("`{}`", cell(&form))
+    format!("`{}`", escape_cell(&syntax))
 }
 
-fn meaning(verb: &Verb) -> String {
-    let only = match (verb.needs, verb.spoken) {
-        (Needs::Admin, _) => " (admins only)",
-        (_, Spoken::JsonOnly) => " (JSON only)",
-        (_, Spoken::TextOnly) => " (text only)",
-        (_, Spoken::Everywhere) => "",
+fn description(spec: &CommandSpec) -> String {
+    let restriction = match (spec.required_access, spec.encodings) {
+        (RequiredAccess::Admin, _) => " (admins only)",
+        (_, Encodings::JsonOnly) => " (JSON only)",
+        (_, Encodings::TextOnly) => " (text only)",
+        (_, Encodings::All) => "",
     };
-    cell(verb.about) + only
+    escape_cell(spec.about) + restriction
 }

@@ -2,13 +2,13 @@
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)] // the server's runtime wrapper is private
 
-use hubbub_hub::{format, Batch, Client, Hub, Now};
-use hubbub_server::access::Access;
+use hubbub_hub::{format, TurnContext, Client, Hub, Now};
+use hubbub_server::access::AccessControl;
 use hubbub_server::cluster::ServerManager;
 use hubbub_server::net::connection::{Input, Protocol};
 use hubbub_server::net::listener::{Listener, Port};
 use hubbub_server::net::writer::Writer;
-use hubbub_server::operations::{Server, Slow};
+use hubbub_server::operations::{Server, BlockingTask};
 use hubbub_server::services::Services;
 use hubbub_server::supervisor;
 use hubbub_shared::limits::Limits;
@@ -25,29 +25,29 @@ static DISCONNECTS: AtomicUsize = AtomicUsize::new(0);
 static FAIL_START: AtomicBool = AtomicBool::new(false);
 
 /// Broadcasts a line, and then panics in the callback that the line names.
-struct Faulty {
+struct FaultyProtocol {
     server: Arc<Server>,
     client: Arc<Client>,
     fault: String,
-    job: Option<Slow<()>>,
+    job: Option<BlockingTask<()>>,
 }
 
-impl Protocol for Faulty {
-    fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
+impl Protocol for FaultyProtocol {
+    fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         let line = input.unread();
         self.fault = String::from_utf8_lossy(line).trim().to_owned();
         for client in self.server.hub.clients.all() {
-            batch.write(&client, 0, |out| out.extend(line));
+            turn.write(&client, 0, |out| out.extend(line));
         }
         match &*self.fault {
             "data" | "twice" => panic!("in on_data"),
-            "encoder" => drop(batch.write(&self.client, 0, |out| {
+            "encoder" => drop(turn.write(&self.client, 0, |out| {
                 out.extend(b"partial");
                 panic!("in an encoder");
             })),
             "worker" => {
                 self.job =
-                    Slow::start(&self.server.services.pool, &self.client, || panic!("in a worker")).ok()
+                    BlockingTask::start(&self.server.services.pool, &self.client, || panic!("in a worker")).ok()
             }
             _ => {}
         }
@@ -63,11 +63,11 @@ impl Protocol for Faulty {
         self.job.is_some()
     }
 
-    fn on_eof(&mut self, _: &[u8], _: &mut Batch) {
+    fn on_eof(&mut self, _: &[u8], _: &mut TurnContext) {
         assert_ne!(self.fault, "eof");
     }
 
-    fn on_disconnect(&mut self, _: &'static str, _: &mut Batch) {
+    fn on_disconnect(&mut self, _: &'static str, _: &mut TurnContext) {
         DISCONNECTS.fetch_add(1, Ordering::SeqCst);
         assert!(self.fault != "disconnect" && self.fault != "twice");
     }
@@ -76,17 +76,17 @@ impl Protocol for Faulty {
 fn serve() -> (SocketAddr, Arc<Writer>) {
     let services = Arc::<Services>::default();
     services.pool.set_max_threads(1);
-    let access = Access::for_all().into();
+    let access = AccessControl::allow_all().into();
     let cluster = ServerManager::new("alpha", uuid::Uuid::now_v7(), Now::read(), services.clone(), access);
     let hub = Arc::new(Hub::new("alpha", "alpha-1", Limits::default(), Vec::new()));
     let writer = Writer::start(hub.clone());
     let server = Arc::new(Server::new(hub, services, Arc::new(cluster), None));
     let port = Port {
         format: &format::TEXT,
-        detect: Vec::new(),
-        start: Box::new(move |client, _| {
+        detectors: Vec::new(),
+        default_protocol: Box::new(move |client, _| {
             assert!(!FAIL_START.swap(false, Ordering::SeqCst));
-            Box::new(Faulty {
+            Box::new(FaultyProtocol {
                 server: server.clone(),
                 client: client.clone(),
                 fault: String::new(),
@@ -95,13 +95,13 @@ fn serve() -> (SocketAddr, Arc<Writer>) {
         }),
     };
     let listener = Listener::bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let addr = listener.addr().unwrap();
+    let addr = listener.local_addr().unwrap();
     drop(async_std::task::spawn(listener.run(Arc::new(port), writer.clone())));
     (addr, writer)
 }
 
 #[test]
-fn a_panicking_handler_releases_its_connection_and_spares_the_others() {
+fn handler_panic_closes_only_its_own_connection() {
     let (addr, writer) = serve();
     let connect = |line: &str| {
         let mut stream = TcpStream::connect(addr).unwrap();
@@ -124,7 +124,7 @@ fn a_panicking_handler_releases_its_connection_and_spares_the_others() {
         assert_eq!(bystander.next().unwrap().unwrap(), *fault);
 
         let deadline = Instant::now() + TIMEOUT;
-        while writer.sockets.open() > 1 {
+        while writer.sockets.count() > 1 {
             assert!(Instant::now() < deadline, "{fault}: the slot leaked");
             std::thread::yield_now();
         }
@@ -134,12 +134,12 @@ fn a_panicking_handler_releases_its_connection_and_spares_the_others() {
 
 /// Runs itself in a child process for each place of a panic.
 #[test]
-fn only_a_background_panic_ends_the_process() {
-    const PLACE: &str = "HUBBUB_TESTS_PANIC_IN";
-    if let Ok(place) = std::env::var(PLACE) {
+fn only_background_panics_terminate_process() {
+    const LOCATION_VAR: &str = "HUBBUB_TESTS_PANIC_IN";
+    if let Ok(location) = std::env::var(LOCATION_VAR) {
         supervisor::install();
         async_std::task::block_on(supervisor::isolate_task::<()>(async { panic!("isolated") }));
-        match &*place {
+        match &*location {
             "task" => drop(async_std::task::spawn(async { panic!("in a task") })),
             "thread" => drop(std::thread::spawn(|| panic!("in a thread"))),
             _ => return,
@@ -147,9 +147,9 @@ fn only_a_background_panic_ends_the_process() {
         return std::thread::park_timeout(TIMEOUT);
     }
 
-    for (place, status) in [("connection", 0), ("task", 1), ("thread", 1)] {
+    for (location, status) in [("connection", 0), ("task", 1), ("thread", 1)] {
         let mut child = Command::new(std::env::current_exe().unwrap());
-        let output = child.arg("only_a_background_panic").env(PLACE, place).output().unwrap();
-        assert_eq!(output.status.code(), Some(status), "{place}: {output:?}");
+        let output = child.arg("only_a_background_panic").env(LOCATION_VAR, location).output().unwrap();
+        assert_eq!(output.status.code(), Some(status), "{location}: {output:?}");
     }
 }

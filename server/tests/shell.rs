@@ -8,38 +8,38 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 /// Long enough for a busy machine. Only a failing test waits this long.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-fn hubbubd(data_dir: &Path, words: &[&str]) -> Command {
+fn hubbubd(data_dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_hubbubd"));
     // Ignore options in the environment.
     for (key, _) in std::env::vars_os().filter(|(key, _)| key.to_string_lossy().starts_with("HUBBUB_")) {
         command.env_remove(key);
     }
-    command.args(words).env("HUBBUB_DATA_DIR", data_dir).stdin(Stdio::null());
+    command.args(args).env("HUBBUB_DATA_DIR", data_dir).stdin(Stdio::null());
     command.env("HUBBUB_RUN_DIR", data_dir.join("run")).env("HUBBUB_PEER_LISTEN", "127.0.0.1:0");
     command
 }
 
-fn run(data_dir: &Path, words: &[&str]) -> (Option<i32>, String, String) {
-    let Output { status, stdout, stderr } = hubbubd(data_dir, words).output().unwrap();
+fn run(data_dir: &Path, args: &[&str]) -> (Option<i32>, String, String) {
+    let Output { status, stdout, stderr } = hubbubd(data_dir, args).output().unwrap();
     (status.code(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())
 }
 
 /// A running hub. It is killed when the test ends.
-struct Hub {
+struct ServerProcess {
     child: Child,
     addr: SocketAddr,
 }
 
-impl Hub {
-    fn start(data_dir: &Path, words: &[&str]) -> Hub {
+impl ServerProcess {
+    fn start(data_dir: &Path, args: &[&str]) -> ServerProcess {
         let ready = data_dir.join("ready");
         let _ = std::fs::remove_file(&ready);
-        let mut command = hubbubd(data_dir, words);
+        let mut command = hubbubd(data_dir, args);
         command.env("HUBBUB_READY_FILE", &ready).env("HUBBUB_LISTEN", "127.0.0.1:0");
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let text = loop {
             match std::fs::read_to_string(&ready) {
                 Ok(text) => break text,
@@ -51,11 +51,11 @@ impl Hub {
         // The file appears complete, so it can be read as soon as it exists.
         let ready: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!(ready["pid"], child.id());
-        Hub { child, addr: ready["client_addr"].as_str().unwrap().parse().unwrap() }
+        ServerProcess { child, addr: ready["client_addr"].as_str().unwrap().parse().unwrap() }
     }
 
     fn wait(&mut self) -> std::process::ExitStatus {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return status;
@@ -66,7 +66,7 @@ impl Hub {
     }
 }
 
-impl Drop for Hub {
+impl Drop for ServerProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -74,13 +74,13 @@ impl Drop for Hub {
 }
 
 #[test]
-fn a_running_hub_can_be_found_queried_and_stopped() {
+fn status_and_shutdown_control_running_server() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path();
     assert_eq!(run(data, &["status"]).0, Some(1));
     assert_eq!(run(data, &["shutdown"]).0, Some(1));
 
-    let mut hub = Hub::start(data, &["--name", "alpha"]);
+    let mut hub = ServerProcess::start(data, &["--name", "alpha"]);
     let pid = hub.child.id().to_string();
     assert_eq!(std::fs::read_to_string(data.join("hubbubd.pid")).unwrap().trim_end(), pid);
     let (code, text, _) = run(data, &["status"]);
@@ -94,8 +94,8 @@ fn a_running_hub_can_be_found_queried_and_stopped() {
 
     let (code, log, stderr) = run(data, &["--listen", "127.0.0.1:0"]);
     assert_eq!(code, Some(1));
-    for place in [&log, &stderr] {
-        assert!(place.contains(&format!("pid {pid}, alpha at {}", hub.addr)), "{place}");
+    for output in [&log, &stderr] {
+        assert!(output.contains(&format!("pid {pid}, alpha at {}", hub.addr)), "{output}");
     }
 
     let (code, text, _) = run(data, &["shutdown"]);
@@ -106,22 +106,22 @@ fn a_running_hub_can_be_found_queried_and_stopped() {
 }
 
 #[test]
-fn a_crash_is_reported_and_the_hub_can_start_again() {
+fn crash_is_reported_and_restart_succeeds() {
     let dir = tempfile::tempdir().unwrap();
-    let mut hub = Hub::start(dir.path(), &[]);
+    let mut hub = ServerProcess::start(dir.path(), &[]);
     hub.child.kill().unwrap();
     hub.child.wait().unwrap();
     let (code, text, _) = run(dir.path(), &["status"]);
     assert_eq!((code, text.contains("left from a run that crashed")), (Some(1), true), "{text}");
     assert_eq!(run(dir.path(), &["shutdown"]).0, Some(1), "a stale pid is not signalled");
-    let _next = Hub::start(dir.path(), &[]);
+    let _next = ServerProcess::start(dir.path(), &[]);
     assert_eq!(run(dir.path(), &["status"]).0, Some(0));
 }
 
 #[test]
-fn a_failed_start_keeps_the_operator_token_of_the_running_hub() {
+fn failed_start_preserves_operator_token() {
     let dir = tempfile::tempdir().unwrap();
-    let _hub = Hub::start(dir.path(), &[]);
+    let _hub = ServerProcess::start(dir.path(), &[]);
     let token = || std::fs::read_to_string(dir.path().join("operator.token")).unwrap();
     let before = token();
 
@@ -132,9 +132,9 @@ fn a_failed_start_keeps_the_operator_token_of_the_running_hub() {
 }
 
 #[test]
-fn a_suspended_hub_runs_and_does_not_answer() {
+fn suspended_server_is_reported_as_unresponsive() {
     let dir = tempfile::tempdir().unwrap();
-    let hub = Hub::start(dir.path(), &[]);
+    let hub = ServerProcess::start(dir.path(), &[]);
     let pid = rustix::process::Pid::from_child(&hub.child);
     rustix::process::kill_process(pid, rustix::process::Signal::STOP).unwrap();
     // Signal delivery is asynchronous. This returns once all threads have stopped.
@@ -146,9 +146,9 @@ fn a_suspended_hub_runs_and_does_not_answer() {
 }
 
 #[test]
-fn every_log_line_is_json_and_none_is_lost_at_the_end() {
+fn json_log_is_valid_and_flushed_on_exit() {
     let dir = tempfile::tempdir().unwrap();
-    let mut hub = Hub::start(dir.path(), &["--log-level", "debug", "--log-format", "json"]);
+    let mut hub = ServerProcess::start(dir.path(), &["--log-level", "debug", "--log-format", "json"]);
     assert_eq!(run(dir.path(), &["shutdown"]).0, Some(0));
     let mut log = String::new();
     hub.child.stdout.take().unwrap().read_to_string(&mut log).unwrap();
@@ -161,9 +161,9 @@ fn every_log_line_is_json_and_none_is_lost_at_the_end() {
 }
 
 #[test]
-fn the_hub_survives_a_closed_output() {
+fn server_survives_closed_stdout() {
     let dir = tempfile::tempdir().unwrap();
-    let mut hub = Hub::start(dir.path(), &["--log-level", "trace"]);
+    let mut hub = ServerProcess::start(dir.path(), &["--log-level", "trace"]);
     // As `hubbubd | head -1` does.
     let mut first = String::new();
     BufReader::new(hub.child.stdout.take().unwrap()).read_line(&mut first).unwrap();
@@ -176,18 +176,18 @@ fn the_hub_survives_a_closed_output() {
 }
 
 #[test]
-fn an_output_that_nobody_reads_does_not_block_the_hub() {
+fn full_stdout_pipe_does_not_block_server() {
     // More log lines than a pipe of 64 KiB holds, at one line or more per connection.
     const CONNECTIONS: usize = 1_500;
     let dir = tempfile::tempdir().unwrap();
-    let mut hub = Hub::start(dir.path(), &["--log-level", "trace"]);
+    let mut hub = ServerProcess::start(dir.path(), &["--log-level", "trace"]);
     for _ in 0..CONNECTIONS {
         TcpStream::connect(hub.addr).unwrap();
     }
 
     // `status` times out after 2 s, so wait until the hub has accepted the backlog.
     let mut last = TcpStream::connect(hub.addr).unwrap();
-    last.set_read_timeout(Some(PATIENCE)).unwrap();
+    last.set_read_timeout(Some(TIMEOUT)).unwrap();
     last.write_all(b"ping\n").unwrap();
     assert_eq!(BufReader::new(last).lines().next().unwrap().unwrap(), "ok pong");
 
@@ -201,7 +201,7 @@ fn an_output_that_nobody_reads_does_not_block_the_hub() {
 }
 
 #[test]
-fn configuration_errors_exit_with_2_and_name_the_line() {
+fn config_errors_exit_with_2_and_report_line() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("hub.toml");
     std::fs::write(&file, "threads = 1\n  max-queu = '8MiB'\n").unwrap();
@@ -217,7 +217,7 @@ fn configuration_errors_exit_with_2_and_name_the_line() {
 }
 
 #[test]
-fn check_prints_the_configuration_and_starts_nothing() {
+fn check_prints_config_without_starting() {
     let dir = tempfile::tempdir().unwrap();
     let (code, text, _) = run(dir.path(), &["check", "--max-queue", "16MiB"]);
     assert_eq!(code, Some(0));
@@ -230,7 +230,7 @@ fn check_prints_the_configuration_and_starts_nothing() {
 }
 
 #[test]
-fn the_file_descriptor_limit_sets_max_clients() {
+fn max_clients_defaults_from_fd_limit() {
     let dir = tempfile::tempdir().unwrap();
     let script = format!("ulimit -Sn 100 && ulimit -Hn 256 && exec {} check", env!("CARGO_BIN_EXE_hubbubd"));
     let mut command = Command::new("sh");

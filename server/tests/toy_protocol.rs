@@ -10,20 +10,20 @@ mod stored_formats;
 #[path = "engine/toy_consumer.rs"]
 mod toy_consumer;
 
-use hubbub_hub::{Batch, Client, Farewell, Format, Hub, Item, Now, Subscription};
-use hubbub_server::access::Access;
+use hubbub_hub::{TurnContext, Client, CloseReason, Format, Hub, Item, Now, Subscription};
+use hubbub_server::access::AccessControl;
 use hubbub_server::cluster::ServerManager;
-use hubbub_server::config::Web;
+use hubbub_server::config::WebConfig;
 use hubbub_server::net::connection::{Input, Protocol};
 use hubbub_server::net::listener::{Listener, Port};
 use hubbub_server::net::writer::Writer;
 use hubbub_server::operations::{Caller, Messages, Server};
 use hubbub_server::protocols::Protocols;
 use hubbub_server::services::Services;
-use hubbub_shared::encoding::{Out, Payload};
+use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::limits::Limits;
 use hubbub_shared::names::Pattern;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -32,61 +32,61 @@ use std::time::Duration;
 
 static NETSTRINGS: Format = Format {
     name: "netstrings",
-    message: |message, number, out| {
-        push(&format!("msg {number} {} {}", message.channel, message.payload.to_str()), out);
+    encode_message: |message, number, out| {
+        write_netstring(&format!("msg {number} {} {}", message.channel, message.payload.to_str()), out);
     },
-    push: |what, out| {
-        if let Out::Error(_, refusal) = what {
-            push(&format!("no {}", refusal.code.as_str()), out);
+    encode_output: |outgoing, out| {
+        if let Outgoing::Error(_, error) = outgoing {
+            write_netstring(&format!("no {}", error.code.as_str()), out);
         }
     },
-    run: None,
-    verbatim: None,
+    encode_batch: None,
+    zero_copy: None,
     filter: None,
-    takes_messages: true,
+    receives_messages: true,
     has_ids: false,
     with_ids: None,
 };
 
-fn push(text: &str, out: &mut Vec<u8>) {
+fn write_netstring(text: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(format!("{}:{text},", text.len()).as_bytes());
 }
 
-struct Toy {
+struct ToyProtocol {
     server: Arc<Server>,
     client: Arc<Client>,
     caller: Caller,
 }
 
-impl Toy {
-    fn run(&self, command: &str, batch: &mut Batch) -> Result<(), Refusal> {
+impl ToyProtocol {
+    fn execute(&self, command: &str, turn: &mut TurnContext) -> Result<(), ProtocolError> {
         let mut words = command.splitn(3, ' ');
-        let mut word = || words.next().ok_or_else(|| Refusal::bad_argument("a word is missing"));
-        let (verb, first, second) = (word()?, word()?, word()?);
-        match verb {
+        let mut word = || words.next().ok_or_else(|| ProtocolError::bad_argument("a word is missing"));
+        let (name, first, second) = (word()?, word()?, word()?);
+        match name {
             "sub" => {
-                let number = first.parse().map_err(|_| Refusal::bad_argument("the number is invalid"))?;
-                let subscription = Subscription { number, ..Subscription::to(Pattern::parse(second)?) };
-                self.server.subscribe(&self.client, &[subscription], batch)
+                let number = first.parse().map_err(|_| ProtocolError::bad_argument("the number is invalid"))?;
+                let subscription = Subscription { number, ..Subscription::new(Pattern::parse(second)?) };
+                self.server.subscribe(&self.client, &[subscription], turn)
             }
             "pub" => {
-                let grant = self.server.authorize(&self.caller, first, batch.now)?;
+                let grant = self.server.authorize_publish(&self.caller, first, turn.now)?;
                 let items = [Item::new(Payload::Text(second))];
-                self.server.publish(&self.caller, &grant, Messages::new(&items), Vec::new, batch).map(drop)
+                self.server.publish(&self.caller, &grant, Messages::new(&items), Vec::new, turn).map(drop)
             }
-            _ => Err(Refusal::new(Code::BadCommand, "there are sub and pub")),
+            _ => Err(ProtocolError::new(Code::BadCommand, "there are sub and pub")),
         }
     }
 }
 
-impl Protocol for Toy {
-    fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
+impl Protocol for ToyProtocol {
+    fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         let (unread, mut used) = (input.unread(), 0);
         while let Some(colon) = unread[used..].iter().position(|byte| *byte == b':') {
             let head =
                 std::str::from_utf8(&unread[used..used + colon]).ok().and_then(|head| head.parse().ok());
             let Some(length) = head.filter(|length: &usize| *length < 1000) else {
-                self.server.hub.close(&self.client, Farewell::Left("no netstring"), batch);
+                self.server.hub.close(&self.client, CloseReason::ByClient("no netstring"), turn);
                 return unread.len();
             };
             let start = used + colon + 1;
@@ -94,8 +94,8 @@ impl Protocol for Toy {
             else {
                 break;
             };
-            if let Err(refusal) = self.run(&String::from_utf8_lossy(body), batch) {
-                self.server.hub.refuse(&self.client, None, &refusal, batch);
+            if let Err(error) = self.execute(&String::from_utf8_lossy(body), turn) {
+                self.server.hub.send_error(&self.client, None, &error, turn);
             }
             used = start + length + 1;
         }
@@ -115,24 +115,24 @@ fn serve() -> [SocketAddr; 2] {
         uuid::Uuid::now_v7(),
         Now::read(),
         services.clone(),
-        Access::for_all().into(),
+        AccessControl::allow_all().into(),
     ));
     let observers: Vec<Arc<dyn hubbub_hub::Observer>> = vec![services.clone(), cluster.clone()];
     let hub = Arc::new(Hub::new("alpha", "alpha-1", Limits::default(), observers));
     let writer = Writer::start(hub.clone());
     let server = Arc::new(Server::new(hub, services, cluster, None));
-    let native = Protocols::new(&server, &Web::default(), Path::new("")).client_port();
+    let native = Protocols::new(&server, &WebConfig::default(), Path::new("")).client_port();
     let toy = Port {
         format: &NETSTRINGS,
-        detect: Vec::new(),
-        start: Box::new(move |client, _| {
+        detectors: Vec::new(),
+        default_protocol: Box::new(move |client, _| {
             let caller = Caller::new(client.clone());
-            Box::new(Toy { server: server.clone(), client: client.clone(), caller })
+            Box::new(ToyProtocol { server: server.clone(), client: client.clone(), caller })
         }),
     };
     [toy, native].map(|port| {
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).expect("a free port");
-        let addr = listener.addr().expect("it listens");
+        let addr = listener.local_addr().expect("it listens");
         #[allow(clippy::disallowed_methods)] // the server's own wrapper is private
         drop(async_std::task::spawn(listener.run(Arc::new(port), writer.clone())));
         addr
@@ -142,19 +142,19 @@ fn serve() -> [SocketAddr; 2] {
 struct Connection(BufReader<TcpStream>);
 
 impl Connection {
-    fn to(addr: SocketAddr) -> Connection {
+    fn open(addr: SocketAddr) -> Connection {
         let stream = TcpStream::connect(addr).expect("it listens");
         stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a time limit");
         Connection(BufReader::new(stream))
     }
 
-    fn say(&mut self, text: &str) {
+    fn send(&mut self, text: &str) {
         let mut out = Vec::new();
-        push(text, &mut out);
+        write_netstring(text, &mut out);
         self.0.get_mut().write_all(&out).expect("it is open");
     }
 
-    fn hear(&mut self) -> String {
+    fn recv(&mut self) -> String {
         let mut head = Vec::new();
         self.0.read_until(b':', &mut head).expect("a length");
         let length: usize = String::from_utf8_lossy(&head).trim_end_matches(':').parse().expect("a number");
@@ -165,29 +165,29 @@ impl Connection {
 }
 
 #[test]
-fn a_new_protocol_needs_no_change_elsewhere() {
+fn custom_protocol_works_through_public_api() {
     let [toy, native] = serve();
-    let [mut ann, mut bob, mut script] = [toy; 3].map(Connection::to);
-    ann.say("sub 7 builds.*");
-    bob.say("sub 9 builds.512");
+    let [mut ann, mut bob, mut script] = [toy; 3].map(Connection::open);
+    ann.send("sub 7 builds.*");
+    bob.send("sub 9 builds.512");
     // Each waits for a message of its own: then the hub has processed its subscription.
-    for (person, number) in [(&mut ann, 7), (&mut bob, 9)] {
-        person.say(&format!("pub builds.512 {number} is ready"));
-        while person.hear() != format!("msg {number} builds.512 {number} is ready") {}
+    for (client, number) in [(&mut ann, 7), (&mut bob, 9)] {
+        client.send(&format!("pub builds.512 {number} is ready"));
+        while client.recv() != format!("msg {number} builds.512 {number} is ready") {}
     }
-    script.say("pub builds.512 failed");
-    let said =
-        |person: &mut Connection| std::iter::repeat_with(|| person.hear()).find(|m| !m.ends_with("ready"));
-    assert_eq!(said(&mut ann).as_deref(), Some("msg 7 builds.512 failed"));
-    assert_eq!(said(&mut bob).as_deref(), Some("msg 9 builds.512 failed"));
+    script.send("pub builds.512 failed");
+    let next_message =
+        |client: &mut Connection| std::iter::repeat_with(|| client.recv()).find(|m| !m.ends_with("ready"));
+    assert_eq!(next_message(&mut ann).as_deref(), Some("msg 7 builds.512 failed"));
+    assert_eq!(next_message(&mut bob).as_deref(), Some("msg 9 builds.512 failed"));
 
     // The same rules and channels apply as for all other clients.
-    script.say("pub $sys.client.opened forged");
-    assert_eq!(script.hear(), "no not-allowed");
-    let mut person = Connection::to(native).0;
-    person.get_mut().write_all(b"publish builds.512 who looks into it?\n").expect("it is open");
-    assert_eq!(ann.hear(), "msg 7 builds.512 who looks into it?");
-    let mut answer = String::new();
-    person.read_line(&mut answer).expect("an answer");
-    assert_eq!(answer, "ok published builds.512 to 2\n");
+    script.send("pub $sys.client.opened forged");
+    assert_eq!(script.recv(), "no not-allowed");
+    let mut native_client = Connection::open(native).0;
+    native_client.get_mut().write_all(b"publish builds.512 who looks into it?\n").expect("it is open");
+    assert_eq!(ann.recv(), "msg 7 builds.512 who looks into it?");
+    let mut reply = String::new();
+    native_client.read_line(&mut reply).expect("an answer");
+    assert_eq!(reply, "ok published builds.512 to 2\n");
 }

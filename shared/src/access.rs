@@ -1,24 +1,24 @@
 //! The words in which rights are written: `read-write=team.>`. The server decides by them, and the commands of both
 //! programs and the table of commands use them.
 
-use crate::names::{client_str, fold, overlap, quote, Pattern};
-use crate::refusal::Refusal;
+use crate::names::{validate_client_name, fold_case, overlap, quote, Pattern};
+use crate::refusal::ProtocolError;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
 /// What somebody may do with a subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Right {
+pub enum Permission {
     /// Receive a channel's messages, see it in lists, answer a service's requests, see a person.
     Read,
     /// Publish to a channel and change it, use a service, message a person.
     Write,
 }
 
-impl fmt::Display for Right {
+impl fmt::Display for Permission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if *self == Right::Read { "read" } else { "write" })
+        f.write_str(if *self == Permission::Read { "read" } else { "write" })
     }
 }
 
@@ -39,11 +39,11 @@ pub enum Access {
 
 impl Access {
     /// Whether it includes a right.
-    pub fn gives(self, right: Right) -> bool {
+    pub fn grants(self, permission: Permission) -> bool {
         match self {
             Access::None => false,
-            Access::Read => right == Right::Read,
-            Access::Write => right == Right::Write,
+            Access::Read => permission == Permission::Read,
+            Access::Write => permission == Permission::Write,
             Access::ReadWrite => true,
         }
     }
@@ -61,9 +61,9 @@ impl fmt::Display for Access {
 }
 
 impl FromStr for Access {
-    type Err = Refusal;
+    type Err = ProtocolError;
 
-    fn from_str(text: &str) -> Result<Access, Refusal> {
+    fn from_str(text: &str) -> Result<Access, ProtocolError> {
         Ok(match text.to_ascii_lowercase().as_str() {
             "none" => Access::None,
             "read" | "subscribe" => Access::Read,
@@ -72,7 +72,7 @@ impl FromStr for Access {
             _ => {
                 let message =
                     format!("access is one of read, write, read-write and none, not {}", quote(text));
-                return Err(Refusal::bad_argument(message));
+                return Err(ProtocolError::bad_argument(message));
             }
         })
     }
@@ -80,7 +80,7 @@ impl FromStr for Access {
 
 /// What a rule can be about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Kind {
+pub enum SubjectKind {
     /// Channels.
     Channel,
     /// Services: `service:NAME`.
@@ -89,13 +89,13 @@ pub enum Kind {
     Person,
 }
 
-impl Kind {
+impl SubjectKind {
     /// Returns the prefix that marks a subject of this kind, such as `service:`.
     pub fn prefix(self) -> &'static str {
         match self {
-            Kind::Channel => "",
-            Kind::Service => "service:",
-            Kind::Person => "person:",
+            SubjectKind::Channel => "",
+            SubjectKind::Service => "service:",
+            SubjectKind::Person => "person:",
         }
     }
 }
@@ -104,47 +104,47 @@ impl Kind {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Subject {
     /// Which of them.
-    pub kind: Kind,
+    pub kind: SubjectKind,
     /// The pattern, or the name of a person in lower case.
     pub pattern: Box<str>,
 }
 
 impl Subject {
     /// A subject of a command.
-    pub fn new(kind: Kind, text: &str) -> Result<Subject, Refusal> {
+    pub fn new(kind: SubjectKind, text: &str) -> Result<Subject, ProtocolError> {
         let pattern = match kind {
             // Names have characters that channels do not.
-            Kind::Person if client_str(text).is_ok() => fold(text),
+            SubjectKind::Person if validate_client_name(text).is_ok() => fold_case(text),
             _ => Pattern::parse(text)?.as_str().into(),
         };
         Ok(Subject { kind, pattern })
     }
 
-    fn is_all(&self) -> bool {
-        self.kind == Kind::Channel && &*self.pattern == ">"
+    fn is_universal(&self) -> bool {
+        self.kind == SubjectKind::Channel && &*self.pattern == ">"
     }
 
     /// Whether everything that the other one stands for is part of this one.
     pub fn covers(&self, other: &Subject) -> bool {
         let covers = || overlap(&self.pattern, &other.pattern) == Some(true);
-        (self.kind == other.kind || self.is_all()) && covers()
+        (self.kind == other.kind || self.is_universal()) && covers()
     }
 
     /// Whether both stand for the same thing, at least in part.
     pub fn overlaps(&self, other: &Subject) -> bool {
-        let is_one_kind = self.kind == other.kind || self.is_all() || other.is_all();
-        is_one_kind && overlap(&self.pattern, &other.pattern).is_some()
+        let kinds_match = self.kind == other.kind || self.is_universal() || other.is_universal();
+        kinds_match && overlap(&self.pattern, &other.pattern).is_some()
     }
 
     /// The more specific of two rules counts. This sorts it first: a name before `*` before `>`, from the left.
-    pub fn rank(&self) -> (bool, Vec<u8>) {
+    pub fn sort_key(&self) -> (bool, Vec<u8>) {
         let rank = |token| match token {
             ">" => 2,
             "*" => 1,
             _ => 0,
         };
         // A pattern that ends here is more specific than one that goes on with a wildcard.
-        (self.is_all(), self.pattern.split('.').map(rank).collect())
+        (self.is_universal(), self.pattern.split('.').map(rank).collect())
     }
 }
 
@@ -155,15 +155,15 @@ impl fmt::Display for Subject {
 }
 
 impl FromStr for Subject {
-    type Err = Refusal;
+    type Err = ProtocolError;
 
-    fn from_str(text: &str) -> Result<Subject, Refusal> {
-        for kind in [Kind::Service, Kind::Person] {
+    fn from_str(text: &str) -> Result<Subject, ProtocolError> {
+        for kind in [SubjectKind::Service, SubjectKind::Person] {
             if let Some(pattern) = text.strip_prefix(kind.prefix()) {
                 return Subject::new(kind, pattern);
             }
         }
-        Subject::new(Kind::Channel, text)
+        Subject::new(SubjectKind::Channel, text)
     }
 }
 
@@ -191,29 +191,29 @@ impl From<Rule> for String {
 }
 
 impl TryFrom<String> for Rule {
-    type Error = Refusal;
+    type Error = ProtocolError;
 
-    fn try_from(text: String) -> Result<Rule, Refusal> {
+    fn try_from(text: String) -> Result<Rule, ProtocolError> {
         text.parse()
     }
 }
 
 impl FromStr for Rule {
-    type Err = Refusal;
+    type Err = ProtocolError;
 
-    fn from_str(text: &str) -> Result<Rule, Refusal> {
-        let wanted = || Refusal::bad_argument(format!("{} must be like read-write=team.>", quote(text)));
-        let (access, subject) = text.split_once('=').ok_or_else(wanted)?;
+    fn from_str(text: &str) -> Result<Rule, ProtocolError> {
+        let invalid = || ProtocolError::bad_argument(format!("{} must be like read-write=team.>", quote(text)));
+        let (access, subject) = text.split_once('=').ok_or_else(invalid)?;
         Ok(Rule { access: access.parse()?, subject: subject.parse()? })
     }
 }
 
 /// Returns the confirmation of a changed rule. `access` is `None` if the rule was removed.
-pub fn describe_change(who: &str, subject: &Subject, access: Option<Access>) -> String {
+pub fn describe_change(account: &str, subject: &Subject, access: Option<Access>) -> String {
     let text = match access {
-        None => return format!("{who} has no rule of its own for {subject}"),
-        Some(Access::None) => format!("denied access to {subject} for {who}"),
-        Some(access) => format!("{who} has {access} on {subject}"),
+        None => return format!("{account} has no rule of its own for {subject}"),
+        Some(Access::None) => format!("denied access to {subject} for {account}"),
+        Some(access) => format!("{account} has {access} on {subject}"),
     };
     if subject.pattern.contains('/') {
         return text + "; this covers no MQTT topic with a slash, since a/+/# is a.*.> here";
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_written_as_they_are_read() {
+    fn rules_round_trip() {
         for text in ["read-write=team.>", "none=service:deploy", "read=person:ann", "write=>"] {
             assert_eq!(text.parse::<Rule>().expect(text).to_string(), text);
         }
@@ -241,9 +241,9 @@ mod tests {
     }
 
     #[test]
-    fn everything_is_channels_services_and_people() {
-        for one in ["a.b", "service:x", "person:ann[1]", ">", "service:>"] {
-            assert!(subject(">").covers(&subject(one)), "{one}");
+    fn universal_subject_covers_all_kinds() {
+        for text in ["a.b", "service:x", "person:ann[1]", ">", "service:>"] {
+            assert!(subject(">").covers(&subject(text)), "{text}");
         }
         assert!(
             !subject("service:>").covers(&subject("x")) && !subject("a.>").overlaps(&subject("service:a.b"))
@@ -253,10 +253,10 @@ mod tests {
     }
 
     #[test]
-    fn the_more_specific_comes_first() {
-        let mut all = ["a.>", ">", "a.b", "*.b", "a.*", "service:>", "*"].map(subject);
-        all.sort_by_key(Subject::rank);
-        let texts = all.each_ref().map(Subject::to_string);
+    fn more_specific_subjects_sort_first() {
+        let mut subjects = ["a.>", ">", "a.b", "*.b", "a.*", "service:>", "*"].map(subject);
+        subjects.sort_by_key(Subject::sort_key);
+        let texts = subjects.each_ref().map(Subject::to_string);
         assert_eq!(texts, ["a.b", "a.*", "a.>", "*", "*.b", "service:>", ">"]);
     }
 }

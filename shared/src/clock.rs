@@ -4,13 +4,13 @@ use crate::duration;
 use chrono::{DateTime, Datelike, Days, Duration, Month, NaiveDate, NaiveTime, TimeZone, Timelike, Weekday};
 
 /// Bytes of a time's text: enough for a date with every word spelled out.
-const MAX_TEXT: usize = 128;
+const MAX_INPUT_LEN: usize = 128;
 /// Words that do not change the meaning of a date.
-const FILLERS: [&str; 6] = ["at", "on", "the", "of", "this", "next"];
+const FILLER_WORDS: [&str; 6] = ["at", "on", "the", "of", "this", "next"];
 /// Parts of the day, with the hours that ntfy gives them.
 const DAY_PARTS: [(&str, u32); 5] =
     [("morning", 8), ("noon", 12), ("afternoon", 15), ("evening", 18), ("tonight", 23)];
-const NUMBERS: [&str; 12] =
+const NUMBER_WORDS: [&str; 12] =
     ["one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten", "eleven", "twelve"];
 
 /// Parses an RFC 3339 time, a delay such as `in two hours`, or a day and a time of day in any order: `tomorrow at 9:30`,
@@ -20,14 +20,14 @@ const NUMBERS: [&str; 12] =
 ///
 /// # Errors
 /// Fails if a word is unknown, or if the time does not exist in the time zone of `now`.
-pub fn read<Tz: TimeZone>(text: &str, now: &DateTime<Tz>) -> Result<DateTime<Tz>, String> {
+pub fn parse<Tz: TimeZone>(text: &str, now: &DateTime<Tz>) -> Result<DateTime<Tz>, String> {
     let zone = now.timezone();
     if let Ok(time) = DateTime::parse_from_rfc3339(text.trim()) {
         return Ok(time.with_timezone(&zone));
     }
-    let wrong = || format!("{text} is not a time; try 9:30, 'tomorrow 9:30' or '2026-12-24 18:00'");
-    if text.len() > MAX_TEXT {
-        return Err(wrong());
+    let invalid = || format!("{text} is not a time; try 9:30, 'tomorrow 9:30' or '2026-12-24 18:00'");
+    if text.len() > MAX_INPUT_LEN {
+        return Err(invalid());
     }
 
     let mut lower = text.trim().to_ascii_lowercase().replace("a.m.", "am").replace("p.m.", "pm");
@@ -37,33 +37,33 @@ pub fn read<Tz: TimeZone>(text: &str, now: &DateTime<Tz>) -> Result<DateTime<Tz>
     let lower = lower.replace(" am", "am").replace(" pm", "pm");
     let words: Vec<&str> = lower.split([' ', ',']).filter(|word| !word.is_empty()).collect();
     if let ["in" | "within", delay @ ..] | [delay @ .., "from", "now"] = &words[..] {
-        return read_delay(delay).and_then(|delay| now.clone().checked_add_signed(delay)).ok_or_else(wrong);
+        return parse_delay_words(delay).and_then(|delay| now.clone().checked_add_signed(delay)).ok_or_else(invalid);
     }
 
     let today = now.date_naive();
-    let local = match read_day_and_time(&words, today).ok_or_else(wrong)? {
-        (None, None) => return Err(wrong()),
+    let local = match parse_day_and_time(&words, today).ok_or_else(invalid)? {
+        (None, None) => return Err(invalid()),
         (None, Some(time)) if time <= now.time() => (today + Days::new(1)).and_time(time),
         (date, time) => date.unwrap_or(today).and_time(time.unwrap_or(now.time())),
     };
     // Where clocks are set back, a time comes twice: the first one counts.
-    let found = zone.from_local_datetime(&local).earliest();
-    found.ok_or_else(|| format!("there is no {text} in your time zone: clocks are set forward then"))
+    let resolved = zone.from_local_datetime(&local).earliest();
+    resolved.ok_or_else(|| format!("there is no {text} in your time zone: clocks are set forward then"))
 }
 
 /// Parses a delay whose numbers may be words, such as `two hours` or `in half an hour`.
-pub fn delay(text: &str) -> Option<std::time::Duration> {
+pub fn parse_delay(text: &str) -> Option<std::time::Duration> {
     let lower = text.to_ascii_lowercase();
     let words: Vec<&str> = lower.split([' ', ',']).filter(|word| !word.is_empty()).collect();
-    read_delay(words.strip_prefix(&["in"]).unwrap_or(&words))?.to_std().ok()
+    parse_delay_words(words.strip_prefix(&["in"]).unwrap_or(&words))?.to_std().ok()
 }
 
 /// Parses a duration whose numbers may be words.
-fn read_delay(words: &[&str]) -> Option<Duration> {
+fn parse_delay_words(words: &[&str]) -> Option<Duration> {
     if words == ["half", "an", "hour"] {
         return Some(Duration::minutes(30));
     }
-    let term = |word: &&str| match (*word, NUMBERS.iter().position(|number| number == word)) {
+    let term = |word: &&str| match (*word, NUMBER_WORDS.iter().position(|number| number == word)) {
         (_, Some(index)) => (index + 1).to_string(),
         ("a" | "an", _) => "1".to_owned(),
         ("and", _) => String::new(),
@@ -73,21 +73,21 @@ fn read_delay(words: &[&str]) -> Option<Duration> {
 }
 
 /// Parses at most one day and one time of day. Returns `None` if any word is left over.
-fn read_day_and_time(words: &[&str], today: NaiveDate) -> Option<(Option<NaiveDate>, Option<NaiveTime>)> {
+fn parse_day_and_time(words: &[&str], today: NaiveDate) -> Option<(Option<NaiveDate>, Option<NaiveTime>)> {
     let (mut date, mut weekday, mut time, mut day_part) = (None, None, None, None);
     let (mut month, mut day, mut year) = (None, None, None);
-    for &word in words.iter().filter(|word| !FILLERS.contains(word)) {
+    for &word in words.iter().filter(|word| !FILLER_WORDS.contains(word)) {
         let ordinal = ["st", "nd", "rd", "th"].iter().find_map(|suffix| word.strip_suffix(suffix));
-        let is_repeated = if let Some(found) = read_date(word, today) {
-            date.replace(found).is_some()
-        } else if let Some(found) = read_time(word) {
-            time.replace(found).is_some()
+        let is_repeated = if let Some(parsed) = parse_date(word, today) {
+            date.replace(parsed).is_some()
+        } else if let Some(parsed) = parse_time(word) {
+            time.replace(parsed).is_some()
         } else if let Some((_, hour)) = DAY_PARTS.iter().find(|(name, _)| *name == word) {
             day_part.replace(NaiveTime::from_hms_opt(*hour, 0, 0)?).is_some()
-        } else if let Ok(found) = word.parse::<Weekday>() {
-            weekday.replace(found).is_some()
-        } else if let Ok(found) = word.parse::<Month>() {
-            month.replace(found.number_from_month()).is_some()
+        } else if let Ok(parsed) = word.parse::<Weekday>() {
+            weekday.replace(parsed).is_some()
+        } else if let Ok(parsed) = word.parse::<Month>() {
+            month.replace(parsed.number_from_month()).is_some()
         } else {
             match ordinal.unwrap_or(word).parse::<u16>().ok()? {
                 number @ 1..=31 => day.replace(u32::from(number)).is_some(),
@@ -117,7 +117,7 @@ fn read_day_and_time(words: &[&str], today: NaiveDate) -> Option<(Option<NaiveDa
     Some((date.or_else(|| weekday.and_then(next)), time))
 }
 
-fn read_date(word: &str, today: NaiveDate) -> Option<NaiveDate> {
+fn parse_date(word: &str, today: NaiveDate) -> Option<NaiveDate> {
     match word {
         "today" => Some(today),
         "tomorrow" => today.succ_opt(),
@@ -125,7 +125,7 @@ fn read_date(word: &str, today: NaiveDate) -> Option<NaiveDate> {
     }
 }
 
-fn read_time(word: &str) -> Option<NaiveTime> {
+fn parse_time(word: &str) -> Option<NaiveTime> {
     // chrono needs minutes.
     let is_hour = word.ends_with('m') && !word.contains(':');
     let word = if is_hour { word.replace("am", ":00am").replace("pm", ":00pm") } else { word.to_owned() };
@@ -135,7 +135,7 @@ fn read_time(word: &str) -> Option<NaiveTime> {
 
 /// A time in words, seen from now: `today at 9:30`, `tomorrow at 9:30`, `on 24 Dec 2026 at 18:00`. Seconds are told only
 /// of what is near.
-pub fn words<Tz: TimeZone>(time: &DateTime<Tz>, now: &DateTime<Tz>) -> String {
+pub fn format_relative<Tz: TimeZone>(time: &DateTime<Tz>, now: &DateTime<Tz>) -> String {
     let (date, today) = (time.date_naive(), now.date_naive());
     let is_near = time.clone().signed_duration_since(now.clone()).abs() < Duration::minutes(5);
     let seconds = if is_near { format!(":{:02}", time.second()) } else { String::new() };
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_read_as_people_say_them() {
+    fn parses_natural_language_times() {
         for (text, time) in [
             ("21:30", "2026-12-17T21:30:00+01:00"),
             ("9:30", "2026-12-18T09:30:00+01:00"),
@@ -180,24 +180,24 @@ mod tests {
             ("2026-12-24T18:00:05", "2026-12-24T18:00:05+01:00"),
             ("2026-12-24T18:00:00Z", "2026-12-24T19:00:00+01:00"),
         ] {
-            assert_eq!(read(text, &now()).map(|time| time.to_rfc3339()).as_deref(), Ok(time), "{text}");
+            assert_eq!(parse(text, &now()).map(|time| time.to_rfc3339()).as_deref(), Ok(time), "{text}");
         }
         for text in
             ["", "25:00", "at", "in", "24.12. 18:00", "9", "13pm", "am", "monday 6", "9am 10am", "feb 30"]
         {
-            assert!(read(text, &now()).expect_err(text).contains("try 9:30"), "{text}");
+            assert!(parse(text, &now()).expect_err(text).contains("try 9:30"), "{text}");
         }
     }
 
     #[test]
-    fn times_are_written_as_people_say_them() {
-        for (text, said) in [
+    fn formats_times_relative_to_now() {
+        for (text, expected) in [
             ("21:30", "today at 21:30"),
             ("20:16", "today at 20:16:00"),
             ("9:05", "tomorrow at 9:05"),
             ("2027-01-02 18:00", "on 2 Jan 2027 at 18:00"),
         ] {
-            assert_eq!(words(&read(text, &now()).expect(text), &now()), said);
+            assert_eq!(format_relative(&parse(text, &now()).expect(text), &now()), expected);
         }
     }
 }

@@ -1,15 +1,15 @@
 //! The one table of commands, from which the parsers, `help`, completion and the documents are made, and the parsed
 //! command, whose arguments stay in the read buffer. The encodings build commands; the server runs them.
 
-use crate::access::Kind as About;
+use crate::access::SubjectKind;
 use crate::encoding::json;
-use crate::names::{nearest, quote};
-use crate::refusal::{Code, Refusal};
+use crate::names::{closest_match, quote};
+use crate::refusal::{Code, ProtocolError};
 use std::borrow::Cow;
 
 /// How an argument is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum ArgKind {
     /// One word of text. In JSON a string, or a number where one is meant.
     Word,
     /// One of a few words. In text it may be left out, even before another argument.
@@ -17,7 +17,7 @@ pub enum Kind {
     /// All remaining words; a JSON string or an array of strings.
     Words,
     /// The rest of the line; a JSON string.
-    Rest,
+    RestOfLine,
     /// The rest of the line, taken as a string; any JSON value.
     Data,
     /// `name=VALUE` among the first words of a line; a JSON string or number.
@@ -32,31 +32,31 @@ pub struct Arg {
     /// Its key in JSON.
     pub name: &'static str,
     /// How it is written.
-    pub kind: Kind,
+    pub kind: ArgKind,
     /// Whether the command is refused without it.
     pub required: bool,
 }
 
 /// What somebody must be allowed to use a verb. It is checked before the command runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Needs {
+pub enum RequiredAccess {
     /// Nothing: strangers may use it too, or it is about the client's own things.
-    Nothing,
+    Public,
     /// To read or write anything at all.
-    Something,
+    AnyPermission,
     /// To read the channels, services or people that it names.
-    Read(About),
+    Read(SubjectKind),
     /// To write to them.
-    Write(About),
+    Write(SubjectKind),
     /// To be an admin.
     Admin,
 }
 
 /// Which encodings have a verb.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Spoken {
+pub enum Encodings {
     /// All three.
-    Everywhere,
+    All,
     /// Text lines.
     TextOnly,
     /// JSON lines and frames.
@@ -65,7 +65,7 @@ pub enum Spoken {
 
 /// One row of the table of commands.
 #[derive(Debug)]
-pub struct Verb {
+pub struct CommandSpec {
     /// Which command it is.
     pub op: Op,
     /// Its name in every encoding.
@@ -82,49 +82,49 @@ pub struct Verb {
     /// One line of help.
     pub about: &'static str,
     /// Who may use it.
-    pub needs: Needs,
+    pub required_access: RequiredAccess,
     /// Which encodings have it.
-    pub spoken: Spoken,
+    pub encodings: Encodings,
 }
 
 /// The most arguments that a verb has.
 pub const MAX_ARGS: usize = 10;
 const _: () = {
-    let mut at = 0;
-    while at < VERBS.len() {
-        assert!(VERBS[at].args.len() <= MAX_ARGS, "a command has more arguments than fit");
-        at += 1;
+    let mut index = 0;
+    while index < COMMANDS.len() {
+        assert!(COMMANDS[index].args.len() <= MAX_ARGS, "a command has more arguments than fit");
+        index += 1;
     }
 };
 
-const fn opt(name: &'static str, kind: Kind) -> Arg {
+const fn opt(name: &'static str, kind: ArgKind) -> Arg {
     Arg { name, kind, required: false }
 }
-const fn req(name: &'static str, kind: Kind) -> Arg {
+const fn req(name: &'static str, kind: ArgKind) -> Arg {
     Arg { name, kind, required: true }
 }
 
 const fn has_flags(args: &[Arg]) -> bool {
-    let mut n = 0;
-    while n < args.len() {
-        if matches!(args[n].kind, Kind::Flag) {
+    let mut index = 0;
+    while index < args.len() {
+        if matches!(args[index].kind, ArgKind::Flag) {
             return true;
         }
-        n += 1;
+        index += 1;
     }
     false
 }
 
-macro_rules! verbs {
+macro_rules! commands {
     ($($op:ident $name:literal $aliases:tt $usage:literal $about:literal
-        [$($arg:expr),*] $needs:ident $(($of:ident))? $($spoken:ident)?;)*) => {
+        [$($arg:expr),*] $required_access:ident $(($kind:ident))? $($encodings:ident)?;)*) => {
         /// A command, by name.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         #[allow(missing_docs)] // documented by the table
         pub enum Op { $($op),* }
 
         /// Every verb. `publish` is first because it is looked up most.
-        pub const VERBS: &[Verb] = &[$(Verb {
+        pub const COMMANDS: &[CommandSpec] = &[$(CommandSpec {
             op: Op::$op,
             name: $name,
             aliases: &$aliases,
@@ -132,42 +132,42 @@ macro_rules! verbs {
             has_flags: has_flags(&[$($arg),*]),
             usage: $usage,
             about: $about,
-            needs: Needs::$needs $((About::$of))?,
-            spoken: verbs!(@spoken $($spoken)?),
+            required_access: RequiredAccess::$required_access $((SubjectKind::$kind))?,
+            encodings: commands!(@encodings $($encodings)?),
         }),*];
     };
-    (@spoken) => { Spoken::Everywhere };
-    (@spoken $spoken:ident) => { Spoken::$spoken };
+    (@encodings) => { Encodings::All };
+    (@encodings $encodings:ident) => { Encodings::$encodings };
 }
 
-use Kind::{Choice, Data, Flag, JsonOnly, Rest, Word, Words};
+use ArgKind::{Choice, Data, Flag, JsonOnly, RestOfLine, Word, Words};
 
-verbs! {
+commands! {
     Publish "publish" ["pub", "publish_message"] "CHANNEL TEXT…"
         "send a message to everyone who is subscribed to a channel"
         [req("channel", Word), req("data", Data), opt("headers", JsonOnly), opt("reply", JsonOnly),
          opt("once", JsonOnly), opt("repeat", JsonOnly), opt("resume", JsonOnly)] Write(Channel);
-    Help "help" [] "[VERB]" "list the commands, or explain one" [opt("verb", Rest)] Nothing;
+    Help "help" [] "[VERB]" "list the commands, or explain one" [opt("verb", RestOfLine)] Public;
     Hello "hello" [] "" "introduce yourself and learn the hub's limits"
         [opt("name", JsonOnly), opt("token", JsonOnly), opt("password", JsonOnly), opt("client", JsonOnly),
          opt("echo", JsonOnly), opt("heartbeat", JsonOnly), opt("follow", JsonOnly), opt("ids", JsonOnly),
-         opt("direct", JsonOnly), opt("ordered", JsonOnly)] Nothing JsonOnly;
-    Name "name" ["nick", "set name", "get name"] "[NEW]" "show your name, or take a new one" [opt("name", Word)] Nothing;
-    Whoami "whoami" [] "" "show what the hub knows about you" [] Nothing;
-    Ip "ip" [] "" "show your address" [] Nothing;
-    Connected "connected" [] "" "show when you connected, and how long ago" [] Nothing;
+         opt("direct", JsonOnly), opt("ordered", JsonOnly)] Public JsonOnly;
+    Name "name" ["nick", "set name", "get name"] "[NEW]" "show your name, or take a new one" [opt("name", Word)] Public;
+    Whoami "whoami" [] "" "show what the hub knows about you" [] Public;
+    Ip "ip" [] "" "show your address" [] Public;
+    Connected "connected" [] "" "show when you connected, and how long ago" [] Public;
     Whois "whois" [] "NAME" "show what the hub knows about another client" [req("name", Word)] Read(Person);
     Clients "clients" ["list clients"] "[open|closed|all] [PATTERN]"
         "list clients that are connected, or were; * in PATTERN stands for any characters"
         [opt("state", Choice(&["open", "closed", "all"])), opt("match", Word), opt("limit", Flag),
-         opt("scope", Flag)] Something;
-    Servers "servers" ["list servers"] "" "list the servers of the cluster" [] Something;
-    Channels "channels" ["listchannels", "list", "list channels"] "[PATTERN]" "list channels" [opt("match", Word)] Something;
+         opt("scope", Flag)] AnyPermission;
+    Servers "servers" ["list servers"] "" "list the servers of the cluster" [] AnyPermission;
+    Channels "channels" ["listchannels", "list", "list channels"] "[PATTERN]" "list channels" [opt("match", Word)] AnyPermission;
     Create "create" ["createchannel"] "CHANNEL [keep=TIME] [TOPIC…]"
         "create a channel that stays until it is deleted; with keep=30d, each message is on disk before it is acknowledged, and is kept for 30 days"
-        [req("channel", Word), opt("keep", Flag), opt("topic", Rest)] Write(Channel);
+        [req("channel", Word), opt("keep", Flag), opt("topic", RestOfLine)] Write(Channel);
     Topic "topic" [] "CHANNEL [TOPIC…]" "show or set what a channel is about"
-        [req("channel", Word), opt("topic", Rest)] Read(Channel);
+        [req("channel", Word), opt("topic", RestOfLine)] Read(Channel);
     Delete "delete" ["deletechannel"] "CHANNEL" "delete a channel that you made with create, with its topic and history"
         [req("channel", Word)] Write(Channel);
     Subscribe "subscribe" ["join", "sub"]
@@ -176,12 +176,12 @@ verbs! {
         [opt("channels", Words), opt("channel", JsonOnly), opt("group", Flag), opt("since", Flag),
          opt("ack", Flag), opt("in_flight", Flag), opt("wait", Flag), opt("attempts", Flag)] Read(Channel);
     Unsubscribe "unsubscribe" ["part", "leave"] "CHANNEL…" "stop receiving a channel's messages"
-        [opt("channels", Words), opt("channel", JsonOnly)] Nothing;
-    Ack "ack" [] "DELIVERY" "say that a message of a group with ack=on is done" [req("delivery", Word)] Nothing;
+        [opt("channels", Words), opt("channel", JsonOnly)] Public;
+    Ack "ack" [] "DELIVERY" "say that a message of a group with ack=on is done" [req("delivery", Word)] Public;
     Nack "nack" [] "DELIVERY [DELAY]" "give a message of a group with ack=on back; another member gets it, after DELAY"
-        [req("delivery", Word), opt("delay", Word)] Nothing;
-    Working "working" [] "DELIVERY" "ask for more time for a message of a group with ack=on" [req("delivery", Word)] Nothing;
-    Groups "groups" ["list groups"] "" "list the groups with ack=on, and how many messages wait in them" [] Something;
+        [req("delivery", Word), opt("delay", Word)] Public;
+    Working "working" [] "DELIVERY" "ask for more time for a message of a group with ack=on" [req("delivery", Word)] Public;
+    Groups "groups" ["list groups"] "" "list the groups with ack=on, and how many messages wait in them" [] AnyPermission;
     Group "group" [] "delete|retry GROUP CHANNEL" "delete a group with ack=on and its jobs, or give its dead letters to its members again"
         [req("action", Choice(&["delete", "retry"])), req("group", Word), req("channel", Word)] Read(Channel);
     Who "who" ["names"] "CHANNEL" "list who receives a channel's messages" [req("channel", Word)] Read(Channel);
@@ -193,48 +193,48 @@ verbs! {
         "publish a message later; WHEN is a time such as 9:30 or 2026-05-01T09:30:00Z, or how long from now, such as 20m"
         [req("channel", Word), opt("key", Flag), req("at", Word), req("data", Data), opt("headers", JsonOnly),
          opt("reply", JsonOnly)] Write(Channel);
-    Schedules "schedules" ["list schedules"] "[PATTERN]" "list the messages that are to be published later" [opt("match", Word)] Something;
+    Schedules "schedules" ["list schedules"] "[PATTERN]" "list the messages that are to be published later" [opt("match", Word)] AnyPermission;
     Cancel "cancel" [] "[SCHEDULE_ID] [channel=CHANNEL key=KEY]" "cancel a message that was to be published later, by its id or your key"
-        [opt("schedule_id", Word), opt("channel", Flag), opt("key", Flag)] Something;
+        [opt("schedule_id", Word), opt("channel", Flag), opt("key", Flag)] AnyPermission;
     Request "request" ["call"] "SERVICE TEXT…" "ask a service, and receive its answer"
         [req("service", Word), opt("data", Data), opt("timeout_ms", JsonOnly), opt("once", JsonOnly),
          opt("repeat", JsonOnly)] Write(Service);
     Serve "serve" [] "SERVICE [ABOUT…]" "offer a service; requests come as events, in text as request ID SERVICE NAME: TEXT"
-        [req("service", Word), opt("about", Rest)] Read(Service);
-    Unserve "unserve" [] "SERVICE" "stop offering a service" [req("service", Word)] Nothing;
+        [req("service", Word), opt("about", RestOfLine)] Read(Service);
+    Unserve "unserve" [] "SERVICE" "stop offering a service" [req("service", Word)] Public;
     Respond "respond" [] "REQUEST_ID [TEXT…]" "answer a request"
-        [req("request_id", Word), opt("data", Data), opt("error", JsonOnly)] Nothing;
-    Services "services" ["list services"] "" "list the services" [] Something;
-    Reverse "reverse" [] "TEXT…" "reverse a text" [req("text", Rest)] Something;
+        [req("request_id", Word), opt("data", Data), opt("error", JsonOnly)] Public;
+    Services "services" ["list services"] "" "list the services" [] AnyPermission;
+    Reverse "reverse" [] "TEXT…" "reverse a text" [req("text", RestOfLine)] AnyPermission;
     Welcome "welcome" ["motd", "set welcome", "get welcome"] "[scope=server] [TEXT…]"
         "show or set your welcome, shown by whois and to clients that message you for the first time; with scope=server, what all servers greet clients with"
-        [opt("scope", Flag), opt("text", Rest)] Something;
+        [opt("scope", Flag), opt("text", RestOfLine)] AnyPermission;
     Quiet "quiet" [] "on|off" "turn the ok lines for publishes off or on"
-        [req("state", Choice(&["on", "off"]))] Nothing TextOnly;
-    Ping "ping" [] "" "ask for a sign of life" [] Nothing;
-    Stats "stats" [] "" "show the counters of this server" [] Something;
-    Close "close" ["quit", "exit", "bye"] "" "end the connection" [] Nothing;
+        [req("state", Choice(&["on", "off"]))] Public TextOnly;
+    Ping "ping" [] "" "ask for a sign of life" [] Public;
+    Stats "stats" [] "" "show the counters of this server" [] AnyPermission;
+    Close "close" ["quit", "exit", "bye"] "" "end the connection" [] Public;
     Login "login" ["operator", "auth"] "NAME PASSWORD"
         "log in, also with a token alone; the one in operator.token in the data folder makes you an admin"
-        [opt("token", Word), opt("password", Rest), opt("name", JsonOnly)] Nothing;
+        [opt("token", Word), opt("password", RestOfLine), opt("name", JsonOnly)] Public;
     Access "access" [] "[WHO [read|write SUBJECT]]"
         "list accounts, tokens and rules; with a name, what somebody may do, and with a subject, why"
-        [opt("who", Word), opt("right", Word), opt("subject", Word)] Nothing;
+        [opt("who", Word), opt("right", Word), opt("subject", Word)] Public;
     Account "account" [] "add|change|delete NAME [role=admin] [PASSWORD]" "add, change or delete an account"
         [req("action", Choice(&["add", "change", "delete"])), req("name", Word), opt("role", Flag), opt("can", Flag),
-         opt("password", Rest)] Admin;
-    Password "password" [] "PASSWORD" "change your password" [req("password", Rest)] Nothing;
+         opt("password", RestOfLine)] Admin;
+    Password "password" [] "PASSWORD" "change your password" [req("password", RestOfLine)] Public;
     Token "token" [] "create|delete ACCOUNT|ID [expires=TIME] [can=RULE,…] [LABEL…]"
         "create a token for an account, or delete one; with can=write=builds.> it may do no more than that"
         [req("action", Choice(&["create", "delete"])), req("of", Word), opt("expires", Flag), opt("can", Flag),
-         opt("label", Rest)] Nothing;
+         opt("label", RestOfLine)] Public;
     Allow "allow" [] "WHO SUBJECT read|write|read-write|none|default"
         "say what an account, or everyone, may do with a channel, service:NAME or person:NAME; default removes the rule"
         [req("who", Word), req("subject", Word), req("access", Word)] Admin;
     Deny "deny" [] "WHO SUBJECT" "the same as allow WHO SUBJECT none" [req("who", Word), req("subject", Word)] Admin;
-    Kick "kick" [] "NAME [REASON…]" "close the connections of a client" [req("name", Word), opt("reason", Rest)] Admin;
+    Kick "kick" [] "NAME [REASON…]" "close the connections of a client" [req("name", Word), opt("reason", RestOfLine)] Admin;
     Ban "ban" [] "NAME|ADDRESS [for=TIME] [REASON…]" "keep an account or an address out"
-        [req("whom", Word), opt("for", Flag), opt("reason", Rest)] Admin;
+        [req("whom", Word), opt("for", Flag), opt("reason", RestOfLine)] Admin;
     Unban "unban" [] "NAME|ADDRESS" "take a ban back" [req("whom", Word)] Admin;
     Retained "retained" ["list retained"] "[PATTERN]" "list the retained messages of MQTT" [opt("match", Word)] Admin;
     Unretain "unretain" [] "CHANNEL" "delete the retained message of a channel" [req("channel", Word)] Admin;
@@ -248,34 +248,34 @@ verbs! {
         [opt("deadline_ms", Word)] Admin;
 }
 
-impl Verb {
+impl CommandSpec {
     /// Finds a verb by its name or an alias, in any case.
     #[inline]
-    pub fn find(word: &str) -> Option<&'static Verb> {
-        VERBS.iter().find(|v| v.name == word).or_else(|| VERBS.iter().find(|v| v.is_called(word)))
+    pub fn find(word: &str) -> Option<&'static CommandSpec> {
+        COMMANDS.iter().find(|spec| spec.name == word).or_else(|| COMMANDS.iter().find(|spec| spec.has_name(word)))
     }
 
     /// Finds a verb by a two-word alias such as `list clients`, in any case.
-    pub(crate) fn find_phrase(first: &str, second: &str) -> Option<&'static Verb> {
-        phrases(first).find(|(word, _)| word.eq_ignore_ascii_case(second)).map(|(_, verb)| verb)
+    pub(crate) fn find_two_word_alias(first: &str, second: &str) -> Option<&'static CommandSpec> {
+        two_word_aliases(first).find(|(word, _)| word.eq_ignore_ascii_case(second)).map(|(_, spec)| spec)
     }
 
-    fn is_called(&self, word: &str) -> bool {
+    fn has_name(&self, word: &str) -> bool {
         self.name.eq_ignore_ascii_case(word) || self.aliases.iter().any(|a| a.eq_ignore_ascii_case(word))
     }
 
     /// The refusal for an unknown verb. It suggests the nearest verb if one is close enough.
-    pub fn unknown(word: &str) -> Refusal {
-        let choices: Vec<_> = phrases(word).map(|(second, _)| format!("{word} {second}")).collect();
+    pub fn unknown_command_error(word: &str) -> ProtocolError {
+        let choices: Vec<_> = two_word_aliases(word).map(|(second, _)| format!("{word} {second}")).collect();
         if !choices.is_empty() {
-            return Refusal::new(Code::BadCommand, format!("expected {}", choices.join(" or ")));
+            return ProtocolError::new(Code::BadCommand, format!("expected {}", choices.join(" or ")));
         }
-        let names = VERBS.iter().flat_map(|v| std::iter::once(v.name).chain(v.aliases.iter().copied()));
+        let names = COMMANDS.iter().flat_map(|spec| std::iter::once(spec.name).chain(spec.aliases.iter().copied()));
         // `hello` is a command, but not in text.
         let names = names.filter(|name| !name.eq_ignore_ascii_case(word));
-        Refusal::new(
+        ProtocolError::new(
             Code::BadCommand,
-            match nearest(word, names) {
+            match closest_match(word, names) {
                 Some(name) => {
                     format!("there is no command {}; did you mean {name}? help lists all", quote(word))
                 }
@@ -285,11 +285,11 @@ impl Verb {
     }
 
     /// The arguments that name what a command is about.
-    pub fn subjects(&self, about: About) -> impl Iterator<Item = &'static Arg> {
-        let names: &[&str] = match about {
-            About::Channel => &["channel", "channels"],
-            About::Service => &["service"],
-            About::Person => &["name", "to"],
+    pub fn subject_args(&self, kind: SubjectKind) -> impl Iterator<Item = &'static Arg> {
+        let names: &[&str] = match kind {
+            SubjectKind::Channel => &["channel", "channels"],
+            SubjectKind::Service => &["service"],
+            SubjectKind::Person => &["name", "to"],
         };
         self.args.iter().filter(|arg| names.contains(&arg.name))
     }
@@ -304,10 +304,10 @@ impl Verb {
 }
 
 /// Yields the second word and the verb of each two-word alias that starts with `first`.
-pub fn phrases(first: &str) -> impl Iterator<Item = (&'static str, &'static Verb)> + '_ {
-    VERBS.iter().flat_map(move |verb| {
-        let pairs = verb.aliases.iter().filter_map(|alias| alias.split_once(' '));
-        pairs.filter(move |(word, _)| word.eq_ignore_ascii_case(first)).map(move |(_, second)| (second, verb))
+pub fn two_word_aliases(first: &str) -> impl Iterator<Item = (&'static str, &'static CommandSpec)> + '_ {
+    COMMANDS.iter().flat_map(move |spec| {
+        let pairs = spec.aliases.iter().filter_map(|alias| alias.split_once(' '));
+        pairs.filter(move |(word, _)| word.eq_ignore_ascii_case(first)).map(move |(_, second)| (second, spec))
     })
 }
 
@@ -325,100 +325,100 @@ pub enum Value<'a> {
 #[derive(Debug, Clone, Copy)]
 pub struct Command<'a> {
     /// Its row in the table.
-    pub verb: &'static Verb,
+    pub spec: &'static CommandSpec,
     /// The `id`, as it was written. Text commands have none, and neither do commands that want no reply.
     pub id: Option<&'a str>,
-    /// The arguments, in the order of [`Verb::args`].
+    /// The arguments, in the order of [`CommandSpec::args`].
     pub values: [Option<Value<'a>>; MAX_ARGS],
 }
 
 impl<'a> Command<'a> {
     /// The value of an argument. Asking for an argument that the verb does not have is a bug.
     pub fn value(&self, name: &str) -> Option<Value<'a>> {
-        let index = self.verb.args.iter().position(|a| a.name == name);
-        debug_assert!(index.is_some(), "{} has no argument {name}", self.verb.name);
+        let index = self.spec.args.iter().position(|a| a.name == name);
+        debug_assert!(index.is_some(), "{} has no argument {name}", self.spec.name);
         index.and_then(|i| self.values[i])
     }
 
     /// A text argument, unescaped.
-    pub fn text(&self, name: &str) -> Result<Option<Cow<'a, str>>, Refusal> {
+    pub fn text(&self, name: &str) -> Result<Option<Cow<'a, str>>, ProtocolError> {
         match self.value(name) {
             None | Some(Value::Json("null")) => Ok(None),
             Some(Value::Text(text)) => Ok(Some(Cow::Borrowed(text))),
             Some(Value::Json(raw)) => {
-                json::string(raw).map(Some).ok_or_else(|| self.wrong(name, "a string", raw))
+                json::parse_string(raw).map(Some).ok_or_else(|| self.invalid_argument(name, "a string", raw))
             }
         }
     }
 
     /// A required text argument.
-    pub fn required(&self, name: &str) -> Result<Cow<'a, str>, Refusal> {
-        self.text(name)?.ok_or_else(|| self.missing(name))
+    pub fn required(&self, name: &str) -> Result<Cow<'a, str>, ProtocolError> {
+        self.text(name)?.ok_or_else(|| self.missing_argument(name))
     }
 
     /// A whole number.
-    pub fn number(&self, name: &str) -> Result<Option<u64>, Refusal> {
+    pub fn number(&self, name: &str) -> Result<Option<u64>, ProtocolError> {
         match self.value(name) {
             None | Some(Value::Json("null")) => Ok(None),
             Some(Value::Text(raw) | Value::Json(raw)) => {
-                raw.parse().map(Some).map_err(|_| self.wrong(name, "a whole number from 0", raw))
+                raw.parse().map(Some).map_err(|_| self.invalid_argument(name, "a whole number from 0", raw))
             }
         }
     }
 
     /// A boolean.
-    pub fn flag(&self, name: &str) -> Result<Option<bool>, Refusal> {
+    pub fn flag(&self, name: &str) -> Result<Option<bool>, ProtocolError> {
         match self.value(name) {
             None | Some(Value::Json("null")) => Ok(None),
             Some(Value::Text("on" | "true") | Value::Json("true")) => Ok(Some(true)),
             Some(Value::Text("off" | "false") | Value::Json("false")) => Ok(Some(false)),
-            Some(Value::Text(raw) | Value::Json(raw)) => Err(self.wrong(name, "true or false", raw)),
+            Some(Value::Text(raw) | Value::Json(raw)) => Err(self.invalid_argument(name, "true or false", raw)),
         }
     }
 
     /// One of a few words, in any case.
-    pub fn choice(&self, name: &str, choices: &[&'static str]) -> Result<Option<&'static str>, Refusal> {
+    pub fn choice(&self, name: &str, choices: &[&'static str]) -> Result<Option<&'static str>, ProtocolError> {
         let Some(text) = self.text(name)? else { return Ok(None) };
         let found = choices.iter().find(|c| c.eq_ignore_ascii_case(&text)).copied();
-        found.map(Some).ok_or_else(|| self.wrong(name, &format!("one of {}", choices.join(", ")), &text))
+        found.map(Some).ok_or_else(|| self.invalid_argument(name, &format!("one of {}", choices.join(", ")), &text))
     }
 
     /// A list of words: the rest of a text line, or in JSON a string or an array of strings.
-    pub fn words(&self, name: &str) -> Result<Vec<Cow<'a, str>>, Refusal> {
+    pub fn words(&self, name: &str) -> Result<Vec<Cow<'a, str>>, ProtocolError> {
         match self.value(name) {
             None | Some(Value::Json("null")) => Ok(Vec::new()),
             Some(Value::Text(text)) => {
                 Ok(crate::encoding::text::split_arguments(text).map(Cow::Borrowed).collect())
             }
             Some(Value::Json(raw)) => {
-                json::strings(raw).ok_or_else(|| self.wrong(name, "a string or an array of strings", raw))
+                json::parse_string_list(raw).ok_or_else(|| self.invalid_argument(name, "a string or an array of strings", raw))
             }
         }
     }
 
     /// Refuses `get …` with a new value, and `set …` without one. `spelling` is the verb as the client wrote it.
     #[cold]
-    pub(crate) fn check_alias(&self, spelling: &str) -> Result<(), Refusal> {
-        let Some(last) = self.verb.args.last() else { return Ok(()) };
+    pub(crate) fn check_alias(&self, spelling: &str) -> Result<(), ProtocolError> {
+        let Some(last) = self.spec.args.last() else { return Ok(()) };
         let has_value = !matches!(self.value(last.name), None | Some(Value::Json("null")));
         let first = spelling.split_ascii_whitespace().next().unwrap_or_default();
-        let name = self.verb.name;
+        let name = self.spec.name;
         if has_value && first.eq_ignore_ascii_case("get") {
-            return Err(Refusal::bad_argument(format!("get {name} takes no value; set {name} changes it")));
+            return Err(ProtocolError::bad_argument(format!("get {name} takes no value; set {name} changes it")));
         }
         if !has_value && first.eq_ignore_ascii_case("set") {
-            return Err(Refusal::bad_argument(format!("set {name} needs a value; get {name} shows it")));
+            return Err(ProtocolError::bad_argument(format!("set {name} needs a value; get {name} shows it")));
         }
         Ok(())
     }
 
     /// The refusal for a missing argument.
-    pub fn missing(&self, name: &str) -> Refusal {
-        Refusal::bad_argument(format!("{} needs {name}: {}", self.verb.name, self.verb.usage_line()))
+    pub fn missing_argument(&self, name: &str) -> ProtocolError {
+        ProtocolError::bad_argument(format!("{} needs {name}: {}", self.spec.name, self.spec.usage_line()))
     }
 
-    fn wrong(&self, name: &str, wanted: &str, got: &str) -> Refusal {
-        Refusal::bad_argument(format!("{name} must be {wanted}, not {}", quote(got)))
+    fn invalid_argument(&self, name: &str, expected: &str, actual: &str) -> ProtocolError {
+        ProtocolError::bad_argument(format!("{name} must be {expected}, not {}", quote(actual)))
     }
 }
 
@@ -427,20 +427,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_aliases_are_unique_and_no_verb_has_too_many_arguments() {
+    fn command_table_is_consistent() {
         let mut seen = std::collections::HashSet::new();
-        for verb in VERBS {
-            assert!(verb.args.len() <= MAX_ARGS, "{}", verb.name);
-            for name in std::iter::once(&verb.name).chain(verb.aliases) {
+        for spec in COMMANDS {
+            assert!(spec.args.len() <= MAX_ARGS, "{}", spec.name);
+            for name in std::iter::once(&spec.name).chain(spec.aliases) {
                 assert!(seen.insert(*name), "{name} stands twice");
-                assert_eq!(Verb::find(&name.to_uppercase()).map(|v| v.op), Some(verb.op));
+                assert_eq!(CommandSpec::find(&name.to_uppercase()).map(|spec| spec.op), Some(spec.op));
             }
         }
     }
 
     #[test]
-    fn an_unknown_verb_suggests_the_nearest() {
-        assert!(Verb::unknown("subcribe").message.contains("did you mean subscribe?"));
-        assert!(!Verb::unknown("xyzzy").message.contains("did you mean"));
+    fn unknown_command_suggests_closest_match() {
+        assert!(CommandSpec::unknown_command_error("subcribe").message.contains("did you mean subscribe?"));
+        assert!(!CommandSpec::unknown_command_error("xyzzy").message.contains("did you mean"));
     }
 }

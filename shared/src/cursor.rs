@@ -1,11 +1,11 @@
 //! The point from which a subscription resumes.
 
 use crate::message_id::MessageId;
-use crate::refusal::Refusal;
+use crate::refusal::ProtocolError;
 use std::fmt;
 use std::str::FromStr;
 
-/// What a subscriber has received so far. Its text is `ID` or `ID.ID`, and is accepted by `subscribe … since`.
+/// What a subscriber has received so far. Its text is `ID_LEN` or `ID.ID`, and is accepted by `subscribe … since`.
 ///
 /// A durable message is delivered after its commit, so other messages with greater ids can overtake it. Therefore the cursor
 /// tracks durable messages separately.
@@ -50,15 +50,15 @@ impl fmt::Display for Cursor {
 }
 
 impl FromStr for Cursor {
-    type Err = Refusal;
+    type Err = ProtocolError;
 
-    fn from_str(text: &str) -> Result<Cursor, Refusal> {
+    fn from_str(text: &str) -> Result<Cursor, ProtocolError> {
         let Some((id, durable)) = text.split_once('.') else {
             return text.parse::<MessageId>().map(Cursor::from);
         };
         let position = durable.parse::<MessageId>()?.position();
         if position.is_none() {
-            return Err(Refusal::bad_argument(format!("{durable} is not the id of a durable message")));
+            return Err(ProtocolError::bad_argument(format!("{durable} is not the id of a durable message")));
         }
         Ok(Cursor { id: id.parse()?, position })
     }
@@ -69,8 +69,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_durable_messages_advance_the_position() {
-        let overtaking = MessageId { place: 9, server: 7 };
+    fn only_durable_messages_advance_position() {
+        let overtaking = MessageId { hlc: 9, server: 7 };
         let cursor = Cursor::advance(None, MessageId::durable(5));
         let cursor = Cursor::advance(Some(cursor), overtaking);
 

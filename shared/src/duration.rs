@@ -4,7 +4,7 @@ use crate::limits::MAX_DURATION;
 use std::time::Duration;
 
 /// Bytes of a duration's text: enough for every unit spelled out once.
-const MAX_TEXT: usize = 128;
+const MAX_INPUT_LEN: usize = 128;
 
 /// The reason why [`parse`] rejected a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub enum ParseError {
 ///
 /// Fails if the text is malformed or the value is out of range.
 pub fn parse(text: &str) -> Result<Duration, ParseError> {
-    if text.is_empty() || text.len() > MAX_TEXT {
+    if text.is_empty() || text.len() > MAX_INPUT_LEN {
         return Err(ParseError::Invalid);
     }
 

@@ -5,7 +5,7 @@ use crate::encoding::{MessageRef, Payload};
 use crate::message::headers::Headers;
 use crate::message_id::MessageId;
 use crate::notification::Notification;
-use crate::refusal::Refusal;
+use crate::refusal::ProtocolError;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -19,7 +19,7 @@ pub enum Incoming {
         /// The command's `id` as it was written; `None` if a refused command had none.
         re: Option<Box<RawValue>>,
         /// The `ok` object, or the refusal.
-        result: Result<Box<RawValue>, Refusal>,
+        result: Result<Box<RawValue>, ProtocolError>,
     },
     /// An event.
     Event(Event),
@@ -48,26 +48,26 @@ impl Incoming {
     /// Reads one JSON object that the hub sent, without its line end or length.
     pub fn parse(json: &[u8]) -> Result<Incoming, serde_json::Error> {
         #[derive(Deserialize)]
-        struct Outline {
+        struct Envelope {
             re: Option<Box<RawValue>>,
             ok: Option<Box<RawValue>>,
-            error: Option<Refusal>,
+            error: Option<ProtocolError>,
             event: Option<String>,
         }
         // Nearly all that arrives is messages. The first key identifies them, so that they are parsed only once.
         if json.starts_with(br#"{"event":"message""#) {
-            let message = simdutf8::basic::from_utf8(json).ok().and_then(Message::as_written);
+            let message = simdutf8::basic::from_utf8(json).ok().and_then(Message::parse_canonical);
             let message = message.map_or_else(|| serde_json::from_slice(json), Ok);
             return message.map(|message| Incoming::Event(Event::Message(message)));
         }
-        let outline: Outline = serde_json::from_slice(json)?;
-        let Some(event) = outline.event else {
-            let result = match (outline.ok, outline.error) {
+        let envelope: Envelope = serde_json::from_slice(json)?;
+        let Some(event) = envelope.event else {
+            let result = match (envelope.ok, envelope.error) {
                 (Some(ok), None) => Ok(ok),
-                (_, Some(refusal)) => Err(refusal),
+                (_, Some(error)) => Err(error),
                 (None, None) => return Err(serde::de::Error::custom("neither a reply nor an event")),
             };
-            return Ok(Incoming::Reply { re: outline.re, result });
+            return Ok(Incoming::Reply { re: envelope.re, result });
         };
         Ok(Incoming::Event(match event.as_str() {
             "message" => Event::Message(serde_json::from_slice(json)?),
@@ -123,7 +123,7 @@ fn is_zero(attempt: &u32) -> bool {
 
 impl Message {
     /// A message as the server has it.
-    pub fn of(message: &MessageRef<'_>) -> Option<Message> {
+    pub fn from_ref(message: &MessageRef<'_>) -> Option<Message> {
         Some(Message {
             channel: message.channel.to_owned(),
             from: message.from.to_owned(),
@@ -142,7 +142,7 @@ impl Message {
 
     /// What its headers say about how to show it.
     pub fn notification(&self) -> Notification<'_> {
-        Notification::read(&self.headers)
+        Notification::from_headers(&self.headers)
     }
 
     /// The message, ready to be encoded.
@@ -163,21 +163,21 @@ impl Message {
 
     /// Fast path for messages in the exact form that the hub writes: keys in order, no spaces before the payload,
     /// no escapes in names. `None` for any other form; the general parser then reads it, at twice the cost.
-    fn as_written(json: &str) -> Option<Message> {
+    fn parse_canonical(json: &str) -> Option<Message> {
         let mut rest = json.strip_prefix(r#"{"event":"message","channel":""#)?;
-        let channel = take_name(&mut rest, r#"","from":""#)?;
-        let from = take_name(&mut rest, r#"","seq":"#)?;
+        let channel = take_string(&mut rest, r#"","from":""#)?;
+        let from = take_string(&mut rest, r#"","seq":"#)?;
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
         let (seq, after) = rest.split_at(digits);
         // The general parser refuses leading zeros too.
         let seq = seq.parse().ok().filter(|n: &u64| *n > 0 && !seq.starts_with('0'))?;
         rest = after.strip_prefix(r#","origin":""#)?;
-        let origin = take_name(&mut rest, r#"","at":""#)?;
-        let at = take_name(&mut rest, r#"",""#)?;
+        let origin = take_string(&mut rest, r#"","at":""#)?;
+        let at = take_string(&mut rest, r#"",""#)?;
         let id = match rest.strip_prefix(r#"id":""#) {
             Some(after) => {
                 rest = after;
-                Some(take_name(&mut rest, r#"",""#)?.parse().ok()?)
+                Some(take_string(&mut rest, r#"",""#)?.parse().ok()?)
             }
             None => None,
         };
@@ -185,12 +185,12 @@ impl Message {
         let mut data = serde_json::Deserializer::from_str(rest).into_iter::<Box<RawValue>>();
         let (value, end) = (data.next()?.ok()?, data.byte_offset());
         rest = &rest[end..];
-        let tail = match rest.strip_prefix(',') {
-            Some(more) => serde_json::from_str(&format!("{{{more}")).ok()?,
-            None if rest == "}" => Tail::default(),
+        let trailing = match rest.strip_prefix(',') {
+            Some(fields) => serde_json::from_str(&format!("{{{fields}")).ok()?,
+            None if rest == "}" => TrailingFields::default(),
             None => return None,
         };
-        let Tail { via, headers, reply, delivery, attempt } = tail;
+        let TrailingFields { via, headers, reply, delivery, attempt } = trailing;
         let data = value;
         Some(Message { channel, from, seq, origin, at, id, data, via, headers, reply, delivery, attempt })
     }
@@ -199,7 +199,7 @@ impl Message {
 /// The keys that may follow the payload.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct Tail {
+struct TrailingFields {
     via: Option<String>,
     headers: Headers<'static>,
     reply: Option<String>,
@@ -208,9 +208,9 @@ struct Tail {
 }
 
 /// Takes a text without escapes, its closing quote, and `then`.
-fn take_name(rest: &mut &str, then: &str) -> Option<String> {
+fn take_string(rest: &mut &str, suffix: &str) -> Option<String> {
     let (name, after) = rest.split_at(memchr::memchr2(b'"', b'\\', rest.as_bytes())?);
-    *rest = after.strip_prefix(then)?;
+    *rest = after.strip_prefix(suffix)?;
     name.bytes().all(|b| b >= b' ').then(|| name.to_owned())
 }
 
@@ -260,13 +260,13 @@ pub struct Notice {
 pub struct Closing {
     /// The reason.
     #[serde(flatten)]
-    pub why: Refusal,
+    pub error: ProtocolError,
     /// When to reconnect at the earliest, in milliseconds.
     #[serde(default)]
     pub retry_ms: u64,
     /// Other servers to connect to.
     #[serde(default, rename = "try")]
-    pub elsewhere: Vec<String>,
+    pub alternate_servers: Vec<String>,
 }
 
 #[cfg(test)]
@@ -275,25 +275,25 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn line(change: (&str, &str)) -> String {
+    fn message_json(replacement: (&str, &str)) -> String {
         concat!(
             r#"{"event":"message","channel":"ops.builds","from":"bob","seq":17,"origin":"alpha-1","#,
             r#""at":"2026-05-01T09:30:00.123Z","id":"Ve5QRQ800H39","data":{"n":[1, "x"]},"via":"ops.*"}"#
         )
-        .replace(change.0, change.1)
+        .replace(replacement.0, replacement.1)
     }
 
     #[test]
-    fn the_fast_path_reads_what_the_hub_writes() {
-        let without_via = line((r#","via":"ops.*""#, ""));
-        let with_more = line((r#","via":"ops.*""#, r#","headers":{"a":"b\n"},"reply":"r""#));
+    fn fast_path_parses_canonical_messages() {
+        let without_via = message_json((r#","via":"ops.*""#, ""));
+        let with_headers = message_json((r#","via":"ops.*""#, r#","headers":{"a":"b\n"},"reply":"r""#));
         for data in [r#"{"n":[1, "x"]}"#, r#""a\"b\u00fc ü""#, "17", "null", "-1.5e3", r#""""#] {
-            for written in [&line(("", "")), &without_via, &with_more] {
-                let written = written.replace(r#"{"n":[1, "x"]}"#, data);
-                let message = Message::as_written(&written).expect(&written);
+            for json in [&message_json(("", "")), &without_via, &with_headers] {
+                let json = json.replace(r#"{"n":[1, "x"]}"#, data);
+                let message = Message::parse_canonical(&json).expect(&json);
                 assert_eq!(
                     format!("{message:?}"),
-                    format!("{:?}", serde_json::from_str::<Message>(&written).unwrap())
+                    format!("{:?}", serde_json::from_str::<Message>(&json).unwrap())
                 );
                 assert_eq!(message.data.get(), data);
             }
@@ -301,8 +301,8 @@ mod tests {
     }
 
     #[test]
-    fn everything_else_is_left_to_the_general_parser() {
-        for change in [
+    fn fast_path_declines_non_canonical_messages() {
+        for replacement in [
             (r#""bob""#, r#""b\u006fb""#),
             (r#""bob""#, "\"b\tb\""),
             ("17", "017"),
@@ -316,21 +316,21 @@ mod tests {
             (r#""ops.*"}"#, r#""ops.*"}}"#),
             (r#""ops.*"}"#, r#""ops.*""#),
         ] {
-            assert!(Message::as_written(&line(change)).is_none(), "{change:?}");
+            assert!(Message::parse_canonical(&message_json(replacement)).is_none(), "{replacement:?}");
         }
-        let later = line((r#","via":"ops.*""#, r#","later":true"#));
-        assert!(matches!(Incoming::parse(later.as_bytes()), Ok(Incoming::Event(Event::Message(_)))));
+        let unknown_field = message_json((r#","via":"ops.*""#, r#","later":true"#));
+        assert!(matches!(Incoming::parse(unknown_field.as_bytes()), Ok(Incoming::Event(Event::Message(_)))));
     }
 
     proptest! {
         /// For any damaged input: if the fast path reads it, the general parser reads the same.
         #[test]
-        fn both_ways_agree(at in 0usize..200, put in "[\\PC\t]{0,3}", drop in 0usize..4) {
-            let line = line(("", ""));
-            let cut = |at: usize| (at.min(line.len())..=line.len()).find(|at| line.is_char_boundary(*at)).unwrap();
-            let damaged = format!("{}{put}{}", &line[..cut(at)], &line[cut(at + drop)..]);
-            if let Some(message) = Message::as_written(&damaged) {
-                let general = serde_json::from_str::<Message>(&damaged);
+        fn fast_path_agrees_with_serde(at in 0usize..200, inserted in "[\\PC\t]{0,3}", deleted in 0usize..4) {
+            let line = message_json(("", ""));
+            let boundary = |at: usize| (at.min(line.len())..=line.len()).find(|at| line.is_char_boundary(*at)).unwrap();
+            let mutated = format!("{}{inserted}{}", &line[..boundary(at)], &line[boundary(at + deleted)..]);
+            if let Some(message) = Message::parse_canonical(&mutated) {
+                let general = serde_json::from_str::<Message>(&mutated);
                 prop_assert_eq!(format!("{message:?}"), format!("{:?}", general.unwrap()));
             }
         }

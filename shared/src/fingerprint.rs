@@ -17,7 +17,7 @@ const PREFIX: &str = "SHA256:";
 
 impl Fingerprint {
     /// That of a certificate in its binary form (DER).
-    pub fn of(certificate: &[u8]) -> Fingerprint {
+    pub fn from_der(certificate: &[u8]) -> Fingerprint {
         Fingerprint(Sha256::digest(certificate).into())
     }
 }
@@ -47,16 +47,16 @@ impl FromStr for Fingerprint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Fingerprint, String> {
-        let wrong = || "a fingerprint is SHA256: and 64 hexadecimal digits".to_owned();
+        let invalid = || "a fingerprint is SHA256: and 64 hexadecimal digits".to_owned();
         let text = text.trim();
         let has_prefix = text.get(..PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(PREFIX));
         let digits = if has_prefix { &text[PREFIX.len()..] } else { text };
         let digits = digits.chars().filter(|c| *c != ':').map(|c| c.to_digit(16));
-        let digits: Vec<u32> = digits.collect::<Option<_>>().ok_or_else(wrong)?;
+        let digits: Vec<u32> = digits.collect::<Option<_>>().ok_or_else(invalid)?;
         let bytes: Vec<u8> = digits.chunks_exact(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect();
         match bytes.try_into() {
             Ok(bytes) if digits.len() == 64 => Ok(Fingerprint(bytes)),
-            _ => Err(wrong()),
+            _ => Err(invalid()),
         }
     }
 }
@@ -66,18 +66,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_read_as_it_is_written_and_as_openssl_writes_it() {
-        let print = Fingerprint::of(b"a certificate");
-        let text = print.to_string();
-        assert_eq!((text.len(), text.parse()), (71, Ok(print)));
+    fn parses_own_and_openssl_formats() {
+        let fingerprint = Fingerprint::from_der(b"a certificate");
+        let text = fingerprint.to_string();
+        assert_eq!((text.len(), text.parse()), (71, Ok(fingerprint)));
         let pairs: Vec<String> =
             text.as_bytes()[7..].chunks(2).map(|pair| String::from_utf8_lossy(pair).to_uppercase()).collect();
-        assert_eq!(pairs.join(":").parse(), Ok(print));
-        assert_eq!(format!("sha256:{}", pairs.join(":")).parse(), Ok(print));
+        assert_eq!(pairs.join(":").parse(), Ok(fingerprint));
+        assert_eq!(format!("sha256:{}", pairs.join(":")).parse(), Ok(fingerprint));
     }
 
     #[test]
-    fn anything_else_is_refused() {
+    fn rejects_malformed_fingerprints() {
         let short = format!("SHA256:{}", "a".repeat(63));
         let long = format!("SHA256:{}", "a".repeat(65));
         for text in ["", "SHA256:", "SHA1:aa", "ø", "SHA256ø", &short, &long] {

@@ -5,9 +5,9 @@
 use serde::{Deserialize, Serialize, Serializer};
 
 /// The channel that keeps the reports of all runs.
-pub const REPORTS: &str = "fleet.reports";
+pub const REPORTS_CHANNEL: &str = "fleet.reports";
 /// The pattern that covers all channels of the fleets.
-pub const EVERYTHING: &str = "fleet.>";
+pub const ALL_CHANNELS: &str = "fleet.>";
 
 /// How a client's run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,9 +36,9 @@ impl Status {
 #[allow(missing_docs)] // the fields are described in docs/reference/legacy-protocols.md
 pub enum Event {
     /// Five clients are running already, so this one waits in line.
-    Waiting { client: String, place: usize },
+    Waiting { client: String, #[serde(rename = "place")] position: usize },
     /// It left the line.
-    LeftLine { client: String },
+    #[serde(rename = "left_line")] LeftQueue { client: String },
     /// It got its id.
     Joined { id: u64, client: String, addr: String, waited_s: f64 },
     /// The coordinator told it to run.
@@ -46,9 +46,9 @@ pub enum Event {
     /// The sizes that it is going to write, in MB.
     FileStats {
         id: u64,
-        #[serde(serialize_with = "short")]
+        #[serde(serialize_with = "serialize_rounded")]
         chunk_mb: f64,
-        #[serde(serialize_with = "short")]
+        #[serde(serialize_with = "serialize_rounded")]
         file_mb: f64,
     },
     /// It started to write.
@@ -58,15 +58,15 @@ pub enum Event {
     /// What its writer uses.
     Stats {
         id: u64,
-        #[serde(serialize_with = "short")]
+        #[serde(serialize_with = "serialize_rounded")]
         cpu_percent: f64,
-        #[serde(serialize_with = "short")]
+        #[serde(serialize_with = "serialize_rounded")]
         memory_percent: f64,
     },
     /// A file is full; `files` are full by now.
     FileRoll { id: u64, files: u64 },
     /// It sent an invalid line. These events are rate-limited.
-    Nonsense { id: u64, line: String, why: String },
+    #[serde(rename = "nonsense")] InvalidLine { id: u64, line: String, #[serde(rename = "why")] reason: String },
     /// It is done, or left.
     Ended(ClientReport),
     /// The run has ended.
@@ -89,18 +89,18 @@ pub struct ClientReport {
     /// Seconds from `start` to its end.
     pub ran_s: f64,
     /// Average processor time of its writer, in percent of one processor, if it reported any.
-    #[serde(serialize_with = "short_option")]
+    #[serde(serialize_with = "serialize_rounded_option")]
     pub cpu_percent: Option<f64>,
     /// Average memory of its writer, in percent of the machine's, if it reported any.
-    #[serde(serialize_with = "short_option")]
+    #[serde(serialize_with = "serialize_rounded_option")]
     pub memory_percent: Option<f64>,
     /// Files that it filled.
     pub files: u64,
     /// Size of a file in MB, if reported.
-    #[serde(serialize_with = "short_option")]
+    #[serde(serialize_with = "serialize_rounded_option")]
     pub file_mb: Option<f64>,
     /// Size of a chunk in MB, if reported.
-    #[serde(serialize_with = "short_option")]
+    #[serde(serialize_with = "serialize_rounded_option")]
     pub chunk_mb: Option<f64>,
     /// Heartbeats received.
     pub heartbeats: u64,
@@ -130,7 +130,7 @@ pub struct Report {
 const COLUMNS: [&str; 9] =
     ["ID", "STATUS", "SECONDS", "CPU %", "MEMORY %", "FILES", "FILE MB", "CHUNK MB", "CLIENT"];
 /// Columns with text, aligned left. The others hold numbers, aligned right.
-const TEXTS: [usize; 2] = [1, 8];
+const TEXT_COLUMNS: [usize; 2] = [1, 8];
 
 impl Report {
     /// A one-line summary.
@@ -148,9 +148,9 @@ impl Report {
         let mut out = self.headline();
         out.push_str(&format!("\n{} to {} on {}\n\n", self.started_at, self.ended_at, self.server));
         let rows: Vec<[String; 9]> = self.clients.iter().map(row).collect();
-        let width = |at: usize| {
-            let cells = rows.iter().map(|row| row[at].chars().count());
-            cells.max().unwrap_or(0).max(COLUMNS[at].len())
+        let width = |column: usize| {
+            let cells = rows.iter().map(|row| row[column].chars().count());
+            cells.max().unwrap_or(0).max(COLUMNS[column].len())
         };
         let widths: [usize; 9] = std::array::from_fn(width);
         push_row(COLUMNS, widths, &mut out);
@@ -170,7 +170,7 @@ impl Report {
 }
 
 fn row(client: &ClientReport) -> [String; 9] {
-    let known = |value: Option<f64>, digits: usize| {
+    let rounded = |value: Option<f64>, digits: usize| {
         value.map_or_else(|| "-".to_owned(), |value| format!("{value:.digits$}"))
     };
     let size = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), |value| value.to_string());
@@ -178,8 +178,8 @@ fn row(client: &ClientReport) -> [String; 9] {
         client.id.to_string(),
         client.status.as_str().to_owned(),
         format!("{:.1}", client.ran_s),
-        known(client.cpu_percent, 1),
-        known(client.memory_percent, 2),
+        rounded(client.cpu_percent, 1),
+        rounded(client.memory_percent, 2),
         client.files.to_string(),
         size(client.file_mb),
         size(client.chunk_mb),
@@ -189,8 +189,8 @@ fn row(client: &ClientReport) -> [String; 9] {
 
 fn push_row(cells: [&str; 9], widths: [usize; 9], out: &mut String) {
     let mut line = String::new();
-    for (at, (cell, width)) in cells.into_iter().zip(widths).enumerate() {
-        if TEXTS.contains(&at) {
+    for (column, (cell, width)) in cells.into_iter().zip(widths).enumerate() {
+        if TEXT_COLUMNS.contains(&column) {
             line.push_str(&format!("{cell:<width$}  "));
         } else {
             line.push_str(&format!("{cell:>width$}  "));
@@ -202,20 +202,20 @@ fn push_row(cells: [&str; 9], widths: [usize; 9], out: &mut String) {
 
 /// Writes whole numbers without a fraction and others with three digits. Measurements are no more precise.
 #[allow(clippy::trivially_copy_pass_by_ref)] // required by serde
-fn short<S: Serializer>(value: &f64, to: S) -> Result<S::Ok, S::Error> {
+fn serialize_rounded<S: Serializer>(value: &f64, serializer: S) -> Result<S::Ok, S::Error> {
     let rounded = (value * 1000.0).round() / 1000.0;
     if rounded.fract() == 0.0 && rounded.abs() < 1e15 {
-        to.serialize_i64(rounded as i64)
+        serializer.serialize_i64(rounded as i64)
     } else {
-        to.serialize_f64(rounded)
+        serializer.serialize_f64(rounded)
     }
 }
 
 #[allow(clippy::ref_option)] // required by serde
-fn short_option<S: Serializer>(value: &Option<f64>, to: S) -> Result<S::Ok, S::Error> {
+fn serialize_rounded_option<S: Serializer>(value: &Option<f64>, serializer: S) -> Result<S::Ok, S::Error> {
     match value {
-        Some(value) => short(value, to),
-        None => to.serialize_none(),
+        Some(value) => serialize_rounded(value, serializer),
+        None => serializer.serialize_none(),
     }
 }
 
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn people_read_a_headline_and_a_table() {
+    fn text_report_has_headline_and_table() {
         assert_eq!(
             report().to_text(),
             "Fleet run alpha-20260501T093000Z: 2 clients, 1 passed, 1 aborted, 15.3 s\n\
@@ -268,17 +268,17 @@ mod tests {
     }
 
     #[test]
-    fn programs_read_json_with_short_numbers() {
+    fn json_report_rounds_numbers() {
         let json = report().to_json();
         assert!(json.contains(r#""status":"PASS""#) && json.contains(r#""cpu_percent":12.346"#), "{json}");
         assert!(json.contains(r#""file_mb":50,"#) && json.contains(r#""file_mb":null"#), "{json}");
-        let mut read: Report = serde_json::from_str(&json).expect("a report");
-        read.clients[0].cpu_percent = Some(12.345_678);
-        assert_eq!(read, report());
+        let mut parsed: Report = serde_json::from_str(&json).expect("a report");
+        parsed.clients[0].cpu_percent = Some(12.345_678);
+        assert_eq!(parsed, report());
     }
 
     #[test]
-    fn events_say_what_they_are() {
+    fn events_are_tagged_with_their_kind() {
         let event = Event::FileStats { id: 100, chunk_mb: 10.0, file_mb: 2.5 };
         let json = serde_json::to_string(&event).expect("JSON");
         assert_eq!(json, r#"{"event":"file_stats","id":100,"chunk_mb":10,"file_mb":2.5}"#);

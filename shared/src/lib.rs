@@ -26,10 +26,10 @@ pub mod reply;
 pub mod run;
 pub mod settings;
 
-pub use command::{Command, Op, Verb};
+pub use command::{Command, Op, CommandSpec};
 pub use encoding::Encoding;
 pub use fingerprint::Fingerprint;
-pub use refusal::{Code, Refusal};
+pub use refusal::{Code, ProtocolError};
 
 /// The default address of a hub, for the server and its clients.
 pub const DEFAULT_CLIENT_ADDR: &str = "127.0.0.1:7411";

@@ -13,7 +13,7 @@ pub const MAX_ID_BYTES: usize = 256;
 /// Bytes of a client name. Protocol; over it: `bad-name`.
 pub const MAX_NAME_BYTES: usize = 32;
 /// Bytes of a pattern for client names. A guess: twice the longest name; over it: `too-large`.
-pub const MAX_NAME_PATTERN: usize = 64;
+pub const MAX_NAME_PATTERN_BYTES: usize = 64;
 /// Bytes of a channel name, pattern or service name in UTF-8, with an escape such as `%2E` as one byte. Protocol; over it:
 /// `bad-channel`.
 pub const MAX_CHANNEL_BYTES: usize = 1024;
@@ -23,7 +23,7 @@ pub const MAX_ENCODED_CHANNEL_BYTES: usize = 2 * MAX_CHANNEL_BYTES;
 pub const MAX_CHANNEL_TOKENS: usize = 32;
 /// Bytes of a topic, a welcome text or the description of a service. A guess: a long paragraph;
 /// over it: `too-large`.
-pub const MAX_SHORT_TEXT: usize = 1024;
+pub const MAX_SHORT_TEXT_BYTES: usize = 1024;
 /// Connections of a person that a direct message reaches on each server: the latest. A guess: people have a few, and each
 /// takes a copy.
 pub const MAX_RECIPIENTS: usize = 100;
@@ -57,9 +57,9 @@ pub const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest timeout of a request. A guess; over it: `bad-argument`.
 pub const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Wrong logins before the connection is closed. Protocol.
-pub const MAX_WRONG_LOGINS: u8 = 10;
+pub const MAX_FAILED_LOGINS: u8 = 10;
 /// The fewest bytes of a password. A guess: wrong ones from one address are slowed down, so length matters less than usual.
-pub const MIN_PASSWORD: usize = 8;
+pub const MIN_PASSWORD_BYTES: usize = 8;
 /// Unanswered heartbeats before the connection is closed with `timeout`. Protocol.
 pub const MAX_MISSED_HEARTBEATS: u8 = 3;
 /// The longest heartbeat interval that a client may ask for, in seconds. A guess: a day.
@@ -68,14 +68,14 @@ pub const MAX_HEARTBEAT_S: u64 = 86_400;
 pub const MAX_CLOSED_CLIENTS: usize = 10_000;
 /// Commands of one client that wait for other servers at the same time. Its next command waits until one of them is
 /// answered. A guess: each may bring lists from every server.
-pub const MAX_OPEN_QUESTIONS: u32 = 16;
+pub const MAX_PENDING_COMMANDS: u32 = 16;
 /// Groups of one channel or pattern; over it: `too-many`. A guess: each message costs one choice per group.
-pub const MAX_GROUPS: usize = 256;
+pub const MAX_GROUPS_PER_CHANNEL: usize = 256;
 /// Consumer groups with acknowledgement on a hub; over it: `too-many`. With accounts, the last tenth is reserved for admins.
 /// A guess: every server caches all of them.
-pub const MAX_QUEUES: usize = 1_000;
+pub const MAX_CONSUMER_GROUPS: usize = 1_000;
 /// Consumer groups with acknowledgement that one account may own. Admins are exempt.
-pub const MAX_QUEUES_PER_ACCOUNT: usize = MAX_QUEUES / 10;
+pub const MAX_CONSUMER_GROUPS_PER_ACCOUNT: usize = MAX_CONSUMER_GROUPS / 10;
 /// Usable tokens of one account; over it: `too-many`. A guess: one for each machine and script of a person.
 pub const MAX_TOKENS: usize = 200;
 /// Expired and logged-out tokens of one account. Beyond it, the oldest are deleted. A guess: years of daily logins.
@@ -86,11 +86,11 @@ pub const MAX_TOKENS_PER_DAY: u64 = 1_000;
 /// The longest chain of tokens that were each created with the previous one. It bounds the cost of validating a token.
 pub const MAX_TOKEN_DEPTH: usize = 8;
 /// How long such a group is remembered without members. A guess: longer than a holiday.
-pub const QUEUE_LIVES: Duration = Duration::from_secs(30 * 86_400);
-/// Bytes of dead letters retained per group, for [`QUEUE_LIVES`], unless a `--keep` rule covers them. Beyond it, the oldest
+pub const CONSUMER_GROUP_TTL: Duration = Duration::from_secs(30 * 86_400);
+/// Bytes of dead letters retained per group, for [`CONSUMER_GROUP_TTL`], unless a `--keep` rule covers them. Beyond it, the oldest
 /// are deleted. A guess.
 pub const MAX_DEAD_LETTER_BYTES: u64 = 1 << 30;
-/// Bytes of dead letters per [`QUEUE_LIVES`] for all groups of an account on channels that it may only read. Beyond it,
+/// Bytes of dead letters per [`CONSUMER_GROUP_TTL`] for all groups of an account on channels that it may only read. Beyond it,
 /// their failed jobs are discarded. A guess.
 pub const MAX_READER_DEAD_LETTER_BYTES: u64 = 32 << 20;
 /// Messages that a member may have at a time; over it: `bad-argument`. A guess.
@@ -100,37 +100,37 @@ pub const MAX_IN_FLIGHT: u64 = 10_000;
 pub const MAX_JOB_TIME: Duration = Duration::from_secs(86_400);
 /// Channels kept for good (`create`, `topic`), on all servers together; over it: `too-many`. A guess: they are
 /// never removed, and every server has them.
-pub const MAX_KEPT_CHANNELS: usize = 100_000;
+pub const MAX_PERMANENT_CHANNELS: usize = 100_000;
 /// Channels that one anonymous connection may own; over it: `too-many`. A guess.
 pub const MAX_CREATED_CHANNELS: usize = 1_000;
 /// Existing channels that one account or anonymous address has created; over it: `too-many`. A guess: a tenth of all.
 pub const MAX_CREATED_PER_TENANT: usize = 10_000;
 /// Bytes of a publish's `once`. Protocol; over it: `bad-argument`.
-pub const MAX_ONCE_BYTES: usize = 64;
+pub const MAX_IDEMPOTENCY_KEY_BYTES: usize = 64;
 /// How long the key in `once` is remembered. Protocol: longer than anybody repeats a publish.
-pub const ONCE_FOR: Duration = Duration::from_secs(120);
+pub const DEDUP_WINDOW: Duration = Duration::from_secs(120);
 /// Keys that a server remembers; those that count up are one. A guess, some 15 MB. The oldest are forgotten, and a
 /// repeated publish with one of them is delivered again.
-pub const MAX_ONCE_ENTRIES: usize = 1 << 17;
+pub const MAX_DEDUP_ENTRIES: usize = 1 << 17;
 /// Bytes of answers to requests with a key that a server remembers. A guess. The oldest are forgotten, and a repeated
 /// request with one of them is made again.
-pub const MAX_ONCE_ANSWERS: usize = 16 << 20;
+pub const MAX_DEDUP_RESPONSE_BYTES: usize = 16 << 20;
 /// Bytes of pending requests with a key whose clients have gone. A guess. Beyond that, the oldest end, and a repeated one is
 /// made again.
-pub const MAX_REQUESTS_LEFT: u64 = 16 << 20;
+pub const MAX_ORPHANED_REQUEST_BYTES: u64 = 16 << 20;
 /// The maximum size of an attachment in bytes.
-pub const MAX_FILE: usize = 16 << 20;
+pub const MAX_ATTACHMENT_BYTES: usize = 16 << 20;
 /// The bytes that the incomplete uploads of one server may have in the database, unless `--files` is less. Beyond that, uploads
 /// fail with `too-many`. A guess: sixteen of the largest files.
-pub const MAX_INCOMPLETE_UPLOADS: usize = 256 << 20;
+pub const MAX_INCOMPLETE_UPLOAD_BYTES: usize = 256 << 20;
 /// How far ahead a message may be scheduled. A guess: a year; over it: `bad-argument`.
 pub const MAX_SCHEDULE_AHEAD: Duration = Duration::from_secs(366 * 86_400);
 /// Bytes of the key of a schedule; over it: `bad-argument`. The length of ntfy's sequence ids.
-pub const MAX_SCHEDULE_KEY: usize = 64;
+pub const MAX_SCHEDULE_KEY_BYTES: usize = 64;
 /// Bytes of all schedules of the hub, where each counts about 450 more; over it: `too-many`. A guess: 130,000 short ones.
 pub const MAX_SCHEDULED_BYTES: usize = 64 << 20;
 /// Bytes of the schedules of one account or anonymous address; over it: `too-many`. A guess: an eighth of all.
-pub const MAX_SCHEDULED_PER_TENANT: usize = 8 << 20;
+pub const MAX_SCHEDULED_BYTES_PER_TENANT: usize = 8 << 20;
 /// Bytes of each kind of stored MQTT state, or an eighth of the memory limit if that is less; over it: `too-many`. A guess:
 /// every server caches the retained messages and the subscriptions.
 pub const MAX_MQTT_BYTES: usize = 256 << 20;
@@ -141,11 +141,11 @@ pub const MAX_SESSION_MESSAGES: usize = 10_000;
 /// dropped. Measured: with 10, members that keep reconnecting caused losses beside a healthy one.
 pub const MAX_SHARED_ATTEMPTS: u8 = 100;
 /// Seconds for which an MQTT session outlives its connection, at the most. As long as a group is remembered.
-pub const MAX_SESSION_EXPIRY_S: u32 = QUEUE_LIVES.as_secs() as u32;
+pub const MAX_SESSION_EXPIRY_S: u32 = CONSUMER_GROUP_TTL.as_secs() as u32;
 /// Bytes queued to another server, not counting the snapshot at the start. A guess at what a burst leaves within a
 /// second on a fast network (twice the longest frame of a client, if that is more). Over it: the link is closed and
 /// opened again, and lost messages show as gaps in `seq`.
-pub const MAX_LINK_QUEUE: usize = 64 << 20;
+pub const MAX_LINK_QUEUE_BYTES: usize = 64 << 20;
 
 /// The limits that an operator can set. Clients get them in the reply to `hello`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 //! An id holds a reading of a hybrid logical clock, in milliseconds and a count, and the number of the server that accepted the
 //! message. That clock never goes back and follows the fastest server, so use a message's timestamp for its age.
 
-use crate::refusal::Refusal;
+use crate::refusal::ProtocolError;
 use serde::{de, Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::str::FromStr;
@@ -16,14 +16,14 @@ pub const LENGTH: usize = 12;
 const TIME_LENGTH: usize = 7;
 const MAX_MS: u64 = 62u64.pow(TIME_LENGTH as u32);
 /// Bits for the count within a millisecond. When they are used up, the next millisecond begins early.
-const COUNT_BITS: u32 = 13;
+const COUNTER_BITS: u32 = 13;
 
 /// The id of a message: 12 letters and digits. Ids sort by time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(with = "String"))]
 pub struct MessageId {
     /// The time and the count. On one server, this alone identifies a message, and it only grows.
-    pub place: u64,
+    pub hlc: u64,
     /// The number of the server.
     pub server: u16,
 }
@@ -34,57 +34,57 @@ impl MessageId {
 
     /// Returns the id of the durable message at a position.
     pub const fn durable(position: u64) -> MessageId {
-        MessageId { place: position, server: MessageId::DURABLE }
+        MessageId { hlc: position, server: MessageId::DURABLE }
     }
 
     /// Returns the position of a durable message, or `None` for another one. Positions ascend in commit order, over all channels.
     #[inline]
     pub fn position(self) -> Option<u64> {
-        (self.server == MessageId::DURABLE).then_some(self.place)
+        (self.server == MessageId::DURABLE).then_some(self.hlc)
     }
 
     /// The first place of a millisecond since 1970.
-    pub const fn place_at(unix_ms: i64) -> u64 {
+    pub const fn hlc_at(unix_ms: i64) -> u64 {
         let ms = if unix_ms < 0 { 0 } else { unix_ms as u64 };
-        (if ms < MAX_MS { ms } else { MAX_MS - 1 }) << COUNT_BITS
+        (if ms < MAX_MS { ms } else { MAX_MS - 1 }) << COUNTER_BITS
     }
 
     /// The last id before a time, in milliseconds since 1970.
     pub const fn before(unix_ms: i64) -> MessageId {
-        MessageId { place: MessageId::place_at(unix_ms).saturating_sub(1), server: u16::MAX }
+        MessageId { hlc: MessageId::hlc_at(unix_ms).saturating_sub(1), server: u16::MAX }
     }
 
     /// The milliseconds since 1970. Under heavy load, they may be a little later than the message's own time.
     pub const fn unix_ms(self) -> i64 {
-        (self.place >> COUNT_BITS) as i64
+        (self.hlc >> COUNTER_BITS) as i64
     }
 
     /// The id of the n-th message after this one in the same run.
     #[inline]
     pub const fn after(self, n: usize) -> MessageId {
-        MessageId { place: self.place + n as u64, server: self.server }
+        MessageId { hlc: self.hlc + n as u64, server: self.server }
     }
 
     /// The text.
     #[inline]
     pub fn to_text(self) -> [u8; LENGTH] {
-        let count = self.place & ((1 << COUNT_BITS) - 1);
+        let counter = self.hlc & ((1 << COUNTER_BITS) - 1);
         // The first character of the second part is the seventh of the time.
-        let (ms, rest) = (self.place >> COUNT_BITS, count << 16 | u64::from(self.server));
+        let (ms, rest) = (self.hlc >> COUNTER_BITS, counter << 16 | u64::from(self.server));
         let (high, low) = (ms / 62, ms % 62 * 62u64.pow(5) + rest);
-        let pairs = [high / PAIRS.pow(2), high / PAIRS, high, low / PAIRS.pow(2), low / PAIRS, low];
+        let pairs = [high / PAIR_COUNT.pow(2), high / PAIR_COUNT, high, low / PAIR_COUNT.pow(2), low / PAIR_COUNT, low];
         let mut text = [0; LENGTH];
-        for (place, pair) in text.chunks_exact_mut(2).zip(pairs) {
-            place.copy_from_slice(&PAIR[(pair % PAIRS) as usize]);
+        for (chunk, pair) in text.chunks_exact_mut(2).zip(pairs) {
+            chunk.copy_from_slice(&DIGIT_PAIRS[(pair % PAIR_COUNT) as usize]);
         }
         text
     }
 }
 
 /// Two digits at a time: ids are written for every message.
-const PAIRS: u64 = 62 * 62;
-static PAIR: [[u8; 2]; PAIRS as usize] = {
-    let mut pairs = [[0; 2]; PAIRS as usize];
+const PAIR_COUNT: u64 = 62 * 62;
+static DIGIT_PAIRS: [[u8; 2]; PAIR_COUNT as usize] = {
+    let mut pairs = [[0; 2]; PAIR_COUNT as usize];
     let mut n = 0;
     while n < pairs.len() {
         pairs[n] = [DIGITS[n / 62], DIGITS[n % 62]];
@@ -93,9 +93,9 @@ static PAIR: [[u8; 2]; PAIRS as usize] = {
     pairs
 };
 
-fn read(digits: &[u8]) -> Option<u64> {
+fn decode_base62(digits: &[u8]) -> Option<u64> {
     digits.iter().try_fold(0u64, |number, digit| {
-        let value = DIGITS.iter().position(|known| known == digit)?;
+        let value = DIGITS.iter().position(|candidate| candidate == digit)?;
         Some(number * 62 + value as u64)
     })
 }
@@ -107,18 +107,18 @@ impl fmt::Display for MessageId {
 }
 
 impl FromStr for MessageId {
-    type Err = Refusal;
+    type Err = ProtocolError;
 
-    fn from_str(text: &str) -> Result<Self, Refusal> {
+    fn from_str(text: &str) -> Result<Self, ProtocolError> {
         let parse = || {
             let (time, rest) = text.as_bytes().split_at_checked(TIME_LENGTH)?;
-            let (ms, rest) = (read(time)?, (rest.len() == LENGTH - TIME_LENGTH).then(|| read(rest))??);
-            let count = rest >> 16;
-            (count < 1 << COUNT_BITS)
-                .then_some(MessageId { place: ms << COUNT_BITS | count, server: rest as u16 })
+            let (ms, rest) = (decode_base62(time)?, (rest.len() == LENGTH - TIME_LENGTH).then(|| decode_base62(rest))??);
+            let counter = rest >> 16;
+            (counter < 1 << COUNTER_BITS)
+                .then_some(MessageId { hlc: ms << COUNTER_BITS | counter, server: rest as u16 })
         };
         parse().ok_or_else(|| {
-            Refusal::bad_argument(format!("{} is not the id of a message", crate::names::quote(text)))
+            ProtocolError::bad_argument(format!("{} is not the id of a message", crate::names::quote(text)))
         })
     }
 }
@@ -133,7 +133,7 @@ impl<'de> Deserialize<'de> for MessageId {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         String::deserialize(deserializer)?
             .parse()
-            .map_err(|refusal: Refusal| de::Error::custom(refusal.message))
+            .map_err(|error: ProtocolError| de::Error::custom(error.message))
     }
 }
 
@@ -143,26 +143,26 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn an_id_holds_its_time() {
-        let id = MessageId { place: MessageId::place_at(1_797_532_800_000) + 1, server: 7 };
+    fn id_encodes_timestamp() {
+        let id = MessageId { hlc: MessageId::hlc_at(1_797_532_800_000) + 1, server: 7 };
         assert_eq!((id.to_string().as_str(), id.unix_ms()), ("Ve5QRQ800H39", 1_797_532_800_000));
-        assert_eq!(MessageId::place_at(-1), 0);
+        assert_eq!(MessageId::hlc_at(-1), 0);
     }
 
     #[test]
-    fn other_texts_are_refused() {
+    fn malformed_ids_are_rejected() {
         for text in ["", "Ve5QRQ8017l", "Ve5QRQ800H39x", "Ve5QRQ8017l-", "Ve5QRQ8zzzzz", "Ve5QRQ80ü7l"] {
             assert!(text.parse::<MessageId>().is_err(), "{text}");
         }
     }
 
     fn any_id() -> impl Strategy<Value = MessageId> {
-        (0..MAX_MS << COUNT_BITS, any::<u16>()).prop_map(|(place, server)| MessageId { place, server })
+        (0..MAX_MS << COUNTER_BITS, any::<u16>()).prop_map(|(hlc, server)| MessageId { hlc, server })
     }
 
     proptest! {
         #[test]
-        fn ids_survive_the_way_to_text_and_sort_alike(a in any_id(), b in any_id()) {
+        fn text_form_round_trips_and_preserves_order(a in any_id(), b in any_id()) {
             prop_assert_eq!(a.to_string().parse::<MessageId>().ok(), Some(a));
             prop_assert_eq!(a.cmp(&b), a.to_string().cmp(&b.to_string()));
         }

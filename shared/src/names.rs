@@ -6,14 +6,14 @@
 pub mod token;
 
 use crate::limits::{MAX_CHANNEL_BYTES, MAX_CHANNEL_TOKENS, MAX_ENCODED_CHANNEL_BYTES, MAX_NAME_BYTES};
-use crate::refusal::{Code, Refusal};
+use crate::refusal::{Code, ProtocolError};
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 use unicode_normalization::UnicodeNormalization;
 
 /// The first tokens of the hub's own channels.
-pub const OWN_PREFIXES: [&str; 3] = ["$sys", "$inbox", "$dead"];
+pub const SYSTEM_PREFIXES: [&str; 3] = ["$sys", "$inbox", "$dead"];
 
 macro_rules! name_type {
     ($(#[$meta:meta])* $name:ident) => {
@@ -63,7 +63,7 @@ name_type! {
 
 impl ClientName {
     /// Checks a name against the grammar.
-    pub fn parse(text: &str) -> Result<Self, Refusal> {
+    pub fn parse(text: &str) -> Result<Self, ProtocolError> {
         check_client_name(text)?;
         Ok(ClientName(text.into()))
     }
@@ -71,7 +71,7 @@ impl ClientName {
     /// The case-folded name, which is the key in tables. Most names are lower case already and are not copied.
     pub fn folded(&self) -> Arc<str> {
         if self.0.bytes().any(|b| b.is_ascii_uppercase()) {
-            fold(&self.0).into()
+            fold_case(&self.0).into()
         } else {
             self.0.clone()
         }
@@ -79,53 +79,53 @@ impl ClientName {
 }
 
 /// A case-folded client name. The grammar is ASCII, so ASCII folding is exact.
-pub fn fold(name: &str) -> Box<str> {
+pub fn fold_case(name: &str) -> Box<str> {
     name.to_ascii_lowercase().into_boxed_str()
 }
 
 /// Checks the name of a client or group without allocating, for names that are only passed on.
-pub fn client_str(text: &str) -> Result<&str, Refusal> {
+pub fn validate_client_name(text: &str) -> Result<&str, ProtocolError> {
     check_client_name(text).map(|()| text)
 }
 
-fn check_client_name(text: &str) -> Result<(), Refusal> {
+fn check_client_name(text: &str) -> Result<(), ProtocolError> {
     const RULE: &str =
         "a name is 1 to 32 of A-Z a-z 0-9 _ - . [ ] { } ^ | and starts with a letter, a digit or _";
     let bytes = text.as_bytes();
-    let body = |b: &u8| b.is_ascii_alphanumeric() || b"_-.[]{}^|".contains(b);
-    let good = bytes.len() <= MAX_NAME_BYTES
+    let is_allowed = |b: &u8| b.is_ascii_alphanumeric() || b"_-.[]{}^|".contains(b);
+    let is_valid = bytes.len() <= MAX_NAME_BYTES
         && bytes.first().is_some_and(|b| b.is_ascii_alphanumeric() || *b == b'_')
-        && bytes.iter().all(body);
-    if good {
+        && bytes.iter().all(is_allowed);
+    if is_valid {
         Ok(())
     } else {
-        Err(Refusal::new(Code::BadName, format!("{}: {RULE}", quote(text))))
+        Err(ProtocolError::new(Code::BadName, format!("{}: {RULE}", quote(text))))
     }
 }
 
 /// The word that was probably meant, if one is close enough. Ignores case, and treats `_` as `-`.
-pub fn nearest<'a>(wrong: &str, words: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub fn closest_match<'a>(input: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     /// A longer word is no typo, and comparing it would cost too much.
-    const LONGEST: usize = 40;
-    if wrong.len() > LONGEST {
+    const MAX_INPUT_LEN: usize = 40;
+    if input.len() > MAX_INPUT_LEN {
         return None;
     }
     // A guess: one typo per three letters.
-    let near = 1.max(wrong.chars().count().min(12) / 3);
-    let folded = |word: &str| word.to_ascii_lowercase().replace('_', "-");
-    let wrong = folded(wrong);
-    let distances = words.into_iter().map(|word| (strsim::osa_distance(&wrong, &folded(word)), word));
-    let nearest = distances.filter(|(distance, _)| *distance <= near).min_by_key(|(distance, _)| *distance);
-    nearest.map(|(_, word)| word)
+    let max_distance = 1.max(input.chars().count().min(12) / 3);
+    let normalize = |word: &str| word.to_ascii_lowercase().replace('_', "-");
+    let input = normalize(input);
+    let distances = candidates.into_iter().map(|word| (strsim::osa_distance(&input, &normalize(word)), word));
+    let closest = distances.filter(|(distance, _)| *distance <= max_distance).min_by_key(|(distance, _)| *distance);
+    closest.map(|(_, word)| word)
 }
 
 /// Quotes a text for an error message: escaped, and cut if it is long.
 pub fn quote(text: &str) -> String {
-    const SHOWN: usize = 40;
-    let mut out = String::with_capacity(text.len().min(SHOWN) + 3);
+    const MAX_CHARS: usize = 40;
+    let mut out = String::with_capacity(text.len().min(MAX_CHARS) + 3);
     out.push('"');
-    for (shown, ch) in text.chars().enumerate() {
-        if shown == SHOWN {
+    for (index, ch) in text.chars().enumerate() {
+        if index == MAX_CHARS {
             out.push('…');
             break;
         }
@@ -141,69 +141,69 @@ pub fn quote(text: &str) -> String {
 
 impl ChannelName {
     /// Checks a literal channel name, without IRC's leading `#`.
-    pub fn parse(text: &str) -> Result<Self, Refusal> {
-        channel_str(text).map(|s| ChannelName(s.into()))
+    pub fn parse(text: &str) -> Result<Self, ProtocolError> {
+        validate_channel_name(text).map(|s| ChannelName(s.into()))
     }
 }
 
 /// Whether a channel belongs to the hub: `$sys…`, `$inbox…`, `$dead…`.
-pub fn is_hubs_own(channel: &str) -> bool {
+pub fn is_system_channel(channel: &str) -> bool {
     channel.starts_with('$')
 }
 
 /// Whether a channel is where the libraries of NATS expect replies. Each reply has another one, so they are not counted.
-fn is_for_replies(channel: &str) -> bool {
+fn is_nats_inbox(channel: &str) -> bool {
     channel.starts_with("_INBOX.")
 }
 
 /// Whether a channel is in some client's inbox.
 pub fn is_inbox(channel: &str) -> bool {
-    channel.starts_with("$inbox.") || is_for_replies(channel)
+    channel.starts_with("$inbox.") || is_nats_inbox(channel)
 }
 
 /// Whether a channel has the messages that a group could not do.
-pub fn is_dead(channel: &str) -> bool {
+pub fn is_dead_letter_channel(channel: &str) -> bool {
     channel.starts_with("$dead.")
 }
 
 /// Checks a literal channel name without allocating, for the hot path.
-pub fn channel_str(text: &str) -> Result<&str, Refusal> {
+pub fn validate_channel_name(text: &str) -> Result<&str, ProtocolError> {
     let name = text.strip_prefix('#').unwrap_or(text);
-    check_tokens(name, false).map_err(|why| bad_channel(text, why))?;
+    check_tokens(name, false).map_err(|reason| bad_channel(text, reason))?;
     Ok(name)
 }
 
 impl Pattern {
     /// Checks a pattern, without IRC's leading `#`.
-    pub fn parse(text: &str) -> Result<Self, Refusal> {
+    pub fn parse(text: &str) -> Result<Self, ProtocolError> {
         let name = text.strip_prefix('#').unwrap_or(text);
-        check_tokens(name, true).map_err(|why| bad_channel(text, why))?;
+        check_tokens(name, true).map_err(|reason| bad_channel(text, reason))?;
         Ok(Pattern(name.into()))
     }
 
     /// Whether any token is a wildcard.
-    pub fn is_wild(&self) -> bool {
+    pub fn has_wildcards(&self) -> bool {
         self.0.split('.').any(is_wildcard)
     }
 
     /// The pattern as a channel name; `None` if it has wildcards.
     pub fn to_channel(&self) -> Option<ChannelName> {
-        (!self.is_wild()).then(|| ChannelName(self.0.clone()))
+        (!self.has_wildcards()).then(|| ChannelName(self.0.clone()))
     }
 
     /// Whether the pattern covers a channel. A leading wildcard does not cover the hub's own channels (`$…`): they
     /// must be named.
     pub fn matches(&self, channel: &str) -> bool {
-        if is_hubs_own(channel) && !is_hubs_own(&self.0) {
+        if is_system_channel(channel) && !is_system_channel(&self.0) {
             return false;
         }
         let mut tokens = channel.split('.');
-        for want in self.0.split('.') {
-            match (want, tokens.next()) {
+        for expected in self.0.split('.') {
+            match (expected, tokens.next()) {
                 (">", Some(_)) => return true,
                 (_, None) => return false,
                 ("*", Some(_)) => {}
-                (want, Some(token)) if want == token => {}
+                (expected, Some(token)) if expected == token => {}
                 _ => return false,
             }
         }
@@ -215,7 +215,7 @@ impl Pattern {
 /// `Some(false)` if some channel is covered by both, and `None` if there is none.
 pub fn overlap(first: &str, second: &str) -> Option<bool> {
     // A leading wildcard does not cover the hub's own channels.
-    if is_hubs_own(first) != is_hubs_own(second) {
+    if is_system_channel(first) != is_system_channel(second) {
         return None;
     }
     let (mut a, mut b) = (first.split('.'), second.split('.'));
@@ -233,24 +233,24 @@ pub fn overlap(first: &str, second: &str) -> Option<bool> {
     }
 }
 
-fn bad_channel(text: &str, why: Cow<'static, str>) -> Refusal {
-    let why = if text == "#" { "that is how MQTT writes it; # is > here".into() } else { why };
-    Refusal::new(Code::BadChannel, format!("{}: {why}", quote(text)))
+fn bad_channel(text: &str, reason: Cow<'static, str>) -> ProtocolError {
+    let reason = if text == "#" { "that is how MQTT writes it; # is > here".into() } else { reason };
+    ProtocolError::new(Code::BadChannel, format!("{}: {reason}", quote(text)))
 }
 
 /// Classes of bytes in a channel name, so that checking an ASCII name costs one table look-up per byte.
 const PLAIN: u8 = 1;
 const DOT: u8 = 2;
-const WILD: u8 = 3;
-/// Valid only in some contexts, which [`check_spelling`] examines.
+const WILDCARD: u8 = 3;
+/// Valid only in some contexts, which [`check_canonical`] examines.
 const CONTEXTUAL: u8 = 4;
-const CLASS: [u8; 256] = {
+const BYTE_CLASSES: [u8; 256] = {
     let mut table = [0u8; 256];
     let mut byte = 0;
     while byte < 256 {
         table[byte] = match byte as u8 {
             b'.' => DOT,
-            b'*' | b'>' => WILD,
+            b'*' | b'>' => WILDCARD,
             b' ' | b'%' | 0x80.. => CONTEXTUAL,
             b'$' => PLAIN,
             other if token::is_plain(other) => PLAIN,
@@ -263,32 +263,32 @@ const CLASS: [u8; 256] = {
 
 const BAD_LENGTH: &str = "a channel name has 1 to 1024 bytes";
 
-fn check_tokens(name: &str, wild_allowed: bool) -> Result<(), Cow<'static, str>> {
+fn check_tokens(name: &str, allow_wildcards: bool) -> Result<(), Cow<'static, str>> {
     let bytes = name.as_bytes();
     if bytes.is_empty() || bytes.len() > MAX_ENCODED_CHANNEL_BYTES {
         return Err(BAD_LENGTH.into());
     }
-    let (mut tokens, mut length, mut wild_token, mut is_plain) = (1, 0, false, true);
+    let (mut tokens, mut length, mut is_wildcard_token, mut is_plain) = (1, 0, false, true);
     for (at, &byte) in bytes.iter().enumerate() {
-        match CLASS[byte as usize] {
-            PLAIN if !wild_token => length += 1,
-            CONTEXTUAL if !wild_token => (length, is_plain) = (length + 1, false),
+        match BYTE_CLASSES[byte as usize] {
+            PLAIN if !is_wildcard_token => length += 1,
+            CONTEXTUAL if !is_wildcard_token => (length, is_plain) = (length + 1, false),
             DOT => {
                 if length == 0 {
                     return Err("a token between dots must not be empty".into());
                 }
-                (tokens, length, wild_token) = (tokens + 1, 0, false);
+                (tokens, length, is_wildcard_token) = (tokens + 1, 0, false);
             }
-            WILD if !wild_allowed => {
+            WILDCARD if !allow_wildcards => {
                 return Err("only a subscription may have wildcards; name one channel here".into());
             }
-            WILD if length == 0 => {
+            WILDCARD if length == 0 => {
                 if byte == b'>' && at + 1 != bytes.len() {
                     return Err("> is allowed only at the end".into());
                 }
-                (length, wild_token) = (1, true);
+                (length, is_wildcard_token) = (1, true);
             }
-            PLAIN | CONTEXTUAL | WILD => return Err("* and > are wildcards only as whole tokens".into()),
+            PLAIN | CONTEXTUAL | WILDCARD => return Err("* and > are wildcards only as whole tokens".into()),
             _ if name.ends_with("/#") => return Err("that is how MQTT writes it; a/+/# is a.*.> here".into()),
             _ => return Err(format!("write {:?} as %{byte:02X} in a channel name", char::from(byte)).into()),
         }
@@ -302,33 +302,33 @@ fn check_tokens(name: &str, wild_allowed: bool) -> Result<(), Cow<'static, str>>
     if name == "$" {
         return Err("a leading $ marks the hub's own channels, such as $sys".into());
     }
-    let decoded_bytes = if is_plain { bytes.len() } else { check_spelling(name)? };
-    if decoded_bytes > MAX_CHANNEL_BYTES {
+    let decoded_len = if is_plain { bytes.len() } else { check_canonical(name)? };
+    if decoded_len > MAX_CHANNEL_BYTES {
         return Err(BAD_LENGTH.into());
     }
     Ok(())
 }
 
 /// Checks that every token has its canonical spelling. Returns the length of the name, with an escape as one byte.
-fn check_spelling(name: &str) -> Result<usize, Cow<'static, str>> {
-    let (mut bytes, mut canonical) = (0, String::new());
-    for (index, written) in name.split('.').enumerate() {
+fn check_canonical(name: &str) -> Result<usize, Cow<'static, str>> {
+    let (mut decoded_len, mut canonical) = (0, String::new());
+    for (index, raw) in name.split('.').enumerate() {
         let text =
-            token::decode(written).ok_or("the percent-encoded bytes in a channel name must be UTF-8")?;
-        bytes += text.len() + usize::from(index > 0);
-        if is_wildcard(written) {
+            token::decode(raw).ok_or("the percent-encoded bytes in a channel name must be UTF-8")?;
+        decoded_len += text.len() + usize::from(index > 0);
+        if is_wildcard(raw) {
             continue;
         }
 
-        let escapes_dollar = index == 0 && !is_hubs_own(name);
-        if escapes_dollar && OWN_PREFIXES.contains(&&*text) {
+        let escapes_dollar = index == 0 && !is_system_channel(name);
+        if escapes_dollar && SYSTEM_PREFIXES.contains(&&*text) {
             return Err(format!("write {text} without an escape").into());
         }
         canonical.clear();
         token::encode(&text, escapes_dollar, &mut canonical);
-        if canonical != written {
-            let composed: String = written.nfc().collect();
-            if composed != written {
+        if canonical != raw {
+            let composed: String = raw.nfc().collect();
+            if composed != raw {
                 return Err("a channel name must be in Unicode Normalization Form C (NFC)".into());
             }
             return Err(
@@ -336,7 +336,7 @@ fn check_spelling(name: &str) -> Result<usize, Cow<'static, str>> {
             );
         }
     }
-    Ok(bytes)
+    Ok(decoded_len)
 }
 
 fn is_wildcard(token: &str) -> bool {
@@ -347,7 +347,7 @@ fn is_wildcard(token: &str) -> bool {
 ///
 /// Earlier versions percent-encoded spaces and all characters beyond ASCII in the names of MQTT and NATS, as in `b%C3%BCro`.
 /// In other names `%` had no meaning, so `%41` does not become `A`.
-pub fn respell(old: &str) -> Cow<'_, str> {
+pub fn migrate_spelling(old: &str) -> Cow<'_, str> {
     let name = old.strip_prefix('#').unwrap_or(old);
     if !name.contains('%') || check_tokens(name, true).is_ok() {
         return Cow::Borrowed(old);
@@ -360,13 +360,13 @@ pub fn respell(old: &str) -> Cow<'_, str> {
             .collect()
     };
     let mut new = old[..old.len() - name.len()].to_owned();
-    for (index, written) in name.split('.').enumerate() {
-        if written == token::EMPTY || !written.contains('%') {
-            new.push_str(written);
+    for (index, raw) in name.split('.').enumerate() {
+        if raw == token::EMPTY || !raw.contains('%') {
+            new.push_str(raw);
         } else {
-            let is_own = |text: &str| index == 0 && OWN_PREFIXES.contains(&text);
-            let text = token::decode(written).filter(|text| old_spelling(text) == written && !is_own(text));
-            token::encode(text.as_deref().unwrap_or(written), index == 0 && !is_hubs_own(name), &mut new);
+            let is_system = |text: &str| index == 0 && SYSTEM_PREFIXES.contains(&text);
+            let text = token::decode(raw).filter(|text| old_spelling(text) == raw && !is_system(text));
+            token::encode(text.as_deref().unwrap_or(raw), index == 0 && !is_system_channel(name), &mut new);
         }
         new.push('.');
     }
@@ -377,34 +377,34 @@ pub fn respell(old: &str) -> Cow<'_, str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_nearest_word() {
-        let meant = |wrong: &str| nearest(wrong, ["max-queue", "max-line", "name"]);
-        assert_eq!(meant("max_queue"), Some("max-queue"));
-        assert_eq!(meant("Max-qeue"), Some("max-queue"));
-        assert_eq!(meant("nmae"), Some("name"));
-        assert_eq!((meant("cluster"), meant(&"name".repeat(100))), (None, None));
-    }
     use proptest::prelude::*;
 
     #[test]
-    fn client_names_follow_the_grammar() {
-        for good in ["a", "bob", "_x", "9", "a.b-c[d]{e}^f|g", &"n".repeat(32)] {
-            assert_eq!(ClientName::parse(good).map(|n| n.to_string()), Ok(good.to_string()));
+    fn closest_match_tolerates_typos() {
+        let suggest = |input: &str| closest_match(input, ["max-queue", "max-line", "name"]);
+        assert_eq!(suggest("max_queue"), Some("max-queue"));
+        assert_eq!(suggest("Max-qeue"), Some("max-queue"));
+        assert_eq!(suggest("nmae"), Some("name"));
+        assert_eq!((suggest("cluster"), suggest(&"name".repeat(100))), (None, None));
+    }
+
+    #[test]
+    fn client_name_grammar() {
+        for valid in ["a", "bob", "_x", "9", "a.b-c[d]{e}^f|g", &"n".repeat(32)] {
+            assert_eq!(ClientName::parse(valid).map(|n| n.to_string()), Ok(valid.to_string()));
         }
-        for bad in ["", "-a", ".a", "a b", "bob\u{7}", "bøb", &"n".repeat(33), "a@b", "a*"] {
-            let refusal = ClientName::parse(bad).expect_err(bad);
-            assert_eq!(refusal.code, Code::BadName);
-            assert!(refusal.message.contains("1 to 32"), "{refusal}");
+        for invalid in ["", "-a", ".a", "a b", "bob\u{7}", "bøb", &"n".repeat(33), "a@b", "a*"] {
+            let error = ClientName::parse(invalid).expect_err(invalid);
+            assert_eq!(error.code, Code::BadName);
+            assert!(error.message.contains("1 to 32"), "{error}");
         }
     }
 
     #[test]
-    fn channels_follow_the_grammar() {
+    fn channel_name_grammar() {
         let (long, deep) = ("ü".repeat(512), vec!["t"; 32].join("."));
         let dotted = "a%2E".repeat(512);
-        for good in [
+        for valid in [
             "ops",
             "#ops",
             "A_-+=@:/~.9",
@@ -416,19 +416,19 @@ mod tests {
             &deep,
             &dotted,
         ] {
-            assert!(channel_str(good).is_ok(), "{good}");
+            assert!(validate_channel_name(valid).is_ok(), "{valid}");
         }
-        assert_eq!(channel_str("#ops"), Ok("ops"));
+        assert_eq!(validate_channel_name("#ops"), Ok("ops"));
         let (long, deep) = (long + "a", deep + ".t");
-        for bad in
+        for invalid in
             ["", "#", ".", "a.", ".a", "a..b", "a,b", "a\"b", "a*", "*", ">", "a.>", "$", "##a", &long, &deep]
         {
-            assert_eq!(channel_str(bad).expect_err(bad).code, Code::BadChannel);
+            assert_eq!(validate_channel_name(invalid).expect_err(invalid).code, Code::BadChannel);
         }
     }
 
     #[test]
-    fn a_second_spelling_is_refused_with_the_right_one() {
+    fn non_canonical_name_is_rejected_with_hint() {
         for (name, hint) in [
             ("b%C3%BCro", "\"büro\""),
             ("%6Fps", "\"ops\""),
@@ -442,13 +442,13 @@ mod tests {
             ("bu\u{308}ro", "NFC"),
             ("%FF", "UTF-8"),
         ] {
-            let refusal = channel_str(name).expect_err(name);
-            assert!(refusal.message.contains(hint), "{refusal}");
+            let error = validate_channel_name(name).expect_err(name);
+            assert!(error.message.contains(hint), "{error}");
         }
     }
 
     #[test]
-    fn stored_names_are_respelled() {
+    fn stored_names_are_migrated() {
         for (old, new) in [
             ("b%C3%BCro.>", "büro.>"),
             ("%24SYS.living%20room.%.v1%2E2", "%24SYS.living room.%.v1%2E2"),
@@ -457,17 +457,17 @@ mod tests {
             ("%41.%c3%bc.%FF", "%2541.%25c3%25bc.%25FF"),
             ("%24sys.x", "%2524sys.x"),
         ] {
-            assert_eq!(respell(old), new);
+            assert_eq!(migrate_spelling(old), new);
         }
     }
 
     #[test]
-    fn patterns_follow_the_grammar() {
-        for good in ["*", ">", "a.*", "a.>", "*.b.>", "$sys.>", "#a.*"] {
-            assert!(Pattern::parse(good).is_ok_and(|p| p.is_wild()), "{good}");
+    fn pattern_grammar() {
+        for valid in ["*", ">", "a.*", "a.>", "*.b.>", "$sys.>", "#a.*"] {
+            assert!(Pattern::parse(valid).is_ok_and(|p| p.has_wildcards()), "{valid}");
         }
-        for bad in ["a*", "*a", ">.a", "a.>b", "**", "a.>.b", "*>"] {
-            assert_eq!(Pattern::parse(bad).expect_err(bad).code, Code::BadChannel);
+        for invalid in ["a*", "*a", ">.a", "a.>b", "**", "a.>.b", "*>"] {
+            assert_eq!(Pattern::parse(invalid).expect_err(invalid).code, Code::BadChannel);
         }
     }
 
@@ -483,7 +483,7 @@ mod tests {
     proptest! {
         /// Against all channels of up to three tokens.
         #[test]
-        fn patterns_overlap_where_a_channel_is_in_both(
+        fn overlap_agrees_with_brute_force(
             a in "[ab*](\\.[ab*]){0,2}(\\.>)?|>", b in "[ab*](\\.[ab*]){0,2}(\\.>)?|>"
         ) {
             let channels: Vec<String> = (0..4_usize.pow(5))
@@ -496,27 +496,27 @@ mod tests {
                 channels.iter().filter(|channel| pattern.matches(channel)).collect()
             };
             let (in_a, in_b) = (covered(&a), covered(&b));
-            let wanted = if in_b.is_subset(&in_a) { Some(true) } else { (!in_a.is_disjoint(&in_b)).then_some(false) };
-            prop_assert_eq!(overlap(&a, &b), wanted);
+            let expected = if in_b.is_subset(&in_a) { Some(true) } else { (!in_a.is_disjoint(&in_b)).then_some(false) };
+            prop_assert_eq!(overlap(&a, &b), expected);
         }
 
         #[test]
-        fn every_stored_name_becomes_valid(old in "([a4%]|%2[045Ee]|%C3|%BC|%CC%88|%24sys){1,6}(\\.[a%]){0,2}") {
-            let new = respell(&old);
-            prop_assert!(channel_str(&new).is_ok() && !is_hubs_own(&new), "{new}");
+        fn migrated_names_are_valid(old in "([a4%]|%2[045Ee]|%C3|%BC|%CC%88|%24sys){1,6}(\\.[a%]){0,2}") {
+            let new = migrate_spelling(&old);
+            prop_assert!(validate_channel_name(&new).is_ok() && !is_system_channel(&new), "{new}");
         }
 
         #[test]
-        fn no_text_panics_and_what_is_accepted_is_plain(text in "\\PC{0,40}|[a-c$.*>#]{0,12}") {
+        fn accepted_names_need_no_escaping(text in "\\PC{0,40}|[a-c$.*>#]{0,12}") {
             if let Ok(name) = ClientName::parse(&text) {
                 prop_assert!(name.as_str().bytes().all(|b| b.is_ascii_graphic() && b != b'"' && b != b'\\'));
             }
             if let Ok(name) = ChannelName::parse(&text) {
                 prop_assert!(!name.as_str().contains(['"', '\\']));
-                prop_assert_eq!(crate::encoding::escape::shown(name.as_str()), name.as_str());
+                prop_assert_eq!(crate::encoding::escape::escape_text(name.as_str()), name.as_str());
                 // A literal name is a pattern that matches only itself.
                 let pattern = Pattern::parse(&text).expect("a channel is a pattern");
-                prop_assert!(!pattern.is_wild() && pattern.matches(name.as_str()));
+                prop_assert!(!pattern.has_wildcards() && pattern.matches(name.as_str()));
             }
         }
     }

@@ -128,41 +128,41 @@ impl Action {
 
 impl<'a> Notification<'a> {
     /// Reads a message's headers.
-    pub fn read(headers: &'a Headers<'_>) -> Notification<'a> {
-        let mut read = Notification::default();
-        headers.for_each(|name, value| read.set(name, value));
-        read
+    pub fn from_headers(headers: &'a Headers<'_>) -> Notification<'a> {
+        let mut notification = Notification::default();
+        headers.for_each(|name, value| notification.set(name, value));
+        notification
     }
 
     fn set(&mut self, name: &str, value: Cow<'a, str>) {
         match name {
-            "title" => self.title = some(value),
-            "priority" => self.priority = priority(&value),
-            "tags" => self.tags = tags(&value),
+            "title" => self.title = non_blank(value),
+            "priority" => self.priority = parse_priority(&value),
+            "tags" => self.tags = parse_tags(&value),
             "click" => self.click = Some(value).filter(|url| is_url(url)),
             "icon" => self.icon = Some(value).filter(|url| is_url(url)),
-            "actions" if value.len() <= MAX_ACTIONS_BYTES => self.actions = actions(&value),
+            "actions" if value.len() <= MAX_ACTIONS_BYTES => self.actions = parse_actions(&value),
             "content-type" => self.is_markdown = is_markdown(&value),
             "attachment" => self.attachment = serde_json::from_str(&value).ok(),
-            "sequence" => self.sequence = some(value),
+            "sequence" => self.sequence = non_blank(value),
             _ => {}
         }
     }
 }
 
-fn some(value: Cow<'_, str>) -> Option<Cow<'_, str>> {
+fn non_blank(value: Cow<'_, str>) -> Option<Cow<'_, str>> {
     Some(value).filter(|value| !value.trim().is_empty())
 }
 
 /// A priority from 1 to 5, written as a number or as a word. `urgent` is another word for `max`.
-pub fn priority(text: &str) -> Option<u8> {
+pub fn parse_priority(text: &str) -> Option<u8> {
     let text = text.trim();
-    let is = |word: &str| text.eq_ignore_ascii_case(word);
-    let at = PRIORITIES.iter().position(|word| is(word)).or_else(|| is("urgent").then_some(4));
-    at.map(|at| at as u8 + 1).or_else(|| text.parse().ok().filter(|number| (1..=5).contains(number)))
+    let matches_word = |word: &str| text.eq_ignore_ascii_case(word);
+    let index = PRIORITIES.iter().position(|word| matches_word(word)).or_else(|| matches_word("urgent").then_some(4));
+    index.map(|index| index as u8 + 1).or_else(|| text.parse().ok().filter(|number| (1..=5).contains(number)))
 }
 
-fn tags(text: &str) -> Vec<String> {
+fn parse_tags(text: &str) -> Vec<String> {
     text.split(',').take(MAX_TAGS).map(str::trim).filter(|tag| !tag.is_empty()).map(str::to_owned).collect()
 }
 
@@ -183,7 +183,7 @@ pub fn is_markdown(content_type: &str) -> bool {
 }
 
 /// The list without what no client knows, if all its buttons can be shown.
-fn actions(text: &str) -> Option<Box<RawValue>> {
+fn parse_actions(text: &str) -> Option<Box<RawValue>> {
     let list: Vec<Action> = serde_json::from_str(text).ok()?;
     let is_valid = (1..=MAX_ACTIONS).contains(&list.len()) && list.iter().all(Action::is_complete);
     is_valid.then(|| serde_json::value::to_raw_value(&list).ok())?
@@ -195,7 +195,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn every_header_has_its_meaning() {
+    fn parses_all_standard_headers() {
         let actions = json!([{"id": "a", "action": "http", "label": "Close it", "url": "https://door/1", "method": "PUT"}]);
         let attachment =
             json!({"name": "door.jpg", "url": "https://hub/file/1.jpg", "type": "image/jpeg", "size": 7});
@@ -205,25 +205,25 @@ mod tests {
             "content-type": "text/markdown; charset=utf-8", "attachment": attachment.to_string(), "branch": "main",
         });
         let headers = Headers::trusted(Some(headers.to_string()));
-        let read = Notification::read(&headers);
-        assert_eq!(read.title.as_deref(), Some("The \"door\""));
-        assert_eq!((read.priority, read.is_markdown), (Some(4), true));
-        assert_eq!(read.tags, ["warning", "door"]);
-        assert_eq!(read.click.as_deref(), Some("https://door"));
-        assert_eq!(read.icon.as_deref(), Some("https://door/icon.png"));
-        assert_eq!(read.sequence.as_deref(), Some("door-1"));
-        let read_actions = read.actions.expect("one action");
+        let notification = Notification::from_headers(&headers);
+        assert_eq!(notification.title.as_deref(), Some("The \"door\""));
+        assert_eq!((notification.priority, notification.is_markdown), (Some(4), true));
+        assert_eq!(notification.tags, ["warning", "door"]);
+        assert_eq!(notification.click.as_deref(), Some("https://door"));
+        assert_eq!(notification.icon.as_deref(), Some("https://door/icon.png"));
+        assert_eq!(notification.sequence.as_deref(), Some("door-1"));
+        let parsed_actions = notification.actions.expect("one action");
         assert_eq!(
-            read_actions.get(),
+            parsed_actions.get(),
             r#"[{"id":"a","action":"http","label":"Close it","clear":false,"url":"https://door/1","method":"PUT"}]"#
         );
-        let file = read.attachment.expect("an attachment");
+        let file = notification.attachment.expect("an attachment");
         assert_eq!((file.name.as_str(), file.size, file.expires), ("door.jpg", Some(7), None));
         assert_eq!(json!(file), attachment);
     }
 
     #[test]
-    fn an_invalid_value_is_as_if_it_were_absent() {
+    fn invalid_values_are_ignored() {
         let action = |action: &str| json!({"id": "a", "label": "b", "action": action, "url": "https://a"});
         let bad_actions = [
             json!("view, Open door, https://door"),
@@ -235,7 +235,7 @@ mod tests {
         ];
         for actions in bad_actions {
             let headers = Headers::trusted(Some(json!({"actions": actions.to_string()}).to_string()));
-            assert!(Notification::read(&headers).actions.is_none(), "{actions}");
+            assert!(Notification::from_headers(&headers).actions.is_none(), "{actions}");
         }
         for (name, value) in [
             ("title", " "),
@@ -251,17 +251,17 @@ mod tests {
             ("sequence", ""),
         ] {
             let headers = Headers::trusted(Some(json!({ name: value }).to_string()));
-            let read = format!("{:?}", Notification::read(&headers));
-            assert_eq!(read, format!("{:?}", Notification::default()), "{headers:?}");
+            let notification = format!("{:?}", Notification::from_headers(&headers));
+            assert_eq!(notification, format!("{:?}", Notification::default()), "{headers:?}");
         }
-        assert!(Notification::read(&Headers::trusted(Some("[1"))).title.is_none());
+        assert!(Notification::from_headers(&Headers::trusted(Some("[1"))).title.is_none());
     }
 
     #[test]
-    fn a_priority_is_a_number_or_a_word() {
+    fn priority_accepts_numbers_and_names() {
         for (number, word) in (1..).zip(PRIORITIES) {
-            assert_eq!((priority(word), priority(&number.to_string())), (Some(number), Some(number)));
+            assert_eq!((parse_priority(word), parse_priority(&number.to_string())), (Some(number), Some(number)));
         }
-        assert_eq!((priority(" Urgent"), priority("0"), priority("")), (Some(5), None, None));
+        assert_eq!((parse_priority(" Urgent"), parse_priority("0"), parse_priority("")), (Some(5), None, None));
     }
 }

@@ -1,4 +1,4 @@
-//! The closed list of error codes: what each means, and the [`Refusal`] that carries it to a
+//! The closed list of error codes: what each means, and the [`ProtocolError`] that carries it to a
 //! client. Every error that a client sees is one of these.
 
 use serde::{Deserialize, Serialize};
@@ -83,7 +83,7 @@ impl fmt::Display for Code {
 
 /// An error for a client. The message says what would have been right.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refusal {
+pub struct ProtocolError {
     /// One of the closed list.
     pub code: Code,
     /// One sentence for people, without a line break.
@@ -93,41 +93,41 @@ pub struct Refusal {
     pub retry_ms: Option<u64>,
 }
 
-impl Refusal {
+impl ProtocolError {
     /// The reason in a line of text such as `* closing: too-many: this server is full`. A server sends it to clients
     /// that it rejects before it knows what they speak.
-    pub fn of_closing_line(line: &[u8]) -> Option<Refusal> {
+    pub fn from_closing_line(line: &[u8]) -> Option<ProtocolError> {
         let text = std::str::from_utf8(line).ok()?.trim().strip_prefix("* closing: ")?;
         let (name, message) = text.split_once(": ")?;
         let code = Code::ALL.iter().find(|code| code.as_str() == name)?;
-        Some(Refusal::new(*code, message.to_owned()))
+        Some(ProtocolError::new(*code, message.to_owned()))
     }
 
     /// A refusal with a code and a sentence.
     pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Self {
-        Refusal { code, message: message.into(), retry_ms: None }
+        ProtocolError { code, message: message.into(), retry_ms: None }
     }
 
     /// Whether a login might help. Such refusals tell people to log in.
-    pub fn wants_login(&self) -> bool {
+    pub fn requires_login(&self) -> bool {
         self.code == Code::NotAllowed && self.message.contains("log in")
     }
 
     /// The same, with when to try again.
-    pub fn retry_after(self, wait: Duration) -> Self {
-        Refusal { retry_ms: Some((wait.as_millis() as u64).max(1)), ..self }
+    pub fn retry_after(self, delay: Duration) -> Self {
+        ProtocolError { retry_ms: Some((delay.as_millis() as u64).max(1)), ..self }
     }
 
     /// Shorthand for the commonest code.
     pub fn bad_argument(message: impl Into<Cow<'static, str>>) -> Self {
-        Refusal::new(Code::BadArgument, message)
+        ProtocolError::new(Code::BadArgument, message)
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for ProtocolError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.code, self.message)
     }
 }
 
-impl std::error::Error for Refusal {}
+impl std::error::Error for ProtocolError {}

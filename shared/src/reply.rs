@@ -53,13 +53,13 @@ pub enum Reply {
 pub struct Done {
     /// For text clients, such as `created ops`.
     #[serde(skip)]
-    pub said: String,
+    pub summary: String,
 }
 
 /// The description of a command.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct HelpRow {
+pub struct CommandHelp {
     /// The command's name.
     pub name: String,
     /// Its other names.
@@ -77,7 +77,7 @@ pub struct HelpRow {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HelpReply {
     /// The commands.
-    pub commands: Vec<HelpRow>,
+    pub commands: Vec<CommandHelp>,
 }
 
 /// The reply to `hello`.
@@ -312,7 +312,7 @@ pub struct SubscribedReply {
     pub position: Option<MessageId>,
     /// For text clients: `subscribed to` or `unsubscribed from`.
     #[serde(skip)]
-    pub said: &'static str,
+    pub summary: &'static str,
 }
 
 /// The reply to `publish`. `origin` and `seq` identify the message within its channel.

@@ -9,15 +9,15 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 /// The longest run file, in bytes. It holds a few addresses and two paths, which the system limits to 4 KiB each.
-pub const MAX_RUN_FILE: usize = 64 << 10;
+pub const MAX_RUN_FILE_BYTES: usize = 64 << 10;
 /// How many entries of a run folder are read. A guess: far more servers than a machine has cores.
 pub const MAX_RUN_FILES: usize = 4096;
 /// The extension of run files. The run's uuid comes before it.
-pub const RUN_FILE_END: &str = ".json";
+pub const RUN_FILE_SUFFIX: &str = ".json";
 
 /// A server that accepts clients: the format of the ready file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Serving {
+pub struct ReadyInfo {
     /// The process id.
     pub pid: u32,
     /// The server's name.
@@ -52,37 +52,37 @@ pub struct RunFile {
     pub cluster: String,
     /// The content of the ready file.
     #[serde(flatten)]
-    pub serving: Serving,
+    pub ready: ReadyInfo,
     /// Its data folder, as an absolute path.
     pub data_dir: PathBuf,
     /// Its pid file, as an absolute path.
     pub pid_file: PathBuf,
 }
 
-impl Serving {
+impl ReadyInfo {
     /// One line of JSON.
     pub fn to_json(&self) -> Vec<u8> {
-        line(self)
+        to_json_line(self)
     }
 }
 
 impl RunFile {
     /// One line of JSON. The paths have to be UTF-8.
     pub fn to_json(&self) -> Vec<u8> {
-        line(self)
+        to_json_line(self)
     }
 
     /// Parses a run file. The error says what is wrong with it.
     pub fn parse(id: &str, content: &[u8]) -> Result<RunFile, String> {
-        if content.len() > MAX_RUN_FILE {
-            return Err(format!("it is over {MAX_RUN_FILE} bytes"));
+        if content.len() > MAX_RUN_FILE_BYTES {
+            return Err(format!("it is over {MAX_RUN_FILE_BYTES} bytes"));
         }
         let file: RunFile = serde_json::from_slice(content).map_err(|error| error.to_string())?;
         if file.id != id {
             return Err("it is about another run than its name says".into());
         }
-        for name in [&file.serving.name, &file.cluster] {
-            ClientName::parse(name).map_err(|refusal| refusal.message.into_owned())?;
+        for name in [&file.ready.name, &file.cluster] {
+            ClientName::parse(name).map_err(|error| error.message.into_owned())?;
         }
         if !file.data_dir.is_absolute() || !file.pid_file.is_absolute() {
             return Err("its paths are not absolute".into());
@@ -91,7 +91,7 @@ impl RunFile {
     }
 }
 
-fn line(value: &impl Serialize) -> Vec<u8> {
+fn to_json_line(value: &impl Serialize) -> Vec<u8> {
     let mut json = serde_json::to_vec(value).expect("names, addresses and paths of UTF-8 become JSON");
     json.push(b'\n');
     json
@@ -103,10 +103,10 @@ pub const TOKEN_FILE: &str = "operator.token";
 pub const SERVICE_DATA_DIR: &str = "/var/lib/hubbub";
 
 /// The default run folder: in the user's runtime folder if there is one, otherwise in the temporary folder.
-pub fn default_dir(runtime: Option<&Path>, temp: &Path, user: u32) -> PathBuf {
+pub fn default_runtime_dir(runtime: Option<&Path>, temp: &Path, uid: u32) -> PathBuf {
     match runtime {
         Some(runtime) => runtime.join("hubbub"),
-        None => temp.join(format!("hubbub-run-{user}")),
+        None => temp.join(format!("hubbub-run-{uid}")),
     }
 }
 
@@ -118,7 +118,7 @@ mod tests {
         RunFile {
             id: "0192".into(),
             cluster: "hubbub".into(),
-            serving: Serving {
+            ready: ReadyInfo {
                 pid: 7,
                 name: "alpha".into(),
                 origin: "alpha-3f2a9c".into(),
@@ -135,37 +135,37 @@ mod tests {
     }
 
     #[test]
-    fn a_run_file_is_one_flat_object() {
-        let written = String::from_utf8(example().to_json()).expect("JSON is UTF-8");
+    fn run_file_is_flat_json_object() {
+        let json = String::from_utf8(example().to_json()).expect("JSON is UTF-8");
         assert_eq!(
-            written,
+            json,
             "{\"id\":\"0192\",\"cluster\":\"hubbub\",\"pid\":7,\"name\":\"alpha\",\
              \"origin\":\"alpha-3f2a9c\",\"client_addr\":\"127.0.0.1:7411\",\
              \"peer_addr\":\"127.0.0.1:7412\",\"doors\":{},\"data_dir\":\"/d\",\
              \"pid_file\":\"/d/hubbubd.pid\"}\n"
         );
-        assert_eq!(RunFile::parse("0192", written.as_bytes()), Ok(example()));
+        assert_eq!(RunFile::parse("0192", json.as_bytes()), Ok(example()));
     }
 
     #[test]
-    fn errors_say_what_is_wrong() {
-        let told = |change: &dyn Fn(&mut RunFile)| {
+    fn invalid_run_files_are_rejected() {
+        let parse_error = |change: &dyn Fn(&mut RunFile)| {
             let mut file = example();
             change(&mut file);
             RunFile::parse("0192", &file.to_json()).expect_err("it is wrong")
         };
-        assert!(told(&|file| file.id = "0193".into()).contains("another run"));
-        assert!(told(&|file| file.serving.name = "a b".into()).contains("a b"));
-        assert!(told(&|file| file.cluster = "\u{1b}[2J".into()).contains("1 to 32"));
-        assert!(told(&|file| file.data_dir = "d".into()).contains("absolute"));
+        assert!(parse_error(&|file| file.id = "0193".into()).contains("another run"));
+        assert!(parse_error(&|file| file.ready.name = "a b".into()).contains("a b"));
+        assert!(parse_error(&|file| file.cluster = "\u{1b}[2J".into()).contains("1 to 32"));
+        assert!(parse_error(&|file| file.data_dir = "d".into()).contains("absolute"));
         assert!(RunFile::parse("0192", b"").is_err() && RunFile::parse("0192", b"{}").is_err());
-        assert!(RunFile::parse("0192", &vec![b' '; MAX_RUN_FILE + 1]).is_err());
+        assert!(RunFile::parse("0192", &vec![b' '; MAX_RUN_FILE_BYTES + 1]).is_err());
     }
 
     #[test]
-    fn the_default_folder() {
+    fn runtime_dir_falls_back_to_temp_dir() {
         let temp = Path::new("/tmp");
-        assert_eq!(default_dir(Some(Path::new("/run/user/7")), temp, 7), Path::new("/run/user/7/hubbub"));
-        assert_eq!(default_dir(None, temp, 7), Path::new("/tmp/hubbub-run-7"));
+        assert_eq!(default_runtime_dir(Some(Path::new("/run/user/7")), temp, 7), Path::new("/run/user/7/hubbub"));
+        assert_eq!(default_runtime_dir(None, temp, 7), Path::new("/tmp/hubbub-run-7"));
     }
 }

@@ -7,22 +7,22 @@ use std::path::Path;
 use toml::de::DeTable;
 
 /// The largest file, in bytes. A guess, a hundred times the longest sensible one.
-const MAX_FILE: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Reads a file. The error contains the path.
 pub fn read(path: &Path) -> Result<String, Error> {
     let file = path.display();
-    let cannot = |error: Error| Error::new(error.kind(), format!("cannot read {file}: {error}"));
+    let add_path = |error: Error| Error::new(error.kind(), format!("cannot read {file}: {error}"));
     let mut bytes = Vec::new();
-    File::open(path).and_then(|file| file.take(MAX_FILE + 1).read_to_end(&mut bytes)).map_err(cannot)?;
-    let wrong = |why: String| Error::new(ErrorKind::InvalidData, why);
-    if bytes.len() as u64 > MAX_FILE {
-        return Err(wrong(format!("{file} is over 1 MiB, too much for a configuration file")));
+    File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)).map_err(add_path)?;
+    let invalid_data = |message: String| Error::new(ErrorKind::InvalidData, message);
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        return Err(invalid_data(format!("{file} is over 1 MiB, too much for a configuration file")));
     }
     String::from_utf8(bytes).map_err(|error| {
         let valid = String::from_utf8_lossy(&error.as_bytes()[..error.utf8_error().valid_up_to()]);
         let (line, column) = position(&valid, valid.len());
-        wrong(format!("{file}:{line}:{column}: the file is not UTF-8 from here on"))
+        invalid_data(format!("{file}:{line}:{column}: the file is not UTF-8 from here on"))
     })
 }
 
@@ -36,8 +36,8 @@ pub fn parse(text: &str) -> Result<DeTable<'_>, (usize, String)> {
 }
 
 /// Line and column of a byte, both from 1, the column in characters.
-pub fn position(text: &str, byte: usize) -> (usize, usize) {
-    let before = text.get(..byte.min(text.len())).unwrap_or(text);
+pub fn position(text: &str, offset: usize) -> (usize, usize) {
+    let before = text.get(..offset.min(text.len())).unwrap_or(text);
     let line_start = before.rfind('\n').map_or(0, |at| at + 1);
     (before.matches('\n').count() + 1, before[line_start..].chars().count() + 1)
 }
@@ -48,21 +48,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_name_the_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let said = |name: &str| read(&folder.path().join(name)).unwrap_err().to_string();
-        assert!(said("absent.toml").contains("absent.toml: No such file"));
-        std::fs::write(folder.path().join("latin.toml"), b"# ok\nname = 'h\xf6rn'\n").unwrap();
-        assert!(said("latin.toml").ends_with("latin.toml:2:10: the file is not UTF-8 from here on"));
-        std::fs::write(folder.path().join("huge.toml"), vec![b'#'; MAX_FILE as usize + 1]).unwrap();
-        assert!(said("huge.toml").contains("over 1 MiB"));
-        assert!(read(folder.path()).is_err());
+    fn read_errors_include_path() {
+        let dir = tempfile::tempdir().unwrap();
+        let read_error = |name: &str| read(&dir.path().join(name)).unwrap_err().to_string();
+        assert!(read_error("absent.toml").contains("absent.toml: No such file"));
+        std::fs::write(dir.path().join("latin.toml"), b"# ok\nname = 'h\xf6rn'\n").unwrap();
+        assert!(read_error("latin.toml").ends_with("latin.toml:2:10: the file is not UTF-8 from here on"));
+        std::fs::write(dir.path().join("huge.toml"), vec![b'#'; MAX_FILE_BYTES as usize + 1]).unwrap();
+        assert!(read_error("huge.toml").contains("over 1 MiB"));
+        assert!(read(dir.path()).is_err());
     }
 
     #[test]
-    fn an_error_has_a_place_and_one_line() {
-        let (at, why) = parse("a = 1\nname = \"ø\" x\n").unwrap_err();
+    fn parse_error_has_offset_and_single_line_message() {
+        let (at, message) = parse("a = 1\nname = \"ø\" x\n").unwrap_err();
         assert_eq!(position("a = 1\nname = \"ø\" x\n", at), (2, 12));
-        assert!(!why.is_empty() && !why.contains('\n'), "{why}");
+        assert!(!message.is_empty() && !message.contains('\n'), "{message}");
     }
 }

@@ -23,16 +23,16 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// How long anything may take before it counts as failed. Many times what was ever seen.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// How often servers are asked whom they know: what the times are exact to.
-const EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How often each server is given a probe until everybody has it. Rarer than servers are asked, since
 /// each goes to all of them.
-const PROBE_EVERY: Duration = Duration::from_millis(20);
+const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 /// How long after it has formed a cluster counts as at rest.
-const SETTLE: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// Servers of which one is killed or stopped, again and again.
-const WATCHED: usize = 5;
+const FAILURE_CLUSTER_SIZE: usize = 5;
 
 /// Measure how real clusters form, how they notice a loss, and what they cost at rest.
 #[derive(Parser)]
@@ -85,11 +85,11 @@ struct Row {
 }
 
 impl Row {
-    fn part(&self, part: f64) -> f64 {
+    fn quantile(&self, q: f64) -> f64 {
         let mut values = self.values.clone();
         values.sort_unstable_by(f64::total_cmp);
         let last = values.len().saturating_sub(1);
-        values.get(((values.len() as f64 * part) as usize).min(last)).copied().unwrap_or(f64::NAN)
+        values.get(((values.len() as f64 * q) as usize).min(last)).copied().unwrap_or(f64::NAN)
     }
 }
 
@@ -107,7 +107,7 @@ impl Table {
     fn print(&self) {
         println!("{:<58}{:>7}{:>11}{:>11}{:>11}", "", "values", "median", "p99", "worst");
         for row in &self.0 {
-            let (median, p99, worst) = (row.part(0.5), row.part(0.99), row.part(1.0));
+            let (median, p99, worst) = (row.quantile(0.5), row.quantile(0.99), row.quantile(1.0));
             let title = format!("{}, {}", row.title, row.unit);
             println!("{title:<58}{:>7}{median:>11.1}{p99:>11.1}{worst:>11.1}", row.values.len());
         }
@@ -119,53 +119,53 @@ fn measure(options: &Options) -> Result<()> {
     for round in 0..options.rounds {
         for &size in &options.servers {
             eprintln!("round {} of {}: {size} servers", round + 1, options.rounds);
-            forming(size, Duration::from_secs(options.rest), &mut table)?;
+            measure_formation(size, Duration::from_secs(options.rest), &mut table)?;
         }
     }
-    losing(options.kills, Loss::Killed, &mut table)?;
-    losing(options.stops, Loss::Stopped, &mut table)?;
+    measure_failure_detection(options.kills, Failure::Killed, &mut table)?;
+    measure_failure_detection(options.stops, Failure::Stopped, &mut table)?;
     table.print();
     if let Some(path) = &options.json {
         let arguments: Vec<_> = std::env::args().skip(1).filter(|a| a != "--bench").collect();
         let command = format!("cargo bench -p hubbub-tests --bench cluster -- {}", arguments.join(" "));
-        let all = json!({ "shape": 1, "command": command, "rows": table.0 });
-        std::fs::write(path, serde_json::to_string_pretty(&all)?)
+        let report = json!({ "shape": 1, "command": command, "rows": table.0 });
+        std::fs::write(path, serde_json::to_string_pretty(&report)?)
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(())
 }
 
 /// From the first start until all are one hub; what that costs at rest; and one more server.
-fn forming(size: usize, rest: Duration, table: &mut Table) -> Result<()> {
+fn measure_formation(size: usize, idle_time: Duration, table: &mut Table) -> Result<()> {
     let start = Instant::now();
-    let mut room = Room::start(size)?;
-    room.wait_alive(size)?;
-    table.add(format!("{size} servers at once: all know all"), "ms", millis(start));
-    room.wait_linked()?;
-    table.add(format!("{size} servers at once: a message of each reaches all"), "ms", millis(start));
-    if !rest.is_zero() {
-        std::thread::sleep(SETTLE);
-        let before = room.spent()?;
+    let mut cluster = BenchCluster::start(size)?;
+    cluster.wait_alive(size)?;
+    table.add(format!("{size} servers at once: all know all"), "ms", elapsed_ms(start));
+    cluster.wait_linked()?;
+    table.add(format!("{size} servers at once: a message of each reaches all"), "ms", elapsed_ms(start));
+    if !idle_time.is_zero() {
+        std::thread::sleep(SETTLE_TIME);
+        let before = cluster.usage()?;
         let since = Instant::now();
-        std::thread::sleep(rest);
-        let (after, seconds) = (room.spent()?, since.elapsed().as_secs_f64());
+        std::thread::sleep(idle_time);
+        let (after, seconds) = (cluster.usage()?, since.elapsed().as_secs_f64());
         for (before, after) in before.iter().zip(&after) {
-            let rate = |of: fn(&Spent) -> f64| (of(after) - of(before)) / seconds;
-            table.add(format!("{size} servers at rest: gossip sent by each"), "B/s", rate(|s| s.gossip));
-            table.add(format!("{size} servers at rest: sent on links by each"), "B/s", rate(|s| s.links));
+            let rate = |metric: fn(&Usage) -> f64| (metric(after) - metric(before)) / seconds;
+            table.add(format!("{size} servers at rest: gossip sent by each"), "B/s", rate(|s| s.gossip_bytes));
+            table.add(format!("{size} servers at rest: sent on links by each"), "B/s", rate(|s| s.link_bytes));
             table.add(format!("{size} servers at rest: processor of each"), "ms/s", rate(|s| s.cpu_ms));
         }
     }
     let start = Instant::now();
-    room.add(size)?;
-    room.wait_alive(size + 1)?;
-    table.add(format!("one more beside {size}: all know it, and it all"), "ms", millis(start));
+    cluster.add(size)?;
+    cluster.wait_alive(size + 1)?;
+    table.add(format!("one more beside {size}: all know it, and it all"), "ms", elapsed_ms(start));
     Ok(())
 }
 
 /// How a server is lost.
 #[derive(Clone, Copy, PartialEq)]
-enum Loss {
+enum Failure {
     /// Its connections end.
     Killed,
     /// It is silent.
@@ -173,136 +173,136 @@ enum Loss {
 }
 
 /// Takes one server away again and again, and notes when each of the others tells of it.
-fn losing(times: usize, loss: Loss, table: &mut Table) -> Result<()> {
-    if times == 0 {
+fn measure_failure_detection(rounds: usize, failure: Failure, table: &mut Table) -> Result<()> {
+    if rounds == 0 {
         return Ok(());
     }
-    let what = if loss == Loss::Killed { "killed" } else { "stopped" };
-    let mut room = Room::start(WATCHED)?;
-    room.wait_alive(WATCHED)?;
-    room.wait_linked()?;
-    for time in 0..times {
-        eprintln!("{what}: {} of {times}", time + 1);
-        let seat = time % WATCHED;
-        let name = name(seat);
-        let Some(hub) = room.seats.remove(&seat) else { bail!("no server has seat {seat}") };
-        room.forget_heard();
+    let label = if failure == Failure::Killed { "killed" } else { "stopped" };
+    let mut cluster = BenchCluster::start(FAILURE_CLUSTER_SIZE)?;
+    cluster.wait_alive(FAILURE_CLUSTER_SIZE)?;
+    cluster.wait_linked()?;
+    for round in 0..rounds {
+        eprintln!("{label}: {} of {rounds}", round + 1);
+        let index = round % FAILURE_CLUSTER_SIZE;
+        let name = server_name(index);
+        let Some(hub) = cluster.servers.remove(&index) else { bail!("no server has seat {index}") };
+        cluster.discard_events();
         let start = Instant::now();
-        let hub = match loss {
-            Loss::Killed => {
+        let hub = match failure {
+            Failure::Killed => {
                 hub.kill();
                 None
             }
-            Loss::Stopped => {
+            Failure::Stopped => {
                 hub.process().pause();
                 Some(hub)
             }
         };
-        let mut told = BTreeSet::new();
-        while told.len() < WATCHED - 1 {
-            let left = PATIENCE.saturating_sub(start.elapsed());
-            let heard = room.heard.recv_timeout(left).ok();
-            let Some(Heard { at, seat: by, object }) = heard else {
-                bail!("{name} was {what}, and only {told:?} told of it in {} s", PATIENCE.as_secs());
+        let mut reporters = BTreeSet::new();
+        while reporters.len() < FAILURE_CLUSTER_SIZE - 1 {
+            let remaining = TIMEOUT.saturating_sub(start.elapsed());
+            let event = cluster.events.recv_timeout(remaining).ok();
+            let Some(Event { received_at, index: reporter, object }) = event else {
+                bail!("{name} was {label}, and only {reporters:?} told of it in {} s", TIMEOUT.as_secs());
             };
-            let is_it = object["channel"] == "$sys.server.down" && object["data"]["name"] == *name;
-            if is_it && by != seat && told.insert(by) {
-                let took = at.saturating_duration_since(start).as_secs_f64() * 1e3;
-                table.add(format!("one of {WATCHED} {what}: told by each other"), "ms", took);
+            let is_down_event = object["channel"] == "$sys.server.down" && object["data"]["name"] == *name;
+            if is_down_event && reporter != index && reporters.insert(reporter) {
+                let latency_ms = received_at.saturating_duration_since(start).as_secs_f64() * 1e3;
+                table.add(format!("one of {FAILURE_CLUSTER_SIZE} {label}: told by each other"), "ms", latency_ms);
             }
         }
         drop(hub);
-        room.add(seat)?;
-        room.wait_alive(WATCHED)?;
-        room.wait_linked()?;
+        cluster.add(index)?;
+        cluster.wait_alive(FAILURE_CLUSTER_SIZE)?;
+        cluster.wait_linked()?;
     }
     Ok(())
 }
 
 /// Something that a client of one server heard.
-struct Heard {
-    at: Instant,
-    seat: usize,
+struct Event {
+    received_at: Instant,
+    index: usize,
     object: Value,
 }
 
 /// What a server has used up so far.
-struct Spent {
-    gossip: f64,
-    links: f64,
+struct Usage {
+    gossip_bytes: f64,
+    link_bytes: f64,
     cpu_ms: f64,
 }
 
 /// The servers, by the seats that name them, which share a run folder.
-struct Room {
-    seats: BTreeMap<usize, Hub>,
-    tell: Sender<Heard>,
-    heard: Receiver<Heard>,
+struct BenchCluster {
+    servers: BTreeMap<usize, Hub>,
+    sender: Sender<Event>,
+    events: Receiver<Event>,
     run_dir: TempDir,
 }
 
-impl Room {
+impl BenchCluster {
     /// Starts so many at once. They serve when this returns, and need not have met.
-    fn start(size: usize) -> Result<Room> {
-        let (tell, heard) = channel();
+    fn start(size: usize) -> Result<BenchCluster> {
+        let (sender, events) = channel();
         let run_dir = tempfile::Builder::new().prefix("hubbub-run-").tempdir()?;
-        let mut room = Room { seats: BTreeMap::new(), tell, heard, run_dir };
-        let starting: Vec<_> = (0..size)
-            .map(|seat| {
+        let mut cluster = BenchCluster { servers: BTreeMap::new(), sender, events, run_dir };
+        let threads: Vec<_> = (0..size)
+            .map(|index| {
                 let builder =
-                    hub::builder().default_peer_timeout().name(&name(seat)).run_dir(room.run_dir.path());
+                    hub::builder().default_peer_timeout().name(&server_name(index)).run_dir(cluster.run_dir.path());
                 std::thread::spawn(move || builder.try_start())
             })
             .collect();
-        for (seat, started) in starting.into_iter().enumerate() {
-            let Ok(started) = started.join() else { bail!("starting server {seat} failed") };
-            room.take_in(seat, started.map_err(anyhow::Error::msg)?)?;
+        for (index, thread) in threads.into_iter().enumerate() {
+            let Ok(result) = thread.join() else { bail!("starting server {index} failed") };
+            cluster.register(index, result.map_err(anyhow::Error::msg)?)?;
         }
-        Ok(room)
+        Ok(cluster)
     }
 
     /// Starts one more.
-    fn add(&mut self, seat: usize) -> Result<()> {
-        let builder = hub::builder().default_peer_timeout().name(&name(seat)).run_dir(self.run_dir.path());
-        self.take_in(seat, builder.try_start().map_err(anyhow::Error::msg)?)
+    fn add(&mut self, index: usize) -> Result<()> {
+        let builder = hub::builder().default_peer_timeout().name(&server_name(index)).run_dir(self.run_dir.path());
+        self.register(index, builder.try_start().map_err(anyhow::Error::msg)?)
     }
 
-    fn take_in(&mut self, seat: usize, hub: Hub) -> Result<()> {
+    fn register(&mut self, index: usize, hub: Hub) -> Result<()> {
         let mut stream = TcpStream::connect(hub.addr())?;
         stream.write_all(b"{\"op\":\"subscribe\",\"channels\":[\"$sys.server.>\",\"probe\"]}\n")?;
-        let tell = self.tell.clone();
+        let sender = self.sender.clone();
         // It ends with the server.
         std::thread::spawn(move || {
             for line in BufReader::new(stream).lines().map_while(Result::ok) {
-                let at = Instant::now();
+                let received_at = Instant::now();
                 let Ok(object) = serde_json::from_str(&line) else { continue };
-                if tell.send(Heard { at, seat, object }).is_err() {
+                if sender.send(Event { received_at, index, object }).is_err() {
                     break;
                 }
             }
         });
-        self.seats.insert(seat, hub);
+        self.servers.insert(index, hub);
         Ok(())
     }
 
-    fn forget_heard(&self) {
-        while self.heard.try_recv().is_ok() {}
+    fn discard_events(&self) {
+        while self.events.try_recv().is_ok() {}
     }
 
     /// Waits until each lists so many as alive.
     fn wait_alive(&self, size: usize) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
-        for (seat, hub) in &self.seats {
-            let mut asking = Asking::connect(hub.addr())?;
+        let deadline = Instant::now() + TIMEOUT;
+        for (index, hub) in &self.servers {
+            let mut connection = Connection::connect(hub.addr())?;
             loop {
-                let reply = asking.ask("servers")?;
+                let reply = connection.call("servers")?;
                 let servers = reply["servers"].as_array().map(Vec::as_slice).unwrap_or_default();
                 let alive = servers.iter().filter(|server| server["state"] == "alive").count();
                 if alive == size {
                     break;
                 }
-                ensure!(Instant::now() < deadline, "{} knows {alive} of {size} servers", name(*seat));
-                std::thread::sleep(EVERY);
+                ensure!(Instant::now() < deadline, "{} knows {alive} of {size} servers", server_name(*index));
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
         Ok(())
@@ -310,29 +310,29 @@ impl Room {
 
     /// Waits until a message published on each has reached a subscriber on each.
     fn wait_linked(&self) -> Result<()> {
-        self.forget_heard();
+        self.discard_events();
         let mut publishers = Vec::new();
-        for (seat, hub) in &self.seats {
-            publishers.push((*seat, TcpStream::connect(hub.addr())?));
+        for (index, hub) in &self.servers {
+            publishers.push((*index, TcpStream::connect(hub.addr())?));
         }
         let mut reached = BTreeSet::new();
-        let all = publishers.len() * publishers.len();
-        let deadline = Instant::now() + PATIENCE;
-        while reached.len() < all {
-            ensure!(Instant::now() < deadline, "{} of {all} pairs of servers are linked", reached.len());
-            for (seat, publisher) in &mut publishers {
+        let pair_count = publishers.len() * publishers.len();
+        let deadline = Instant::now() + TIMEOUT;
+        while reached.len() < pair_count {
+            ensure!(Instant::now() < deadline, "{} of {pair_count} pairs of servers are linked", reached.len());
+            for (index, publisher) in &mut publishers {
                 // Only who has not reached all has to go on.
-                if self.seats.keys().any(|to| !reached.contains(&(*seat, *to))) {
-                    writeln!(publisher, "{{\"op\":\"publish\",\"channel\":\"probe\",\"data\":{seat}}}")?;
+                if self.servers.keys().any(|to| !reached.contains(&(*index, *to))) {
+                    writeln!(publisher, "{{\"op\":\"publish\",\"channel\":\"probe\",\"data\":{index}}}")?;
                 }
             }
-            let next = Instant::now() + PROBE_EVERY;
-            while let Ok(heard) = self.heard.recv_timeout(next.saturating_duration_since(Instant::now())) {
-                let from = heard.object["data"].as_u64().map(|seat| seat as usize);
-                if let Some(from) = from.filter(|_| heard.object["channel"] == "probe") {
-                    reached.insert((from, heard.seat));
+            let next = Instant::now() + PROBE_INTERVAL;
+            while let Ok(event) = self.events.recv_timeout(next.saturating_duration_since(Instant::now())) {
+                let from = event.object["data"].as_u64().map(|index| index as usize);
+                if let Some(from) = from.filter(|_| event.object["channel"] == "probe") {
+                    reached.insert((from, event.index));
                 }
-                if reached.len() == all {
+                if reached.len() == pair_count {
                     break;
                 }
             }
@@ -340,33 +340,33 @@ impl Room {
         Ok(())
     }
 
-    fn spent(&self) -> Result<Vec<Spent>> {
-        let spent = |hub: &Hub| {
-            let stats = Asking::connect(hub.addr())?.ask("stats")?;
+    fn usage(&self) -> Result<Vec<Usage>> {
+        let read_usage = |hub: &Hub| {
+            let stats = Connection::connect(hub.addr())?.call("stats")?;
             let cpu_ms = hub.process().cpu_time().as_secs_f64() * 1e3;
             let number = |key: &str| stats[key].as_f64().with_context(|| format!("stats has no {key}"));
-            Ok(Spent { gossip: number("gossip_bytes_out")?, links: number("link_bytes_out")?, cpu_ms })
+            Ok(Usage { gossip_bytes: number("gossip_bytes_out")?, link_bytes: number("link_bytes_out")?, cpu_ms })
         };
-        self.seats.values().map(spent).collect()
+        self.servers.values().map(read_usage).collect()
     }
 }
 
 /// A connection that asks.
-struct Asking {
+struct Connection {
     stream: TcpStream,
     lines: BufReader<TcpStream>,
 }
 
-impl Asking {
-    fn connect(addr: SocketAddr) -> Result<Asking> {
+impl Connection {
+    fn connect(addr: SocketAddr) -> Result<Connection> {
         let stream = TcpStream::connect(addr)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         let lines = BufReader::new(stream.try_clone()?);
-        Ok(Asking { stream, lines })
+        Ok(Connection { stream, lines })
     }
 
     /// The answer to a command without arguments.
-    fn ask(&mut self, op: &str) -> Result<Value> {
+    fn call(&mut self, op: &str) -> Result<Value> {
         writeln!(self.stream, "{{\"op\":\"{op}\",\"id\":1}}")?;
         loop {
             let mut line = String::new();
@@ -379,10 +379,10 @@ impl Asking {
     }
 }
 
-fn name(seat: usize) -> String {
-    format!("s{seat:03}")
+fn server_name(index: usize) -> String {
+    format!("s{index:03}")
 }
 
-fn millis(since: Instant) -> f64 {
+fn elapsed_ms(since: Instant) -> f64 {
     since.elapsed().as_secs_f64() * 1e3
 }

@@ -35,95 +35,95 @@ struct Options {
 }
 
 /// A headline: a command of `hubbub`, what of its answer is told, and what the old system had there.
-struct Headline {
+struct Benchmark {
     name: &'static str,
-    system: &'static str,
+    protocol: &'static str,
     command: &'static [&'static str],
     /// Whether the hub's workers have all that they can do meanwhile.
     saturated: bool,
-    figures: &'static [Figure],
+    metrics: &'static [Metric],
 }
 
 /// One figure: what it is called, where it stands in the answer, its unit, and the old one.
-struct Figure {
+struct Metric {
     name: &'static str,
-    at: &'static str,
+    pointer: &'static str,
     unit: &'static str,
-    then: &'static str,
+    historical: &'static str,
 }
 
-const fn figure(name: &'static str, at: &'static str, unit: &'static str, then: &'static str) -> Figure {
-    Figure { name, at, unit, then }
+const fn metric(name: &'static str, pointer: &'static str, unit: &'static str, historical: &'static str) -> Metric {
+    Metric { name, pointer, unit, historical }
 }
 
-const HEADLINES: &[Headline] = &[
-    Headline {
+const BENCHMARKS: &[Benchmark] = &[
+    Benchmark {
         name: "ten blob clients at once, the four requests each",
-        system: "blob",
+        protocol: "blob",
         command: &["blob", "busy", "--clients", "10", "--processes"],
         saturated: false,
-        figures: &[
-            figure("all answered after", "/seconds", "s", "24.059 at first, 0.059 optimised"),
-            figure("a request, p99", "/request_us/p99", "µs", ""),
-            figure("failed", "/failed", "", "0"),
+        metrics: &[
+            metric("all answered after", "/seconds", "s", "24.059 at first, 0.059 optimised"),
+            metric("a request, p99", "/request_us/p99", "µs", ""),
+            metric("failed", "/failed", "", "0"),
         ],
     },
-    Headline {
+    Benchmark {
         name: "100 blob clients at once",
-        system: "blob",
+        protocol: "blob",
         command: &["blob", "busy", "--clients", "100", "--processes"],
         saturated: false,
-        figures: &[
-            figure("all answered after", "/seconds", "s", ""),
-            figure("requests a second", "/requests_per_s", "", ""),
-            figure("a request, p99", "/request_us/p99", "µs", ""),
-            figure("failed", "/failed", "", "0"),
+        metrics: &[
+            metric("all answered after", "/seconds", "s", ""),
+            metric("requests a second", "/requests_per_s", "", ""),
+            metric("a request, p99", "/request_us/p99", "µs", ""),
+            metric("failed", "/failed", "", "0"),
         ],
     },
-    Headline {
+    Benchmark {
         name: "10,000 points clients at once",
-        system: "points",
+        protocol: "points",
         command: &["points", "--clients", "10000", "--at-once", "10000"],
         saturated: false,
-        figures: &[
-            figure("served by the hub", "/door/served", "", "the question: are all served?"),
-            figure("all served after", "/door/seconds", "s", ""),
-            figure("a client, p99", "/door/delay_us/p99", "µs", ""),
-            figure("served by the blocking server", "/blocking/served", "", ""),
-            figure("all served after", "/blocking/seconds", "s", ""),
-            figure("a client, p99", "/blocking/delay_us/p99", "µs", ""),
+        metrics: &[
+            metric("served by the hub", "/door/served", "", "the question: are all served?"),
+            metric("all served after", "/door/seconds", "s", ""),
+            metric("a client, p99", "/door/delay_us/p99", "µs", ""),
+            metric("served by the blocking server", "/blocking/served", "", ""),
+            metric("all served after", "/blocking/seconds", "s", ""),
+            metric("a client, p99", "/blocking/delay_us/p99", "µs", ""),
         ],
     },
-    Headline {
+    Benchmark {
         name: "small requests on an open connection",
-        system: "",
+        protocol: "",
         command: &["persistent", "bench"],
         saturated: false,
-        figures: &[
-            figure("requests a second", "/requests_per_s", "", ""),
-            figure("p50", "/answered_us/p50", "µs", ""),
-            figure("p99", "/answered_us/p99", "µs", ""),
-            figure("longest", "/answered_us/max", "µs", ""),
-            figure("of 40 ms or more", "/at_least_40_ms", "", "each (delayed acknowledgements)"),
+        metrics: &[
+            metric("requests a second", "/requests_per_s", "", ""),
+            metric("p50", "/answered_us/p50", "µs", ""),
+            metric("p99", "/answered_us/p99", "µs", ""),
+            metric("longest", "/answered_us/max", "µs", ""),
+            metric("of 40 ms or more", "/at_least_40_ms", "", "each (delayed acknowledgements)"),
         ],
     },
-    Headline {
+    Benchmark {
         name: "the same while the workers compute large Fibonacci numbers",
-        system: "",
+        protocol: "",
         command: &["persistent", "bench"],
         saturated: true,
-        figures: &[
-            figure("requests a second", "/requests_per_s", "", ""),
-            figure("p50", "/answered_us/p50", "µs", ""),
-            figure("p99", "/answered_us/p99", "µs", ""),
-            figure("longest", "/answered_us/max", "µs", ""),
+        metrics: &[
+            metric("requests a second", "/requests_per_s", "", ""),
+            metric("p50", "/answered_us/p50", "µs", ""),
+            metric("p99", "/answered_us/p99", "µs", ""),
+            metric("longest", "/answered_us/max", "µs", ""),
         ],
     },
 ];
 
 /// Clients that ask for the largest Fibonacci number, and how often each: some tens of milliseconds a piece.
 const ATTACKERS: usize = 4;
-const ATTACKS: usize = 300;
+const REQUESTS_PER_ATTACKER: usize = 300;
 
 fn main() -> ExitCode {
     // `cargo test --all-targets` runs benchmarks too, without `--bench`: there is nothing to test here.
@@ -145,30 +145,30 @@ fn measure(options: &Options) -> Result<()> {
     let listeners = ["--legacy", "blob=127.0.0.1:0", "--legacy", "points=127.0.0.1:0"];
     let hub = hub::builder().args(listeners).try_start().map_err(anyhow::Error::msg)?;
     println!("{:<34}{:>14}{:>14}  then", "", "median", "worst");
-    for headline in HEADLINES.iter().filter(|headline| headline.name.contains(&options.only)) {
+    for benchmark in BENCHMARKS.iter().filter(|benchmark| benchmark.name.contains(&options.only)) {
         let mut rounds = Vec::new();
         for _ in 0..options.rounds {
-            rounds.push(headline.run(&hub)?);
+            rounds.push(benchmark.run(&hub)?);
             wait::until("the hub to be at rest", || (hub.stat("requests_open") == 0).then_some(()));
         }
-        println!("{}: hubbub {}", headline.name, headline.command.join(" "));
-        for figure in headline.figures {
-            figure.print(&rounds)?;
+        println!("{}: hubbub {}", benchmark.name, benchmark.command.join(" "));
+        for metric in benchmark.metrics {
+            metric.print(&rounds)?;
         }
     }
     println!("typed messages beside plain JSON: cargo bench -p hubbub-client --bench typed_message");
     Ok(())
 }
 
-impl Headline {
+impl Benchmark {
     fn run(&self, hub: &Hub) -> Result<Value> {
-        let at = if self.system.is_empty() { hub.addr() } else { hub.legacy_addr(self.system) };
+        let addr = if self.protocol.is_empty() { hub.addr() } else { hub.legacy_addr(self.protocol) };
         let _attackers = if self.saturated { saturate(hub)? } else { Vec::new() };
         let mut command = hubbub_command();
-        command.args(self.command).args(["--json", "--at", &at.to_string()]);
+        command.args(self.command).args(["--json", "--at", &addr.to_string()]);
         let output = command.output().context("hubbub cannot be run")?;
-        let said = String::from_utf8_lossy(&output.stdout);
-        let last = said.lines().last().unwrap_or_default();
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        let last = stdout.lines().last().unwrap_or_default();
         serde_json::from_str(last).with_context(|| {
             format!("hubbub {}: {}", self.command.join(" "), String::from_utf8_lossy(&output.stderr))
         })
@@ -182,30 +182,30 @@ fn saturate(hub: &Hub) -> Result<Vec<TcpStream>> {
     let mut attackers = Vec::new();
     for _ in 0..ATTACKERS {
         let mut attacker = TcpStream::connect(hub.addr())?;
-        attacker.write_all(request.repeat(ATTACKS).as_bytes())?;
+        attacker.write_all(request.repeat(REQUESTS_PER_ATTACKER).as_bytes())?;
         attackers.push(attacker);
     }
-    let waiting = || (hub.stat("requests_open") > (ATTACKERS * ATTACKS / 2) as u64).then_some(());
-    wait::until("the workers to have enough", waiting);
+    let is_saturated = || (hub.stat("requests_open") > (ATTACKERS * REQUESTS_PER_ATTACKER / 2) as u64).then_some(());
+    wait::until("the workers to have enough", is_saturated);
     Ok(attackers)
 }
 
-impl Figure {
+impl Metric {
     fn print(&self, rounds: &[Value]) -> Result<()> {
-        let value = |round: &Value| round.pointer(self.at).and_then(Value::as_f64);
+        let value = |round: &Value| round.pointer(self.pointer).and_then(Value::as_f64);
         let values: Option<Vec<f64>> = rounds.iter().map(value).collect();
-        let mut values = values.with_context(|| format!("no number at {} in {}", self.at, rounds[0]))?;
+        let mut values = values.with_context(|| format!("no number at {} in {}", self.pointer, rounds[0]))?;
         values.sort_unstable_by(f64::total_cmp);
-        let Figure { name, unit, then, .. } = self;
+        let Metric { name, unit, historical, .. } = self;
         // Of what should be many, the worst is the least.
-        let is_good = name.contains("a second") || name.starts_with("served");
-        let worst = if is_good { values.first() } else { values.last() }.copied().unwrap_or(f64::NAN);
+        let higher_is_better = name.contains("a second") || name.starts_with("served");
+        let worst = if higher_is_better { values.first() } else { values.last() }.copied().unwrap_or(f64::NAN);
         let show = |value: f64| match *unit {
             "s" => format!("{value:.3} s"),
             "" => format!("{value:.0}"),
             unit => format!("{value:.0} {unit}"),
         };
-        println!("  {name:<32}{:>14}{:>14}  {then}", show(values[values.len() / 2]), show(worst));
+        println!("  {name:<32}{:>14}{:>14}  {historical}", show(values[values.len() / 2]), show(worst));
         Ok(())
     }
 }

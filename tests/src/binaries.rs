@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
 
-static BUILDING: Mutex<()> = Mutex::new(());
+static BUILD_LOCK: Mutex<()> = Mutex::new(());
 
 /// The path of `hubbubd`. The variable selects another build, such as a release.
 pub fn hubbubd() -> PathBuf {
-    let chosen = std::env::var_os("HUBBUB_TESTS_HUBBUBD").map(PathBuf::from);
-    chosen.unwrap_or_else(|| find("hubbubd", &["--package", "hubbub-server"]))
+    let custom = std::env::var_os("HUBBUB_TESTS_HUBBUBD").map(PathBuf::from);
+    custom.unwrap_or_else(|| find("hubbubd", &["--package", "hubbub-server"]))
 }
 
 /// The path of `hubbub`.
@@ -27,7 +27,7 @@ fn find(name: &str, build_args: &[&str]) -> PathBuf {
     // target/<profile>/deps/<test>
     let profile_dir = test.ancestors().nth(2).expect("cargo puts tests two folders deep").to_owned();
     let path = profile_dir.join(name);
-    let _one_at_a_time = BUILDING.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+    let _guard = BUILD_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     if !path.exists() {
         build(build_args, &profile_dir);
     }

@@ -39,14 +39,14 @@ pub struct Connect<'a> {
 
 impl Connect<'_> {
     /// Connects to the client port.
-    pub fn to(self, hub: &Hub) -> Mqtt {
+    pub fn connect(self, hub: &Hub) -> Mqtt {
         let flags = 0x40 | u8::from(self.expiry_s == 0) << 1 | u8::from(self.will.is_some()) << 2;
         let head =
             [5, flags, 0, self.keep_alive_s, 5 + self.properties.len() as u8, 0x11, 0, 0, 0, self.expiry_s];
         let will = self
             .will
             .map(|(topic, delay_s)| [vec![5, 0x18, 0, 0, 0, delay_s], text(topic), text("gone")].concat());
-        let mut client = Mqtt { socket: hub.socket(), was_there: false, code: 0 };
+        let mut client = Mqtt { socket: hub.socket(), session_present: false, code: 0 };
         client.socket.send(packet(
             0x10,
             &[
@@ -58,8 +58,8 @@ impl Connect<'_> {
                 &text(self.token),
             ],
         ));
-        let answer = client.expect(0x20);
-        Mqtt { was_there: answer[0] == 1, code: answer[1], ..client }
+        let connack = client.expect(0x20);
+        Mqtt { session_present: connack[0] == 1, code: connack[1], ..client }
     }
 }
 
@@ -68,7 +68,7 @@ pub struct Mqtt {
     /// Its connection.
     pub socket: Socket,
     /// Whether its session was there before.
-    pub was_there: bool,
+    pub session_present: bool,
     /// The reason code of `CONNACK`.
     pub code: u8,
 }
@@ -81,15 +81,15 @@ pub struct Message {
     /// The flags: 8 for a repetition, twice the QoS, and 1 for a retained one.
     pub flags: u8,
     /// The packet id.
-    pub packet: [u8; 2],
+    pub packet_id: [u8; 2],
 }
 
 impl Mqtt {
     /// The body of the next packet, which must begin with this byte.
     #[track_caller]
     pub fn expect(&mut self, kind: u8) -> Vec<u8> {
-        let (found, body) = self.packet();
-        assert_eq!(found, kind, "{}", body.escape_ascii());
+        let (actual, body) = self.packet();
+        assert_eq!(actual, kind, "{}", body.escape_ascii());
         body
     }
 
@@ -137,32 +137,32 @@ impl Mqtt {
         let (kind, body) = self.packet();
         assert_eq!(kind & 0xf0, 0x30, "{}", body.escape_ascii());
         let (topic, rest) = body[2..].split_at(u16::from_be_bytes([body[0], body[1]]).into());
-        let (packet, rest) = if kind & 6 > 0 { ([rest[0], rest[1]], &rest[2..]) } else { ([0; 2], rest) };
+        let (packet_id, rest) = if kind & 6 > 0 { ([rest[0], rest[1]], &rest[2..]) } else { ([0; 2], rest) };
         let text = [topic, &rest[1 + usize::from(rest[0])..]].map(String::from_utf8_lossy).join(" ");
-        Message { text, flags: kind & 0x0f, packet }
+        Message { text, flags: kind & 0x0f, packet_id }
     }
 
     /// The text of the next message, which is acknowledged if it has QoS 1.
     #[track_caller]
-    pub fn take(&mut self) -> String {
+    pub fn receive_and_ack(&mut self) -> String {
         let message = self.message();
         if message.flags & 6 == 2 {
-            self.socket.send(packet(0x40, &[&message.packet]));
+            self.socket.send(packet(0x40, &[&message.packet_id]));
         }
         message.text
     }
 
     /// Checks that the answer to a ping comes next.
     #[track_caller]
-    pub fn nothing_more(&mut self) {
+    pub fn assert_no_packets(&mut self) {
         self.socket.send([0xc0, 0]);
         self.expect(0xd0);
     }
 
     /// Says goodbye, and waits until the hub has closed the connection.
-    pub fn leave(mut self) {
+    pub fn disconnect(mut self) {
         self.socket.send([0xe0, 0]);
-        self.socket.rest();
+        self.socket.read_to_end();
     }
 }
 
@@ -176,7 +176,7 @@ pub struct Nats {
 
 impl Nats {
     /// Connects, with a token unless that is empty.
-    pub fn to(hub: &Hub, token: &str) -> Nats {
+    pub fn connect(hub: &Hub, token: &str) -> Nats {
         let mut nats = Nats { socket: Socket::connect(hub.port("nats")), info: Value::Null };
         nats.next_info();
         let options = json!({"verbose": false, "pedantic": false, "headers": true, "no_responders": true, "auth_token": token});
@@ -186,12 +186,12 @@ impl Nats {
 
     /// Reads an `INFO`.
     pub fn next_info(&mut self) -> &Value {
-        self.info = serde_json::from_str(&self.socket.must_line()["INFO".len()..]).expect("it is JSON");
+        self.info = serde_json::from_str(&self.socket.expect_line()["INFO".len()..]).expect("it is JSON");
         &self.info
     }
 
     /// Sends lines and a ping, and returns the lines before its answer. Both are separated by `|`.
-    pub fn say(&mut self, lines: &str) -> String {
+    pub fn exchange(&mut self, lines: &str) -> String {
         let separator = if lines.is_empty() { "" } else { "|" };
         self.socket.send(format!("{lines}{separator}PING|").replace('|', "\r\n"));
         let lines = std::iter::from_fn(|| Some(self.socket.line()?.trim_end().to_owned()));
@@ -200,6 +200,6 @@ impl Nats {
 
     /// The next lines, separated by `|`.
     pub fn lines(&mut self, count: usize) -> String {
-        (0..count).map(|_| self.socket.must_line().trim_end().to_owned()).collect::<Vec<_>>().join("|")
+        (0..count).map(|_| self.socket.expect_line().trim_end().to_owned()).collect::<Vec<_>>().join("|")
     }
 }

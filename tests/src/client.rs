@@ -2,7 +2,7 @@
 //! text client would see, plus the JSON if there is any.
 
 use crate::socket::Socket;
-use crate::wire::{refusal, Frames, Heard, Json, Text, Wire};
+use crate::wire::{parse_error, FrameCodec, Received, JsonCodec, TextCodec, Codec};
 use hubbub_shared::{Code, Encoding};
 use serde_json::Value;
 use std::collections::VecDeque;
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// A connection that uses one of the encodings.
 pub struct Client {
     encoding: Encoding,
-    wire: Box<dyn Wire>,
+    codec: Box<dyn Codec>,
     socket: Socket,
     events: VecDeque<Event>,
 }
@@ -29,7 +29,7 @@ pub struct Event {
 /// The reply to one command.
 #[derive(Debug)]
 pub struct Reply {
-    asked: String,
+    request: String,
     lines: Vec<String>,
     json: Value,
 }
@@ -37,17 +37,17 @@ pub struct Reply {
 impl Client {
     /// Connects.
     pub fn connect(addr: SocketAddr, encoding: Encoding) -> Client {
-        Client::over(Socket::connect(addr), encoding)
+        Client::from_socket(Socket::connect(addr), encoding)
     }
 
     /// Uses an existing connection with an encoding.
-    pub fn over(socket: Socket, encoding: Encoding) -> Client {
-        let wire: Box<dyn Wire> = match encoding {
-            Encoding::Text => Box::new(Text::default()),
-            Encoding::Json => Box::new(Json::default()),
-            Encoding::Frame => Box::new(Frames::default()),
+    pub fn from_socket(socket: Socket, encoding: Encoding) -> Client {
+        let codec: Box<dyn Codec> = match encoding {
+            Encoding::Text => Box::new(TextCodec::default()),
+            Encoding::Json => Box::new(JsonCodec::default()),
+            Encoding::Frame => Box::new(FrameCodec::default()),
         };
-        Client { encoding, wire, socket, events: VecDeque::new() }
+        Client { encoding, codec, socket, events: VecDeque::new() }
     }
 
     /// Its encoding.
@@ -61,37 +61,37 @@ impl Client {
     }
 
     /// Sends a command, and does not wait for the reply.
-    pub fn say(&mut self, line: &str) {
-        let bytes = self.wire.command(line);
+    pub fn send(&mut self, line: &str) {
+        let bytes = self.codec.encode_line(line);
         self.socket.send(bytes);
     }
 
     /// Sends a command that only JSON can express, and does not wait for the reply.
-    pub fn say_object(&mut self, command: Value) {
-        let bytes = self.wire.object(command);
+    pub fn send_json(&mut self, command: Value) {
+        let bytes = self.codec.encode_object(command);
         self.socket.send(bytes);
     }
 
     /// Sends a command, and waits for the reply. Earlier events are kept.
-    pub fn ask(&mut self, line: &str) -> Reply {
-        self.say(line);
+    pub fn call(&mut self, line: &str) -> Reply {
+        self.send(line);
         self.reply(line)
     }
 
     /// Sends a command that only JSON can express, and waits for the reply.
-    pub fn ask_object(&mut self, command: Value) -> Reply {
-        let asked = command.to_string();
-        self.say_object(command);
-        self.reply(&asked)
+    pub fn call_json(&mut self, command: Value) -> Reply {
+        let request = command.to_string();
+        self.send_json(command);
+        self.reply(&request)
     }
 
     /// The next reply. Earlier events are kept.
-    pub fn reply(&mut self, asked: &str) -> Reply {
+    pub fn reply(&mut self, request: &str) -> Reply {
         loop {
-            match self.hear() {
-                Some(Heard::Reply(lines, json)) => return Reply { asked: asked.to_owned(), lines, json },
-                Some(Heard::Event(line, json)) => self.events.push_back(Event { line, json }),
-                None => panic!("the hub closed instead of replying to {asked:?}; it sent {:?}", self.events),
+            match self.receive() {
+                Some(Received::Reply(lines, json)) => return Reply { request: request.to_owned(), lines, json },
+                Some(Received::Event(line, json)) => self.events.push_back(Event { line, json }),
+                None => panic!("the hub closed instead of replying to {request:?}; it sent {:?}", self.events),
             }
         }
     }
@@ -106,9 +106,9 @@ impl Client {
         if let Some(event) = self.events.pop_front() {
             return Some(event);
         }
-        match self.hear()? {
-            Heard::Event(line, json) => Some(Event { line, json }),
-            Heard::Reply(lines, _) => panic!("expected an event, and got a reply: {lines:?}"),
+        match self.receive()? {
+            Received::Event(line, json) => Some(Event { line, json }),
+            Received::Reply(lines, _) => panic!("expected an event, and got a reply: {lines:?}"),
         }
     }
 
@@ -131,52 +131,52 @@ impl Client {
 
     /// Checks that no other events were sent. Everything that the hub has queued for this client before the call
     /// arrives before the reply to a ping.
-    pub fn nothing_more(&mut self) {
-        self.ask("ping").ok();
+    pub fn assert_no_events(&mut self) {
+        self.call("ping").ok();
         assert!(self.events.is_empty(), "the hub sent unexpected events: {:?}", self.events);
     }
 
     /// All events sent before the call.
-    pub fn events_so_far(&mut self) -> Vec<Event> {
-        self.ask("ping").ok();
+    pub fn drain_events(&mut self) -> Vec<Event> {
+        self.call("ping").ok();
         self.events.drain(..).collect()
     }
 
     /// Checks that the hub sends a closing event with this code and then closes the connection. Earlier events are
     /// ignored. Returns the message.
-    pub fn closed_with(&mut self, code: &str) -> String {
-        let start = format!("* closing: {code}: ");
-        let mut seen = None;
+    pub fn expect_close(&mut self, code: &str) -> String {
+        let prefix = format!("* closing: {code}: ");
+        let mut message = None;
         loop {
-            match self.events.pop_front().map(|e| Heard::Event(e.line, e.json)).or_else(|| self.hear()) {
-                Some(Heard::Event(line, _)) if line.starts_with("* closing: ") => {
-                    assert!(line.starts_with(&start), "closed with {line:?} and not with {code}");
-                    seen = Some(line[start.len()..].to_owned());
+            match self.events.pop_front().map(|e| Received::Event(e.line, e.json)).or_else(|| self.receive()) {
+                Some(Received::Event(line, _)) if line.starts_with("* closing: ") => {
+                    assert!(line.starts_with(&prefix), "closed with {line:?} and not with {code}");
+                    message = Some(line[prefix.len()..].to_owned());
                 }
-                Some(other) => assert!(seen.is_none(), "{other:?} came after the closing event"),
-                None => return seen.unwrap_or_else(|| panic!("closed without a closing event {code}")),
+                Some(other) => assert!(message.is_none(), "{other:?} came after the closing event"),
+                None => return message.unwrap_or_else(|| panic!("closed without a closing event {code}")),
             }
         }
     }
 
     /// A value that the hub knows about this client: a row of `whoami`, in any encoding.
     pub fn whoami(&mut self, key: &str) -> String {
-        let reply = self.ask("whoami");
+        let reply = self.call("whoami");
         reply.ok();
         let fields = crate::wire::fields(reply.rows());
         fields.get(key).unwrap_or_else(|| panic!("whoami has no {key}: {fields:?}")).clone()
     }
 
     /// Sets how long a reply may take.
-    pub fn set_patience(&mut self, patience: Duration) {
-        self.socket.patience = patience;
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.socket.timeout = timeout;
     }
 
-    fn hear(&mut self) -> Option<Heard> {
-        let patience = self.socket.patience;
-        self.wire
-            .heard(&mut self.socket, patience)
-            .unwrap_or_else(|| panic!("the hub sent nothing within {patience:?}"))
+    fn receive(&mut self) -> Option<Received> {
+        let timeout = self.socket.timeout;
+        self.codec
+            .receive(&mut self.socket, timeout)
+            .unwrap_or_else(|| panic!("the hub sent nothing within {timeout:?}"))
     }
 }
 
@@ -196,9 +196,9 @@ impl Reply {
     /// The text after `ok` in the last line. Panics if the command was refused.
     #[track_caller]
     pub fn ok(&self) -> &str {
-        let last = self.last();
-        assert!(last == "ok" || last.starts_with("ok "), "{:?} got the reply {last:?}", self.asked);
-        last.strip_prefix("ok").unwrap_or_default().trim_start()
+        let status = self.status_line();
+        assert!(status == "ok" || status.starts_with("ok "), "{:?} got the reply {status:?}", self.request);
+        status.strip_prefix("ok").unwrap_or_default().trim_start()
     }
 
     /// The rows before the last line.
@@ -215,30 +215,30 @@ impl Reply {
     #[track_caller]
     pub fn json(&self) -> &Value {
         self.ok();
-        self.json.get("ok").unwrap_or_else(|| panic!("{:?} got the reply {:?}", self.asked, self.lines))
+        self.json.get("ok").unwrap_or_else(|| panic!("{:?} got the reply {:?}", self.request, self.lines))
     }
 
     /// The whole object of a JSON or frame client.
-    pub fn whole(&self) -> &Value {
+    pub fn raw_json(&self) -> &Value {
         &self.json
     }
 
     /// The code of the refusal. Panics if the command succeeded.
     #[track_caller]
     pub fn code(&self) -> &'static str {
-        self.refusal().0
+        self.error().0
     }
 
     /// The code and the message of the refusal. Panics if the command succeeded.
     #[track_caller]
-    pub fn refusal(&self) -> (&'static str, String) {
-        let last = self.last();
-        let refusal = refusal(last).unwrap_or_else(|| panic!("{:?} got the reply {last:?}", self.asked));
-        assert!(Code::ALL.contains(&refusal.code) && !refusal.message.is_empty(), "{last}");
-        (refusal.code.as_str(), refusal.message.into_owned())
+    pub fn error(&self) -> (&'static str, String) {
+        let status = self.status_line();
+        let error = parse_error(status).unwrap_or_else(|| panic!("{:?} got the reply {status:?}", self.request));
+        assert!(Code::ALL.contains(&error.code) && !error.message.is_empty(), "{status}");
+        (error.code.as_str(), error.message.into_owned())
     }
 
-    fn last(&self) -> &str {
+    fn status_line(&self) -> &str {
         self.lines.last().expect("a reply has a last line")
     }
 }

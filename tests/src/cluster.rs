@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 /// The names of a test's servers, in order.
 pub const NAMES: [&str; 8] = ["alpha", "beta", "gamma", "delta", "epsilon", "zeta", "eta", "theta"];
 
-type More = dyn Fn(usize, Builder) -> Builder + Send + Sync;
+type Configure = dyn Fn(usize, Builder) -> Builder + Send + Sync;
 
 /// Servers that share a run folder. Those still running are killed on drop.
 pub struct Cluster {
     // Field order matters: the servers must end before the folder is removed.
     hubs: Vec<Hub>,
-    more: Box<More>,
+    configure: Box<Configure>,
     dir: tempfile::TempDir,
 }
 
@@ -46,23 +46,23 @@ impl Cluster {
 
     /// Like [`Cluster::start`], with more settings for each server. `more` gets the server's number, and is called again at every
     /// restart.
-    pub fn with(count: usize, more: impl Fn(usize, Builder) -> Builder + Send + Sync + 'static) -> Cluster {
+    pub fn with(count: usize, configure: impl Fn(usize, Builder) -> Builder + Send + Sync + 'static) -> Cluster {
         assert!(count <= NAMES.len(), "there are names for {}", NAMES.len());
         let dir = tempfile::Builder::new().prefix("hubbub-run-").tempdir();
         let dir = dir.expect("a temporary folder can be made");
-        let mut cluster = Cluster { hubs: Vec::new(), more: Box::new(more), dir };
-        cluster.hubs = (0..count).map(|at| cluster.of(at).start()).collect();
+        let mut cluster = Cluster { hubs: Vec::new(), configure: Box::new(configure), dir };
+        cluster.hubs = (0..count).map(|index| cluster.builder_for(index).start()).collect();
         cluster
     }
 
     /// One of the servers.
-    pub fn hub(&self, at: usize) -> &Hub {
-        &self.hubs[at]
+    pub fn hub(&self, index: usize) -> &Hub {
+        &self.hubs[index]
     }
 
     /// One of the servers, to stop it.
-    pub fn hub_mut(&mut self, at: usize) -> &mut Hub {
-        &mut self.hubs[at]
+    pub fn hub_mut(&mut self, index: usize) -> &mut Hub {
+        &mut self.hubs[index]
     }
 
     /// All servers.
@@ -71,13 +71,13 @@ impl Cluster {
     }
 
     /// A client of one of the servers.
-    pub fn client(&self, at: usize, encoding: Encoding) -> Client {
-        self.hubs[at].client(encoding)
+    pub fn client(&self, index: usize, encoding: Encoding) -> Client {
+        self.hubs[index].client(encoding)
     }
 
     /// A client with a name.
-    pub fn named(&self, at: usize, encoding: Encoding, name: &str) -> Client {
-        self.hubs[at].named(encoding, name)
+    pub fn named(&self, index: usize, encoding: Encoding, name: &str) -> Client {
+        self.hubs[index].named(encoding, name)
     }
 
     /// The client addresses of all servers, separated by commas, starting with this one's.
@@ -109,73 +109,73 @@ impl Cluster {
     }
 
     /// The configuration with which this server is started and restarted, with its own data folder.
-    pub fn of(&self, at: usize) -> Builder {
-        let data = self.dir.path().join(format!("data-{}", NAMES[at]));
-        (self.more)(at, self.builder().name(NAMES[at]).data_dir(&data))
+    pub fn builder_for(&self, index: usize) -> Builder {
+        let data = self.dir.path().join(format!("data-{}", NAMES[index]));
+        (self.configure)(index, self.builder().name(NAMES[index]).data_dir(&data))
     }
 
     /// Kills a server.
-    pub fn kill(&mut self, at: usize) {
-        self.hubs[at].process().signal(Signal::KILL);
-        self.hubs[at].wait_end();
+    pub fn kill(&mut self, index: usize) {
+        self.hubs[index].process().signal(Signal::KILL);
+        self.hubs[index].wait_exit();
     }
 
     /// Suspends a server. See [`Hub::pause`].
-    pub fn stop(&self, at: usize) {
-        self.hubs[at].pause();
+    pub fn pause(&self, index: usize) {
+        self.hubs[index].pause();
     }
 
     /// Resumes a server.
-    pub fn cont(&self, at: usize) {
-        self.hubs[at].process().resume();
+    pub fn resume(&self, index: usize) {
+        self.hubs[index].process().resume();
     }
 
     /// Stops a server as a service manager does, and checks that it exits successfully.
-    pub fn terminate(&mut self, at: usize) {
-        self.hubs[at].terminate();
-        let status = self.hubs[at].wait_end();
-        assert!(status.success(), "{} ended with {status}", NAMES[at]);
+    pub fn terminate(&mut self, index: usize) {
+        self.hubs[index].terminate();
+        let status = self.hubs[index].wait_exit();
+        assert!(status.success(), "{} ended with {status}", NAMES[index]);
     }
 
     /// Restarts a server that has ended: a new run with the same name, on other ports.
-    pub fn restart(&mut self, at: usize) {
-        self.hubs[at] = self.of(at).start();
+    pub fn restart(&mut self, index: usize) {
+        self.hubs[index] = self.builder_for(index).start();
     }
 
     /// The same, on the old ports.
-    pub fn restart_in_place(&mut self, at: usize) {
-        let ready = self.hubs[at].ready();
+    pub fn restart_in_place(&mut self, index: usize) {
+        let ready = self.hubs[index].ready();
         let addr = |key: &str| ready[key].as_str().expect("the ready file names both addresses").to_owned();
-        let again = self.of(at).listen(addr("client_addr")).peer_listen(addr("peer_addr"));
-        self.hubs[at] = again.start();
+        let builder = self.builder_for(index).listen(addr("client_addr")).peer_listen(addr("peer_addr"));
+        self.hubs[index] = builder.start();
     }
 
     /// Waits until the running servers form one hub: each sees all others as alive, and gets answers from them.
     pub fn wait_joined(&self) {
-        self.wait_joined_within(wait::PATIENCE);
+        self.wait_joined_within(wait::DEFAULT_TIMEOUT);
     }
 
     /// The same with a limit. Returns how long it took.
     #[track_caller]
-    pub fn wait_joined_within(&self, limit: Duration) -> Duration {
+    pub fn wait_joined_within(&self, timeout: Duration) -> Duration {
         let running: Vec<&Hub> = self.hubs.iter().filter(|hub| hub.process().is_alive()).collect();
-        wait_one_hub(&running, limit)
+        wait_converged(&running, timeout)
     }
 }
 
 /// Waits until these servers form one hub: each sees exactly the others as alive, and gets answers from them.
 /// Returns how long it took.
 #[track_caller]
-pub fn wait_one_hub(hubs: &[&Hub], limit: Duration) -> Duration {
+pub fn wait_converged(hubs: &[&Hub], timeout: Duration) -> Duration {
     let started = Instant::now();
     let mut views = Vec::new();
-    let joined = wait::within(limit, || {
+    let joined = wait::within(timeout, || {
         views = hubs.iter().map(|hub| view(&mut hub.operator())).collect();
-        let names: BTreeSet<&str> = views.iter().map(|view| view.own.as_str()).collect();
-        let is_whole = |view: &View| view.missing.is_empty() && view.alive.iter().eq(names.iter().copied());
-        views.iter().all(is_whole).then_some(())
+        let names: BTreeSet<&str> = views.iter().map(|view| view.name.as_str()).collect();
+        let is_complete = |view: &View| view.missing.is_empty() && view.alive.iter().eq(names.iter().copied());
+        views.iter().all(is_complete).then_some(())
     });
-    assert!(joined.is_some(), "not one hub after {limit:?}: {views:#?}");
+    assert!(joined.is_some(), "not one hub after {timeout:?}: {views:#?}");
     started.elapsed()
 }
 
@@ -183,27 +183,27 @@ pub fn wait_one_hub(hubs: &[&Hub], limit: Duration) -> Duration {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct View {
     /// Its name.
-    pub own: String,
+    pub name: String,
     /// The servers that are alive, sorted.
     pub alive: Vec<String>,
     /// Other known servers, as `name state`.
-    pub others: Vec<String>,
+    pub not_alive: Vec<String>,
     /// The servers that did not answer.
     pub missing: Vec<String>,
 }
 
 /// The cluster as the client's server sees it.
 pub fn view(client: &mut Client) -> View {
-    let servers = client.ask("servers").json()["servers"].clone();
+    let servers = client.call("servers").json()["servers"].clone();
     let servers = servers.as_array().cloned().unwrap_or_default();
-    let name = |server: &Value| server["name"].as_str().unwrap_or_default().to_owned();
-    let own = servers.iter().find(|server| server["self"] == true).map(name).unwrap_or_default();
+    let name_of = |server: &Value| server["name"].as_str().unwrap_or_default().to_owned();
+    let name = servers.iter().find(|server| server["self"] == true).map(name_of).unwrap_or_default();
     let is_alive = |server: &&Value| server["state"] == "alive";
-    let mut alive: Vec<String> = servers.iter().filter(is_alive).map(name).collect();
+    let mut alive: Vec<String> = servers.iter().filter(is_alive).map(name_of).collect();
     alive.sort();
-    let others = servers.iter().filter(|server| !is_alive(server));
-    let others = others.map(|server| format!("{} {}", name(server), server["state"])).collect();
-    View { own, alive, others, missing: missing(&client.ask("clients").json()["missing"]) }
+    let not_alive = servers.iter().filter(|server| !is_alive(server));
+    let not_alive = not_alive.map(|server| format!("{} {}", name_of(server), server["state"])).collect();
+    View { name, alive, not_alive, missing: missing(&client.call("clients").json()["missing"]) }
 }
 
 /// The names in the `missing` of a reply.

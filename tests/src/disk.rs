@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// The kinds of stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Store {
+pub enum Backend {
     /// A file in the hub's data folder.
     Sqlite,
     /// A database for all hubs.
@@ -16,30 +16,30 @@ pub enum Store {
 }
 
 /// A place for data that survives its hub.
-pub struct Disk {
-    folder: tempfile::TempDir,
+pub struct Storage {
+    dir: tempfile::TempDir,
     database: Option<(&'static Postgres, String)>,
 }
 
-impl Store {
+impl Backend {
     /// An empty disk. PostgreSQL is a [prerequisite](crate::prerequisite).
-    pub fn disk(self) -> Option<Disk> {
-        let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    pub fn storage(self) -> Option<Storage> {
+        let dir = tempfile::tempdir().expect("a temporary folder can be made");
         let database = match self {
-            Store::Sqlite => None,
-            Store::Postgres => {
+            Backend::Sqlite => None,
+            Backend::Postgres => {
                 let server = postgres::shared()?;
-                Some((server, server.database()))
+                Some((server, server.create_database()))
             }
         };
-        Some(Disk { folder, database })
+        Some(Storage { dir, database })
     }
 }
 
-impl Disk {
+impl Storage {
     /// The data folder.
     pub fn path(&self) -> &Path {
-        self.folder.path()
+        self.dir.path()
     }
 
     /// Returns the address of the database, if it is PostgreSQL.
@@ -48,9 +48,9 @@ impl Disk {
     }
 
     /// An empty one of the same kind.
-    pub fn another(&self) -> Disk {
-        let store = if self.database.is_some() { Store::Postgres } else { Store::Sqlite };
-        store.disk().expect("this machine has that store")
+    pub fn new_like(&self) -> Storage {
+        let backend = if self.database.is_some() { Backend::Postgres } else { Backend::Sqlite };
+        backend.storage().expect("this machine has that store")
     }
 
     /// A hub with this disk.
@@ -88,45 +88,49 @@ impl Disk {
     }
 
     /// The rows that a statement finds, their columns separated by `|`. It may read the view `history` and the tables.
-    pub fn sql(&self, text: &str) -> Vec<String> {
+    pub fn sql(&self, sql: &str) -> Vec<String> {
         if let Some((server, url)) = &self.database {
-            let found = server.sql(url, &format!("SET search_path = hubbub; {text}"));
-            return found.lines().map(str::to_owned).collect();
+            let output = server.sql(url, &format!("SET search_path = hubbub; {sql}"));
+            return output.lines().map(str::to_owned).collect();
         }
         let database =
             rusqlite::Connection::open(self.path().join("hubbub.db")).expect("the database is there");
-        let Ok(mut statement) = database.prepare(text) else { return Vec::new() };
+        let Ok(mut statement) = database.prepare(sql) else { return Vec::new() };
         let columns = statement.column_count();
         if columns == 0 {
             statement.execute([]).expect("the statement is good");
             return Vec::new();
         }
-        let row = |row: &rusqlite::Row<'_>| {
+        let format_row = |r: &rusqlite::Row<'_>| {
             let column = |n| {
-                row.get_ref(n).map(|value| match value {
+                r.get_ref(n).map(|value| match value {
                     rusqlite::types::ValueRef::Integer(number) => number.to_string(),
                     value => value.as_str_or_null().ok().flatten().unwrap_or_default().to_owned(),
                 })
             };
             (0..columns).map(column).collect::<Result<Vec<String>, _>>().map(|columns| columns.join("|"))
         };
-        let rows = statement.query_map([], row).expect("the statement is good");
+        let rows = statement.query_map([], format_row).expect("the statement is good");
         rows.map(|row| row.expect("a row")).collect()
     }
 }
 
-/// Makes one test per kind of store from a function that takes a [`Disk`].
+/// Makes one test per kind of store from a function that takes a [`Storage`].
 #[macro_export]
 macro_rules! on_every_store {
     ($($name:ident),* $(,)?) => {
         mod sqlite {
             $(#[test] fn $name() {
-                $crate::disk::Store::Sqlite.disk().iter().for_each(super::$name);
+                if let Some(storage) = $crate::Backend::Sqlite.storage() {
+                    super::$name(&storage);
+                }
             })*
         }
         mod postgres {
             $(#[test] fn $name() {
-                $crate::disk::Store::Postgres.disk().iter().for_each(super::$name);
+                if let Some(storage) = $crate::Backend::Postgres.storage() {
+                    super::$name(&storage);
+                }
             })*
         }
     };

@@ -39,16 +39,16 @@ impl Response {
 }
 
 /// Sends a request on a connection that stays, and reads its response.
-pub fn ask_on(socket: &mut Socket, start: &str, headers: &[&str], body: impl AsRef<[u8]>) -> Response {
+pub fn request_on(socket: &mut Socket, method_and_path: &str, headers: &[&str], body: impl AsRef<[u8]>) -> Response {
     let body = body.as_ref();
     let host = match headers.iter().any(|header| header.starts_with("Host:")) {
         true => "",
         false => "Host: localhost:7411\r\n",
     };
     let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
-    let head = format!("{start} HTTP/1.1\r\n{host}{headers}Content-Length: {}\r\n\r\n", body.len());
+    let head = format!("{method_and_path} HTTP/1.1\r\n{host}{headers}Content-Length: {}\r\n\r\n", body.len());
     socket.send([head.as_bytes(), body].concat());
-    if start.starts_with("HEAD ") {
+    if method_and_path.starts_with("HEAD ") {
         let head = self::head(socket);
         return Response { status: status(&head), head, body: String::new() };
     }
@@ -80,8 +80,8 @@ pub fn head(socket: &mut Socket) -> String {
 
 impl Hub {
     /// Sends a request on a connection of its own.
-    pub fn http(&self, start: &str, headers: &[&str], body: impl AsRef<[u8]>) -> Response {
-        ask_on(&mut self.socket(), start, headers, body)
+    pub fn http(&self, method_and_path: &str, headers: &[&str], body: impl AsRef<[u8]>) -> Response {
+        request_on(&mut self.socket(), method_and_path, headers, body)
     }
 
     /// Opens a stream. Returns the socket after the head of the response.

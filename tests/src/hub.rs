@@ -18,10 +18,10 @@ pub struct Builder {
     env: Vec<(String, String)>,
     listen: String,
     peer_listen: String,
-    descriptors: Option<u32>,
+    descriptor_limit: Option<u32>,
     data_dir: Option<PathBuf>,
     run_dir: Option<PathBuf>,
-    within: Vec<String>,
+    wrapper: Vec<String>,
     peer_timeout: Option<&'static str>,
     dir: tempfile::TempDir,
 }
@@ -45,10 +45,10 @@ pub fn builder() -> Builder {
         env: Vec::new(),
         listen: port::reserve().to_string(),
         peer_listen: port::reserve().to_string(),
-        descriptors: None,
+        descriptor_limit: None,
         data_dir: None,
         run_dir: None,
-        within: Vec::new(),
+        wrapper: Vec::new(),
         // With the default, a server that is descheduled for 250 ms causes gap notices.
         peer_timeout: Some("12s"),
         dir,
@@ -103,8 +103,8 @@ impl Builder {
     }
 
     /// Sets the limit of open file descriptors.
-    pub fn descriptors(mut self, limit: u32) -> Self {
-        self.descriptors = Some(limit);
+    pub fn descriptor_limit(mut self, limit: u32) -> Self {
+        self.descriptor_limit = Some(limit);
         self
     }
 
@@ -120,8 +120,8 @@ impl Builder {
     }
 
     /// Starts it through another program, which must exec it (`ip netns exec NAME`).
-    pub fn within<S: Into<String>>(mut self, program: impl IntoIterator<Item = S>) -> Self {
-        self.within = program.into_iter().map(Into::into).collect();
+    pub fn wrapper<S: Into<String>>(mut self, program: impl IntoIterator<Item = S>) -> Self {
+        self.wrapper = program.into_iter().map(Into::into).collect();
         self
     }
 
@@ -134,30 +134,30 @@ impl Builder {
     pub fn start(self) -> Hub {
         let launched =
             self.launch().unwrap_or_else(|log| panic!("hubbubd {:?} did not start:\n{log}", self.args));
-        self.running(launched)
+        self.into_hub(launched)
     }
 
     /// Starts the hub. If it exits before it accepts clients, the error contains its status and log.
     pub fn try_start(self) -> Result<Hub, String> {
         let launched = self.launch()?;
-        Ok(self.running(launched))
+        Ok(self.into_hub(launched))
     }
 
-    fn running(self, (child, ready): (Child, Value)) -> Hub {
-        let (data_dir, run_dir) = self.folders();
+    fn into_hub(self, (child, ready): (Child, Value)) -> Hub {
+        let (data_dir, run_dir) = self.dirs();
         let addr = ready["client_addr"].as_str().and_then(|a| a.parse().ok());
         let addr = addr.unwrap_or_else(|| panic!("the ready file names no client_addr: {ready}"));
         Hub { child, data_dir, run_dir, addr, ready, dir: self.dir }
     }
 
     /// The data folder and the run folder.
-    fn folders(&self) -> (PathBuf, PathBuf) {
-        let own = |given: &Option<PathBuf>, name| given.clone().unwrap_or_else(|| self.dir.path().join(name));
-        (own(&self.data_dir, "data"), own(&self.run_dir, "run"))
+    fn dirs(&self) -> (PathBuf, PathBuf) {
+        let or_default = |path: &Option<PathBuf>, name| path.clone().unwrap_or_else(|| self.dir.path().join(name));
+        (or_default(&self.data_dir, "data"), or_default(&self.run_dir, "run"))
     }
 
     fn launch(&self) -> Result<(Child, Value), String> {
-        let (data_dir, run_dir) = self.folders();
+        let (data_dir, run_dir) = self.dirs();
         let ready_file = self.dir.path().join("ready.json");
         let mut command = self.command();
         command.arg("--listen").arg(&self.listen).arg("--peer-listen").arg(&self.peer_listen);
@@ -170,7 +170,7 @@ impl Builder {
         }
         command.arg("--ready-file").arg(&ready_file).args(&self.args);
         let mut child = command.spawn().unwrap_or_else(|e| panic!("starting hubbubd: {e}"));
-        let ready = wait::within(wait::PATIENCE, || {
+        let ready = wait::within(wait::DEFAULT_TIMEOUT, || {
             if let Ok(text) = std::fs::read_to_string(&ready_file) {
                 // The file appears complete, so it must parse.
                 return Some(Ok(serde_json::from_str::<Value>(&text).expect("the ready file is JSON")));
@@ -192,7 +192,7 @@ impl Builder {
 
     /// `hubbubd` without arguments. Its output goes to files, and options from the environment are removed.
     pub fn command(&self) -> Command {
-        let mut command = match (self.descriptors, self.within.as_slice()) {
+        let mut command = match (self.descriptor_limit, self.wrapper.as_slice()) {
             (None, []) => Command::new(binaries::hubbubd()),
             (None, [program, args @ ..]) => {
                 let mut command = Command::new(program);
@@ -252,14 +252,14 @@ impl Hub {
     }
 
     /// The address of a legacy listener.
-    pub fn legacy_addr(&self, system: &str) -> SocketAddr {
-        let addr = self.ready["doors"][system].as_str().and_then(|addr| addr.parse().ok());
-        addr.unwrap_or_else(|| panic!("the ready file has no listener for {system}: {}", self.ready))
+    pub fn legacy_addr(&self, protocol: &str) -> SocketAddr {
+        let addr = self.ready["doors"][protocol].as_str().and_then(|addr| addr.parse().ok());
+        addr.unwrap_or_else(|| panic!("the ready file has no listener for {protocol}: {}", self.ready))
     }
 
     /// A raw connection to a legacy listener.
-    pub fn legacy(&self, system: &str) -> Socket {
-        Socket::connect(self.legacy_addr(system))
+    pub fn legacy(&self, protocol: &str) -> Socket {
+        Socket::connect(self.legacy_addr(protocol))
     }
 
     /// The `origin` of its messages.
@@ -299,9 +299,9 @@ impl Hub {
 
     /// Waits until the log contains this text, because logging is asynchronous. Returns everything written so far.
     #[track_caller]
-    pub fn logged(&self, part: &str) -> String {
-        let found = wait::within(wait::PATIENCE, || Some(self.log()).filter(|log| log.contains(part)));
-        found.unwrap_or_else(|| panic!("{part:?} was not logged:\n{}", self.log()))
+    pub fn wait_for_log(&self, needle: &str) -> String {
+        let found = wait::within(wait::DEFAULT_TIMEOUT, || Some(self.log()).filter(|log| log.contains(needle)));
+        found.unwrap_or_else(|| panic!("{needle:?} was not logged:\n{}", self.log()))
     }
 
     /// Its standard error so far.
@@ -334,30 +334,30 @@ impl Hub {
     /// A client with a name.
     pub fn named(&self, encoding: Encoding, name: &str) -> Client {
         let mut client = self.client(encoding);
-        client.ask(&format!("name {name}")).ok();
+        client.call(&format!("name {name}")).ok();
         client
     }
 
     /// Connects a named client from a non-loopback address, which is a [`prerequisite`].
-    pub fn stranger(&self, encoding: Encoding, name: &str) -> Option<Client> {
+    pub fn remote_client(&self, encoding: Encoding, name: &str) -> Option<Client> {
         prerequisite::external_ip()?;
         let socket =
-            Socket::from_elsewhere(self.addr).unwrap_or_else(|e| panic!("connecting to {}: {e}", self.addr));
-        let mut client = Client::over(socket, encoding);
-        client.ask(&format!("name {name}")).ok();
+            Socket::connect_non_loopback(self.addr).unwrap_or_else(|e| panic!("connecting to {}: {e}", self.addr));
+        let mut client = Client::from_socket(socket, encoding);
+        client.call(&format!("name {name}")).ok();
         Some(client)
     }
 
     /// A JSON client with operator rights.
     pub fn operator(&self) -> Client {
         let mut client = self.client(Encoding::Json);
-        client.ask(&format!("operator {}", self.token())).ok();
+        client.call(&format!("operator {}", self.token())).ok();
         client
     }
 
     /// One of the numbers in `stats`.
     pub fn stat(&self, key: &str) -> u64 {
-        let reply = self.client(Encoding::Json).ask("stats");
+        let reply = self.client(Encoding::Json).call("stats");
         let ok = reply.json();
         ok[key].as_u64().unwrap_or_else(|| panic!("stats has no number {key}: {ok}"))
     }
@@ -387,14 +387,14 @@ impl Hub {
     }
 
     /// Waits until it has ended.
-    pub fn wait_end(&mut self) -> ExitStatus {
-        self.wait_end_within(wait::PATIENCE)
+    pub fn wait_exit(&mut self) -> ExitStatus {
+        self.wait_exit_within(wait::DEFAULT_TIMEOUT)
     }
 
     /// Waits until it has ended, up to this limit.
-    pub fn wait_end_within(&mut self, limit: Duration) -> ExitStatus {
-        wait::within(limit, || self.child.try_wait().expect("a child can be waited for"))
-            .unwrap_or_else(|| panic!("hubbubd has not ended after {limit:?}"))
+    pub fn wait_exit_within(&mut self, timeout: Duration) -> ExitStatus {
+        wait::within(timeout, || self.child.try_wait().expect("a child can be waited for"))
+            .unwrap_or_else(|| panic!("hubbubd has not ended after {timeout:?}"))
     }
 
     /// Whether it still runs.
@@ -409,8 +409,8 @@ impl Drop for Hub {
         let status = self.child.wait();
         if std::thread::panicking() {
             let log = self.log();
-            let from = log.len().saturating_sub(8000);
-            let tail = log.get(from..).unwrap_or(&log);
+            let tail_start = log.len().saturating_sub(8000);
+            let tail = log.get(tail_start..).unwrap_or(&log);
             eprintln!("--- hubbubd at {} ({status:?}) wrote:\n{tail}\n---", self.addr);
         }
     }

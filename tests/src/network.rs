@@ -13,7 +13,7 @@ const SECRET: &str = "a secret for a network of tests";
 /// Namespaces at a bridge. The test itself is at the bridge too, and no rule keeps it from anybody.
 pub struct Network {
     bridge: String,
-    spaces: Vec<String>,
+    namespaces: Vec<String>,
     addrs: Vec<String>,
     dir: tempfile::TempDir,
 }
@@ -31,77 +31,77 @@ fn run(line: &str) -> Result<(), String> {
 
 impl Network {
     /// Creates a network for `count` servers. Returns `None` if the test is skipped.
-    pub fn of(count: usize) -> Option<Network> {
+    pub fn new(count: usize) -> Option<Network> {
         prerequisite::program("ip")?;
         prerequisite::program("nft")?;
 
         // A reserved port is unique among all running tests, so it can number a /29 subnet of 198.18.0.0/15 (RFC 2544).
         assert!(count <= 5, "a /29 subnet has room for the bridge and five servers");
-        let number = crate::port::reserve().port();
-        let own = format!("hx{:x}n{number:x}", std::process::id() % 0x1_0000);
-        let subnet = format!("198.{}.{}", 18 + (number >> 13) % 2, (number >> 5) % 256);
-        let first = 8 * (number % 32) + 1;
+        let port = crate::port::reserve().port();
+        let prefix = format!("hx{:x}n{port:x}", std::process::id() % 0x1_0000);
+        let subnet = format!("198.{}.{}", 18 + (port >> 13) % 2, (port >> 5) % 256);
+        let first = 8 * (port % 32) + 1;
         let network = Network {
-            bridge: format!("{own}b"),
-            spaces: (0..count).map(|at| format!("{own}s{at}")).collect(),
-            addrs: (0..count).map(|at| format!("{subnet}.{}", first as usize + 1 + at)).collect(),
+            bridge: format!("{prefix}b"),
+            namespaces: (0..count).map(|index| format!("{prefix}s{index}")).collect(),
+            addrs: (0..count).map(|index| format!("{subnet}.{}", first as usize + 1 + index)).collect(),
             dir: tempfile::tempdir().expect("a temporary folder can be made"),
         };
         // From here on, dropping it removes what is there.
         prerequisite::require(
             "network namespaces",
             prerequisite::ROOT,
-            network.make(&format!("{subnet}.{first}")),
+            network.set_up(&format!("{subnet}.{first}")),
         )?;
         Some(network)
     }
 
-    fn make(&self, own: &str) -> Result<(), String> {
+    fn set_up(&self, bridge_addr: &str) -> Result<(), String> {
         let bridge = &self.bridge;
         run(&format!("ip link add {bridge} type bridge"))?;
-        run(&format!("ip addr add {own}/29 dev {bridge}"))?;
+        run(&format!("ip addr add {bridge_addr}/29 dev {bridge}"))?;
         run(&format!("ip link set {bridge} up"))?;
-        for (space, addr) in self.spaces.iter().zip(&self.addrs) {
-            run(&format!("ip netns add {space}"))?;
-            run(&format!("ip link add {space} type veth peer name eth0 netns {space}"))?;
-            run(&format!("ip link set {space} master {bridge} up"))?;
-            run(&format!("ip -n {space} addr add {addr}/29 dev eth0"))?;
-            run(&format!("ip -n {space} link set eth0 up"))?;
-            run(&format!("ip -n {space} link set lo up"))?;
+        for (namespace, addr) in self.namespaces.iter().zip(&self.addrs) {
+            run(&format!("ip netns add {namespace}"))?;
+            run(&format!("ip link add {namespace} type veth peer name eth0 netns {namespace}"))?;
+            run(&format!("ip link set {namespace} master {bridge} up"))?;
+            run(&format!("ip -n {namespace} addr add {addr}/29 dev eth0"))?;
+            run(&format!("ip -n {namespace} link set eth0 up"))?;
+            run(&format!("ip -n {namespace} link set lo up"))?;
         }
-        run(&format!("ip netns exec {} nft list ruleset", self.spaces[0]))
+        run(&format!("ip netns exec {} nft list ruleset", self.namespaces[0]))
     }
 
     /// One server in each namespace, which are told of each other.
-    pub fn servers(&self) -> Vec<Hub> {
-        self.servers_that(|others| {
-            others.iter().flat_map(|other| ["--join".to_owned(), format!("{other}:{PEER_PORT}")]).collect()
+    pub fn start_servers(&self) -> Vec<Hub> {
+        self.start_servers_with(|peers| {
+            peers.iter().flat_map(|peer| ["--join".to_owned(), format!("{peer}:{PEER_PORT}")]).collect()
         })
     }
 
     /// One server in each namespace, which look for each other by multicast.
-    pub fn servers_that_call(&self) -> Vec<Hub> {
-        self.servers_that(|_| vec!["--lan".to_owned()])
+    pub fn start_servers_with_multicast(&self) -> Vec<Hub> {
+        self.start_servers_with(|_| vec!["--lan".to_owned()])
     }
 
     /// One server in each namespace; how it looks for the others depends on their addresses.
-    fn servers_that(&self, look: impl Fn(&[&String]) -> Vec<String>) -> Vec<Hub> {
-        let start = |at: usize| {
-            let others: Vec<&String> = self.addrs.iter().filter(|other| **other != self.addrs[at]).collect();
-            self.place(at, hub::builder().name(NAMES[at])).args(look(&others)).start()
+    fn start_servers_with(&self, discovery_args: impl Fn(&[&String]) -> Vec<String>) -> Vec<Hub> {
+        let start = |index: usize| {
+            let peers: Vec<&String> = self.addrs.iter().filter(|peer| **peer != self.addrs[index]).collect();
+            self.attach(index, hub::builder().name(NAMES[index])).args(discovery_args(&peers)).start()
         };
-        (0..self.spaces.len()).map(start).collect()
+        (0..self.namespaces.len()).map(start).collect()
     }
 
     /// Puts a server into one of the namespaces.
-    pub fn place(&self, at: usize, builder: Builder) -> Builder {
-        let (space, addr) = (&self.spaces[at], &self.addrs[at]);
+    pub fn attach(&self, index: usize, builder: Builder) -> Builder {
+        let (namespace, addr) = (&self.namespaces[index], &self.addrs[index]);
         let secret: PathBuf = self.dir.path().join("secret");
         std::fs::write(&secret, SECRET).expect("a file can be written");
         std::fs::set_permissions(&secret, std::os::unix::fs::PermissionsExt::from_mode(0o600))
             .expect("its mode can be set");
         builder
-            .within(["ip", "netns", "exec", space])
+            .wrapper(["ip", "netns", "exec", namespace])
             .default_peer_timeout()
             .listen(format!("{addr}:7411"))
             .peer_listen(format!("{addr}:{PEER_PORT}"))
@@ -109,56 +109,56 @@ impl Network {
     }
 
     /// The options with which a server looks for all others.
-    pub fn joins(&self) -> Vec<String> {
+    pub fn join_args(&self) -> Vec<String> {
         self.addrs.iter().flat_map(|addr| ["--join".to_owned(), format!("{addr}:{PEER_PORT}")]).collect()
     }
 
     /// What one server is sent by the others is dropped; `rule` chooses which part.
-    pub fn deafen(&self, at: usize, rule: &str) {
-        self.deafen_to(at, &self.others(at), rule);
+    pub fn block_inbound(&self, index: usize, rule: &str) {
+        self.block_inbound_from(index, &self.peers(index), rule);
     }
 
     /// What one server is sent by these others is dropped.
-    pub fn deafen_to(&self, at: usize, others: &[usize], rule: &str) {
-        self.drop(at, "input", "saddr", others, rule);
+    pub fn block_inbound_from(&self, index: usize, peers: &[usize], rule: &str) {
+        self.add_drop_rule(index, "input", "saddr", peers, rule);
     }
 
     /// What one server sends to the others is dropped.
-    pub fn mute(&self, at: usize) {
-        self.mute_to(at, &self.others(at));
+    pub fn block_outbound(&self, index: usize) {
+        self.block_outbound_to(index, &self.peers(index));
     }
 
     /// What one server sends to these others is dropped.
-    pub fn mute_to(&self, at: usize, others: &[usize]) {
-        self.drop(at, "output", "daddr", others, "");
+    pub fn block_outbound_to(&self, index: usize, peers: &[usize]) {
+        self.add_drop_rule(index, "output", "daddr", peers, "");
     }
 
-    fn others(&self, at: usize) -> Vec<usize> {
-        (0..self.addrs.len()).filter(|other| *other != at).collect()
+    fn peers(&self, index: usize) -> Vec<usize> {
+        (0..self.addrs.len()).filter(|peer| *peer != index).collect()
     }
 
-    fn drop(&self, at: usize, hook: &str, side: &str, others: &[usize], rule: &str) {
-        let table = format!("ip netns exec {} nft add", self.spaces[at]);
-        let others: Vec<&str> = others.iter().map(|other| self.addrs[*other].as_str()).collect();
-        let must = |line: String| run(&line).unwrap_or_else(|why| panic!("{why}"));
-        must(format!("{table} table inet apart"));
-        must(format!("{table} chain inet apart {hook} {{ type filter hook {hook} priority 0 ; }}"));
-        must(format!("{table} rule inet apart {hook} ip {side} {{ {} }} {rule} drop", others.join(", ")));
+    fn add_drop_rule(&self, index: usize, hook: &str, addr_field: &str, peers: &[usize], rule: &str) {
+        let nft_add = format!("ip netns exec {} nft add", self.namespaces[index]);
+        let peers: Vec<&str> = peers.iter().map(|peer| self.addrs[*peer].as_str()).collect();
+        let run_or_panic = |line: String| run(&line).unwrap_or_else(|error| panic!("{error}"));
+        run_or_panic(format!("{nft_add} table inet apart"));
+        run_or_panic(format!("{nft_add} chain inet apart {hook} {{ type filter hook {hook} priority 0 ; }}"));
+        run_or_panic(format!("{nft_add} rule inet apart {hook} ip {addr_field} {{ {} }} {rule} drop", peers.join(", ")));
     }
 
     /// Everything of one server passes again.
-    pub fn heal(&self, at: usize) {
-        run(&format!("ip netns exec {} nft delete table inet apart", self.spaces[at]))
-            .unwrap_or_else(|why| panic!("{why}"));
+    pub fn heal(&self, index: usize) {
+        run(&format!("ip netns exec {} nft delete table inet apart", self.namespaces[index]))
+            .unwrap_or_else(|error| panic!("{error}"));
     }
 }
 
 impl Drop for Network {
     fn drop(&mut self) {
         // What was not made cannot be removed, which is as well.
-        for space in &self.spaces {
-            let _ = run(&format!("ip link del {space}"));
-            let _ = run(&format!("ip netns del {space}"));
+        for namespace in &self.namespaces {
+            let _ = run(&format!("ip link del {namespace}"));
+            let _ = run(&format!("ip netns del {namespace}"));
         }
         let _ = run(&format!("ip link del {}", self.bridge));
     }

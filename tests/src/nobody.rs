@@ -6,18 +6,18 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 
 /// Holds a port without listening, so that connections to it are refused.
-pub struct Nobody {
-    _held: OwnedFd,
+pub struct ClosedPort {
+    _socket: OwnedFd,
     addr: SocketAddr,
 }
 
-impl Nobody {
+impl ClosedPort {
     /// Reserves a free port.
-    pub fn hold() -> Nobody {
-        let held = socket(AddressFamily::INET, SocketType::STREAM, Some(ipproto::TCP)).expect("a socket");
-        bind(&held, &SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).expect("a free port");
-        let addr = getsockname(&held).ok().and_then(|addr| SocketAddr::try_from(addr).ok());
-        Nobody { _held: held, addr: addr.expect("a bound socket has an address") }
+    pub fn reserve() -> ClosedPort {
+        let fd = socket(AddressFamily::INET, SocketType::STREAM, Some(ipproto::TCP)).expect("a socket");
+        bind(&fd, &SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).expect("a free port");
+        let addr = getsockname(&fd).ok().and_then(|addr| SocketAddr::try_from(addr).ok());
+        ClosedPort { _socket: fd, addr: addr.expect("a bound socket has an address") }
     }
 
     /// Its address.

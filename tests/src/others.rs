@@ -3,7 +3,7 @@
 use crate::Program;
 use std::path::{Path, PathBuf};
 
-pub use crate::prerequisite::{installed, program};
+pub use crate::prerequisite::{install_dir, program};
 
 /// The path of a script.
 pub fn script(name: &str) -> PathBuf {
@@ -11,12 +11,12 @@ pub fn script(name: &str) -> PathBuf {
 }
 
 /// Each line comes at once, and nothing is left beside the script.
-pub const PYTHON: [&str; 4] = ["-u", "-B", "-X", "utf8"];
+pub const PYTHON_ARGS: [&str; 4] = ["-u", "-B", "-X", "utf8"];
 
 /// Starts a script that uses a Python library.
 pub fn python(name: &str, args: &[&str]) -> Option<Program> {
     let mut python = program("python/bin/python")?;
-    python.args(PYTHON).arg(script(name)).args(args);
+    python.args(PYTHON_ARGS).arg(script(name)).args(args);
     Some(Program::start(python))
 }
 
@@ -24,10 +24,10 @@ pub fn python(name: &str, args: &[&str]) -> Option<Program> {
 pub fn node(name: &str, args: &[&str]) -> Option<Program> {
     program("node/installed")?;
     // Libraries are found from the current folder only if the script has no path of its own.
-    let text = std::fs::read_to_string(script(name)).expect("it is there");
+    let source = std::fs::read_to_string(script(name)).expect("it is there");
     let mut node = program("node")?;
-    node.current_dir(installed().join("node"))
-        .args(["--input-type=module", "--eval", &text, "--"])
+    node.current_dir(install_dir().join("node"))
+        .args(["--input-type=module", "--eval", &source, "--"])
         .args(args);
     Some(Program::start(node))
 }

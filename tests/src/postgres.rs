@@ -17,39 +17,39 @@ pub struct Postgres {
     child: Child,
     port: u16,
     settings: Vec<String>,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 /// The folder with the programs of the newest version that is installed.
-fn programs() -> Option<&'static Path> {
-    static FOUND: OnceLock<Option<PathBuf>> = OnceLock::new();
+fn bin_dir() -> Option<&'static Path> {
+    static BIN_DIR: OnceLock<Option<PathBuf>> = OnceLock::new();
     let find = || {
-        let of_debian = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-        let mut folders: Vec<PathBuf> = of_debian.map(|version| version.path().join("bin")).collect();
-        folders.sort();
-        folders.extend(std::env::var_os("PATH").iter().flat_map(std::env::split_paths));
-        let has_all = |folder: &PathBuf| {
+        let debian_versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+        let mut dirs: Vec<PathBuf> = debian_versions.map(|version| version.path().join("bin")).collect();
+        dirs.sort();
+        dirs.extend(std::env::var_os("PATH").iter().flat_map(std::env::split_paths));
+        let has_all = |dir: &PathBuf| {
             ["initdb", "postgres", "psql", "pg_basebackup"]
                 .iter()
-                .all(|program| folder.join(program).exists())
+                .all(|program| dir.join(program).exists())
         };
-        folders.into_iter().rev().find(has_all)
+        dirs.into_iter().rev().find(has_all)
     };
-    FOUND.get_or_init(find).as_deref()
+    BIN_DIR.get_or_init(find).as_deref()
 }
 
 /// Whether this machine has PostgreSQL.
 pub fn is_installed() -> bool {
-    programs().is_some()
+    bin_dir().is_some()
 }
 
 fn require() -> Option<&'static Path> {
-    prerequisite::require("PostgreSQL", prerequisite::INSTALL, programs().ok_or("initdb not found"))
+    prerequisite::require("PostgreSQL", prerequisite::INSTALL, bin_dir().ok_or("initdb not found"))
 }
 
 /// Runs one of the programs. They refuse to work for root, so that becomes nobody.
 fn command(program: &str) -> Command {
-    let path = programs().expect("the caller has found PostgreSQL").join(program);
+    let path = bin_dir().expect("the caller has found PostgreSQL").join(program);
     if !rustix::process::geteuid().is_root() {
         return Command::new(path);
     }
@@ -58,7 +58,7 @@ fn command(program: &str) -> Command {
     command
 }
 
-fn done(output: std::io::Result<Output>) -> String {
+fn expect_success(output: std::io::Result<Output>) -> String {
     let output = output.unwrap_or_else(|error| panic!("a program of PostgreSQL: {error}"));
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     assert!(output.status.success(), "{}\n{}", text(&output.stdout), text(&output.stderr));
@@ -69,49 +69,49 @@ impl Postgres {
     /// Starts a server with these settings. Returns `None` if the test is skipped.
     pub fn start(settings: &[&str]) -> Option<Postgres> {
         require()?;
-        let folder = Postgres::folder();
-        let data = folder.path().join("data");
-        done(
+        let dir = Postgres::create_dir();
+        let data = dir.path().join("data");
+        expect_success(
             command("initdb")
                 .args(["-U", "hubbub", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync", "-D"])
                 .arg(&data)
                 .output(),
         );
-        Some(Postgres::run(folder, settings))
+        Some(Postgres::run(dir, settings))
     }
 
     /// A folder that the user of the server may write to.
-    fn folder() -> tempfile::TempDir {
-        let folder =
+    fn create_dir() -> tempfile::TempDir {
+        let dir =
             tempfile::Builder::new().prefix("hubbub-postgres-").tempdir().expect("a folder can be made");
-        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o777)).expect("it is ours");
-        folder
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).expect("it is ours");
+        dir
     }
 
-    fn run(folder: tempfile::TempDir, settings: &[&str]) -> Postgres {
+    fn run(dir: tempfile::TempDir, settings: &[&str]) -> Postgres {
         let port = port::reserve().port();
         let settings: Vec<String> = settings.iter().map(|setting| (*setting).to_owned()).collect();
-        let server = Postgres { child: Postgres::spawn(&folder, port, &settings), port, settings, folder };
+        let server = Postgres { child: Postgres::spawn(&dir, port, &settings), port, settings, dir };
         server.wait_ready();
         server
     }
 
-    fn spawn(folder: &tempfile::TempDir, port: u16, settings: &[String]) -> Child {
+    fn spawn(dir: &tempfile::TempDir, port: u16, settings: &[String]) -> Child {
         // The shell ends the server and removes its files when this process ends, however that ends.
-        const WATCH: &str = r#"exec 3<&0; "$@" </dev/null & read -r keep <&3
+        const SUPERVISOR: &str = r#"exec 3<&0; "$@" </dev/null & read -r keep <&3
             [ "$keep" ] || kill -QUIT $!; wait; [ "$keep" ] || rm -rf "$0""#;
-        let (log, program) = (folder.path().join("log"), command("postgres"));
+        let (log, program) = (dir.path().join("log"), command("postgres"));
         let mut shell = Command::new("sh");
-        shell.args(["-c", WATCH]).arg(folder.path()).arg(program.get_program()).args(program.get_args());
+        shell.args(["-c", SUPERVISOR]).arg(dir.path()).arg(program.get_program()).args(program.get_args());
         shell
             .arg("-D")
-            .arg(folder.path().join("data"))
+            .arg(dir.path().join("data"))
             .args(["-p", &port.to_string(), "-k"])
-            .arg(folder.path());
-        let own = ["listen_addresses=127.0.0.1", "max_connections=400", "dynamic_shared_memory_type=mmap"];
+            .arg(dir.path());
+        let defaults = ["listen_addresses=127.0.0.1", "max_connections=400", "dynamic_shared_memory_type=mmap"];
         shell
             .args(
-                own.into_iter()
+                defaults.into_iter()
                     .chain(settings.iter().map(String::as_str))
                     .flat_map(|setting| ["-c", setting]),
             )
@@ -124,24 +124,24 @@ impl Postgres {
     }
 
     fn wait_ready(&self) {
-        let ready = wait::within(3 * wait::PATIENCE, || self.try_sql("postgres", "SELECT 1").ok());
-        let log = || fs::read_to_string(self.folder.path().join("log")).unwrap_or_default();
+        let ready = wait::within(3 * wait::DEFAULT_TIMEOUT, || self.try_sql("postgres", "SELECT 1").ok());
+        let log = || fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
         assert!(ready.is_some(), "PostgreSQL did not start:\n{}", log());
     }
 
     /// A server that has everything that this one has, and follows it.
     pub fn replica(&self, settings: &[&str]) -> Postgres {
-        let folder = Postgres::folder();
-        let mut copy = command("pg_basebackup");
-        copy.args(["-d", &self.url("postgres"), "-c", "fast", "-R", "--no-sync", "--no-manifest", "-D"]);
-        done(copy.arg(folder.path().join("data")).output());
-        let replica = Postgres::run(folder, settings);
+        let dir = Postgres::create_dir();
+        let mut backup = command("pg_basebackup");
+        backup.args(["-d", &self.url("postgres"), "-c", "fast", "-R", "--no-sync", "--no-manifest", "-D"]);
+        expect_success(backup.arg(dir.path().join("data")).output());
+        let replica = Postgres::run(dir, settings);
         self.wait_for("postgres", "SELECT 1 FROM pg_stat_replication WHERE state = 'streaming'");
         replica
     }
 
     /// Has commits wait for the replica from now on.
-    pub fn await_replica(&self) {
+    pub fn enable_synchronous_replication(&self) {
         self.set("synchronous_standby_names = '*'");
         self.wait_for("postgres", "SELECT 1 FROM pg_stat_replication WHERE sync_state = 'sync'");
     }
@@ -153,7 +153,7 @@ impl Postgres {
     }
 
     /// The address of a new database for hubs.
-    pub fn database(&self) -> String {
+    pub fn create_database(&self) -> String {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
         let name = format!("hub{}", COUNT.fetch_add(1, Ordering::Relaxed));
         self.sql("postgres", &format!("CREATE DATABASE {name}"));
@@ -172,7 +172,7 @@ impl Postgres {
 
     /// `psql` for a database, which is given by its name or its address.
     pub fn psql(&self, database: &str) -> Command {
-        let mut psql = Command::new(programs().expect("it runs").join("psql"));
+        let mut psql = Command::new(bin_dir().expect("it runs").join("psql"));
         let url = if database.contains('/') { database.to_owned() } else { self.url(database) };
         psql.args(["-d", &url, "-v", "ON_ERROR_STOP=1", "-XAtq"]);
         psql
@@ -192,38 +192,38 @@ impl Postgres {
 
     /// Waits until a statement finds something.
     pub fn wait_for(&self, database: &str, sql: &str) -> String {
-        wait::until(sql, || Some(self.sql(database, sql)).filter(|found| !found.is_empty()))
+        wait::until(sql, || Some(self.sql(database, sql)).filter(|output| !output.is_empty()))
     }
 
     /// Its first process.
     pub fn process(&self) -> Process {
-        let file = fs::read_to_string(self.folder.path().join("data/postmaster.pid")).expect("it runs");
+        let file = fs::read_to_string(self.dir.path().join("data/postmaster.pid")).expect("it runs");
         Process(file.lines().next().and_then(|pid| pid.parse().ok()).expect("the file begins with its pid"))
     }
 
     /// Kills it with all that belongs to it, as if the machine was gone.
     pub fn kill(&mut self) {
-        let first = self.process();
+        let postmaster = self.process();
         // Meanwhile it starts no others, and those that end keep their pids.
-        first.pause();
-        first.children().into_iter().chain([first]).for_each(|process| process.signal(Signal::KILL));
-        self.wait_end();
+        postmaster.pause();
+        postmaster.children().into_iter().chain([postmaster]).for_each(|process| process.signal(Signal::KILL));
+        self.wait_exit();
     }
 
     /// Shuts it down as `pg_ctl stop` does: open transactions are rolled back.
     pub fn stop(&mut self) {
         self.process().signal(Signal::INT);
-        self.wait_end();
+        self.wait_exit();
     }
 
     /// Starts it again after [`Postgres::stop`], on the same port.
     pub fn restart(&mut self) {
-        self.child = Postgres::spawn(&self.folder, self.port, &self.settings);
+        self.child = Postgres::spawn(&self.dir, self.port, &self.settings);
         self.wait_ready();
     }
 
     /// Waits until it has ended, and keeps its files.
-    fn wait_end(&mut self) {
+    fn wait_exit(&mut self) {
         let _ = self.child.stdin.take().map(|mut shell| shell.write_all(b"keep\n"));
         let _ = self.child.wait();
     }

@@ -21,19 +21,19 @@ impl Process {
         self.signal(Signal::STOP);
         // The kernel stops one thread after the other, so some may still run for a moment.
         wait::until("all threads to stand still", || {
-            let tasks = std::fs::read_dir(self.dir("task")).ok()?;
+            let tasks = std::fs::read_dir(self.proc_path("task")).ok()?;
             let stats = tasks.flatten().map(|task| std::fs::read_to_string(task.path().join("stat")));
-            let stands = |stat: String| stat.rsplit_once(')').is_some_and(|(_, rest)| rest.starts_with(" T"));
-            stats.flatten().all(stands).then_some(())
+            let is_stopped = |stat: String| stat.rsplit_once(')').is_some_and(|(_, rest)| rest.starts_with(" T"));
+            stats.flatten().all(is_stopped).then_some(())
         });
     }
 
     /// The processes that it has started and that still run.
     pub fn children(self) -> Vec<Process> {
-        let all = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-        let pids = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         let is_child = |process: &Process| {
-            let stat = std::fs::read_to_string(process.dir("stat")).unwrap_or_default();
+            let stat = std::fs::read_to_string(process.proc_path("stat")).unwrap_or_default();
             let parent =
                 stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(1)?.parse().ok());
             parent == Some(self.0)
@@ -57,7 +57,7 @@ impl Process {
     }
 
     /// Bytes that it has written, to files, sockets and pipes.
-    pub fn written(self) -> u64 {
+    pub fn bytes_written(self) -> u64 {
         let io = self.read("io");
         let line = io.lines().find_map(|line| line.strip_prefix("wchar:"));
         line.and_then(|bytes| bytes.trim().parse().ok()).unwrap_or_else(|| panic!("no wchar for {}", self.0))
@@ -65,21 +65,21 @@ impl Process {
 
     /// How many file descriptors it has open.
     pub fn descriptors(self) -> usize {
-        self.dir("fd").read_dir().unwrap_or_else(|e| panic!("descriptors of {}: {e}", self.0)).count()
+        self.proc_path("fd").read_dir().unwrap_or_else(|e| panic!("descriptors of {}: {e}", self.0)).count()
     }
 
     /// How many threads it has.
     pub fn threads(self) -> usize {
-        self.dir("task").read_dir().unwrap_or_else(|e| panic!("threads of {}: {e}", self.0)).count()
+        self.proc_path("task").read_dir().unwrap_or_else(|e| panic!("threads of {}: {e}", self.0)).count()
     }
 
     /// The processor time that it has used, in user and system mode.
     pub fn cpu_time(self) -> Duration {
         let stat = self.read("stat");
         // The name in parentheses may contain anything. utime and stime are the 12th and 13th fields after it.
-        let after = stat.rsplit_once(')').expect("stat names the process").1;
+        let fields = stat.rsplit_once(')').expect("stat names the process").1;
         let ticks: u64 =
-            after.split_whitespace().skip(11).take(2).map(|t| t.parse::<u64>().unwrap_or(0)).sum();
+            fields.split_whitespace().skip(11).take(2).map(|t| t.parse::<u64>().unwrap_or(0)).sum();
         Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second())
     }
 
@@ -87,23 +87,23 @@ impl Process {
     ///
     /// Unlike latency, this excludes time in which the machine ran other programs. The resolution is one clock tick, usually 10 ms.
     pub fn stall(self, round_trip: impl FnOnce()) -> Duration {
-        let (before, started) = (self.cpu_time(), Instant::now());
+        let (cpu_before, started) = (self.cpu_time(), Instant::now());
         round_trip();
-        started.elapsed().min(self.cpu_time().saturating_sub(before))
+        started.elapsed().min(self.cpu_time().saturating_sub(cpu_before))
     }
 
     /// Whether it exists and is not a zombie.
     pub fn is_alive(self) -> bool {
-        std::fs::read_to_string(self.dir("stat"))
+        std::fs::read_to_string(self.proc_path("stat"))
             .is_ok_and(|stat| !stat.rsplit_once(')').is_some_and(|(_, rest)| rest.starts_with(" Z")))
     }
 
-    fn dir(self, what: &str) -> PathBuf {
-        PathBuf::from(format!("/proc/{}/{what}", self.0))
+    fn proc_path(self, entry: &str) -> PathBuf {
+        PathBuf::from(format!("/proc/{}/{entry}", self.0))
     }
 
-    fn read(self, what: &str) -> String {
-        std::fs::read_to_string(self.dir(what)).unwrap_or_else(|e| panic!("{what} of {}: {e}", self.0))
+    fn read(self, entry: &str) -> String {
+        std::fs::read_to_string(self.proc_path(entry)).unwrap_or_else(|e| panic!("{entry} of {}: {e}", self.0))
     }
 
     fn status_kib(self, key: &str) -> u64 {
@@ -115,12 +115,12 @@ impl Process {
 }
 
 /// Lets this process, and the hubs that it starts, hold many connections.
-pub fn many_descriptors() {
+pub fn raise_descriptor_limit() {
     use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
     let limit = getrlimit(Resource::Nofile);
-    let most = limit.maximum.unwrap_or(1 << 16).min(1 << 16);
-    if limit.current.is_some_and(|now| now < most) {
-        setrlimit(Resource::Nofile, Rlimit { current: Some(most), maximum: limit.maximum })
+    let target = limit.maximum.unwrap_or(1 << 16).min(1 << 16);
+    if limit.current.is_some_and(|current| current < target) {
+        setrlimit(Resource::Nofile, Rlimit { current: Some(target), maximum: limit.maximum })
             .expect("the soft limit can be raised");
     }
 }

@@ -12,9 +12,9 @@ use std::time::Instant;
 pub struct Program {
     child: Child,
     name: String,
-    lines: Receiver<String>,
-    complaints: Receiver<String>,
-    heard: String,
+    stdout_lines: Receiver<String>,
+    stderr_lines: Receiver<String>,
+    stderr_seen: String,
 }
 
 /// The result of a program.
@@ -48,7 +48,7 @@ impl Program {
         let mut child = command.spawn().unwrap_or_else(|e| panic!("starting {name}: {e}"));
         let stdout = child.stdout.take().expect("its output is a pipe");
         let stderr = child.stderr.take().expect("its error output is a pipe");
-        Program { child, name, lines: lines_of(stdout), complaints: lines_of(stderr), heard: String::new() }
+        Program { child, name, stdout_lines: spawn_line_reader(stdout), stderr_lines: spawn_line_reader(stderr), stderr_seen: String::new() }
     }
 
     /// The process.
@@ -69,7 +69,7 @@ impl Program {
 
     /// The next line of its output, without its end; `None` after the last one.
     pub fn line(&mut self) -> Option<String> {
-        match self.lines.recv_timeout(wait::PATIENCE) {
+        match self.stdout_lines.recv_timeout(wait::DEFAULT_TIMEOUT) {
             Ok(line) => Some(line.trim_end_matches('\n').to_owned()),
             Err(RecvTimeoutError::Disconnected) => None,
             Err(RecvTimeoutError::Timeout) => panic!("{} wrote nothing more in time", self.name),
@@ -77,27 +77,27 @@ impl Program {
     }
 
     /// A line that is available now.
-    pub fn line_now(&mut self) -> Option<String> {
-        self.lines.try_recv().ok().map(|line| line.trim_end_matches('\n').to_owned())
+    pub fn try_line(&mut self) -> Option<String> {
+        self.stdout_lines.try_recv().ok().map(|line| line.trim_end_matches('\n').to_owned())
     }
 
     /// The next line. Panics at the end of the output.
-    pub fn must_line(&mut self) -> String {
+    pub fn expect_line(&mut self) -> String {
         self.line().unwrap_or_else(|| panic!("{} ended before the next line", self.name))
     }
 
     /// Waits for a line on standard error that contains this text.
-    pub fn says_aside(&mut self, part: &str) -> String {
-        let deadline = Instant::now() + wait::PATIENCE;
+    pub fn wait_for_stderr(&mut self, needle: &str) -> String {
+        let deadline = Instant::now() + wait::DEFAULT_TIMEOUT;
         loop {
-            match self.complaints.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+            match self.stderr_lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
                 Ok(line) => {
-                    self.heard.push_str(&line);
-                    if line.contains(part) {
+                    self.stderr_seen.push_str(&line);
+                    if line.contains(needle) {
                         return line;
                     }
                 }
-                Err(e) => panic!("{} did not write {part:?} ({e}), but {:?}", self.name, self.heard),
+                Err(e) => panic!("{} did not write {needle:?} ({e}), but {:?}", self.name, self.stderr_seen),
             }
         }
     }
@@ -106,20 +106,20 @@ impl Program {
     pub fn finish(mut self) -> Finished {
         drop(self.child.stdin.take());
         let mut stdout = String::new();
-        let status = self.end(&mut stdout);
-        let mut stderr = std::mem::take(&mut self.heard);
-        while let Ok(line) = self.complaints.recv_timeout(wait::PATIENCE) {
+        let status = self.wait_exit(&mut stdout);
+        let mut stderr = std::mem::take(&mut self.stderr_seen);
+        while let Ok(line) = self.stderr_lines.recv_timeout(wait::DEFAULT_TIMEOUT) {
             stderr.push_str(&line);
         }
         Finished { code: status.code(), stdout, stderr }
     }
 
-    fn end(&mut self, stdout: &mut String) -> ExitStatus {
+    fn wait_exit(&mut self, stdout: &mut String) -> ExitStatus {
         // It has no children, so its output ends with it.
-        let deadline = Instant::now() + wait::PATIENCE * 3;
+        let deadline = Instant::now() + wait::DEFAULT_TIMEOUT * 3;
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            match self.lines.recv_timeout(left) {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            match self.stdout_lines.recv_timeout(remaining) {
                 Ok(line) => stdout.push_str(&line),
                 Err(RecvTimeoutError::Disconnected) => break,
                 Err(RecvTimeoutError::Timeout) => {
@@ -164,19 +164,19 @@ impl Finished {
 }
 
 /// Reads a pipe line by line on its own thread.
-fn lines_of(pipe: impl Read + Send + 'static) -> Receiver<String> {
-    let (send, lines) = channel();
+fn spawn_line_reader(pipe: impl Read + Send + 'static) -> Receiver<String> {
+    let (sender, receiver) = channel();
     std::thread::spawn(move || {
         let mut pipe = BufReader::new(pipe);
         let mut line = Vec::new();
         while pipe.read_until(b'\n', &mut line).is_ok_and(|n| n > 0) {
-            if send.send(String::from_utf8_lossy(&line).into_owned()).is_err() {
+            if sender.send(String::from_utf8_lossy(&line).into_owned()).is_err() {
                 return;
             }
             line.clear();
         }
     });
-    lines
+    receiver
 }
 
 /// `hubbub` without arguments, and without options from the environment.

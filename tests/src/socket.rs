@@ -1,7 +1,7 @@
 //! One blocking TCP connection. Every operation has a deadline. It handles bytes, lines and frames, and does not
 //! interpret them.
 
-use crate::wait::patience;
+use crate::wait::current_timeout;
 use rustix::net::{bind, connect, socket, AddressFamily, SocketType};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 pub struct Socket {
     stream: TcpStream,
     /// Received bytes. The first `used` ones have been read.
-    came: Vec<u8>,
-    used: usize,
-    ended: bool,
+    buffer: Vec<u8>,
+    consumed: usize,
+    eof: bool,
     /// Incomplete chunks, after [`Socket::decode_chunks`].
     chunks: Option<Vec<u8>>,
     /// How long a read may take before the test fails.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 impl Socket {
@@ -27,22 +27,22 @@ impl Socket {
     }
 
     /// Connects to a hub on loopback from another address of this machine, so that the hub takes it for another machine.
-    pub fn from_elsewhere(addr: SocketAddr) -> std::io::Result<Socket> {
+    pub fn connect_non_loopback(addr: SocketAddr) -> std::io::Result<Socket> {
         let socket = socket(AddressFamily::INET, SocketType::STREAM, None)?;
         bind(&socket, &SocketAddr::new(crate::prerequisite::default_source_ip()?, 0))?;
         connect(&socket, &addr)?;
-        Socket::over(socket.into())
+        Socket::from_stream(socket.into())
     }
 
     /// Connects.
     pub fn try_connect(addr: SocketAddr) -> std::io::Result<Socket> {
-        Socket::over(TcpStream::connect_timeout(&addr, patience())?)
+        Socket::from_stream(TcpStream::connect_timeout(&addr, current_timeout())?)
     }
 
-    fn over(stream: TcpStream) -> std::io::Result<Socket> {
+    fn from_stream(stream: TcpStream) -> std::io::Result<Socket> {
         stream.set_nodelay(true)?;
-        stream.set_write_timeout(Some(patience()))?;
-        Ok(Socket { stream, came: Vec::new(), used: 0, ended: false, chunks: None, patience: patience() })
+        stream.set_write_timeout(Some(current_timeout()))?;
+        Ok(Socket { stream, buffer: Vec::new(), consumed: 0, eof: false, chunks: None, timeout: current_timeout() })
     }
 
     /// The underlying stream, for tests that need special operations.
@@ -66,25 +66,25 @@ impl Socket {
     }
 
     /// Closes the write direction.
-    pub fn finish(&mut self) {
+    pub fn shutdown_write(&mut self) {
         self.stream.shutdown(Shutdown::Write).unwrap_or_else(|e| panic!("closing one direction: {e}"));
     }
 
     /// The next line, without its end; `None` at the end of the stream.
     pub fn line(&mut self) -> Option<String> {
-        self.line_within(self.patience).unwrap_or_else(|| self.too_late("a line"))
+        self.line_within(self.timeout).unwrap_or_else(|| self.timed_out("a line"))
     }
 
     /// The next line. The outer `None` is a timeout, the inner one the end of the stream.
-    pub fn line_within(&mut self, limit: Duration) -> Option<Option<String>> {
-        let deadline = Instant::now() + limit;
+    pub fn line_within(&mut self, timeout: Duration) -> Option<Option<String>> {
+        let deadline = Instant::now() + timeout;
         loop {
             if let Some(mut line) = self.take_line() {
                 line.pop();
-                return Some(Some(text(line)));
+                return Some(Some(utf8(line)));
             }
-            if self.ended {
-                assert!(self.unread().is_empty(), "the stream ended within a line: {:?}", self.lossy());
+            if self.eof {
+                assert!(self.unread().is_empty(), "the stream ended within a line: {:?}", self.preview());
                 return Some(None);
             }
             if !self.fill(deadline) {
@@ -94,44 +94,44 @@ impl Socket {
     }
 
     /// The next line; `None` at the end of the stream, even in the middle of a line, as after a killed peer.
-    pub fn line_or_end(&mut self) -> Option<Vec<u8>> {
-        let deadline = Instant::now() + self.patience;
+    pub fn line_or_eof(&mut self) -> Option<Vec<u8>> {
+        let deadline = Instant::now() + self.timeout;
         loop {
             if let Some(line) = self.take_line() {
                 return Some(line);
             }
-            if self.ended {
+            if self.eof {
                 return None;
             }
             if !self.fill(deadline) {
-                self.too_late::<()>("a line or the end of the stream");
+                self.timed_out::<()>("a line or the end of the stream");
             }
         }
     }
 
     /// The next line. Panics at the end of the stream.
-    pub fn must_line(&mut self) -> String {
+    pub fn expect_line(&mut self) -> String {
         self.line().expect("the hub closed the connection; expected a line")
     }
 
     /// The body of the next frame; `None` at the end of the stream.
     pub fn frame(&mut self) -> Option<Vec<u8>> {
-        self.frame_within(self.patience).unwrap_or_else(|| self.too_late("a frame"))
+        self.frame_within(self.timeout).unwrap_or_else(|| self.timed_out("a frame"))
     }
 
     /// The next frame's body, as [`Socket::line_within`].
-    pub fn frame_within(&mut self, limit: Duration) -> Option<Option<Vec<u8>>> {
-        let deadline = Instant::now() + limit;
+    pub fn frame_within(&mut self, timeout: Duration) -> Option<Option<Vec<u8>>> {
+        let deadline = Instant::now() + timeout;
         loop {
-            if let Some(head) = self.unread().first_chunk::<4>() {
-                let length = u32::from_be_bytes(*head) as usize;
-                assert!(length < 64 << 20, "the hub announced a frame of {length} bytes: {:?}", self.lossy());
+            if let Some(prefix) = self.unread().first_chunk::<4>() {
+                let length = u32::from_be_bytes(*prefix) as usize;
+                assert!(length < 64 << 20, "the hub announced a frame of {length} bytes: {:?}", self.preview());
                 if self.unread().len() >= 4 + length {
-                    return Some(Some(self.take(4 + length).split_off(4)));
+                    return Some(Some(self.consume(4 + length).split_off(4)));
                 }
             }
-            if self.ended {
-                assert!(self.unread().is_empty(), "the stream ended within a frame: {:?}", self.lossy());
+            if self.eof {
+                assert!(self.unread().is_empty(), "the stream ended within a frame: {:?}", self.preview());
                 return Some(None);
             }
             if !self.fill(deadline) {
@@ -142,29 +142,29 @@ impl Socket {
 
     /// As many bytes as are asked for.
     pub fn bytes(&mut self, count: usize) -> Vec<u8> {
-        let deadline = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.timeout;
         while self.unread().len() < count {
-            if self.ended || !self.fill(deadline) {
-                self.too_late::<()>("more bytes");
+            if self.eof || !self.fill(deadline) {
+                self.timed_out::<()>("more bytes");
             }
         }
-        self.take(count)
+        self.consume(count)
     }
 
     /// Everything until the hub closes the connection.
-    pub fn rest(&mut self) -> Vec<u8> {
-        let deadline = Instant::now() + self.patience;
-        while !self.ended {
+    pub fn read_to_end(&mut self) -> Vec<u8> {
+        let deadline = Instant::now() + self.timeout;
+        while !self.eof {
             if !self.fill(deadline) {
-                self.too_late::<()>("the end of the stream");
+                self.timed_out::<()>("the end of the stream");
             }
         }
-        self.take(self.unread().len())
+        self.consume(self.unread().len())
     }
 
     /// [`Socket::rest`] as lines.
-    pub fn rest_lines(&mut self) -> Vec<String> {
-        text(self.rest()).lines().map(str::to_owned).collect()
+    pub fn read_lines_to_end(&mut self) -> Vec<String> {
+        utf8(self.read_to_end()).lines().map(str::to_owned).collect()
     }
 
     /// Closes the connection with a reset.
@@ -181,69 +181,69 @@ impl Socket {
 
     /// Treats the rest as a chunked HTTP body. The last chunk is the end of the stream.
     pub fn decode_chunks(&mut self) {
-        let encoded = self.take(self.unread().len());
+        let encoded = self.consume(self.unread().len());
         self.chunks = Some(Vec::new());
         self.receive(&encoded);
     }
 
     fn receive(&mut self, bytes: &[u8]) {
-        self.came.drain(..std::mem::take(&mut self.used));
-        let Some(encoded) = &mut self.chunks else { return self.came.extend_from_slice(bytes) };
+        self.buffer.drain(..std::mem::take(&mut self.consumed));
+        let Some(encoded) = &mut self.chunks else { return self.buffer.extend_from_slice(bytes) };
         encoded.extend_from_slice(bytes);
         let mut rest = encoded.as_slice();
         while let Some(start) = rest.iter().position(|byte| *byte == b'\n').map(|end| end + 1) {
             let size =
-                usize::from_str_radix(text(rest[..start].to_vec()).trim(), 16).expect("the size of a chunk");
+                usize::from_str_radix(utf8(rest[..start].to_vec()).trim(), 16).expect("the size of a chunk");
             let Some(chunk) = rest.get(start..start + size + 2) else { break };
-            self.came.extend_from_slice(chunk.strip_suffix(b"\r\n").expect("the end of a chunk"));
-            self.ended |= size == 0;
+            self.buffer.extend_from_slice(chunk.strip_suffix(b"\r\n").expect("the end of a chunk"));
+            self.eof |= size == 0;
             rest = &rest[start + chunk.len()..];
         }
         encoded.drain(..encoded.len() - rest.len());
     }
 
     fn unread(&self) -> &[u8] {
-        &self.came[self.used..]
+        &self.buffer[self.consumed..]
     }
 
-    fn take(&mut self, count: usize) -> Vec<u8> {
-        let taken = self.unread()[..count].to_vec();
-        self.used += count;
-        taken
+    fn consume(&mut self, count: usize) -> Vec<u8> {
+        let bytes = self.unread()[..count].to_vec();
+        self.consumed += count;
+        bytes
     }
 
     fn take_line(&mut self) -> Option<Vec<u8>> {
         let end = self.unread().iter().position(|b| *b == b'\n')?;
-        Some(self.take(end + 1))
+        Some(self.consume(end + 1))
     }
 
     /// Reads once. Returns false at the deadline.
     fn fill(&mut self, deadline: Instant) -> bool {
-        let left = deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
             return false;
         }
-        self.stream.set_read_timeout(Some(left)).expect("a time limit above zero can be set");
-        let mut piece = [0; 64 << 10];
-        match self.stream.read(&mut piece) {
-            Ok(0) => self.ended = true,
-            Ok(n) => self.receive(&piece[..n]),
+        self.stream.set_read_timeout(Some(remaining)).expect("a time limit above zero can be set");
+        let mut scratch = [0; 64 << 10];
+        match self.stream.read(&mut scratch) {
+            Ok(0) => self.eof = true,
+            Ok(n) => self.receive(&scratch[..n]),
             Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => return false,
             Err(e) if e.kind() == ErrorKind::Interrupted => {}
-            Err(_) => self.ended = true,
+            Err(_) => self.eof = true,
         }
         true
     }
 
-    fn lossy(&self) -> String {
+    fn preview(&self) -> String {
         String::from_utf8_lossy(self.unread()).chars().take(500).collect()
     }
 
-    fn too_late<T>(&self, what: &str) -> T {
-        panic!("waited {:?} for {what}; unread is {:?}", self.patience, self.lossy())
+    fn timed_out<T>(&self, expected: &str) -> T {
+        panic!("waited {:?} for {expected}; unread is {:?}", self.timeout, self.preview())
     }
 }
 
-fn text(bytes: Vec<u8>) -> String {
+fn utf8(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).unwrap_or_else(|e| panic!("the hub sent invalid UTF-8: {:?}", e.into_bytes()))
 }

@@ -3,10 +3,10 @@
 //! suite tests all three.
 
 use crate::socket::Socket;
-use hubbub_shared::command::{Kind, Value as Arg, Verb};
-use hubbub_shared::encoding::{text, Direct, MessageRef, Payload};
+use hubbub_shared::command::{ArgKind, Value as Arg, CommandSpec};
+use hubbub_shared::encoding::{text, DirectRef, MessageRef, Payload};
 use hubbub_shared::event::{self, Incoming};
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::refusal::ProtocolError;
 use hubbub_shared::reply::{self, Reply};
 use serde_json::{json, Map, Value};
 use std::collections::{BTreeMap, VecDeque};
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// Something that the hub sent.
 #[derive(Debug)]
-pub enum Heard {
+pub enum Received {
     /// The reply to a command: its lines, and the JSON object if there is one.
     Reply(Vec<String>, Value),
     /// An event: its line, and the JSON object if there is one.
@@ -22,46 +22,46 @@ pub enum Heard {
 }
 
 /// One of the three encodings, from the client's side.
-pub trait Wire: Send {
+pub trait Codec: Send {
     /// The bytes of a command, given as text.
-    fn command(&mut self, line: &str) -> Vec<u8>;
+    fn encode_line(&mut self, line: &str) -> Vec<u8>;
     /// The bytes of a command, given as a JSON object without its `id`.
-    fn object(&mut self, command: Value) -> Vec<u8>;
+    fn encode_object(&mut self, command: Value) -> Vec<u8>;
     /// The next reply or event. The outer `None` is a timeout, the inner one the end of the stream.
-    fn heard(&mut self, socket: &mut Socket, limit: Duration) -> Option<Option<Heard>>;
+    fn receive(&mut self, socket: &mut Socket, timeout: Duration) -> Option<Option<Received>>;
 }
 
 /// Text lines.
 #[derive(Default)]
-pub struct Text {
+pub struct TextCodec {
     rows: Vec<String>,
 }
 
-impl Wire for Text {
-    fn command(&mut self, line: &str) -> Vec<u8> {
+impl Codec for TextCodec {
+    fn encode_line(&mut self, line: &str) -> Vec<u8> {
         format!("{line}\n").into_bytes()
     }
 
-    fn object(&mut self, command: Value) -> Vec<u8> {
+    fn encode_object(&mut self, command: Value) -> Vec<u8> {
         panic!("text cannot express {command}")
     }
 
-    fn heard(&mut self, socket: &mut Socket, limit: Duration) -> Option<Option<Heard>> {
+    fn receive(&mut self, socket: &mut Socket, timeout: Duration) -> Option<Option<Received>> {
         loop {
-            let Some(line) = socket.line_within(limit)? else { return Some(None) };
+            let Some(line) = socket.line_within(timeout)? else { return Some(None) };
             if line.starts_with("  ") {
                 self.rows.push(line);
             } else if line.starts_with("ok") || line.starts_with("error ") {
                 let mut lines = std::mem::take(&mut self.rows);
                 lines.push(line);
-                return Some(Some(Heard::Reply(lines, Value::Null)));
+                return Some(Some(Received::Reply(lines, Value::Null)));
             } else if line.starts_with("* welcome to ") && line.contains(", a Hubbub hub (") {
                 // The greeting, which follows the first reply.
             } else {
                 assert!(self.rows.is_empty(), "{line:?} came between the rows of a list");
                 let is_event = line.starts_with(['[', '<', '*']) || line.starts_with("request ");
                 assert!(is_event, "not a line of the text encoding: {line:?}");
-                return Some(Some(Heard::Event(line, Value::Null)));
+                return Some(Some(Received::Event(line, Value::Null)));
             }
         }
     }
@@ -69,44 +69,44 @@ impl Wire for Text {
 
 /// JSON lines.
 #[derive(Default)]
-pub struct Json {
-    objects: Objects,
+pub struct JsonCodec {
+    pending: PendingCommands,
 }
 
-impl Wire for Json {
-    fn command(&mut self, line: &str) -> Vec<u8> {
+impl Codec for JsonCodec {
+    fn encode_line(&mut self, line: &str) -> Vec<u8> {
         let command = to_object(line);
-        self.object(command)
+        self.encode_object(command)
     }
 
-    fn object(&mut self, command: Value) -> Vec<u8> {
-        format!("{}\n", self.objects.number(command)).into_bytes()
+    fn encode_object(&mut self, command: Value) -> Vec<u8> {
+        format!("{}\n", self.pending.register(command)).into_bytes()
     }
 
-    fn heard(&mut self, socket: &mut Socket, limit: Duration) -> Option<Option<Heard>> {
-        let Some(line) = socket.line_within(limit)? else { return Some(None) };
-        Some(Some(self.objects.understand(line.as_bytes())))
+    fn receive(&mut self, socket: &mut Socket, timeout: Duration) -> Option<Option<Received>> {
+        let Some(line) = socket.line_within(timeout)? else { return Some(None) };
+        Some(Some(self.pending.decode(line.as_bytes())))
     }
 }
 
 /// Frames.
 #[derive(Default)]
-pub struct Frames {
-    objects: Objects,
+pub struct FrameCodec {
+    pending: PendingCommands,
 }
 
-impl Wire for Frames {
-    fn command(&mut self, line: &str) -> Vec<u8> {
+impl Codec for FrameCodec {
+    fn encode_line(&mut self, line: &str) -> Vec<u8> {
         let command = to_object(line);
-        self.object(command)
+        self.encode_object(command)
     }
 
-    fn object(&mut self, command: Value) -> Vec<u8> {
-        frame(self.objects.number(command).as_bytes())
+    fn encode_object(&mut self, command: Value) -> Vec<u8> {
+        frame(self.pending.register(command).as_bytes())
     }
 
-    fn heard(&mut self, socket: &mut Socket, limit: Duration) -> Option<Option<Heard>> {
-        Some(socket.frame_within(limit)?.map(|body| self.objects.understand(&body)))
+    fn receive(&mut self, socket: &mut Socket, timeout: Duration) -> Option<Option<Received>> {
+        Some(socket.frame_within(timeout)?.map(|body| self.pending.decode(&body)))
     }
 }
 
@@ -118,42 +118,42 @@ pub fn frame(body: &[u8]) -> Vec<u8> {
 
 /// What JSON lines and frames have in common: the pending commands, by id.
 #[derive(Default)]
-struct Objects {
+struct PendingCommands {
     last_id: u64,
-    under_way: VecDeque<(u64, Value)>,
+    commands: VecDeque<(u64, Value)>,
 }
 
-impl Objects {
-    fn number(&mut self, mut command: Value) -> String {
+impl PendingCommands {
+    fn register(&mut self, mut command: Value) -> String {
         self.last_id += 1;
-        self.under_way.push_back((self.last_id, command.clone()));
+        self.commands.push_back((self.last_id, command.clone()));
         command["id"] = json!(self.last_id);
         command.to_string()
     }
 
-    fn understand(&mut self, bytes: &[u8]) -> Heard {
-        let shown = String::from_utf8_lossy(bytes);
-        let object: Value = serde_json::from_slice(bytes).unwrap_or_else(|e| panic!("{e}: {shown}"));
-        match Incoming::parse(bytes).unwrap_or_else(|e| panic!("{e}: {shown}")) {
+    fn decode(&mut self, bytes: &[u8]) -> Received {
+        let raw_text = String::from_utf8_lossy(bytes);
+        let object: Value = serde_json::from_slice(bytes).unwrap_or_else(|e| panic!("{e}: {raw_text}"));
+        match Incoming::parse(bytes).unwrap_or_else(|e| panic!("{e}: {raw_text}")) {
             Incoming::Reply { re, result } => {
-                assert!(shown.starts_with("{\"re\":"), "re is not the first key: {shown}");
+                assert!(raw_text.starts_with("{\"re\":"), "re is not the first key: {raw_text}");
                 let re = re.and_then(|raw| raw.get().parse::<u64>().ok());
                 // Replies to requests may arrive out of order. An error without an id belongs to no command.
-                let at = self.under_way.iter().position(|(id, _)| Some(*id) == re);
-                let command = at.and_then(|at| self.under_way.remove(at)).map(|(_, c)| c).unwrap_or_default();
+                let index = self.commands.iter().position(|(id, _)| Some(*id) == re);
+                let command = index.and_then(|index| self.commands.remove(index)).map(|(_, c)| c).unwrap_or_default();
                 let lines = match result {
-                    Ok(_) => shown_ok(&command, &object["ok"]),
-                    Err(refusal) => {
+                    Ok(_) => render_ok(&command, &object["ok"]),
+                    Err(error) => {
                         let mut out = Vec::new();
-                        text::push_error(&refusal, &mut out);
-                        lines(out)
+                        text::push_error(&error, &mut out);
+                        to_lines(out)
                     }
                 };
-                Heard::Reply(lines, object)
+                Received::Reply(lines, object)
             }
             Incoming::Event(event) => {
-                assert!(shown.starts_with("{\"event\":"), "event is not the first key: {shown}");
-                Heard::Event(shown_event(&event), object)
+                assert!(raw_text.starts_with("{\"event\":"), "event is not the first key: {raw_text}");
+                Received::Event(render_event(&event), object)
             }
         }
     }
@@ -161,15 +161,15 @@ impl Objects {
 
 /// Converts a text command to the equivalent JSON object.
 pub fn to_object(line: &str) -> Value {
-    let (_, word, _) = text::split_verb(line);
+    let (_, word, _) = text::split_command(line);
     let mut object = Map::new();
     object.insert("op".into(), json!(word));
     // If text would refuse the line, the hub gets it as it is and must refuse it.
     if let Ok(command) = text::parse(line) {
-        for (arg, value) in command.verb.args.iter().zip(command.values) {
+        for (arg, value) in command.spec.args.iter().zip(command.values) {
             let Some(Arg::Text(value)) = value else { continue };
             let value = match (arg.kind, arg.name) {
-                (Kind::Words, _) => {
+                (ArgKind::Words, _) => {
                     json!(hubbub_shared::encoding::text::split_arguments(value).collect::<Vec<_>>())
                 }
                 (_, "limit" | "since" | "after" | "deadline_ms" | "in_flight" | "attempts") => {
@@ -186,76 +186,76 @@ pub fn to_object(line: &str) -> Value {
 
 /// Converts an `ok` object to the lines that a text client would get, without what only the text form contains
 /// (`created ops`).
-fn shown_ok(command: &Value, ok: &Value) -> Vec<String> {
-    let op = command["op"].as_str().and_then(Verb::find).map(|v| v.name).unwrap_or_default();
+fn render_ok(command: &Value, ok: &Value) -> Vec<String> {
+    let op = command["op"].as_str().and_then(CommandSpec::find).map(|v| v.name).unwrap_or_default();
     if command.is_null() {
         return vec!["ok".into()]; // the reply to bytes that the test wrote itself
     }
-    let named = |key: &str| command[key].as_str().unwrap_or_default().to_owned();
+    let argument = |key: &str| command[key].as_str().unwrap_or_default().to_owned();
     let reply = match op {
         "publish" => {
             let mut out = Vec::new();
-            let channel = named("channel");
+            let channel = argument("channel");
             let receivers = ok["subscribers"].as_u64().unwrap_or_else(|| panic!("no subscribers in {ok}"));
             text::push_published(channel.trim_start_matches('#'), receivers, &mut out);
-            return lines(out);
+            return to_lines(out);
         }
-        "help" => Reply::Help(read(ok)),
-        "hello" => Reply::Hello(Box::new(read(ok))),
-        "name" => Reply::Name(read(ok)),
-        "whoami" | "whois" => Reply::Whoami(Box::new(read(ok))),
-        "ip" => Reply::Ip(read(ok)),
-        "connected" => Reply::Connected(read(ok)),
-        "clients" | "who" => Reply::Clients(read(ok)),
-        "servers" => Reply::Servers(read(ok)),
-        "channels" => Reply::Channels(read(ok)),
+        "help" => Reply::Help(deserialize(ok)),
+        "hello" => Reply::Hello(Box::new(deserialize(ok))),
+        "name" => Reply::Name(deserialize(ok)),
+        "whoami" | "whois" => Reply::Whoami(Box::new(deserialize(ok))),
+        "ip" => Reply::Ip(deserialize(ok)),
+        "connected" => Reply::Connected(deserialize(ok)),
+        "clients" | "who" => Reply::Clients(deserialize(ok)),
+        "servers" => Reply::Servers(deserialize(ok)),
+        "channels" => Reply::Channels(deserialize(ok)),
         "topic" => Reply::Topic(reply::TopicReply {
-            channel: named("channel").trim_start_matches('#').to_owned(),
-            topic: read(&ok["topic"]),
-            set_by: read(&ok["set_by"]),
-            set_at: read(&ok["set_at"]),
+            channel: argument("channel").trim_start_matches('#').to_owned(),
+            topic: deserialize(&ok["topic"]),
+            set_by: deserialize(&ok["set_by"]),
+            set_at: deserialize(&ok["set_at"]),
         }),
         "subscribe" | "unsubscribe" => Reply::Subscribed(reply::SubscribedReply {
             position: None,
-            channels: read(&ok["channels"]),
-            id: read(&ok["id"]),
-            said: if op == "subscribe" { "subscribed to" } else { "unsubscribed from" },
+            channels: deserialize(&ok["channels"]),
+            id: deserialize(&ok["id"]),
+            summary: if op == "subscribe" { "subscribed to" } else { "unsubscribed from" },
         }),
-        "msg" => Reply::Msg(reply::MsgReply { delivered_to: read(&ok["delivered_to"]), to: named("to") }),
-        "history" => Reply::History(read(ok)),
-        "group" if ok["retried"].is_number() => Reply::Retry(read(ok)),
-        "import" => Reply::Import(read(ok)),
-        "schedule" => Reply::Schedule(read(ok)),
-        "schedules" => Reply::Schedules(read(ok)),
+        "msg" => Reply::Msg(reply::MsgReply { delivered_to: deserialize(&ok["delivered_to"]), to: argument("to") }),
+        "history" => Reply::History(deserialize(ok)),
+        "group" if ok["retried"].is_number() => Reply::Retry(deserialize(ok)),
+        "import" => Reply::Import(deserialize(ok)),
+        "schedule" => Reply::Schedule(deserialize(ok)),
+        "schedules" => Reply::Schedules(deserialize(ok)),
         "request" => {
-            Reply::Request(reply::RequestReply { service: named("service"), data: read(&ok["data"]) })
+            Reply::Request(reply::RequestReply { service: argument("service"), data: deserialize(&ok["data"]) })
         }
-        "services" => Reply::Services(read(ok)),
-        "groups" => Reply::Groups(read(ok)),
-        "retained" => Reply::Retained(read(ok)),
-        "sessions" => Reply::Sessions(read(ok)),
-        "access" if ok["allowed"].is_boolean() => Reply::Decision(read(ok)),
-        "access" => Reply::Access(Box::new(read(ok))),
-        "token" if ok["token"].is_string() => Reply::Token(read(ok)),
-        "reverse" | "welcome" => Reply::Text(read(ok)),
-        "ping" => Reply::Pong(read(ok)),
-        "stats" => Reply::Stats(Box::new(read(ok))),
+        "services" => Reply::Services(deserialize(ok)),
+        "groups" => Reply::Groups(deserialize(ok)),
+        "retained" => Reply::Retained(deserialize(ok)),
+        "sessions" => Reply::Sessions(deserialize(ok)),
+        "access" if ok["allowed"].is_boolean() => Reply::Decision(deserialize(ok)),
+        "access" => Reply::Access(Box::new(deserialize(ok))),
+        "token" if ok["token"].is_string() => Reply::Token(deserialize(ok)),
+        "reverse" | "welcome" => Reply::Text(deserialize(ok)),
+        "ping" => Reply::Pong(deserialize(ok)),
+        "stats" => Reply::Stats(Box::new(deserialize(ok))),
         _ => {
             assert_eq!(ok, &json!({}), "the reply to {op:?} has a shape that no test knows");
-            Reply::Done(reply::Done { said: String::new() })
+            Reply::Done(reply::Done { summary: String::new() })
         }
     };
     let mut out = Vec::new();
     text::push_ok(&reply, &mut out);
-    lines(out)
+    to_lines(out)
 }
 
-fn read<T: serde::de::DeserializeOwned>(value: &Value) -> T {
+fn deserialize<T: serde::de::DeserializeOwned>(value: &Value) -> T {
     // Through a string: raw values cannot be parsed from a `Value`.
     serde_json::from_str(&value.to_string()).unwrap_or_else(|e| panic!("{e} in {value}"))
 }
 
-fn shown_event(event: &event::Event) -> String {
+fn render_event(event: &event::Event) -> String {
     let mut out = Vec::new();
     match event {
         event::Event::Message(m) => {
@@ -277,21 +277,21 @@ fn shown_event(event: &event::Event) -> String {
             }
         }
         event::Event::Direct(d) => text::push_direct(
-            &Direct { from: &d.from, origin: &d.origin, at: &d.at, payload: Payload::Json(d.data.get()) },
+            &DirectRef { from: &d.from, origin: &d.origin, at: &d.at, payload: Payload::Json(d.data.get()) },
             &mut out,
         ),
         event::Event::Request(r) => {
             text::push_request(&r.request_id, &r.service, &r.from, Payload::Json(r.data.get()), &mut out)
         }
         event::Event::Notice(n) => text::push_notice(&n.message, &mut out),
-        event::Event::Closing(c) => text::push_closing(&c.why, &mut out),
+        event::Event::Closing(c) => text::push_closing(&c.error, &mut out),
         event::Event::Ping => text::push_notice("ping", &mut out),
         event::Event::Unknown(name) => panic!("an event that the tests do not know: {name}"),
     }
-    lines(out).remove(0)
+    to_lines(out).remove(0)
 }
 
-fn lines(bytes: Vec<u8>) -> Vec<String> {
+fn to_lines(bytes: Vec<u8>) -> Vec<String> {
     String::from_utf8(bytes).expect("text is UTF-8").lines().map(str::to_owned).collect()
 }
 
@@ -304,7 +304,7 @@ pub fn fields(rows: &[String]) -> BTreeMap<String, String> {
 }
 
 /// Parses a line `error code: message`.
-pub fn refusal(line: &str) -> Option<Refusal> {
+pub fn parse_error(line: &str) -> Option<ProtocolError> {
     let (code, message) = line.strip_prefix("error ")?.split_once(": ")?;
     serde_json::from_value(json!({"code": code, "message": message})).ok()
 }

@@ -262,7 +262,7 @@ fn assert_delivery(subscribe: Command, publish: Command) {
     assert!(process.is_alive(), "the subscriber exited: {:?}", subscriber.finish());
 
     start(&hub, publish).finish().ok();
-    while !subscriber.must_line().contains(MESSAGE) {}
+    while !subscriber.expect_line().contains(MESSAGE) {}
 }
 
 /// Runs the two shell commands in `section` of [`EXAMPLES_PAGE`].
@@ -358,7 +358,7 @@ fn work_queue_example_retries_failed_job() {
 /// Instead of running `make`, the script appends its arguments to `make.log` in the hub's directory.
 fn run_approval_recipe(hub: &Hub, version: &str, reply: &str) -> Option<i32> {
     let mut approver = hub.client(Encoding::Json);
-    approver.ask("subscribe deploys").ok();
+    approver.call("subscribe deploys").ok();
 
     let page = Page::read("docs/guides/recipes.md");
     let [recipe] = page.code("require-approval-for-a-deployment", "sh");
@@ -370,7 +370,7 @@ fn run_approval_recipe(hub: &Hub, version: &str, reply: &str) -> Option<i32> {
     // The request ends with the name of the reply channel.
     let request = approver.message();
     let channel = request.get("data").as_str().unwrap().rsplit(' ').next().unwrap();
-    approver.ask(&format!("publish {channel} {reply}")).ok();
+    approver.call(&format!("publish {channel} {reply}")).ok();
     deployment.finish().code
 }
 

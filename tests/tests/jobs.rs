@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
 
-use hubbub_tests::{on_every_store, wait, Client, Cluster, Disk, Encoding, Event, Hub, Program};
+use hubbub_tests::{on_every_store, wait, Client, Cluster, Storage, Encoding, Event, Hub, Program};
 use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,25 +11,25 @@ use std::path::Path;
 const JOBS: usize = 20;
 
 on_every_store!(
-    a_group_that_is_away_misses_nothing_even_if_the_server_is_killed,
-    a_kept_channel_loses_no_job_even_if_the_server_is_killed_at_once,
-    a_flood_is_kept_while_the_workers_are_away,
+    offline_group_keeps_jobs_across_crash,
+    durable_channel_keeps_jobs_across_immediate_crash,
+    large_backlog_is_stored_while_workers_are_offline,
 );
 
-fn member(hub: &Hub) -> Client {
+fn join_group(hub: &Hub) -> Client {
     let mut client = hub.client(Encoding::Json);
-    client.ask("subscribe jobs group=workers ack=on").ok();
+    client.call("subscribe jobs group=workers ack=on").ok();
     client
 }
 
 /// Creates the group, and waits until the hub has removed its only member.
 fn create_empty_group(hub: &Hub) {
-    drop(member(hub));
+    drop(join_group(hub));
     wait::until("the member to leave", || (hub.stat("subscriptions") == 0).then_some(()));
 }
 
 fn ack(client: &mut Client, job: &Event) {
-    client.ask(&format!("ack {}", job.get("delivery").as_str().unwrap())).ok();
+    client.call(&format!("ack {}", job.get("delivery").as_str().unwrap())).ok();
 }
 
 fn data(job: &Event) -> String {
@@ -37,7 +37,7 @@ fn data(job: &Event) -> String {
 }
 
 /// Does all jobs that are not done, each once.
-fn do_rest(client: &mut Client, done: &mut BTreeSet<String>) {
+fn process_remaining(client: &mut Client, done: &mut BTreeSet<String>) {
     while done.len() < JOBS {
         let job = client.message();
         ack(client, &job);
@@ -46,10 +46,10 @@ fn do_rest(client: &mut Client, done: &mut BTreeSet<String>) {
 }
 
 /// Publishes the jobs, each at another server.
-fn publish(hubs: &[Hub]) -> BTreeSet<String> {
+fn publish_jobs(hubs: &[Hub]) -> BTreeSet<String> {
     let mut publishers: Vec<Client> = hubs.iter().map(|hub| hub.client(Encoding::Json)).collect();
     let publish = |n: usize| {
-        publishers[n % hubs.len()].ask(&format!("publish jobs job-{n}")).ok();
+        publishers[n % hubs.len()].call(&format!("publish jobs job-{n}")).ok();
         format!("job-{n}")
     };
     (0..JOBS).map(publish).collect()
@@ -59,16 +59,16 @@ fn publish(hubs: &[Hub]) -> BTreeSet<String> {
 fn wait_idle(hub: &Hub) {
     let mut client = hub.client(Encoding::Json);
     wait::until("the group to be done", || {
-        let groups = client.ask("groups").json()["groups"].clone();
+        let groups = client.call("groups").json()["groups"].clone();
         (groups[0]["waiting"] == 0 && groups[0]["in_flight"] == 0).then_some(())
     });
 }
 
-fn a_member_dies(servers: usize) {
+fn check_redelivery_after_disconnect(servers: usize) {
     let cluster = Cluster::joined(servers);
-    let mut first = member(cluster.hub(0));
-    let mut second = member(cluster.hub(servers - 1));
-    let wanted = publish(cluster.hubs());
+    let mut first = join_group(cluster.hub(0));
+    let mut second = join_group(cluster.hub(servers - 1));
+    let published = publish_jobs(cluster.hubs());
     let mut done = BTreeSet::new();
     for _ in 0..3 {
         let job = first.message();
@@ -76,88 +76,88 @@ fn a_member_dies(servers: usize) {
         done.insert(data(&job));
     }
     // It has one more, and dies.
-    let left = data(&first.message());
+    let unacked = data(&first.message());
     drop(first);
     let mut attempts = 0;
     while done.len() < JOBS {
         let job = second.message();
-        if data(&job) == left {
+        if data(&job) == unacked {
             attempts = job.get("attempt").as_u64().unwrap();
         }
         assert!(done.insert(data(&job)), "done twice: {job:?}");
         ack(&mut second, &job);
     }
-    assert_eq!((done, attempts), (wanted, 2));
+    assert_eq!((done, attempts), (published, 2));
     wait_idle(cluster.hub(0));
 }
 
 #[test]
-fn a_member_dies_on_one_server() {
-    a_member_dies(1);
+fn job_is_redelivered_after_member_disconnects() {
+    check_redelivery_after_disconnect(1);
 }
 
 #[test]
-fn a_member_dies_in_a_cluster() {
-    a_member_dies(3);
+fn job_is_redelivered_across_cluster_after_member_disconnects() {
+    check_redelivery_after_disconnect(3);
 }
 
 /// Starts a worker that notes what it has done in a file.
-fn worker(hub: &Hub, done: &Path) -> Program {
+fn start_worker(hub: &Hub, done: &Path) -> Program {
     let script = format!("sleep 0.05; echo \"$HUBBUB_DATA\" >> {}; echo \"$HUBBUB_ATTEMPT\"", done.display());
     let mut program =
         Program::hubbub(hub, ["sub", "jobs", "--group", "workers", "--exec", &script, "--parallel", "2"]);
-    program.says_aside("subscribed to ");
+    program.wait_for_stderr("subscribed to ");
     program
 }
 
-fn a_worker_is_killed(servers: usize) {
+fn check_completion_after_worker_crash(servers: usize) {
     let cluster = Cluster::joined(servers);
     let file = cluster.dir().join("done");
-    let mut first = worker(cluster.hub(0), &file);
-    let _second = worker(cluster.hub(servers - 1), &file);
-    let wanted = publish(cluster.hubs());
-    assert_eq!(first.must_line(), "1");
+    let mut first = start_worker(cluster.hub(0), &file);
+    let _second = start_worker(cluster.hub(servers - 1), &file);
+    let published = publish_jobs(cluster.hubs());
+    assert_eq!(first.expect_line(), "1");
     first.process().signal(Signal::KILL);
     wait::until("all jobs to be done", || {
         let done = std::fs::read_to_string(&file).ok()?;
         let done: BTreeSet<String> = done.lines().map(str::to_owned).collect();
-        (done == wanted).then_some(())
+        (done == published).then_some(())
     });
     wait_idle(cluster.hub(0));
 }
 
 #[test]
-fn a_worker_is_killed_on_one_server() {
-    a_worker_is_killed(1);
+fn jobs_complete_after_worker_is_killed() {
+    check_completion_after_worker_crash(1);
 }
 
 #[test]
-fn a_worker_is_killed_in_a_cluster() {
-    a_worker_is_killed(3);
+fn jobs_complete_in_cluster_after_worker_is_killed() {
+    check_completion_after_worker_crash(3);
 }
 
 #[test]
-fn a_command_that_fails_is_tried_again() {
+fn failed_exec_command_is_retried() {
     let hub = Hub::start();
     let script = "echo $HUBBUB_ATTEMPT; test $HUBBUB_ATTEMPT = 2";
     let mut program =
         Program::hubbub(&hub, ["sub", "jobs", "--group", "workers", "--exec", script, "--count", "2"]);
-    program.says_aside("subscribed to ");
-    hub.client(Encoding::Json).ask("publish jobs x").ok();
-    assert_eq!([program.must_line(), program.must_line()], ["1", "2"]);
+    program.wait_for_stderr("subscribed to ");
+    hub.client(Encoding::Json).call("publish jobs x").ok();
+    assert_eq!([program.expect_line(), program.expect_line()], ["1", "2"]);
     program.finish().ok();
     wait_idle(&hub);
 }
 
-fn a_group_that_is_away_misses_nothing_even_if_the_server_is_killed(disk: &Disk) {
+fn offline_group_keeps_jobs_across_crash(disk: &Storage) {
     let start = || disk.hub().start();
     let first = start();
-    drop(member(&first));
-    let wanted = publish(std::slice::from_ref(&first));
+    drop(join_group(&first));
+    let published = publish_jobs(std::slice::from_ref(&first));
     assert_eq!(count_jobs(disk), JOBS);
     first.kill();
     let mut second = start();
-    let mut bob = member(&second);
+    let mut bob = join_group(&second);
     let mut done = BTreeSet::new();
     while done.len() < JOBS / 2 {
         let job = bob.message();
@@ -167,69 +167,69 @@ fn a_group_that_is_away_misses_nothing_even_if_the_server_is_killed(disk: &Disk)
     // An orderly stop repeats nothing but what was not acknowledged.
     drop(bob);
     second.terminate();
-    assert!(second.wait_end().success());
+    assert!(second.wait_exit().success());
     let third = start();
-    let mut bob = member(&third);
-    do_rest(&mut bob, &mut done);
-    assert_eq!(done, wanted);
-    bob.nothing_more();
+    let mut bob = join_group(&third);
+    process_remaining(&mut bob, &mut done);
+    assert_eq!(done, published);
+    bob.assert_no_events();
 }
 
-fn a_kept_channel_loses_no_job_even_if_the_server_is_killed_at_once(disk: &Disk) {
+fn durable_channel_keeps_jobs_across_immediate_crash(disk: &Storage) {
     let start = || disk.hub().start();
     let first = start();
-    first.client(Encoding::Json).ask("create jobs keep=1h").ok();
-    drop(member(&first));
-    let wanted = publish(std::slice::from_ref(&first));
+    first.client(Encoding::Json).call("create jobs keep=1h").ok();
+    drop(join_group(&first));
+    let published = publish_jobs(std::slice::from_ref(&first));
     first.kill();
     let second = start();
-    let mut bob = member(&second);
+    let mut bob = join_group(&second);
     let mut done = BTreeSet::new();
-    do_rest(&mut bob, &mut done);
-    assert_eq!(done, wanted);
-    bob.nothing_more();
+    process_remaining(&mut bob, &mut done);
+    assert_eq!(done, published);
+    bob.assert_no_events();
 }
 
-fn count_jobs(disk: &Disk) -> usize {
+fn count_jobs(disk: &Storage) -> usize {
     disk.sql("SELECT count(*) FROM job JOIN consumer_group USING (queue)")[0].parse().unwrap()
 }
 
 #[test]
-fn jobs_of_a_killed_server_are_done_when_it_is_back() {
+fn jobs_complete_after_publishing_server_restarts() {
     let mut cluster = Cluster::joined(2);
-    let mut bob = member(cluster.hub(1));
-    let held = {
-        cluster.client(0, Encoding::Json).ask("publish jobs job-0").ok();
+    let mut bob = join_group(cluster.hub(1));
+    let leased = {
+        cluster.client(0, Encoding::Json).call("publish jobs job-0").ok();
         bob.message()
     };
-    let wanted = publish(cluster.hubs());
+    let published = publish_jobs(cluster.hubs());
     cluster.terminate(0);
     cluster.restart_in_place(0);
     let mut done = BTreeSet::new();
     // The lease belongs to the member's server, so the restart has not ended it.
-    ack(&mut bob, &held);
+    ack(&mut bob, &leased);
     while done.len() < JOBS {
         let job = bob.message();
         ack(&mut bob, &job);
         done.insert(data(&job));
     }
-    assert_eq!(done, wanted);
+    assert_eq!(done, published);
 }
 
 #[test]
-fn only_the_leases_of_a_killed_server_expire() {
+fn only_leases_of_killed_server_expire() {
     let mut cluster = Cluster::joined(2);
     let mut publisher = cluster.client(1, Encoding::Json);
-    let mut holder = |at: usize, data: &str| {
-        let mut client = cluster.client(at, Encoding::Json);
-        client.ask("subscribe jobs group=workers ack=on wait=1d").ok();
-        publisher.ask(&format!("publish jobs {data}")).ok();
+    let mut lease_job = |index: usize, data: &str| {
+        let mut client = cluster.client(index, Encoding::Json);
+        client.call("subscribe jobs group=workers ack=on wait=1d").ok();
+        publisher.call(&format!("publish jobs {data}")).ok();
         let job = client.message();
         (client, job)
     };
-    let ((mut survivor, slow), _victim) = (holder(1, "slow"), holder(0, "stranded"));
-    let mut bob = member(cluster.hub(1));
-    assert_eq!(publisher.ask("groups").json()["groups"][0]["members"], 3);
+    let ((mut survivor, slow), _victim) = (lease_job(1, "slow"), lease_job(0, "stranded"));
+    let mut bob = join_group(cluster.hub(1));
+    assert_eq!(publisher.call("groups").json()["groups"][0]["members"], 3);
     cluster.kill(0);
 
     // The older lease would have expired first.
@@ -238,7 +238,7 @@ fn only_the_leases_of_a_killed_server_expire() {
     ack(&mut survivor, &slow);
 }
 
-fn a_flood_is_kept_while_the_workers_are_away(disk: &Disk) {
+fn large_backlog_is_stored_while_workers_are_offline(disk: &Storage) {
     const LINES: usize = 150_000;
     let hub = disk.hub().start();
     create_empty_group(&hub);
@@ -246,24 +246,24 @@ fn a_flood_is_kept_while_the_workers_are_away(disk: &Disk) {
     let lines: String = (0..LINES).map(|n| format!("{n}\n")).collect();
     program.feed(lines);
     program.finish().ok();
-    let groups = hub.client(Encoding::Json).ask("groups").json()["groups"].clone();
+    let groups = hub.client(Encoding::Json).call("groups").json()["groups"].clone();
     assert_eq!(groups[0]["waiting"], LINES);
     assert_eq!(count_jobs(disk), LINES);
 }
 
 #[test]
-fn large_jobs_do_not_close_the_member_that_reads_them() {
-    const LARGE: usize = 30;
+fn large_jobs_do_not_disconnect_member() {
+    const JOB_COUNT: usize = 30;
     let hub = Hub::start();
     create_empty_group(&hub);
     let mut publisher = hub.client(Encoding::Json);
     let text = "x".repeat(900_000);
-    for _ in 0..LARGE {
-        publisher.ask(&format!("publish jobs {text}")).ok();
+    for _ in 0..JOB_COUNT {
+        publisher.call(&format!("publish jobs {text}")).ok();
     }
     let mut bob = hub.client(Encoding::Json);
-    bob.ask("subscribe jobs group=workers ack=on in_flight=20").ok();
-    for _ in 0..LARGE {
+    bob.call("subscribe jobs group=workers ack=on in_flight=20").ok();
+    for _ in 0..JOB_COUNT {
         let job = bob.message();
         assert_eq!((job.get("attempt").as_u64(), data(&job).len()), (Some(1), text.len()));
         ack(&mut bob, &job);
@@ -272,19 +272,19 @@ fn large_jobs_do_not_close_the_member_that_reads_them() {
 }
 
 #[test]
-fn the_first_jobs_of_many_groups_do_not_overflow_a_worker() {
+fn first_jobs_of_many_groups_do_not_overflow_outbox() {
     let hub = Hub::with(["--max-queue", "64KiB"]);
     let channels: Vec<_> = (0..6).map(|n| format!("jobs.{n}")).collect();
     let subscribe = format!("subscribe {} group=workers ack=on", channels.join(" "));
-    hub.client(Encoding::Json).ask(&subscribe).ok();
+    hub.client(Encoding::Json).call(&subscribe).ok();
     wait::until("the first worker to leave", || (hub.stat("subscriptions") == 0).then_some(()));
     let mut publisher = hub.client(Encoding::Json);
     for channel in &channels {
-        publisher.ask(&format!("publish {channel} {}", "x".repeat(25_000))).ok();
+        publisher.call(&format!("publish {channel} {}", "x".repeat(25_000))).ok();
     }
 
     let mut worker = hub.client(Encoding::Json);
-    worker.ask(&subscribe).ok();
+    worker.call(&subscribe).ok();
     // No group waits for the acknowledgement of another one's job.
     let received: BTreeSet<_> =
         channels.iter().map(|_| worker.message().get("channel").as_str().unwrap().to_owned()).collect();

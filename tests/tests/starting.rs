@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 struct User {
     dir: tempfile::TempDir,
     /// The environment variable that leads to the run folder.
-    run_variable: &'static str,
+    run_dir_variable: &'static str,
 }
 
 /// A server that this user has started; killed when it is dropped.
@@ -27,7 +27,7 @@ struct Server {
 
 impl User {
     fn new() -> User {
-        User { dir: tempfile::tempdir().unwrap(), run_variable: "HUBBUB_RUN_DIR" }
+        User { dir: tempfile::tempdir().unwrap(), run_dir_variable: "HUBBUB_RUN_DIR" }
     }
 
     fn hubbubd(&self, args: &[&str]) -> Command {
@@ -36,15 +36,15 @@ impl User {
         {
             command.env_remove(name);
         }
-        command.env("XDG_DATA_HOME", self.dir.path()).env(self.run_variable, self.dir.path().join("run"));
+        command.env("XDG_DATA_HOME", self.dir.path()).env(self.run_dir_variable, self.dir.path().join("run"));
         command.args(args).current_dir(self.dir.path()).stdin(Stdio::null());
         command
     }
 
     /// Starts servers at the same moment, on free ports unless the options say otherwise.
-    fn start_all(&self, all: &[&[&str]]) -> Vec<Server> {
-        let started = all.iter().map(|args| {
-            let id = uuid();
+    fn start_all(&self, arg_lists: &[&[&str]]) -> Vec<Server> {
+        let started = arg_lists.iter().map(|args| {
+            let id = unique_file_name();
             let (ready, log) = (self.dir.path().join(format!("{id}.ready")), self.dir.path().join(id));
             let file = std::fs::File::create(&log).unwrap();
             let mut command = self.hubbubd(args);
@@ -68,8 +68,8 @@ impl User {
         self.start_all(&[args]).remove(0)
     }
 
-    fn free(&self, args: &[&str]) -> Server {
-        self.start(&[&FREE[..], args].concat())
+    fn start_on_free_ports(&self, args: &[&str]) -> Server {
+        self.start(&[&FREE_PORTS[..], args].concat())
     }
 
     fn run(&self, args: &[&str]) -> (Option<i32>, String, String) {
@@ -79,20 +79,20 @@ impl User {
     }
 
     /// Sets a server's greeting, which needs the operator token.
-    fn greets(&self, addr: &str, run_dir: &str) -> program::Finished {
+    fn set_welcome(&self, addr: &str, run_dir: &str) -> program::Finished {
         let mut command = program::hubbub_command();
         command.env("XDG_DATA_HOME", self.dir.path()).env("HUBBUB_RUN_DIR", self.dir.path().join(run_dir));
         command.args(["--server", addr, "welcome", "--scope=server", "hello"]);
         Program::start(command).finish()
     }
 
-    fn data(&self) -> PathBuf {
+    fn data_dir(&self) -> PathBuf {
         self.dir.path().join("hubbub")
     }
 }
 
 /// Ports that nobody else has.
-const FREE: [&str; 4] = ["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"];
+const FREE_PORTS: [&str; 4] = ["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"];
 
 impl Server {
     fn pid(&self) -> u32 {
@@ -103,8 +103,8 @@ impl Server {
         self.ready["name"].as_str().unwrap()
     }
 
-    fn addr(&self, which: &str) -> SocketAddr {
-        self.ready[which].as_str().unwrap().parse().unwrap()
+    fn addr(&self, key: &str) -> SocketAddr {
+        self.ready[key].as_str().unwrap().parse().unwrap()
     }
 
     fn log(&self) -> String {
@@ -112,11 +112,11 @@ impl Server {
     }
 
     /// Waits until it has written this, and gives all that it has written.
-    fn logged(&self, part: &str) -> String {
-        wait::until(part, || Some(self.log()).filter(|log| log.contains(part)))
+    fn wait_for_log(&self, text: &str) -> String {
+        wait::until(text, || Some(self.log()).filter(|log| log.contains(text)))
     }
 
-    fn ended(&mut self) -> Option<i32> {
+    fn wait_for_exit(&mut self) -> Option<i32> {
         wait::until("its end", || self.child.try_wait().unwrap()).code()
     }
 
@@ -134,13 +134,13 @@ impl Drop for Server {
 }
 
 /// A name for a file that no other has.
-fn uuid() -> String {
+fn unique_file_name() -> String {
     use std::sync::atomic::{AtomicU32, Ordering};
     static NEXT: AtomicU32 = AtomicU32::new(0);
     format!("server-{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-fn runs(user: &User) -> usize {
+fn registered_servers(user: &User) -> usize {
     let files = std::fs::read_dir(user.dir.path().join("run")).unwrap();
     files.filter(|file| file.as_ref().unwrap().file_name().to_string_lossy().contains(".json")).count()
 }
@@ -164,29 +164,29 @@ fn isolated() -> Option<()> {
 }
 
 #[test]
-fn the_second_server_has_another_name_other_ports_and_another_folder() {
+fn second_server_gets_own_name_ports_and_directory() {
     let Some(()) = isolated() else { return };
     let user = User::new();
     let (first, second) = (user.start(&[]), user.start(&[]));
     assert_eq!(second.name(), format!("{}-2", first.name()));
     let ports = |server: &Server| (server.addr("client_addr").port(), server.addr("peer_addr").port());
     assert_eq!((ports(&first), ports(&second)), ((7411, 7412), (7413, 7414)));
-    let log = second.logged("the usual port for other servers is");
+    let log = second.wait_for_log("the usual port for other servers is");
     let pid = first.pid().to_string();
-    for (part, also) in [
+    for (message, detail) in [
         ("the host's name is taken", &*pid),
         ("the usual port for clients is", &*ports(&second).0.to_string()),
         ("the usual port for other servers is", &*ports(&second).1.to_string()),
     ] {
-        assert!(log.lines().any(|line| line.contains(part) && line.contains(also)), "{part} {also}: {log}");
+        assert!(log.lines().any(|line| line.contains(message) && line.contains(detail)), "{message} {detail}: {log}");
     }
     assert!(!first.log().contains("the host's name is taken"));
 
-    let token = |folder: PathBuf| std::fs::read_to_string(folder.join("operator.token")).unwrap();
-    assert_ne!(token(user.data()), token(user.data().join(second.name())));
+    let token = |dir: PathBuf| std::fs::read_to_string(dir.join("operator.token")).unwrap();
+    assert_ne!(token(user.data_dir()), token(user.data_dir().join(second.name())));
     for server in [&first, &second] {
         let mut client = hubbub_tests::Client::connect(server.addr("client_addr"), Encoding::Json);
-        let reply = client.ask("servers");
+        let reply = client.call("servers");
         let reply = reply.json();
         let own = &reply["servers"][0];
         assert_eq!(own["peer_addr"], server.ready["peer_addr"], "{reply}");
@@ -194,7 +194,7 @@ fn the_second_server_has_another_name_other_ports_and_another_folder() {
 }
 
 #[test]
-fn ports_of_other_programs_are_passed_over_and_given_ones_are_not() {
+fn busy_port_is_skipped_unless_explicitly_configured() {
     let Some(()) = isolated() else { return };
     let user = User::new();
     // One is enough: the peer port is one number for both protocols.
@@ -202,148 +202,148 @@ fn ports_of_other_programs_are_passed_over_and_given_ones_are_not() {
     let udp = std::net::UdpSocket::bind("127.0.0.1:7412").unwrap();
     let server = user.start(&[]);
     assert_eq!((server.addr("client_addr").port(), server.addr("peer_addr").port()), (7413, 7414));
-    server.logged("taken by another program");
-    let (code, _, told) = user.run(&["--listen", "127.0.0.1:7411", "--name", "beta"]);
-    assert!(code == Some(1) && told.contains("127.0.0.1:7411"), "{told}");
-    let (code, _, told) = user.run(&["--peer-listen", "127.0.0.1:7412", "--name", "beta"]);
-    assert!(code == Some(1) && told.contains("other servers on 127.0.0.1:7412"), "{told}");
-    assert_eq!(runs(&user), 1, "who did not start is not found");
+    server.wait_for_log("taken by another program");
+    let (code, _, stderr) = user.run(&["--listen", "127.0.0.1:7411", "--name", "beta"]);
+    assert!(code == Some(1) && stderr.contains("127.0.0.1:7411"), "{stderr}");
+    let (code, _, stderr) = user.run(&["--peer-listen", "127.0.0.1:7412", "--name", "beta"]);
+    assert!(code == Some(1) && stderr.contains("other servers on 127.0.0.1:7412"), "{stderr}");
+    assert_eq!(registered_servers(&user), 1, "who did not start is not found");
     drop((client, udp));
 }
 
 #[test]
-fn servers_that_start_at_once_have_names_and_folders_of_their_own() {
+fn concurrently_started_servers_get_distinct_names_and_ports() {
     const SERVERS: usize = 8;
     let user = User::new();
-    let servers = user.start_all(&[&FREE[..]; SERVERS]);
+    let servers = user.start_all(&[&FREE_PORTS[..]; SERVERS]);
     let names: BTreeSet<&str> = servers.iter().map(Server::name).collect();
     assert_eq!(names.len(), SERVERS, "{names:?}");
     let shortest = names.iter().min_by_key(|name| name.len()).unwrap();
     let numbered: BTreeSet<String> = (2..=SERVERS).map(|number| format!("{shortest}-{number}")).collect();
     assert!(numbered.iter().all(|name| names.contains(&**name)), "{names:?}");
-    assert_eq!(runs(&user), SERVERS);
+    assert_eq!(registered_servers(&user), SERVERS);
     let peers: BTreeSet<SocketAddr> = servers.iter().map(|server| server.addr("peer_addr")).collect();
     assert_eq!(peers.len(), SERVERS);
 }
 
 #[test]
-fn a_given_name_is_not_shared() {
+fn explicit_name_must_be_unique_within_cluster() {
     let user = User::new();
-    let alpha = user.free(&["--name", "alpha"]);
-    let (code, _, told) = user.run(&[&FREE[..], &["--name", "Alpha"]].concat());
-    assert_eq!(code, Some(1), "{told}");
-    for part in [alpha.pid().to_string(), alpha.addr("client_addr").to_string(), "--name".into()] {
-        assert!(told.contains(&part), "no {part} in {told}");
+    let alpha = user.start_on_free_ports(&["--name", "alpha"]);
+    let (code, _, stderr) = user.run(&[&FREE_PORTS[..], &["--name", "Alpha"]].concat());
+    assert_eq!(code, Some(1), "{stderr}");
+    for expected in [alpha.pid().to_string(), alpha.addr("client_addr").to_string(), "--name".into()] {
+        assert!(stderr.contains(&expected), "no {expected} in {stderr}");
     }
-    assert!(user.data().join("alpha/operator.token").exists(), "a given name has a folder of its own");
+    assert!(user.data_dir().join("alpha/operator.token").exists(), "a given name has a folder of its own");
     // Strangers may be called alike.
-    let other = user.free(&["--name", "alpha", "--cluster", "blue", "--data-dir", "blue"]);
+    let other = user.start_on_free_ports(&["--name", "alpha", "--cluster", "blue", "--data-dir", "blue"]);
     assert_eq!(other.name(), "alpha");
 }
 
 #[test]
-fn what_a_killed_server_left_is_free_again() {
+fn name_of_killed_server_is_reused() {
     let user = User::new();
-    let mut first = user.free(&[]);
+    let mut first = user.start_on_free_ports(&[]);
     let name = first.name().to_owned();
-    let _second = user.free(&[]);
+    let _second = user.start_on_free_ports(&[]);
     first.kill();
-    assert_eq!(runs(&user), 2, "nobody took its file away yet");
-    let again = user.free(&[]);
-    assert_eq!(again.name(), name);
-    assert_eq!(runs(&user), 2, "the stale file was swept");
+    assert_eq!(registered_servers(&user), 2, "nobody took its file away yet");
+    let restarted = user.start_on_free_ports(&[]);
+    assert_eq!(restarted.name(), name);
+    assert_eq!(registered_servers(&user), 2, "the stale file was swept");
 }
 
 #[test]
-fn one_running_server_is_found_wherever_its_folder_is() {
+fn single_server_is_found_with_custom_data_directory() {
     let user = User::new();
-    let mut server = user.free(&["--data-dir", "elsewhere"]);
+    let mut server = user.start_on_free_ports(&["--data-dir", "elsewhere"]);
     let (code, text, _) = user.run(&["status"]);
     assert!(code == Some(0) && text.contains(&format!("pid       {}\n", server.pid())), "{text}");
     assert!(text.contains(&format!("peers     {}\n", server.addr("peer_addr"))), "{text}");
     let (code, text, _) = user.run(&["shutdown"]);
     assert!(code == Some(0) && text.contains(&server.pid().to_string()), "{text}");
-    assert_eq!(server.ended(), Some(0));
+    assert_eq!(server.wait_for_exit(), Some(0));
     assert_eq!(user.run(&["status"]).0, Some(1));
-    assert_eq!(runs(&user), 0, "it went from the run folder");
+    assert_eq!(registered_servers(&user), 0, "it went from the run folder");
 }
 
 #[test]
-fn of_several_servers_all_are_told_and_only_a_named_one_is_ended() {
+fn status_lists_all_servers_and_shutdown_requires_name() {
     let user = User::new();
-    let (mut alpha, beta) = (user.free(&["--name", "alpha"]), user.free(&["--name", "beta"]));
+    let (mut alpha, beta) = (user.start_on_free_ports(&["--name", "alpha"]), user.start_on_free_ports(&["--name", "beta"]));
     let (code, text, _) = user.run(&["status"]);
     assert_eq!(code, Some(0), "{text}");
-    for part in
+    for expected in
         [&alpha, &beta].map(|server| format!("pid       {}\nname      {}\n", server.pid(), server.name()))
     {
-        assert!(text.contains(&part), "{text}");
+        assert!(text.contains(&expected), "{text}");
     }
     let (code, json, _) = user.run(&["status", "--json"]);
     let json: Value = serde_json::from_str(&json).unwrap();
     let servers = json["servers"].as_array().unwrap().iter();
-    let names: Vec<&str> = servers.map(|one| one["serving"]["name"].as_str().unwrap()).collect();
+    let names: Vec<&str> = servers.map(|server| server["serving"]["name"].as_str().unwrap()).collect();
     assert_eq!((code, &json["running"], names), (Some(0), &Value::Bool(true), vec!["alpha", "beta"]));
     let (code, text, _) = user.run(&["status", "--name", "beta"]);
     assert!(code == Some(0) && text.contains("beta") && !text.contains("alpha"), "{text}");
     assert_eq!(user.run(&["status", "--cluster", "blue"]).0, Some(1));
     assert_eq!(user.run(&["status", "--run-dir", "absent"]).0, Some(1));
 
-    let (code, _, told) = user.run(&["shutdown"]);
-    assert_eq!(code, Some(2), "{told}");
-    assert!(told.contains("alpha") && told.contains(&beta.pid().to_string()), "{told}");
-    assert!(told.contains("--name"), "{told}");
+    let (code, _, stderr) = user.run(&["shutdown"]);
+    assert_eq!(code, Some(2), "{stderr}");
+    assert!(stderr.contains("alpha") && stderr.contains(&beta.pid().to_string()), "{stderr}");
+    assert!(stderr.contains("--name"), "{stderr}");
     assert_eq!(user.run(&["shutdown", "--name", "gamma"]).0, Some(1));
     assert_eq!(user.run(&["shutdown", "--name", "Alpha"]).0, Some(0));
-    assert_eq!(alpha.ended(), Some(0));
+    assert_eq!(alpha.wait_for_exit(), Some(0));
     let (code, text, _) = user.run(&["status"]);
     assert!(code == Some(0) && text.contains("beta") && !text.contains("alpha"), "{text}");
 }
 
 #[test]
-fn shutdown_names_the_rest_of_the_cluster_or_stops_all_of_it() {
+fn shutdown_lists_remaining_servers_or_stops_whole_cluster() {
     // Only with the default run folder does a plain `shutdown` choose the first server.
-    let user = User { run_variable: "XDG_RUNTIME_DIR", ..User::new() };
+    let user = User { run_dir_variable: "XDG_RUNTIME_DIR", ..User::new() };
     std::fs::create_dir(user.dir.path().join("run")).unwrap();
-    let mut servers = [(); 3].map(|()| user.free(&[]));
-    let mut blue = user.free(&["--cluster", "blue", "--name", "other"]);
+    let mut servers = [(); 3].map(|()| user.start_on_free_ports(&[]));
+    let mut blue = user.start_on_free_ports(&["--cluster", "blue", "--name", "other"]);
     assert_eq!(user.run(&["shutdown", "--all", "--cluster", "red"]).0, Some(1));
 
     let (code, text, _) = user.run(&["shutdown"]);
-    let rest = format!(": {}, {}; `shutdown --all`", servers[1].name(), servers[2].name());
-    assert!(code == Some(0) && text.contains(&rest), "{text}");
-    assert_eq!(servers[0].ended(), Some(0));
+    let remaining = format!(": {}, {}; `shutdown --all`", servers[1].name(), servers[2].name());
+    assert!(code == Some(0) && text.contains(&remaining), "{text}");
+    assert_eq!(servers[0].wait_for_exit(), Some(0));
     let (code, _, error) = user.run(&["shutdown", "--all"]);
     assert!(code == Some(2) && error.contains("--cluster"), "{error}");
 
-    servers[0] = user.free(&[]);
+    servers[0] = user.start_on_free_ports(&[]);
     assert_eq!(user.run(&["shutdown", "--all", "--name", "typo"]).0, Some(1));
     assert_eq!(user.run(&["shutdown", "--all"]).0, Some(0));
     assert_eq!(user.run(&["status", "--name", "other"]).0, Some(0));
-    assert_eq!(servers.each_mut().map(Server::ended), [Some(0); 3]);
+    assert_eq!(servers.each_mut().map(Server::wait_for_exit), [Some(0); 3]);
     assert_eq!(user.run(&["shutdown", "--all"]).0, Some(0));
-    assert_eq!(blue.ended(), Some(0));
+    assert_eq!(blue.wait_for_exit(), Some(0));
     assert_eq!(user.run(&["shutdown", "--all"]).0, Some(1));
 }
 
 #[test]
-fn a_run_folder_of_others_is_refused() {
+fn world_writable_runtime_directory_is_rejected() {
     use std::os::unix::fs::PermissionsExt;
     let user = User::new();
     let run_dir = user.dir.path().join("run");
     std::fs::create_dir(&run_dir).unwrap();
     std::fs::set_permissions(&run_dir, std::fs::Permissions::from_mode(0o777)).unwrap();
-    let (code, _, told) = user.run(&FREE);
-    assert_eq!(code, Some(1), "{told}");
-    assert!(told.contains("can be written by other users") && told.contains("--run-dir"), "{told}");
-    assert!(!user.data().exists(), "nothing was made");
+    let (code, _, stderr) = user.run(&FREE_PORTS);
+    assert_eq!(code, Some(1), "{stderr}");
+    assert!(stderr.contains("can be written by other users") && stderr.contains("--run-dir"), "{stderr}");
+    assert!(!user.data_dir().exists(), "nothing was made");
 }
 
 #[test]
-fn the_token_of_the_connected_server_is_found() {
+fn cli_finds_operator_token_of_connected_server() {
     let cluster = Cluster::start(2);
-    for at in [1, 0] {
-        let hub = cluster.hub(at);
+    for index in [1, 0] {
+        let hub = cluster.hub(index);
         let mut command = program::hubbub_command();
         command.env("HUBBUB_RUN_DIR", cluster.run_dir()).env("XDG_DATA_HOME", Path::new("/nonexistent"));
         command.args([
@@ -360,60 +360,60 @@ fn the_token_of_the_connected_server_is_found() {
 }
 
 #[test]
-fn the_token_is_found_however_the_server_is_reached() {
+fn cli_finds_operator_token_for_wildcard_listener() {
     let user = User::new();
-    for (listen, reached) in [("0.0.0.0:0", "127.0.0.1"), ("[::]:0", "127.0.0.1"), ("[::]:0", "[::1]")] {
+    for (listen, host) in [("0.0.0.0:0", "127.0.0.1"), ("[::]:0", "127.0.0.1"), ("[::]:0", "[::1]")] {
         if listen.starts_with('[') && prerequisite::ipv6().is_none() {
             return;
         }
         let server = user.start(&["--listen", listen, "--peer-listen", "127.0.0.1:0", "--insecure"]);
-        let addr = format!("{reached}:{}", server.addr("client_addr").port());
-        user.greets(&addr, "run").ok();
+        let addr = format!("{host}:{}", server.addr("client_addr").port());
+        user.set_welcome(&addr, "run").ok();
         // A service that started without the user's environment has another run folder.
-        user.greets(&addr, "absent").ok();
+        user.set_welcome(&addr, "absent").ok();
     }
 }
 
 #[test]
-fn an_impostor_gets_no_token() {
+fn operator_token_is_not_sent_to_impostor() {
     let user = User::new();
-    let server = user.free(&[]);
-    let token = std::fs::read_to_string(user.data().join("operator.token")).unwrap();
-    let (impostor, heard) = impostor(server.addr("client_addr"));
+    let server = user.start_on_free_ports(&[]);
+    let token = std::fs::read_to_string(user.data_dir().join("operator.token")).unwrap();
+    let (impostor, captured) = start_impostor(server.addr("client_addr"));
     for run_dir in ["run", "absent"] {
-        let finished = user.greets(&impostor.to_string(), run_dir);
-        let heard = String::from_utf8(heard.lock().unwrap().clone()).unwrap();
-        assert!(heard.contains("hello") && !heard.contains(token.trim()), "{heard}");
+        let finished = user.set_welcome(&impostor.to_string(), run_dir);
+        let captured = String::from_utf8(captured.lock().unwrap().clone()).unwrap();
+        assert!(captured.contains("hello") && !captured.contains(token.trim()), "{captured}");
         assert!(finished.failed(2).contains("--token"), "{finished:?}");
     }
 }
 
 /// A program that passes everything on to a hub and back, and so says what only that hub can know. Returns its
 /// address, and what its clients have sent.
-fn impostor(hub: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
+fn start_impostor(hub: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (addr, heard) = (listener.local_addr().unwrap(), Arc::<Mutex<Vec<u8>>>::default());
-    let log = heard.clone();
+    let (addr, captured) = (listener.local_addr().unwrap(), Arc::<Mutex<Vec<u8>>>::default());
+    let log = captured.clone();
     std::thread::spawn(move || {
         for client in listener.incoming() {
             let (mut client, mut hub) = (client.unwrap(), TcpStream::connect(hub).unwrap());
-            let (mut back, mut from) = (client.try_clone().unwrap(), hub.try_clone().unwrap());
-            std::thread::spawn(move || std::io::copy(&mut from, &mut back));
-            let mut room = [0; 4096];
-            while let Ok(count @ 1..) = client.read(&mut room) {
-                log.lock().unwrap().extend(&room[..count]);
-                let _ = hub.write_all(&room[..count]);
+            let (mut to_client, mut from_hub) = (client.try_clone().unwrap(), hub.try_clone().unwrap());
+            std::thread::spawn(move || std::io::copy(&mut from_hub, &mut to_client));
+            let mut buffer = [0; 4096];
+            while let Ok(count @ 1..) = client.read(&mut buffer) {
+                log.lock().unwrap().extend(&buffer[..count]);
+                let _ = hub.write_all(&buffer[..count]);
             }
             let _ = hub.shutdown(Shutdown::Both);
         }
     });
-    (addr, heard)
+    (addr, captured)
 }
 
 #[test]
-fn a_server_can_end_with_its_standard_input() {
+fn until_stdin_ends_stops_server_on_eof() {
     let user = User::new();
-    let mut command = user.hubbubd(&[&FREE[..], &["--until-stdin-ends"]].concat());
+    let mut command = user.hubbubd(&[&FREE_PORTS[..], &["--until-stdin-ends"]].concat());
     let ready = user.dir.path().join("ready");
     command.env("HUBBUB_READY_FILE", &ready);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// Files that may import each other in a circle, at the most.
-const MAX_CIRCLE: usize = 8;
+const MAX_CYCLE_SIZE: usize = 8;
 
 /// What each part of `server/src` may import of the others. `app`, `start` and `main` may import everything, and
 /// everything may import what is not listed (`rt`, `files`, `logging`).
-const RULES: &[(&str, &[&str])] = &[
+const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("access", &[]),
     ("net", &[]),
     ("services", &[]),
@@ -26,7 +26,7 @@ const RULES: &[(&str, &[&str])] = &[
 ];
 
 /// One source file of a crate.
-struct File {
+struct SourceFile {
     /// Its module, such as `["net", "writer"]`.
     module: Vec<String>,
     /// The paths of the same crate that it names.
@@ -34,28 +34,28 @@ struct File {
 }
 
 /// The files of the crate whose root is `root`, by their paths. Tests do not count.
-fn files(root: &Path) -> BTreeMap<PathBuf, File> {
-    let folder = root.parent().unwrap();
-    let mut found = BTreeMap::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()) {
+fn source_files(root: &Path) -> BTreeMap<PathBuf, SourceFile> {
+    let dir = root.parent().unwrap();
+    let mut files = BTreeMap::new();
+    let mut pending = vec![dir.to_owned()];
+    while let Some(dir) = pending.pop() {
+        for entry in std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()) {
             let name = entry.file_name().unwrap().to_string_lossy().into_owned();
             if entry.is_dir() {
                 let is_other_crate = entry.join("main.rs").exists() || name == "bin" || name == "tests";
-                folders.extend((!is_other_crate).then_some(entry));
+                pending.extend((!is_other_crate).then_some(entry));
             } else if name.ends_with(".rs") && !name.ends_with("tests.rs") {
-                found.insert(entry.clone(), read(root, &entry));
+                files.insert(entry.clone(), parse_file(root, &entry));
             }
         }
     }
-    found
+    files
 }
 
-fn read(root: &Path, path: &Path) -> File {
-    let inside = path.strip_prefix(root.parent().unwrap()).unwrap().with_extension("");
+fn parse_file(root: &Path, path: &Path) -> SourceFile {
+    let relative = path.strip_prefix(root.parent().unwrap()).unwrap().with_extension("");
     let mut module: Vec<String> =
-        inside.components().map(|part| part.as_os_str().to_string_lossy().into_owned()).collect();
+        relative.components().map(|component| component.as_os_str().to_string_lossy().into_owned()).collect();
     if path == root || module.last().is_some_and(|last| last == "mod") {
         module.pop();
     }
@@ -63,65 +63,65 @@ fn read(root: &Path, path: &Path) -> File {
     let code = text.split("#[cfg(test)]\nmod ").next().unwrap();
     let code: String = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
     let mut paths = Vec::new();
-    for (start, base) in starts(&code, &module) {
-        expand(&code[start..], base, &mut paths);
+    for (start, base) in path_starts(&code, &module) {
+        expand_use_tree(&code[start..], base, &mut paths);
     }
-    File { module, paths }
+    SourceFile { module, paths }
 }
 
 /// Where paths into the crate begin in some code, and the module that they begin in. A path may also begin with a
 /// module that the file itself declares.
-fn starts(code: &str, module: &[String]) -> Vec<(usize, Vec<String>)> {
-    let mut found = Vec::new();
-    let is_inside = |at: usize| {
-        code[..at].chars().next_back().is_some_and(|c| c.is_alphanumeric() || c == '_' || c == ':')
+fn path_starts(code: &str, module: &[String]) -> Vec<(usize, Vec<String>)> {
+    let mut starts = Vec::new();
+    let is_mid_path = |offset: usize| {
+        code[..offset].chars().next_back().is_some_and(|c| c.is_alphanumeric() || c == '_' || c == ':')
     };
-    for (at, _) in code.match_indices("mod ").filter(|(at, _)| !is_inside(*at)) {
-        let Some((name, _)) = code[at + 4..].split_once(';') else { continue };
+    for (offset, _) in code.match_indices("mod ").filter(|(offset, _)| !is_mid_path(*offset)) {
+        let Some((name, _)) = code[offset + 4..].split_once(';') else { continue };
         let is_name = |name: &str| name.chars().all(|c| c.is_alphanumeric() || c == '_');
-        let uses = code.match_indices(name).filter(|(at, _)| is_name(name) && !is_inside(*at));
-        let uses = uses.filter(|(at, _)| code[at + name.len()..].starts_with("::"));
-        found.extend(uses.map(|(at, _)| (at, module.to_vec())));
+        let uses = code.match_indices(name).filter(|(offset, _)| is_name(name) && !is_mid_path(*offset));
+        let uses = uses.filter(|(offset, _)| code[offset + name.len()..].starts_with("::"));
+        starts.extend(uses.map(|(offset, _)| (offset, module.to_vec())));
     }
-    for word in ["crate::", "super::", "self::"] {
-        for (at, _) in code.match_indices(word) {
-            if is_inside(at) {
+    for prefix in ["crate::", "super::", "self::"] {
+        for (offset, _) in code.match_indices(prefix) {
+            if is_mid_path(offset) {
                 continue;
             }
-            let mut rest = at + word.len();
-            let mut base = match word {
+            let mut rest = offset + prefix.len();
+            let mut base = match prefix {
                 "crate::" => Vec::new(),
                 "self::" => module.to_vec(),
                 _ => module[..module.len().saturating_sub(1)].to_vec(),
             };
-            while word == "super::" && code[rest..].starts_with(word) {
+            while prefix == "super::" && code[rest..].starts_with(prefix) {
                 base.pop();
-                rest += word.len();
+                rest += prefix.len();
             }
-            found.push((rest, base));
+            starts.push((rest, base));
         }
     }
-    found
+    starts
 }
 
 /// Reads a path with its braces: `a::{b, c::d}` is `a::b` and `a::c::d`.
-fn expand(code: &str, base: Vec<String>, paths: &mut Vec<Vec<String>>) -> usize {
-    let (mut path, mut at) = (base, 0);
+fn expand_use_tree(code: &str, base: Vec<String>, paths: &mut Vec<Vec<String>>) -> usize {
+    let (mut path, mut offset) = (base, 0);
     loop {
-        let rest = &code[at..];
-        let blank = rest.len() - rest.trim_start().len();
-        at += blank;
-        let rest = &code[at..];
+        let rest = &code[offset..];
+        let whitespace = rest.len() - rest.trim_start().len();
+        offset += whitespace;
+        let rest = &code[offset..];
         if rest.starts_with('{') {
-            at += 1;
+            offset += 1;
             loop {
-                at += expand(&code[at..], path.clone(), paths);
-                let rest = code[at..].trim_start();
-                at = code.len() - rest.len();
+                offset += expand_use_tree(&code[offset..], path.clone(), paths);
+                let rest = code[offset..].trim_start();
+                offset = code.len() - rest.len();
                 match rest.chars().next() {
-                    Some(',') => at += 1,
-                    Some('}') => return at + 1,
-                    _ => return at,
+                    Some(',') => offset += 1,
+                    Some('}') => return offset + 1,
+                    _ => return offset,
                 }
             }
         }
@@ -129,17 +129,17 @@ fn expand(code: &str, base: Vec<String>, paths: &mut Vec<Vec<String>>) -> usize 
         if length > 0 && &rest[..length] != "self" {
             path.push(rest[..length].to_owned());
         }
-        at += length;
-        if !code[at..].starts_with("::") {
+        offset += length;
+        if !code[offset..].starts_with("::") {
             paths.push(path);
-            return at;
+            return offset;
         }
-        at += 2;
+        offset += 2;
     }
 }
 
 /// Which files each file imports.
-fn imports(files: &BTreeMap<PathBuf, File>) -> BTreeMap<&PathBuf, BTreeSet<&PathBuf>> {
+fn import_graph(files: &BTreeMap<PathBuf, SourceFile>) -> BTreeMap<&PathBuf, BTreeSet<&PathBuf>> {
     let by_module: BTreeMap<&[String], &PathBuf> =
         files.iter().map(|(path, file)| (file.module.as_slice(), path)).collect();
     let file_of =
@@ -154,23 +154,23 @@ fn imports(files: &BTreeMap<PathBuf, File>) -> BTreeMap<&PathBuf, BTreeSet<&Path
 }
 
 /// Everything that is reached from a file.
-fn reached<'a>(
+fn reachable_from<'a>(
     from: &'a PathBuf,
     imports: &BTreeMap<&'a PathBuf, BTreeSet<&'a PathBuf>>,
 ) -> BTreeSet<&'a PathBuf> {
-    let (mut seen, mut next) = (BTreeSet::new(), vec![from]);
-    while let Some(file) = next.pop() {
-        next.extend(imports[file].iter().filter(|other| seen.insert(**other)));
+    let (mut seen, mut stack) = (BTreeSet::new(), vec![from]);
+    while let Some(file) = stack.pop() {
+        stack.extend(imports[file].iter().filter(|other| seen.insert(**other)));
     }
     seen
 }
 
-fn root() -> PathBuf {
+fn workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
 #[test]
-fn no_large_group_of_files_imports_each_other_in_a_circle() {
+fn import_cycles_are_small() {
     let crates = [
         "shared/src/lib.rs",
         "server/hub/src/lib.rs",
@@ -179,54 +179,54 @@ fn no_large_group_of_files_imports_each_other_in_a_circle() {
         "client/src/lib.rs",
         "client/src/bin/hubbub/main.rs",
     ];
-    let mut large = Vec::new();
+    let mut oversized = Vec::new();
     for name in crates {
-        let files = files(&root().join(name));
+        let files = source_files(&workspace_root().join(name));
         assert!(files.len() > 3, "{name} has {} files", files.len());
-        let imports = imports(&files);
-        let reached: BTreeMap<_, _> = imports.keys().map(|file| (*file, reached(file, &imports))).collect();
-        let mut circles: Vec<BTreeSet<&PathBuf>> = Vec::new();
-        for file in files.keys().filter(|file| reached[file].contains(file)) {
-            let circle: BTreeSet<_> =
-                reached[file].iter().copied().filter(|other| reached[other].contains(file)).collect();
-            if !circles.contains(&circle) {
-                circles.push(circle);
+        let imports = import_graph(&files);
+        let reachable: BTreeMap<_, _> = imports.keys().map(|file| (*file, reachable_from(file, &imports))).collect();
+        let mut cycles: Vec<BTreeSet<&PathBuf>> = Vec::new();
+        for file in files.keys().filter(|file| reachable[file].contains(file)) {
+            let cycle: BTreeSet<_> =
+                reachable[file].iter().copied().filter(|other| reachable[other].contains(file)).collect();
+            if !cycles.contains(&cycle) {
+                cycles.push(cycle);
             }
         }
-        let largest = circles.iter().map(BTreeSet::len).max().unwrap_or_default();
+        let largest = cycles.iter().map(BTreeSet::len).max().unwrap_or_default();
         println!("{name}: {} files, the largest circle has {largest}", files.len());
-        large.extend(circles.into_iter().filter(|circle| circle.len() > MAX_CIRCLE).map(|circle| {
-            let files = circle.iter().map(|file| file.strip_prefix(root()).unwrap().display().to_string());
-            format!("{} files: {}", circle.len(), files.collect::<Vec<_>>().join(" "))
+        oversized.extend(cycles.into_iter().filter(|cycle| cycle.len() > MAX_CYCLE_SIZE).map(|cycle| {
+            let files = cycle.iter().map(|file| file.strip_prefix(workspace_root()).unwrap().display().to_string());
+            format!("{} files: {}", cycle.len(), files.collect::<Vec<_>>().join(" "))
         }));
     }
-    assert!(large.is_empty(), "at most {MAX_CIRCLE} files may import each other:\n{}", large.join("\n"));
+    assert!(oversized.is_empty(), "at most {MAX_CYCLE_SIZE} files may import each other:\n{}", oversized.join("\n"));
 }
 
 #[test]
-fn the_parts_of_the_server_import_what_the_rules_allow() {
-    let files = files(&root().join("server/src/lib.rs"));
-    let mut wrong = BTreeSet::new();
-    for (part, allowed) in RULES {
-        let own = files.iter().filter(|(_, file)| file.module.first().is_some_and(|first| first == part));
-        let own: Vec<_> = own.collect();
-        assert!(!own.is_empty(), "there is no part {part}");
-        for (path, file) in own {
+fn server_modules_follow_layering_rules() {
+    let files = source_files(&workspace_root().join("server/src/lib.rs"));
+    let mut violations = BTreeSet::new();
+    for (module, allowed) in ALLOWED_IMPORTS {
+        let module_files = files.iter().filter(|(_, file)| file.module.first().is_some_and(|first| first == module));
+        let module_files: Vec<_> = module_files.collect();
+        assert!(!module_files.is_empty(), "there is no part {module}");
+        for (path, file) in module_files {
             for imported in file.paths.iter().filter_map(|path| path.first()) {
-                let is_part = RULES.iter().any(|(part, _)| part == imported) || imported == "app";
-                if is_part && imported != part && !allowed.contains(&imported.as_str()) {
-                    let file = path.strip_prefix(root()).unwrap().display();
-                    wrong.insert(format!("{file} imports {imported}"));
+                let is_layered = ALLOWED_IMPORTS.iter().any(|(module, _)| module == imported) || imported == "app";
+                if is_layered && imported != module && !allowed.contains(&imported.as_str()) {
+                    let file = path.strip_prefix(workspace_root()).unwrap().display();
+                    violations.insert(format!("{file} imports {imported}"));
                 }
             }
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
 #[test]
 fn protocols_do_not_import_each_other() {
-    let files = files(&root().join("server/src/lib.rs"));
+    let files = source_files(&workspace_root().join("server/src/lib.rs"));
     let protocol = |path: &[String]| -> Option<String> {
         let rest = path.strip_prefix(["protocols".to_owned()].as_slice())?;
         let depth = if rest.first()? == "legacy" { 2 } else { 1 };
@@ -245,21 +245,21 @@ fn protocols_do_not_import_each_other() {
 
 /// Every message of a client is published by `operations/publish.rs`, where the caller's rights are checked.
 #[test]
-fn there_is_one_way_in_for_publishes() {
-    let folder = root().join("server/src");
-    let callers = files(&folder.join("lib.rs")).into_keys().filter(|path| {
+fn publishing_has_single_entry_point() {
+    let dir = workspace_root().join("server/src");
+    let callers = source_files(&dir.join("lib.rs")).into_keys().filter(|path| {
         let text = std::fs::read_to_string(path).unwrap();
         text.contains("hub.publish(") || text.contains("channels.publish(")
     });
-    let callers: Vec<_> = callers.map(|path| path.strip_prefix(&folder).unwrap().to_owned()).collect();
+    let callers: Vec<_> = callers.map(|path| path.strip_prefix(&dir).unwrap().to_owned()).collect();
     assert_eq!(callers, [Path::new("operations/publish.rs")]);
 }
 
 /// humantime's parser can panic, and returns values that overflow a clock.
 #[test]
-fn durations_are_parsed_by_the_checked_parser() {
+fn durations_use_checked_parser() {
     for entry in ["server/src/lib.rs", "client/src/lib.rs", "client/src/bin/hubbub/main.rs"] {
-        for path in files(&root().join(entry)).into_keys() {
+        for path in source_files(&workspace_root().join(entry)).into_keys() {
             let text = std::fs::read_to_string(&path).unwrap().replace("humantime::format_", "");
             assert!(!text.contains("humantime::"), "{} must use hubbub_shared::duration", path.display());
         }
@@ -267,17 +267,17 @@ fn durations_are_parsed_by_the_checked_parser() {
 }
 
 #[test]
-fn the_hub_has_no_io_and_no_runtime() {
-    let manifest = std::fs::read_to_string(root().join("server/hub/Cargo.toml")).unwrap();
+fn hub_crate_has_no_io_or_runtime() {
+    let manifest = std::fs::read_to_string(workspace_root().join("server/hub/Cargo.toml")).unwrap();
     for dependency in ["async-std", "async-io", "socket2", "rustix", "tokio", "hubbub-server"] {
         assert!(!manifest.contains(dependency), "the hub depends on {dependency}");
     }
-    for path in files(&root().join("server/hub/src/lib.rs")).into_keys() {
+    for path in source_files(&workspace_root().join("server/hub/src/lib.rs")).into_keys() {
         let text = std::fs::read_to_string(&path).unwrap();
         let text = text.split("#[cfg(test)]\nmod ").next().unwrap();
-        for word in ["std::fs", "TcpStream", "UdpSocket", "std::thread::", "async fn", "SystemTime::now()"] {
-            let is_clock = word == "SystemTime::now()" && path.ends_with("time.rs");
-            assert!(!text.contains(word) || is_clock, "{} has {word}", path.display());
+        for forbidden in ["std::fs", "TcpStream", "UdpSocket", "std::thread::", "async fn", "SystemTime::now()"] {
+            let is_clock = forbidden == "SystemTime::now()" && path.ends_with("time.rs");
+            assert!(!text.contains(forbidden) || is_clock, "{} has {forbidden}", path.display());
         }
     }
 }

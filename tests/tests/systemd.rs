@@ -11,50 +11,50 @@ use std::process::Child;
 use std::time::Instant;
 
 /// Passes the socket at standard input on, as systemd does: with the number 3.
-const HOLDER: [&str; 4] = ["sh", "-c", "LISTEN_PID=$$ LISTEN_FDS=1 exec \"$@\" 3<&0 </dev/null", "sh"];
+const SOCKET_ACTIVATION: [&str; 4] = ["sh", "-c", "LISTEN_PID=$$ LISTEN_FDS=1 exec \"$@\" 3<&0 </dev/null", "sh"];
 
 /// Whoever runs the tests may have started them with `nohup`, which the server would respect.
-const HEARS_HANGUP: [&str; 2] = ["env", "--default-signal=HUP"];
+const RESET_SIGHUP: [&str; 2] = ["env", "--default-signal=HUP"];
 
 #[test]
-fn systemd_hears_when_the_server_is_ready_what_it_does_and_that_it_runs() {
+fn server_sends_readiness_status_and_watchdog_notifications() {
     let dir = tempfile::tempdir().expect("a folder");
     let path = dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).expect("a socket");
-    socket.set_read_timeout(Some(wait::PATIENCE)).expect("a time limit");
-    let begun = Instant::now();
-    let hears = |part: &str| loop {
-        assert!(begun.elapsed() < wait::PATIENCE, "the server has not said {part}");
+    socket.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).expect("a time limit");
+    let start = Instant::now();
+    let wait_for = |expected: &str| loop {
+        assert!(start.elapsed() < wait::DEFAULT_TIMEOUT, "the server has not said {expected}");
         let mut bytes = [0; 4096];
-        let length = socket.recv(&mut bytes).unwrap_or_else(|error| panic!("{part}: {error}"));
-        let told = String::from_utf8_lossy(&bytes[..length]).into_owned();
-        if told.contains(part) {
-            return told;
+        let length = socket.recv(&mut bytes).unwrap_or_else(|error| panic!("{expected}: {error}"));
+        let notification = String::from_utf8_lossy(&bytes[..length]).into_owned();
+        if notification.contains(expected) {
+            return notification;
         }
     };
-    let builder = hub::builder().within(HEARS_HANGUP).env("NOTIFY_SOCKET", &path.display().to_string());
+    let builder = hub::builder().wrapper(RESET_SIGHUP).env("NOTIFY_SOCKET", &path.display().to_string());
     let hub = builder.env("WATCHDOG_USEC", "300000").start();
-    hears("READY=1");
+    wait_for("READY=1");
     let _client = hub.client(Encoding::Text);
-    assert!(hears("STATUS=1 clients").contains("WATCHDOG=1"));
-    hears("WATCHDOG=1");
+    assert!(wait_for("STATUS=1 clients").contains("WATCHDOG=1"));
+    wait_for("WATCHDOG=1");
     hub.process().signal(Signal::HUP);
-    hears("RELOADING=1");
-    hears("READY=1");
+    wait_for("RELOADING=1");
+    wait_for("READY=1");
     hub.process().signal(Signal::TERM);
-    hears("STOPPING=1");
+    wait_for("STOPPING=1");
 }
 
 #[test]
-fn a_restart_refuses_no_connection_if_systemd_holds_the_socket() {
-    let held = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let addr = held.local_addr().expect("an address");
-    let builder = hub::builder().within(HOLDER);
+fn socket_activation_accepts_connections_across_restart() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let addr = listener.local_addr().expect("an address");
+    let builder = hub::builder().wrapper(SOCKET_ACTIVATION);
     let start = || -> Child {
         let mut command = builder.command();
         command.args(["--listen", &addr.to_string(), "--peer-listen", "127.0.0.1:0", "--store=memory"]);
         command.args(["--data-dir", "data", "--run-dir", "run"]);
-        command.stdin(OwnedFd::from(held.try_clone().expect("a copy"))).spawn().expect("a server")
+        command.stdin(OwnedFd::from(listener.try_clone().expect("a copy"))).spawn().expect("a server")
     };
     for _ in 0..2 {
         // Before the server runs.
@@ -70,9 +70,9 @@ fn a_restart_refuses_no_connection_if_systemd_holds_the_socket() {
 }
 
 #[test]
-fn a_socket_that_no_option_names_is_an_error() {
-    let held = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let builder = hub::builder().within(HOLDER);
+fn inherited_socket_without_matching_option_is_error() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let builder = hub::builder().wrapper(SOCKET_ACTIVATION);
     let mut command = builder.command();
     command.args([
         "--listen",
@@ -84,25 +84,25 @@ fn a_socket_that_no_option_names_is_an_error() {
         "--run-dir",
         "run",
     ]);
-    let status = command.stdin(OwnedFd::from(held)).status().expect("a server");
+    let status = command.stdin(OwnedFd::from(listener)).status().expect("a server");
     assert_eq!(status.code(), Some(1));
-    let told = std::fs::read_to_string(builder.dir().join("stderr")).expect("its errors");
-    assert!(told.contains("no option has that address"), "{told}");
+    let stderr = std::fs::read_to_string(builder.dir().join("stderr")).expect("its errors");
+    assert!(stderr.contains("no option has that address"), "{stderr}");
 }
 
 #[test]
-fn a_reload_changes_the_log_level_and_names_what_needs_a_restart() {
-    let builder = hub::builder().within(HEARS_HANGUP);
+fn reload_applies_log_level_and_reports_restart_only_options() {
+    let builder = hub::builder().wrapper(RESET_SIGHUP);
     let config = builder.dir().join("hubbubd.toml");
     let write = |text: &str| std::fs::write(&config, text).expect("a file");
     write("log-level = 'error'");
     let hub = builder.args(["--config", &config.display().to_string()]).start();
-    let logs = |part: &str| wait::until(part, || hub.log().contains(part).then_some(()));
+    let wait_for_log = |expected: &str| wait::until(expected, || hub.log().contains(expected).then_some(()));
     write("log-level = 'info'\nmax-clients = 99");
     hub.process().signal(Signal::HUP);
-    logs("changes of these options need a restart: max-clients");
+    wait_for_log("changes of these options need a restart: max-clients");
     write("max-clients = 'many'");
     hub.process().signal(Signal::HUP);
-    logs("the old configuration stays in use");
-    hub.client(Encoding::Text).ask("ping").ok();
+    wait_for_log("the old configuration stays in use");
+    hub.client(Encoding::Text).call("ping").ok();
 }

@@ -21,10 +21,10 @@ struct Fixture {
 
 impl Fixture {
     fn open(name: &str) -> Fixture {
-        Fixture::of_version("0.2.0", name)
+        Fixture::with_version("0.2.0", name)
     }
 
-    fn of_version(version: &'static str, name: &str) -> Fixture {
+    fn with_version(version: &'static str, name: &str) -> Fixture {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/upgrade").join(version).join(name);
         let manifest: Value =
             serde_json::from_slice(&fs::read(source.join("manifest.json")).unwrap()).unwrap();
@@ -75,46 +75,46 @@ impl Fixture {
         self.check_jobs(&hub, &["resize"]);
         self.check_schedules(&hub, 1);
         hub.terminate();
-        assert!(hub.wait_end().success());
+        assert!(hub.wait_exit().success());
 
         let hub = server().start();
-        let age = hub.operator().ask("hello").json()["limits"]["history_age_s"].clone();
+        let age = hub.operator().call("hello").json()["limits"]["history_age_s"].clone();
         assert_eq!(age, 3_155_760_000_u64, "the default age limit would delete the old history");
         self.check_access(&hub);
         self.check_channels(&hub);
     }
 
     fn check_access(&self, hub: &Hub) {
-        let rules = login(hub, "ann correct horse").ask("access").json().to_string();
+        let rules = login(hub, "ann correct horse").call("access").json().to_string();
         assert!(rules.contains("192.0.2.7"), "the address ban is missing: {rules}");
         for credential in ["bob correct horse", self.token("bob")] {
             let mut bob = login(hub, credential);
-            bob.ask("publish téam.new allowed").ok();
+            bob.call("publish téam.new allowed").ok();
             for denied in ["publish téam.secret x", "subscribe other", "account add zoe"] {
-                assert_eq!(bob.ask(denied).code(), "not-allowed", "{denied}");
+                assert_eq!(bob.call(denied).code(), "not-allowed", "{denied}");
             }
         }
 
         let mut narrow = login(hub, self.token("narrow"));
-        narrow.ask("publish téam.builds allowed").ok();
-        assert_eq!(narrow.ask("publish téam.new x").code(), "not-allowed");
+        narrow.call("publish téam.builds allowed").ok();
+        assert_eq!(narrow.call("publish téam.new x").code(), "not-allowed");
 
         let mut anonymous = hub.client(Encoding::Json);
-        anonymous.ask("subscribe status").ok();
-        assert_eq!(anonymous.ask("subscribe téam.ops").code(), "not-allowed");
+        anonymous.call("subscribe status").ok();
+        assert_eq!(anonymous.call("subscribe téam.ops").code(), "not-allowed");
 
         for label in ["revoked", "expired", "eve", "mallory"] {
-            let reply = hub.client(Encoding::Json).ask(&format!("login {}", self.token(label)));
+            let reply = hub.client(Encoding::Json).call(&format!("login {}", self.token(label)));
             assert_eq!(reply.code(), "not-allowed", "{label}");
         }
     }
 
     fn check_channels(&self, hub: &Hub) {
         let mut bob = login(hub, self.token("bob"));
-        let topic = bob.ask("topic téam.ops");
+        let topic = bob.call("topic téam.ops");
         assert_eq!([&topic.json()["topic"], &topic.json()["set_by"]], ["Release 4.2", "bob"]);
 
-        let messages = bob.ask("history téam.ops").json()["messages"].clone();
+        let messages = bob.call("history téam.ops").json()["messages"].clone();
         assert_eq!(messages[0]["id"], self.manifest["message_id"]);
         assert_eq!([&messages[0]["from"], &messages[0]["data"]], ["bob", "build 512 failed"]);
         assert_eq!(messages[0]["headers"], json!({"title": "CI"}));
@@ -123,7 +123,7 @@ impl Fixture {
         assert_eq!(history(hub, "audit"), [0, 1, 2, 3, 4]);
         // One fixture has the dead letter still in the staging queue.
         let letters = wait::until("the dead letter", || {
-            Some(history(hub, "$dead.workers")).filter(|all| !all.is_empty())
+            Some(history(hub, "$dead.workers")).filter(|messages| !messages.is_empty())
         });
         assert_eq!(letters, ["impossible"]);
         assert!(history(hub, "téam.old").is_empty());
@@ -133,14 +133,14 @@ impl Fixture {
     fn check_idempotency_key(&self, hub: &Hub) {
         let publish = json!({"op": "publish", "channel": "téam.ops", "data": "again", "once": "build-512"});
         let ids =
-            [(); 2].map(|()| login(hub, self.token("bob")).ask_object(publish.clone()).json()["id"].clone());
+            [(); 2].map(|()| login(hub, self.token("bob")).call_json(publish.clone()).json()["id"].clone());
         assert_eq!(ids[0], ids[1]);
         assert_eq!(ids[0] != self.manifest["message_id"], self.version == "0.2.0", "{ids:?}");
     }
 
     fn check_attachment(&self, hub: &Hub) {
         let authorization = format!("Authorization: Bearer {}", self.token("bob"));
-        let message = login(hub, self.token("bob")).ask("history photos").json().to_string();
+        let message = login(hub, self.token("bob")).call("history photos").json().to_string();
         let file = self.manifest["files"].as_object().unwrap().keys().next();
         let name = file.map_or_else(|| self.manifest["attachment"].as_str().unwrap(), String::as_str);
         assert!(message.contains(name), "{message}");
@@ -154,22 +154,22 @@ impl Fixture {
 
     fn check_mqtt(&self, hub: &Hub) {
         let mut app =
-            Connect { id: "app", expiry_s: 255, token: self.token("bob"), ..Connect::default() }.to(hub);
-        assert!(app.was_there);
-        assert_eq!(app.take(), "téam/sensors/door open");
-        hub.operator().ask("publish téam.sensors.door closed").ok();
-        assert_eq!(app.take(), "téam/sensors/door closed");
+            Connect { id: "app", expiry_s: 255, token: self.token("bob"), ..Connect::default() }.connect(hub);
+        assert!(app.session_present);
+        assert_eq!(app.receive_and_ack(), "téam/sensors/door open");
+        hub.operator().call("publish téam.sensors.door closed").ok();
+        assert_eq!(app.receive_and_ack(), "téam/sensors/door closed");
         app.subscribe("téam/lamp", 0);
-        assert_eq!(app.take(), "téam/lamp on");
+        assert_eq!(app.receive_and_ack(), "téam/lamp on");
     }
 
     fn check_jobs(&self, hub: &Hub, expected: &[&str]) {
         let mut bob = login(hub, self.token("bob"));
-        bob.ask("subscribe téam.jobs group=workers ack=on").ok();
+        bob.call("subscribe téam.jobs group=workers ack=on").ok();
         let mut jobs = Vec::new();
         for _ in expected {
             let job = bob.event();
-            bob.ask(&format!("ack {}", job.get("delivery").as_str().unwrap())).ok();
+            bob.call(&format!("ack {}", job.get("delivery").as_str().unwrap())).ok();
             jobs.push(job.get("data").as_str().unwrap().to_owned());
         }
         jobs.sort();
@@ -179,10 +179,10 @@ impl Fixture {
     fn check_schedules(&self, hub: &Hub, pending: usize) {
         wait::until("the overdue schedule", || (history(hub, "téam.due") == ["overdue"]).then_some(()));
         let mut bob = login(hub, self.token("bob"));
-        let schedules = bob.ask("schedules téam.later").json()["schedules"].as_array().unwrap().clone();
+        let schedules = bob.call("schedules téam.later").json()["schedules"].as_array().unwrap().clone();
         assert_eq!(schedules.len(), pending);
         for schedule in schedules {
-            bob.ask(&format!("cancel {}", schedule["id"].as_str().unwrap())).ok();
+            bob.call(&format!("cancel {}", schedule["id"].as_str().unwrap())).ok();
         }
     }
 }
@@ -190,14 +190,14 @@ impl Fixture {
 #[track_caller]
 fn login(hub: &Hub, credential: &str) -> Client {
     let mut client = hub.client(Encoding::Json);
-    client.ask(&format!("login {credential}")).ok();
+    client.call(&format!("login {credential}")).ok();
     client
 }
 
 /// Returns the payloads in a channel's history, or none if the channel does not exist.
 fn history(hub: &Hub, channel: &str) -> Vec<Value> {
-    let reply = hub.operator().ask(&format!("history {channel}"));
-    let messages = reply.whole()["ok"]["messages"].as_array().into_iter().flatten();
+    let reply = hub.operator().call(&format!("history {channel}"));
+    let messages = reply.raw_json()["ok"]["messages"].as_array().into_iter().flatten();
     messages.map(|message| message["data"].clone()).collect()
 }
 
@@ -209,9 +209,9 @@ const SAME_RETENTION: &str = "kept AND (name = 'audit' AND keep_ms IS NULL
 const VERSIONS: [&str; 2] = ["0.2.0", "72804867"];
 
 #[test]
-fn sqlite_data_survives_an_upgrade() {
+fn sqlite_data_survives_upgrade() {
     for version in VERSIONS {
-        let fixture = Fixture::of_version(version, "sqlite");
+        let fixture = Fixture::with_version(version, "sqlite");
         fixture.load_sqlite("alpha");
         fixture.check_standalone(|| fixture.server("alpha"));
 
@@ -222,10 +222,10 @@ fn sqlite_data_survives_an_upgrade() {
 }
 
 #[test]
-fn postgres_data_survives_an_upgrade() {
+fn postgres_data_survives_upgrade() {
     let Some(postgres) = postgres::shared() else { return };
     for version in VERSIONS {
-        let (fixture, url) = (Fixture::of_version(version, "postgres"), postgres.database());
+        let (fixture, url) = (Fixture::with_version(version, "postgres"), postgres.create_database());
         let dump = fixture.root.path().join("alpha.sql");
         fs::write(&dump, fixture.dump("alpha")).unwrap();
         let loaded = postgres.psql(&url).arg("-f").arg(dump).output().unwrap();
@@ -238,8 +238,8 @@ fn postgres_data_survives_an_upgrade() {
 }
 
 #[test]
-fn a_file_that_was_merged_before_paths_were_recorded_is_recognized() {
-    let (fixture, earlier) = (Fixture::of_version("72804867", "sqlite"), Fixture::open("cluster"));
+fn merged_file_without_recorded_path_is_recognized() {
+    let (fixture, earlier) = (Fixture::with_version("72804867", "sqlite"), Fixture::open("cluster"));
     fixture.load_sqlite("alpha");
     earlier.load_sqlite("beta");
     let source = earlier.root.path().join("beta");
@@ -263,7 +263,7 @@ fn migrate(fixture: &Fixture, args: &[&str]) -> Finished {
 }
 
 fn check_merged(fixture: &Fixture, [alpha, beta]: &[Hub; 2]) {
-    cluster::wait_one_hub(&[alpha, beta], wait::PATIENCE);
+    cluster::wait_converged(&[alpha, beta], wait::DEFAULT_TIMEOUT);
     for hub in [alpha, beta] {
         fixture.check_access(hub);
         fixture.check_channels(hub);
@@ -277,7 +277,7 @@ fn check_merged(fixture: &Fixture, [alpha, beta]: &[Hub; 2]) {
 }
 
 #[test]
-fn diverged_files_are_merged_in_either_direction_and_deletions_win() {
+fn diverged_files_merge_in_either_direction_and_deletions_win() {
     for (target, source) in [("alpha", "beta"), ("beta", "alpha")] {
         let fixture = Fixture::open("cluster");
         fixture.load_sqlite(target);
@@ -290,7 +290,7 @@ fn diverged_files_are_merged_in_either_direction_and_deletions_win() {
         assert!(fixture.server(source).try_start().err().unwrap().contains("hubbubd migrate"));
         assert!(migrate(&fixture, &["--data-dir", target, source]).failed(2).contains("stop it first"));
         first.terminate();
-        first.wait_end();
+        first.wait_exit();
 
         migrate(&fixture, &["--data-dir", target, source]).ok();
         assert!(migrate(&fixture, &["--data-dir", target, source]).ok().contains("already merged"));
@@ -302,7 +302,7 @@ fn diverged_files_are_merged_in_either_direction_and_deletions_win() {
 #[test]
 fn diverged_files_are_merged_into_postgres() {
     let Some(postgres) = postgres::shared() else { return };
-    let (fixture, url) = (Fixture::open("cluster"), postgres.database());
+    let (fixture, url) = (Fixture::open("cluster"), postgres.create_database());
     fixture.load_sqlite("alpha");
     fixture.load_sqlite("beta");
 
@@ -314,7 +314,7 @@ fn diverged_files_are_merged_into_postgres() {
 }
 
 #[test]
-fn a_cluster_does_not_start_empty_after_the_default_cluster_has_upgraded_its_file() {
+fn cluster_does_not_start_empty_after_default_cluster_upgrade() {
     let fixture = Fixture::open("sqlite");
     let (root, base) = (fixture.root.path(), fixture.root.path().join("hubbub"));
     fixture.load_sqlite("alpha");
@@ -323,16 +323,16 @@ fn a_cluster_does_not_start_empty_after_the_default_cluster_has_upgraded_its_fil
         let builder = hub::builder().default_data_dir(root).data_dir(&base).run_dir(&root.join("run"));
         builder.args(["--cluster", cluster])
     };
-    let assert_refused = || {
+    let assert_start_fails = || {
         let log = unnamed("blue").try_start().err().expect("the start is refused");
         assert!(log.contains("may have the data and accounts of this cluster"), "{log}");
     };
 
     // While the other server runs, this one gets another data directory.
-    let plain = unnamed("hubbub").start();
-    assert_refused();
-    plain.kill();
-    assert_refused();
+    let default_server = unnamed("hubbub").start();
+    assert_start_fails();
+    default_server.kill();
+    assert_start_fails();
 
     // Each of the two fixes that the error names.
     let marker = fs::read_to_string(base.join("store")).unwrap();
@@ -349,7 +349,7 @@ fn a_cluster_does_not_start_empty_after_the_default_cluster_has_upgraded_its_fil
 }
 
 #[test]
-fn one_default_directory_is_adopted_and_several_need_a_merge() {
+fn single_default_directory_is_adopted_and_several_require_merge() {
     for (name, servers) in [("sqlite", &["alpha"][..]), ("cluster", &["alpha", "beta"])] {
         let fixture = Fixture::open(name);
         let root = fixture.root.path();

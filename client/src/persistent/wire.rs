@@ -5,23 +5,23 @@ use super::Error;
 use crate::rt::TcpStream;
 use futures::{AsyncReadExt, AsyncWriteExt};
 use hubbub_shared::names::quote;
-use hubbub_shared::persistent::classes::{answer_class, stem_of};
-use hubbub_shared::persistent::{push_request, Form, Message, CLOSE};
+use hubbub_shared::persistent::classes::{response_class, name_to_stem};
+use hubbub_shared::persistent::{push_request, Dialect, Message, CLOSE};
 use serde::de::DeserializeOwned;
 use serde::Serialize;
 use std::ops::Range;
 
 /// The size of one read.
-const READ: usize = 16 << 10;
+const READ_SIZE: usize = 16 << 10;
 /// A longer frame ends the connection. The same guess as for a hub's lines.
 const MAX_FRAME: usize = 64 << 20;
 /// A buffer that grew beyond this is released after use. A guess: a few large messages.
-const MAX_KEPT: usize = 1 << 20;
+const MAX_IDLE_CAPACITY: usize = 1 << 20;
 
-pub(super) struct Wire {
+pub(super) struct Framed {
     stream: TcpStream,
-    form: Form,
-    modules: String,
+    dialect: Dialect,
+    module_prefix: String,
     /// Frames to send, and how much of them is written.
     out: Vec<u8>,
     written: usize,
@@ -29,23 +29,23 @@ pub(super) struct Wire {
     input: Vec<u8>,
     unread: Range<usize>,
     /// Requests that are written, or partly written, and have no response yet.
-    owed: u64,
+    outstanding: u64,
     /// Why the connection is unusable.
-    dead: Option<String>,
+    failure: Option<String>,
 }
 
-impl Wire {
-    pub(super) fn new(stream: TcpStream, form: Form, modules: String) -> Self {
-        Wire {
+impl Framed {
+    pub(super) fn new(stream: TcpStream, dialect: Dialect, module_prefix: String) -> Self {
+        Framed {
             stream,
-            form,
-            modules,
+            dialect,
+            module_prefix,
             out: Vec::new(),
             written: 0,
             input: Vec::new(),
             unread: 0..0,
-            owed: 0,
-            dead: None,
+            outstanding: 0,
+            failure: None,
         }
     }
 
@@ -55,128 +55,128 @@ impl Wire {
         Q: Serialize + ?Sized,
         A: DeserializeOwned,
     {
-        if let Some(why) = &self.dead {
-            return Err(Error::disconnected(why.clone()));
+        if let Some(reason) = &self.failure {
+            return Err(Error::disconnected(reason.clone()));
         }
         if self.written == self.out.len() {
             self.out.clear();
-            self.out.shrink_to(MAX_KEPT);
+            self.out.shrink_to(MAX_IDLE_CAPACITY);
             self.written = 0;
         }
         let write = |out: &mut Vec<u8>| serde_json::to_writer(out, data);
-        push_request(self.form, &self.modules, name, &mut self.out, write).map_err(Error::bad_argument)?;
-        self.owed += 1;
-        match self.answered().await {
-            Ok(body) => self.read(name, body),
-            Err(why) => {
-                self.dead = Some(why.clone());
-                Err(Error::disconnected(why))
+        push_request(self.dialect, &self.module_prefix, name, &mut self.out, write).map_err(Error::bad_argument)?;
+        self.outstanding += 1;
+        match self.flush_and_receive().await {
+            Ok(body) => self.decode(name, body),
+            Err(reason) => {
+                self.failure = Some(reason.clone());
+                Err(Error::disconnected(reason))
             }
         }
     }
 
     /// Writes what is queued, and waits for the last pending response.
-    async fn answered(&mut self) -> Result<Range<usize>, String> {
-        let failed = |why: std::io::Error| format!("the connection failed: {why}");
+    async fn flush_and_receive(&mut self) -> Result<Range<usize>, String> {
+        let describe = |error: std::io::Error| format!("the connection failed: {error}");
         while self.written < self.out.len() {
             match self.stream.write(&self.out[self.written..]).await {
                 Ok(0) => return Err("the connection does not accept more data".to_owned()),
                 Ok(count) => self.written += count,
                 // If the server sent a reason before it closed, report that. Responses to earlier requests do not
                 // count.
-                Err(why) => {
-                    return match self.last_owed().await {
+                Err(error) => {
+                    return match self.read_last_response().await {
                         Ok(body) => Ok(body),
-                        Err(_) => Err(failed(why)),
+                        Err(_) => Err(describe(error)),
                     }
                 }
             }
         }
-        self.last_owed().await
+        self.read_last_response().await
     }
 
     /// The response to the last request, after skipping those to earlier ones.
-    async fn last_owed(&mut self) -> Result<Range<usize>, String> {
+    async fn read_last_response(&mut self) -> Result<Range<usize>, String> {
         loop {
-            let body = self.frame().await?;
-            self.owed = self.owed.saturating_sub(1);
-            if self.owed == 0 {
+            let body = self.read_frame().await?;
+            self.outstanding = self.outstanding.saturating_sub(1);
+            if self.outstanding == 0 {
                 return Ok(body);
             }
         }
     }
 
     /// The body of the next frame.
-    async fn frame(&mut self) -> Result<Range<usize>, String> {
+    async fn read_frame(&mut self) -> Result<Range<usize>, String> {
         loop {
             let unread = &self.input[self.unread.clone()];
-            let mut wanted = 4;
+            let mut frame_len = 4;
             if let Some(length) = unread.first_chunk::<4>() {
                 let length = u32::from_be_bytes(*length) as usize;
                 if length > MAX_FRAME {
                     let what = "the server did not send a frame of this protocol";
                     return Err(format!("{what}: it would have {length} bytes"));
                 }
-                wanted += length;
-                if unread.len() >= wanted {
-                    let body = self.unread.start + 4..self.unread.start + wanted;
+                frame_len += length;
+                if unread.len() >= frame_len {
+                    let body = self.unread.start + 4..self.unread.start + frame_len;
                     self.unread.start = body.end;
                     return Ok(body);
                 }
             }
-            self.make_room(wanted);
+            self.reserve(frame_len);
             match self.stream.read(&mut self.input[self.unread.end..]).await {
                 Ok(0) => return Err("the server closed the connection".to_owned()),
                 Ok(count) => self.unread.end += count,
-                Err(why) => return Err(format!("the connection failed: {why}")),
+                Err(error) => return Err(format!("the connection failed: {error}")),
             }
         }
     }
 
     /// Moves the unread bytes to the front, and makes room for a unit of this length, or for one read.
-    fn make_room(&mut self, wanted: usize) {
+    fn reserve(&mut self, frame_len: usize) {
         self.input.copy_within(self.unread.clone(), 0);
         self.unread = 0..self.unread.len();
-        let size = wanted.max(self.unread.len() + READ);
+        let size = frame_len.max(self.unread.len() + READ_SIZE);
         // Do not trust an announced length: grow to at most twice the bytes that have arrived.
-        let size = size.min((self.unread.len() * 2).max(self.unread.len() + READ));
+        let size = size.min((self.unread.len() * 2).max(self.unread.len() + READ_SIZE));
         if self.input.len() < size {
             self.input.resize(size, 0);
-        } else if self.input.len() > MAX_KEPT && size <= MAX_KEPT {
+        } else if self.input.len() > MAX_IDLE_CAPACITY && size <= MAX_IDLE_CAPACITY {
             self.input.truncate(size);
             self.input.shrink_to_fit();
         }
     }
 
     /// Interprets a response.
-    fn read<A: DeserializeOwned>(&mut self, name: &str, body: Range<usize>) -> Result<A, Error> {
+    fn decode<A: DeserializeOwned>(&mut self, name: &str, body: Range<usize>) -> Result<A, Error> {
         let text = std::str::from_utf8(&self.input[body]).map_err(Error::bad_reply)?;
-        let message = match Message::expect(text, self.form) {
+        let message = match Message::parse_canonical(text, self.dialect) {
             Some(message) => message,
-            None => Message::read(text, self.form).map_err(Error::bad_reply)?,
+            None => Message::parse(text, self.dialect).map_err(Error::bad_reply)?,
         };
         if let Some((code, description)) = message.error() {
-            return Err(Error::Refused { code, description });
+            return Err(Error::Rejected { code, description });
         }
-        let expected = match self.form {
-            Form::Plain => format!("{name}-res"),
-            Form::Pickle => answer_class(&self.modules, &stem_of(name).unwrap_or_default()),
+        let expected = match self.dialect {
+            Dialect::Plain => format!("{name}-res"),
+            Dialect::Pickle => response_class(&self.module_prefix, &name_to_stem(name).unwrap_or_default()),
         };
-        if message.title != expected {
-            let why = match message.is_close() && name != CLOSE {
+        if message.type_name != expected {
+            let reason = match message.is_close() && name != CLOSE {
                 true => {
                     "the server closed the connection: it stops, or nothing was asked for too long".into()
                 }
-                false => format!("{} came in place of {expected}", quote(&message.title)),
+                false => format!("{} came in place of {expected}", quote(&message.type_name)),
             };
-            self.dead = Some(why.clone());
-            return Err(Error::disconnected(why));
+            self.failure = Some(reason.clone());
+            return Err(Error::disconnected(reason));
         }
-        serde_json::from_str(&message.payload()).or_else(|why| {
+        serde_json::from_str(&message.payload()).or_else(|error| {
             // Another server's response may have more members after the data.
-            let read = Message::read(text, self.form).ok();
-            let data = read.and_then(|message| serde_json::from_str(&message.payload()).ok());
-            data.ok_or_else(|| Error::bad_reply(format!("the answer of {name}: {why}")))
+            let reparsed = Message::parse(text, self.dialect).ok();
+            let data = reparsed.and_then(|message| serde_json::from_str(&message.payload()).ok());
+            data.ok_or_else(|| Error::bad_reply(format!("the answer of {name}: {error}")))
         })
     }
 }

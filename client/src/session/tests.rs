@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 use super::*;
 use crate::events::Delivery;
-use crate::outgoing::Kept;
+use crate::outgoing::UnackedSegment;
 use crate::queue::queue;
 use futures::{FutureExt, StreamExt};
 use hubbub_shared::names::Pattern;
@@ -22,14 +22,14 @@ fn hello(name: &str) -> HelloReply {
 fn session() -> (Session, Receiver<Event>) {
     let mut session = Session::new(hello("bob"), true, true);
     assert!(session.restore(hello("bob"), "a:1", &mut Vec::new()), "there is nothing to restore");
-    let events = session.listen();
+    let events = session.event_stream();
     (session, events)
 }
 
-fn subscribed(session: &mut Session, id: Id, pattern: &str) -> Receiver<Delivery> {
+fn subscribe(session: &mut Session, id: SubscriptionId, pattern: &str) -> Receiver<Delivery> {
     let (sender, receiver) = queue(10, 1 << 20);
-    session.routes.add(id, vec![Pattern::parse(pattern).unwrap()], None, None, sender);
-    session.routes.confirm(id, None);
+    session.router.add(id, vec![Pattern::parse(pattern).unwrap()], None, None, sender);
+    session.router.confirm(id, None);
     receiver
 }
 
@@ -54,27 +54,27 @@ fn text(lines: &[u8]) -> &str {
 }
 
 #[test]
-fn a_reply_reaches_only_the_caller_that_waits_for_it() {
+fn reply_reaches_only_its_caller() {
     let (mut session, mut events) = session();
-    let ((first, mut one), (second, mut two)) = (oneshot::channel(), oneshot::channel());
-    session.expect(1, first, About::Other, None);
-    session.expect(2, second, About::Other, None);
+    let ((first, mut first_reply), (second, mut second_reply)) = (oneshot::channel(), oneshot::channel());
+    session.add_pending(1, first, CommandKind::Other, None);
+    session.add_pending(2, second, CommandKind::Other, None);
     feed(&mut session, &[r#"{"re":2,"ok":{}}"#, r#"{"re":9,"ok":{}}"#, r#"{"re":"x","ok":{}}"#]);
-    assert!(two.try_recv().unwrap().unwrap().is_ok());
-    assert!(one.try_recv().unwrap().is_none());
-    session.lost("reset");
-    assert!(matches!(one.try_recv().unwrap().unwrap(), Err(Error::Disconnected { why }) if why == "reset"));
+    assert!(second_reply.try_recv().unwrap().unwrap().is_ok());
+    assert!(first_reply.try_recv().unwrap().is_none());
+    session.on_disconnected("reset");
+    assert!(matches!(first_reply.try_recv().unwrap().unwrap(), Err(Error::Disconnected { reason }) if reason == "reset"));
     feed(&mut session, &[r#"{"re":1,"ok":{}}"#]);
     assert_eq!(received(&mut events), ["Disconnected"]);
 }
 
 #[test]
-fn a_new_connection_is_restored_before_anything_else() {
+fn reconnect_restores_subscriptions_and_services() {
     let (mut session, mut events) = session();
-    let mut ops = subscribed(&mut session, 1, "ops.>");
+    let mut ops = subscribe(&mut session, 1, "ops.>");
     let (sender, _requests) = queue(10, 1 << 20);
     assert!(session.serve("add", "adds", sender));
-    session.lost("reset");
+    session.on_disconnected("reset");
     let mut lines = Vec::new();
     assert!(!session.restore(hello("bob"), "a:1", &mut lines));
     assert_eq!(
@@ -88,21 +88,21 @@ fn a_new_connection_is_restored_before_anything_else() {
     );
     assert!(!feed(&mut session, &[r#"{"re":1,"ok":{}}"#]).restored);
     assert!(feed(&mut session, &[r#"{"re":2,"ok":{}}"#]).restored);
-    session.reconnected();
+    session.on_reconnected();
     assert_eq!(received(&mut events), ["Disconnected", "Reconnected"]);
     let deliveries: Vec<_> = std::iter::from_fn(|| ops.next().now_or_never().flatten()).collect();
     assert!(matches!(deliveries[..], [Delivery::Disconnected, Delivery::Reconnected]));
 }
 
 #[test]
-fn what_cannot_be_restored_ends_and_the_rest_continues() {
+fn failed_restore_ends_subscription_but_not_session() {
     let (mut session, mut events) = session();
-    let ops = subscribed(&mut session, 1, "ops");
-    session.lost("reset");
+    let ops = subscribe(&mut session, 1, "ops");
+    session.on_disconnected("reset");
     session.restore(hello("anon-1"), "a:1", &mut Vec::new());
-    assert_eq!(session.wanted_name(), None, "another client has the name now");
-    let no = r#"{"re":1,"error":{"code":"not-allowed","message":"no"}}"#;
-    let effects = feed(&mut session, &[no]);
+    assert_eq!(session.requested_name(), None, "another client has the name now");
+    let rejection = r#"{"re":1,"error":{"code":"not-allowed","message":"no"}}"#;
+    let effects = feed(&mut session, &[rejection]);
     assert!(effects.restored);
     assert_eq!(text(&effects.lines), "{\"op\":\"unsubscribe\",\"channels\":[\"ops\"],\"id\":2}\n");
     assert!(matches!(ops.collect::<Vec<_>>().now_or_never().unwrap()[..], [Delivery::Disconnected]));
@@ -110,7 +110,7 @@ fn what_cannot_be_restored_ends_and_the_rest_continues() {
 }
 
 #[test]
-fn a_request_beyond_the_limit_is_refused_at_once() {
+fn request_beyond_queue_capacity_fails_immediately() {
     let (mut session, _events) = session();
     let request = r#"{"event":"request","request_id":"r1","service":"add","from":"al","data":1}"#;
     let effects = feed(&mut session, &[request]);
@@ -125,7 +125,7 @@ fn a_request_beyond_the_limit_is_refused_at_once() {
 }
 
 #[test]
-fn closing_events_heartbeats_and_refusals_without_an_id() {
+fn handles_closing_heartbeats_and_errors_without_id() {
     let (mut session, mut events) = session();
     let effects = feed(
         &mut session,
@@ -138,126 +138,126 @@ fn closing_events_heartbeats_and_refusals_without_an_id() {
     );
     assert_eq!(effects.lines, b"\n");
     let closing = effects.closing.unwrap();
-    assert_eq!((closing.retry_ms, closing.elsewhere), (7, vec!["b:1".to_owned()]));
-    assert_eq!(session.take_refused().unwrap().message, "first");
-    assert!(session.take_refused().is_none());
+    assert_eq!((closing.retry_ms, closing.alternate_servers), (7, vec!["b:1".to_owned()]));
+    assert_eq!(session.take_unacked_error().unwrap().message, "first");
+    assert!(session.take_unacked_error().is_none());
     assert_eq!(received(&mut events), ["Refused", "Refused", "Closing"]);
 }
 
 #[test]
 fn late_event_streams_start_empty_and_dropped_ones_are_removed() {
     let (mut session, mut first) = session();
-    session.tell(Event::Lost(1));
-    let mut second = session.listen();
-    session.tell(Event::Lost(2));
+    session.emit(Event::Lagged(1));
+    let mut second = session.event_stream();
+    session.emit(Event::Lagged(2));
     assert_eq!((received(&mut first).len(), received(&mut second).len()), (2, 1));
     drop(second);
-    session.tell(Event::Lost(3));
+    session.emit(Event::Lagged(3));
     assert_eq!(session.listeners.len(), 1);
     session.end(None);
-    assert!(session.listen().next().now_or_never().unwrap().is_none());
+    assert!(session.event_stream().next().now_or_never().unwrap().is_none());
 }
 
 #[test]
-fn what_was_not_answered_is_repeated_in_order() {
+fn outstanding_commands_are_resent_in_order() {
     let (mut session, _events) = session();
-    let mut ask = |id: u64, after| {
+    let mut send = |id: u64, unacked_before| {
         let (sender, receiver) = oneshot::channel();
         let line = Arc::new(format!("{{\"id\":{id}}}\n").into_bytes());
-        session.expect(id, sender, About::Other, Repeat::new(Op::Publish, line, true, true, after));
+        session.add_pending(id, sender, CommandKind::Other, Resend::new(Op::Publish, line, true, true, unacked_before));
         receiver
     };
-    let mut waiting = [ask(1, 0), ask(2, 0), ask(3, 1)];
+    let mut replies = [send(1, 0), send(2, 0), send(3, 1)];
     feed(&mut session, &[r#"{"re":1,"ok":{}}"#, r#"{"re":2,"error":{"code":"draining","message":"bye"}}"#]);
-    session.lost("reset");
+    session.on_disconnected("reset");
     assert!(session.restore(hello("bob"), "a:1", &mut Vec::new()));
-    let kept = VecDeque::from([Kept::new(0, b"{\"n\":1}\n"), Kept::new(1, b"{\"n\":2}\n")]);
+    let unconfirmed = VecDeque::from([UnackedSegment::new(0, b"{\"n\":1}\n"), UnackedSegment::new(1, b"{\"n\":2}\n")]);
     let mut lines = Vec::new();
-    session.repeat(&kept, &mut lines);
-    let wanted = [r#"{"id":2"#, r#"{"n":1"#, r#"{"id":3"#, r#"{"n":2"#]
+    session.resend_outstanding(&unconfirmed, &mut lines);
+    let expected = [r#"{"id":2"#, r#"{"n":1"#, r#"{"id":3"#, r#"{"n":2"#]
         .map(|line| line.to_owned() + ",\"repeat\":true}\n");
-    assert_eq!(text(&lines), wanted.concat());
+    assert_eq!(text(&lines), expected.concat());
     feed(&mut session, &[r#"{"re":3,"ok":{}}"#, r#"{"re":2,"ok":{}}"#]);
-    assert!(waiting.iter_mut().all(|answer| matches!(answer.try_recv(), Ok(Some(Ok(_))))));
+    assert!(replies.iter_mut().all(|reply| matches!(reply.try_recv(), Ok(Some(Ok(_))))));
 }
 
 const STORAGE: &str = r#""error":{"code":"storage","message":"down"}"#;
 
 /// Registers a command that was sent after so many lines without acknowledgement.
-fn sent(session: &mut Session, op: Op, has_key: bool, after: u64) -> oneshot::Receiver<Answer> {
+fn add_command(session: &mut Session, op: Op, has_key: bool, unacked_before: u64) -> oneshot::Receiver<ReplyResult> {
     let ((sender, receiver), id) = (oneshot::channel(), session.next_id());
     let line = Arc::new(format!("{{\"id\":{id}}}\n").into_bytes());
-    session.expect(id, sender, About::Other, Repeat::new(op, line, has_key, true, after));
+    session.add_pending(id, sender, CommandKind::Other, Resend::new(op, line, has_key, true, unacked_before));
     receiver
 }
 
-fn retry_round(session: &mut Session, kept: &VecDeque<Kept>) -> Option<String> {
+fn retry_round(session: &mut Session, unconfirmed: &VecDeque<UnackedSegment>) -> Option<String> {
     let mut lines = Vec::new();
-    session.retry(kept, &mut lines).then(|| text(&lines).replace('\n', " "))
+    session.retry(unconfirmed, &mut lines).then(|| text(&lines).replace('\n', " "))
 }
 
 #[test]
-fn a_retry_round_resends_all_unanswered_publishes_in_order() {
+fn retry_round_resends_outstanding_publishes_in_order() {
     let (mut session, mut events) = session();
-    session.keeps_publishes = true;
-    let mut awaited = sent(&mut session, Op::Publish, true, 1);
-    let refusal = feed(&mut session, &[&format!(r#"{{"re":null,{STORAGE}}}"#)]).unidentified.unwrap();
-    let adopted = VecDeque::from([Kept::new(0, b"{\"n\":1}\n"), Kept::new(1, b"{\"n\":2}\n")]);
-    session.adopt(&adopted, &refusal, Instant::now());
+    session.resends_publishes = true;
+    let mut reply = add_command(&mut session, Op::Publish, true, 1);
+    let error = feed(&mut session, &[&format!(r#"{{"re":null,{STORAGE}}}"#)]).unacked_storage_error.unwrap();
+    let adopted = VecDeque::from([UnackedSegment::new(0, b"{\"n\":1}\n"), UnackedSegment::new(1, b"{\"n\":2}\n")]);
+    session.adopt(&adopted, &error, Instant::now());
 
-    let kept = VecDeque::from([Kept::new(2, b"{\"n\":3}\n")]);
+    let unconfirmed = VecDeque::from([UnackedSegment::new(2, b"{\"n\":3}\n")]);
     let round = r#"{"n":1,"id":2,"resume":true} {"id":1} {"n":2,"id":3} {"n":3} "#;
-    assert_eq!(retry_round(&mut session, &kept).unwrap(), round);
-    assert_eq!(retry_round(&mut session, &kept).unwrap(), "", "the round is unanswered");
+    assert_eq!(retry_round(&mut session, &unconfirmed).unwrap(), round);
+    assert_eq!(retry_round(&mut session, &unconfirmed).unwrap(), "", "the round is unanswered");
 
     let effects = feed(&mut session, &[r#"{"re":2,"ok":{}}"#, r#"{"re":1,"ok":{}}"#, r#"{"re":3,"ok":{}}"#]);
-    assert_eq!((effects.released, retry_round(&mut session, &kept)), (16, None));
-    assert!(awaited.try_recv().unwrap().unwrap().is_ok());
-    assert!(session.take_refused().is_none() && received(&mut events).is_empty());
+    assert_eq!((effects.released_bytes, retry_round(&mut session, &unconfirmed)), (16, None));
+    assert!(reply.try_recv().unwrap().unwrap().is_ok());
+    assert!(session.take_unacked_error().is_none() && received(&mut events).is_empty());
 }
 
 #[test]
-fn only_commands_that_are_safe_to_repeat_are_retried() {
+fn only_idempotent_commands_are_retried() {
     let retried = [(Op::Publish, true), (Op::Msg, true), (Op::Create, false), (Op::History, false)];
-    let refused = [(Op::Publish, false), (Op::Request, true), (Op::Schedule, false), (Op::Token, false)];
-    for (op, has_key) in retried.into_iter().chain(refused) {
+    let not_retried = [(Op::Publish, false), (Op::Request, true), (Op::Schedule, false), (Op::Token, false)];
+    for (op, has_key) in retried.into_iter().chain(not_retried) {
         let (mut session, _events) = session();
-        let mut answer = sent(&mut session, op, has_key, 0);
+        let mut reply = add_command(&mut session, op, has_key, 0);
         let effects = feed(&mut session, &[&format!(r#"{{"re":1,{STORAGE}}}"#)]);
-        assert_eq!(effects.retries, retried.contains(&(op, has_key)), "{op:?}");
-        assert_eq!(answer.try_recv().unwrap().is_none(), effects.retries, "{op:?}");
+        assert_eq!(effects.needs_retry, retried.contains(&(op, has_key)), "{op:?}");
+        assert_eq!(reply.try_recv().unwrap().is_none(), effects.needs_retry, "{op:?}");
     }
 }
 
 #[test]
-fn a_publish_without_acknowledgement_fails_at_its_timeout_with_all_reasons() {
+fn unacked_publish_times_out_with_accumulated_errors() {
     let (mut session, mut events) = session();
     let (now, timeout) = (Instant::now(), Duration::from_secs(5));
-    let kept = VecDeque::from([Kept::new(0, b"{\"n\":1}\n")]);
-    session.adopt(&kept, &Refusal::new(Code::Storage, "maybe stored"), now);
+    let unconfirmed = VecDeque::from([UnackedSegment::new(0, b"{\"n\":1}\n")]);
+    session.adopt(&unconfirmed, &ProtocolError::new(Code::Storage, "maybe stored"), now);
     assert_eq!(session.expire(timeout, now + timeout / 2), 0);
 
     retry_round(&mut session, &VecDeque::new()).unwrap();
     assert_eq!(session.expire(timeout, now + timeout), 0, "the attempt may succeed");
     feed(&mut session, &[&format!(r#"{{"re":1,{STORAGE}}}"#)]);
     assert_eq!(session.expire(timeout, now + timeout), 8);
-    assert_eq!(session.take_refused().unwrap().message, "maybe stored; then: down");
+    assert_eq!(session.take_unacked_error().unwrap().message, "maybe stored; then: down");
     assert_eq!(received(&mut events), ["Refused"]);
 }
 
 #[test]
-fn a_subscription_with_a_past_is_there_with_its_first_message() {
+fn subscribe_completes_on_first_replayed_message() {
     let (mut session, mut events) = session();
     let (sender, mut ops) = queue(10, 1 << 20);
     let since = "1h".parse().unwrap();
-    session.routes.add(7, vec![Pattern::parse("ops").unwrap()], None, Some(since), sender);
-    let (to, mut answer) = oneshot::channel();
-    session.expect(1, to, About::Subscribe(7), None);
+    session.router.add(7, vec![Pattern::parse("ops").unwrap()], None, Some(since), sender);
+    let (reply_tx, mut reply) = oneshot::channel();
+    session.add_pending(1, reply_tx, CommandKind::Subscribe(7), None);
     let message =
         r#"{"event":"message","channel":"ops","from":"al","seq":1,"origin":"a-1","at":"T","data":1}"#;
     feed(&mut session, &[message]);
-    assert!(answer.try_recv().unwrap().unwrap().is_ok());
-    session.forget(1);
+    assert!(reply.try_recv().unwrap().unwrap().is_ok());
+    session.cancel_pending(1);
     assert!(matches!(ops.next().now_or_never(), Some(Some(Delivery::Message(_)))));
     feed(&mut session, &[r#"{"re":1,"error":{"code":"storage","message":"the disk fails"}}"#]);
     assert!(ops.next().now_or_never().unwrap().is_none(), "it has ended");
@@ -265,11 +265,11 @@ fn a_subscription_with_a_past_is_there_with_its_first_message() {
 }
 
 #[test]
-fn a_subscription_that_cannot_catch_up_ends_instead_of_skipping_messages() {
+fn failed_replay_ends_subscription_instead_of_skipping_messages() {
     let (mut session, _events) = session();
-    let ops = subscribed(&mut session, 1, "ops");
-    session.routes.confirm(1, Some("Ve5QRQ800H39".parse().unwrap()));
-    session.lost("reset");
+    let ops = subscribe(&mut session, 1, "ops");
+    session.router.confirm(1, Some("Ve5QRQ800H39".parse().unwrap()));
+    session.on_disconnected("reset");
     let mut lines = Vec::new();
     session.restore(hello("bob"), "a:1", &mut lines);
     assert_eq!(
@@ -279,5 +279,5 @@ fn a_subscription_that_cannot_catch_up_ends_instead_of_skipping_messages() {
     let effects = feed(&mut session, &[r#"{"re":1,"error":{"code":"storage","message":"the disk fails"}}"#]);
     assert_eq!(text(&effects.lines), "{\"op\":\"unsubscribe\",\"channels\":[\"ops\"],\"id\":2}\n");
     assert!(effects.restored);
-    assert_eq!(ops.refusal().map(|refusal| refusal.code), Some(Code::Storage));
+    assert_eq!(ops.error().map(|error| error.code), Some(Code::Storage));
 }

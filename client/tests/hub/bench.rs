@@ -15,7 +15,7 @@ fn run(hub: &Hub, args: &[&str]) -> Output {
     command(hub, args).output().expect("hubbub runs")
 }
 
-fn figures(output: &Output, code: i32) -> Value {
+fn report(output: &Output, code: i32) -> Value {
     assert_eq!(output.status.code(), Some(code), "{output:?}");
     serde_json::from_slice(&output.stdout).expect("one JSON object")
 }
@@ -24,28 +24,28 @@ fn figures(output: &Output, code: i32) -> Value {
 fn every_message_is_accounted_for() {
     let hub = Hub::start("alpha");
     let args = ["pub", "test", "--pubs", "2", "--subs", "3", "--msgs", "1001", "--size", "16", "--json"];
-    for more in [&[][..], &["--ack"], &["--rate", "20k"], &["--window", "1"]] {
-        let figures = figures(&run(&hub, &[&args[..], more].concat()), 0);
-        assert_eq!(figures["publishers"]["messages"], 1001, "{figures}");
-        assert_eq!(figures["subscribers"]["messages"], 3003, "{figures}");
-        assert_eq!(figures["subscribers"]["bytes"], 3003 * 16, "{figures}");
-        assert_eq!(figures["end_to_end_us"]["count"], 3003, "{figures}");
-        for count in ["lost", "gaps", "repeated", "others"] {
-            assert_eq!(figures[count], 0, "{figures}");
+    for extra_args in [&[][..], &["--ack"], &["--rate", "20k"], &["--window", "1"]] {
+        let report = report(&run(&hub, &[&args[..], extra_args].concat()), 0);
+        assert_eq!(report["publishers"]["messages"], 1001, "{report}");
+        assert_eq!(report["subscribers"]["messages"], 3003, "{report}");
+        assert_eq!(report["subscribers"]["bytes"], 3003 * 16, "{report}");
+        assert_eq!(report["end_to_end_us"]["count"], 3003, "{report}");
+        for field in ["lost", "gaps", "repeated", "others"] {
+            assert_eq!(report[field], 0, "{report}");
         }
         assert_eq!(
-            figures["acknowledged_us"]["count"].as_u64(),
-            (more == ["--ack"]).then_some(1001),
-            "{figures}"
+            report["acknowledged_us"]["count"].as_u64(),
+            (extra_args == ["--ack"]).then_some(1001),
+            "{report}"
         );
     }
 }
 
 #[test]
-fn what_the_hub_refuses_is_no_result() {
+fn rejected_publishes_fail_without_report() {
     let hub = Hub::start("alpha");
-    for more in [&[][..], &["--ack"], &["--subs", "1", "--window", "9"]] {
-        let output = run(&hub, &[&["pub", "$sys.test", "--msgs", "600"], more].concat());
+    for extra_args in [&[][..], &["--ack"], &["--subs", "1", "--window", "9"]] {
+        let output = run(&hub, &[&["pub", "$sys.test", "--msgs", "600"], extra_args].concat());
         assert_eq!(output.status.code(), Some(1), "{output:?}");
         assert!(output.stdout.is_empty(), "{output:?}");
         assert!(String::from_utf8_lossy(&output.stderr).contains("not-allowed"), "{output:?}");
@@ -53,37 +53,37 @@ fn what_the_hub_refuses_is_no_result() {
 }
 
 #[test]
-fn a_subscriber_tells_what_did_not_arrive() {
+fn subscriber_reports_lost_messages() {
     let hub = Hub::start("alpha");
     let mut command = command(&hub, &["sub", "test", "--msgs", "5", "--json"]);
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("hubbub runs");
     let mut stderr = BufReader::new(child.stderr.take().expect("a pipe"));
-    let mut said = String::new();
-    stderr.read_line(&mut said).expect("a line");
-    assert_eq!(said, "* subscribed to test\n");
-    for (number, word) in [(1, "one"), (4, "four"), (5, "five")] {
-        hub.deliver("beta-1", number, "test", &format!("{word:?}"));
+    let mut stderr_text = String::new();
+    stderr.read_line(&mut stderr_text).expect("a line");
+    assert_eq!(stderr_text, "* subscribed to test\n");
+    for (seq, word) in [(1, "one"), (4, "four"), (5, "five")] {
+        hub.deliver("beta-1", seq, "test", &format!("{word:?}"));
     }
     let output = child.wait_with_output().expect("it ends");
-    let figures = figures(&output, 1);
-    assert_eq!(figures["subscribers"]["messages"], 3, "{figures}");
-    assert_eq!(figures["subscribers"]["bytes"], 11, "{figures}");
-    assert_eq!((&figures["lost"], &figures["gaps"]), (&2.into(), &2.into()), "{figures}");
-    said.clear();
-    stderr.read_to_string(&mut said).expect("UTF-8");
-    assert_eq!(said, "hubbub: of 5 messages 2 did not arrive\n");
+    let report = report(&output, 1);
+    assert_eq!(report["subscribers"]["messages"], 3, "{report}");
+    assert_eq!(report["subscribers"]["bytes"], 11, "{report}");
+    assert_eq!((&report["lost"], &report["gaps"]), (&2.into(), &2.into()), "{report}");
+    stderr_text.clear();
+    stderr.read_to_string(&mut stderr_text).expect("UTF-8");
+    assert_eq!(stderr_text, "hubbub: of 5 messages 2 did not arrive\n");
 }
 
 #[test]
-fn every_request_is_answered_or_told() {
+fn every_request_is_accounted_for() {
     let hub = Hub::start("alpha");
     let args =
         ["request", "parrot", "--serve", "--msgs", "500", "--callers", "3", "--in-flight", "7", "--json"];
-    for more in [&[][..], &["--rate", "5k"]] {
-        let figures = figures(&run(&hub, &[&args[..], more].concat()), 0);
-        assert_eq!(figures["callers"]["messages"], 500, "{figures}");
-        assert_eq!(figures["answered_us"]["count"], 500, "{figures}");
-        assert_eq!((&figures["lost"], &figures["failed"]), (&0.into(), &0.into()), "{figures}");
+    for extra_args in [&[][..], &["--rate", "5k"]] {
+        let report = report(&run(&hub, &[&args[..], extra_args].concat()), 0);
+        assert_eq!(report["callers"]["messages"], 500, "{report}");
+        assert_eq!(report["answered_us"]["count"], 500, "{report}");
+        assert_eq!((&report["lost"], &report["failed"]), (&0.into(), &0.into()), "{report}");
     }
     let output = run(&hub, &["request", "parrot"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");

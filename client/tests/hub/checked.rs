@@ -8,30 +8,30 @@ use serde_json::json;
 use std::time::Duration;
 
 #[test]
-fn what_the_hub_would_refuse_is_refused_with_its_words() {
+fn invalid_commands_fail_with_hub_error_codes() {
     run(async {
         let hub = Hub::start("alpha");
         let client = Client::connect(hub.addr()).await.unwrap();
         let code = |error: Error| match error {
-            Error::Refused(refusal) => refusal.code,
+            Error::Rejected(rejection) => rejection.code,
             other => panic!("{other}"),
         };
         assert_eq!(code(client.publish("a..b", 1).await.unwrap_err()), Code::BadChannel);
         assert_eq!(code(client.publish("a.*", 1).await.unwrap_err()), Code::BadChannel);
         assert_eq!(code(client.subscribe(["a..b"]).await.unwrap_err()), Code::BadChannel);
-        assert_eq!(code(client.message("nobody", 1).await.unwrap_err()), Code::NoSuchClient);
+        assert_eq!(code(client.send_direct("nobody", 1).await.unwrap_err()), Code::NoSuchClient);
         let long = "x".repeat(2 << 20);
-        assert_eq!(code(client.publish_with("ops", &long).forget().await.unwrap_err()), Code::TooLarge);
+        assert_eq!(code(client.publish_with("ops", &long).send_unacked().await.unwrap_err()), Code::TooLarge);
         let none: [&str; 0] = [];
         assert!(matches!(client.subscribe(none).await, Err(Error::BadArgument(_))));
-        let by_hand = client.command::<serde_json::Value>("join", json!({"channel": "ops"})).await;
-        assert!(matches!(by_hand, Err(Error::BadArgument(message)) if message.contains("Client::subscribe")));
+        let raw_subscribe = client.command::<serde_json::Value>("join", json!({"channel": "ops"})).await;
+        assert!(matches!(raw_subscribe, Err(Error::BadArgument(message)) if message.contains("Client::subscribe")));
         client.flush().await.expect("the connection is still good");
     });
 }
 
 #[test]
-fn what_no_hub_can_read_is_refused_at_once_with_the_hubs_words() {
+fn unparsable_commands_fail_immediately() {
     run(async {
         let hub = Hub::start("alpha");
         let client = Client::connect(hub.addr()).await.unwrap();
@@ -39,16 +39,16 @@ fn what_no_hub_can_read_is_refused_at_once_with_the_hubs_words() {
         let nines = raw("9".repeat(400));
         let deep = raw(format!("{}{}", "[".repeat(100), "]".repeat(100)));
         for (data, code) in [(nines, Code::TooLarge), (deep, Code::TooDeep)] {
-            let asked = client.request_timeout("factor", &data, Duration::from_secs(3600)).await;
-            assert!(matches!(&asked, Err(Error::Refused(refusal)) if refusal.code == code), "{asked:?}");
-            let said = client.publish("ops", &data).await;
-            assert!(matches!(said, Err(Error::Refused(refusal)) if refusal.code == code));
+            let response = client.request_timeout("factor", &data, Duration::from_secs(3600)).await;
+            assert!(matches!(&response, Err(Error::Rejected(error)) if error.code == code), "{response:?}");
+            let published = client.publish("ops", &data).await;
+            assert!(matches!(published, Err(Error::Rejected(error)) if error.code == code));
         }
-        let twice: Result<serde_json::Value, Error> = client.command("ping", json!({ "id": 1 })).await;
-        assert!(matches!(twice, Err(Error::Refused(refusal)) if refusal.code == Code::BadJson));
+        let duplicate_id: Result<serde_json::Value, Error> = client.command("ping", json!({ "id": 1 })).await;
+        assert!(matches!(duplicate_id, Err(Error::Rejected(error)) if error.code == Code::BadJson));
         // What has an answer is asked: the hub knows better what it knows.
         let unknown: Result<serde_json::Value, Error> = client.command("frobnicate", ()).await;
-        assert!(matches!(unknown, Err(Error::Refused(refusal)) if refusal.code == Code::BadCommand));
+        assert!(matches!(unknown, Err(Error::Rejected(error)) if error.code == Code::BadCommand));
         client.close().await.unwrap();
     });
 }

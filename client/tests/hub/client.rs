@@ -1,7 +1,7 @@
 //! One client and one hub.
 
-use crate::support::{script, Hub, Relay};
-use crate::{connect, run, told, until, HELLO};
+use crate::support::{mock_server, Hub, Relay};
+use crate::{connect, run, next_deliveries, wait_until, HELLO};
 use futures::stream::select;
 use futures::{Stream, StreamExt};
 use hubbub_client::{Backoff, Code, Delivery, Error, Event, Options};
@@ -16,23 +16,23 @@ fn options(addr: &str) -> Options {
 }
 
 /// The first event that is wanted.
-async fn event<T>(
+async fn find_event<T>(
     events: &mut (impl Stream<Item = Event> + Unpin),
-    wanted: impl Fn(Event) -> Option<T>,
+    select_event: impl Fn(Event) -> Option<T>,
 ) -> T {
     loop {
-        if let Some(found) = wanted(events.next().await.expect("the events ended")) {
+        if let Some(found) = select_event(events.next().await.expect("the events ended")) {
             return found;
         }
     }
 }
 
 async fn disconnected(events: &mut (impl Stream<Item = Event> + Unpin)) {
-    event(events, |event| matches!(event, Event::Disconnected { .. }).then_some(())).await;
+    find_event(events, |event| matches!(event, Event::Disconnected { .. }).then_some(())).await;
 }
 
 async fn reconnected(events: &mut (impl Stream<Item = Event> + Unpin)) -> String {
-    event(events, |event| match event {
+    find_event(events, |event| match event {
         Event::Reconnected { name, .. } => Some(name),
         _ => None,
     })
@@ -40,14 +40,14 @@ async fn reconnected(events: &mut (impl Stream<Item = Event> + Unpin)) -> String
 }
 
 #[test]
-fn a_message_arrives_with_everything_that_was_given() {
+fn message_is_delivered_with_headers_and_reply_channel() {
     run(async {
         let hub = Hub::start("alpha");
         let (alice, bob) = (connect(&hub, "alice").await, connect(&hub, "bob").await);
         let mut exact = bob.subscribe(["ops"]).await.unwrap();
         let mut wild = bob.subscribe([">"]).await.unwrap();
         let message = alice.publish_with("#ops", json!({"build": 512}));
-        let published = message.header("kind", "ci").reply("answers").send().await.unwrap();
+        let published = message.header("kind", "ci").reply_to("answers").send().await.unwrap();
         assert_eq!((published.seq, published.subscribers), (1, 1));
         for sub in [&mut exact, &mut wild] {
             let Some(Delivery::Message(message)) = sub.next().await else { panic!("a message") };
@@ -60,13 +60,13 @@ fn a_message_arrives_with_everything_that_was_given() {
 }
 
 #[test]
-fn forgotten_publishes_keep_their_order_and_flush_waits_for_all() {
+fn unacked_publishes_are_ordered_and_flushed() {
     run(async {
         let hub = Hub::start("alpha");
         let (alice, bob) = (connect(&hub, "alice").await, connect(&hub, "bob").await);
         let mut sub = bob.subscribe(["ops"]).await.unwrap();
         for n in 0..20_000 {
-            alice.publish_with("ops", n).forget().await.unwrap();
+            alice.publish_with("ops", n).send_unacked().await.unwrap();
         }
         alice.flush().await.unwrap();
         assert_eq!(alice.publish("ops", "last").await.unwrap().seq, 20_001);
@@ -78,7 +78,7 @@ fn forgotten_publishes_keep_their_order_and_flush_waits_for_all() {
 }
 
 #[test]
-fn a_group_gets_each_message_once_and_calls_no_hole_a_gap() {
+fn group_receives_each_message_once_without_gaps() {
     run(async {
         let hub = Hub::start("alpha");
         let (alice, bob) = (connect(&hub, "alice").await, connect(&hub, "bob").await);
@@ -88,36 +88,36 @@ fn a_group_gets_each_message_once_and_calls_no_hole_a_gap() {
         for n in 0..20 {
             assert_eq!(alice.publish("jobs", n).await.unwrap().subscribers, 1);
         }
-        let mut both = told(&mut select(&mut a, &mut b), 20).await;
-        both.sort_by_key(|said| (said.len(), said.clone()));
+        let mut both = next_deliveries(&mut select(&mut a, &mut b), 20).await;
+        both.sort_by_key(|line| (line.len(), line.clone()));
         assert_eq!(both, (0..20).map(|n| format!("jobs: {n}")).collect::<Vec<_>>());
         drop(b);
-        until(|| hub.subscriptions("bob").is_empty()).await;
+        wait_until(|| hub.subscriptions("bob").is_empty()).await;
         assert_eq!(alice.publish("jobs", 20).await.unwrap().subscribers, 1);
-        assert_eq!(told(&mut a, 1).await, ["jobs: 20"]);
+        assert_eq!(next_deliveries(&mut a, 1).await, ["jobs: 20"]);
     });
 }
 
 #[test]
-fn refusals_that_nobody_waits_for_are_told() {
+fn rejected_unacked_publish_is_reported_once() {
     run(async {
         let hub = Hub::start("alpha");
         let client = connect(&hub, "alice").await;
         let mut events = client.events();
-        client.publish_with("$sys.forged", 1).forget().await.unwrap();
-        let refused = client.flush().await.unwrap_err();
-        assert!(matches!(refused, Error::Refused(refusal) if refusal.code == Code::NotAllowed));
-        let told = event(&mut events, |event| match event {
-            Event::Refused(refusal) => Some(refusal.code),
+        client.publish_with("$sys.forged", 1).send_unacked().await.unwrap();
+        let flush_error = client.flush().await.unwrap_err();
+        assert!(matches!(flush_error, Error::Rejected(error) if error.code == Code::NotAllowed));
+        let code = find_event(&mut events, |event| match event {
+            Event::Rejected(error) => Some(error.code),
             _ => None,
         });
-        assert_eq!(told.await, Code::NotAllowed);
+        assert_eq!(code.await, Code::NotAllowed);
         client.flush().await.expect("told once");
     });
 }
 
 #[test]
-fn a_lost_connection_comes_back_with_name_subscriptions_and_services() {
+fn reconnect_restores_name_subscriptions_and_services() {
     run(async {
         let hub = Hub::start("alpha");
         let client = connect(&hub, "alice").await;
@@ -128,51 +128,51 @@ fn a_lost_connection_comes_back_with_name_subscriptions_and_services() {
         let dropped = client.subscribe(["gone"]).await.unwrap();
         dropped.unsubscribe().await.unwrap();
         hub.publish("ops", "1");
-        assert_eq!(told(&mut ops, 1).await, ["ops: 1"]);
+        assert_eq!(next_deliveries(&mut ops, 1).await, ["ops: 1"]);
         hub.drop_connections();
         assert_eq!(reconnected(&mut events).await, "carol");
         assert_eq!(hub.subscriptions("carol"), ["ops"]);
-        assert!(hub.offers("add"));
+        assert!(hub.has_provider("add"));
         hub.publish("ops", "2");
-        assert_eq!(told(&mut ops, 3).await, ["off", "on", "ops: 2"]);
+        assert_eq!(next_deliveries(&mut ops, 3).await, ["off", "on", "ops: 2"]);
     });
 }
 
 #[test]
-fn what_was_missed_while_away_comes_late_and_what_is_gone_is_told() {
+fn reconnect_replays_history_and_reports_evicted_messages() {
     run(async {
-        let hub = Hub::with("alpha", Limits { history_messages: 2, ..Limits::default() });
+        let hub = Hub::with_limits("alpha", Limits { history_messages: 2, ..Limits::default() });
         let relay = Relay::to(&hub).await;
         let client = options(relay.addr()).connect().await.unwrap();
         let mut events = client.events();
         let mut ops = client.subscribe(["ops"]).await.unwrap();
         hub.publish("ops", "1");
-        assert_eq!(told(&mut ops, 1).await, ["ops: 1"]);
-        relay.lead_to(None);
+        assert_eq!(next_deliveries(&mut ops, 1).await, ["ops: 1"]);
+        relay.set_target(None);
         hub.drop_connections();
         for missed in ["2", "3", "4"] {
             hub.publish("ops", missed);
         }
-        relay.lead_to(Some(hub.addr()));
-        let gap = event(&mut events, |event| match event {
+        relay.set_target(Some(hub.addr()));
+        let gap = find_event(&mut events, |event| match event {
             Event::Gap(gap) => Some(gap),
             _ => None,
         });
         assert_eq!(gap.await.missed, 1);
         reconnected(&mut events).await;
         hub.publish("ops", "5");
-        assert_eq!(told(&mut ops, 6).await, ["off", "gap ops 1", "ops: 3", "ops: 4", "on", "ops: 5"]);
-        let new_run = Hub::start("alpha");
-        relay.lead_to(Some(new_run.addr()));
+        assert_eq!(next_deliveries(&mut ops, 6).await, ["off", "gap ops 1", "ops: 3", "ops: 4", "on", "ops: 5"]);
+        let restarted = Hub::start("alpha");
+        relay.set_target(Some(restarted.addr()));
         hub.drop_connections();
         reconnected(&mut events).await;
-        new_run.publish("ops", "1");
-        assert_eq!(told(&mut ops, 3).await, ["off", "on", "ops: 1"]);
+        restarted.publish("ops", "1");
+        assert_eq!(next_deliveries(&mut ops, 3).await, ["off", "on", "ops: 1"]);
     });
 }
 
 #[test]
-fn a_request_under_way_is_answered_on_the_next_connection_and_made_once() {
+fn in_flight_request_survives_reconnect_and_runs_once() {
     run(async {
         let hub = Hub::start("alpha");
         let relay = Relay::to(&hub).await;
@@ -180,43 +180,43 @@ fn a_request_under_way_is_answered_on_the_next_connection_and_made_once() {
         let bob = bob.connect().await.unwrap();
         let mut events = bob.events();
         let mut requests = alice.serve("slow", "").await.unwrap();
-        for is_answered_meanwhile in [false, true] {
-            let cut = async {
+        for responds_while_disconnected in [false, true] {
+            let interrupt = async {
                 let request = requests.next().await.unwrap();
-                relay.lead_to(None);
+                relay.set_target(None);
                 hub.drop_connection("bob");
                 disconnected(&mut events).await;
-                if is_answered_meanwhile {
+                if responds_while_disconnected {
                     request.respond("done").await.unwrap();
-                    relay.lead_to(Some(hub.addr()));
+                    relay.set_target(Some(hub.addr()));
                 } else {
-                    relay.lead_to(Some(hub.addr()));
+                    relay.set_target(Some(hub.addr()));
                     reconnected(&mut events).await;
                     request.respond("done").await.unwrap();
                 }
             };
-            let (answer, ()) = futures::join!(bob.request("slow", 1), cut);
-            assert_eq!(answer.unwrap().get(), r#""done""#);
+            let (response, ()) = futures::join!(bob.request("slow", 1), interrupt);
+            assert_eq!(response.unwrap().get(), r#""done""#);
         }
         assert_eq!(hub.server.services.counts().2, 2, "each request was made once");
     });
 }
 
 #[test]
-fn commands_given_while_there_is_no_connection_wait_for_it() {
+fn commands_wait_for_reconnect() {
     run(async {
         let hub = Hub::start("alpha");
         let relay = Relay::to(&hub).await;
         let client = options(relay.addr()).connect().await.unwrap();
         let mut events = client.events();
-        relay.lead_to(None);
+        relay.set_target(None);
         hub.drop_connections();
         disconnected(&mut events).await;
-        let back = async { relay.lead_to(Some(hub.addr())) };
+        let restore_route = async { relay.set_target(Some(hub.addr())) };
         let (published, welcome, ()) = futures::join!(
             client.publish("ops", 1),
             client.command::<serde_json::Value>("welcome", json!({"text": "on call"})),
-            back
+            restore_route
         );
         assert_eq!(published.unwrap().seq, 1);
         assert_eq!(welcome.unwrap()["text"], "on call");
@@ -224,7 +224,7 @@ fn commands_given_while_there_is_no_connection_wait_for_it() {
 }
 
 #[test]
-fn messages_under_way_are_repeated_in_order_before_new_ones() {
+fn in_flight_publishes_are_resent_in_order() {
     run(async {
         let hub = Hub::start("alpha");
         let client = options(hub.addr()).connect().await.unwrap();
@@ -234,26 +234,26 @@ fn messages_under_way_are_repeated_in_order_before_new_ones() {
             for n in 0..3_000 {
                 match n % 7 {
                     0 => drop(client.publish("ops", n).await.unwrap()),
-                    _ => client.publish_with("ops", n).forget().await.unwrap(),
+                    _ => client.publish_with("ops", n).send_unacked().await.unwrap(),
                 }
             }
             client.flush().await.unwrap();
         };
-        let cutting = async {
-            for at in (100..3_000).step_by(290) {
-                until(|| hub.server.hub.channels.find("ops").is_some_and(|ops| ops.messages() >= at)).await;
-                until(|| !hub.server.hub.clients.find("alice").is_empty()).await;
+        let disconnecting = async {
+            for threshold in (100..3_000).step_by(290) {
+                wait_until(|| hub.server.hub.channels.find("ops").is_some_and(|ops| ops.message_count() >= threshold)).await;
+                wait_until(|| !hub.server.hub.clients.find("alice").is_empty()).await;
                 hub.drop_connection("alice");
             }
         };
-        futures::join!(publishing, cutting);
-        let wanted: Vec<_> = (0..3_000).map(|n| format!("ops: {n}")).collect();
-        assert_eq!(told(&mut ops, 3_000).await, wanted);
+        futures::join!(publishing, disconnecting);
+        let expected: Vec<_> = (0..3_000).map(|n| format!("ops: {n}")).collect();
+        assert_eq!(next_deliveries(&mut ops, 3_000).await, expected);
     });
 }
 
 #[test]
-fn a_name_that_somebody_else_has_taken_is_given_up_and_that_is_told() {
+fn name_conflict_on_reconnect_emits_rename_notice() {
     run(async {
         let hub = Hub::start("alpha");
         let other = connect(&hub, "Alice").await;
@@ -261,62 +261,62 @@ fn a_name_that_somebody_else_has_taken_is_given_up_and_that_is_told() {
         let mut events = client.events();
         hub.log_in(&other, "another account");
         hub.drop_connection("alice");
-        let notice = event(&mut events, |event| match event {
+        let notice = find_event(&mut events, |event| match event {
             Event::Notice(notice) => Some(notice),
             _ => None,
         });
         assert_eq!(notice.await.code, "rename");
         assert!(reconnected(&mut events).await.starts_with("anon-"));
         assert!(client.name().starts_with("anon-"));
-        let taken = options(hub.addr()).connect().await.unwrap_err();
-        assert!(matches!(taken, Error::Refused(refusal) if refusal.code == Code::NameTaken));
+        let conflict = options(hub.addr()).connect().await.unwrap_err();
+        assert!(matches!(conflict, Error::Rejected(error) if error.code == Code::NameTaken));
     });
 }
 
 #[test]
-fn a_draining_hub_is_left_for_the_one_that_it_names() {
+fn drain_redirects_client_to_advertised_server() {
     run(async {
         let (old, new) = (Hub::start("alpha"), Hub::start("beta"));
         let client = connect(&old, "alice").await;
         let mut events = client.events();
         let mut ops = client.subscribe(["ops"]).await.unwrap();
-        old.sees(&[new.addr()], 100);
+        old.set_peers(&[new.addr()], 100);
         old.drain();
-        let closing = event(&mut events, |event| match event {
+        let closing = find_event(&mut events, |event| match event {
             Event::Closing(closing) => Some(closing),
             _ => None,
         });
-        assert_eq!(closing.await.why.code, Code::Draining);
+        assert_eq!(closing.await.error.code, Code::Draining);
         assert_eq!(reconnected(&mut events).await, "alice");
         assert_eq!(new.subscriptions("alice"), ["ops"]);
         new.publish("ops", "1");
-        assert_eq!(told(&mut ops, 3).await, ["off", "on", "ops: 1"]);
+        assert_eq!(next_deliveries(&mut ops, 3).await, ["off", "on", "ops: 1"]);
     });
 }
 
 #[test]
-fn a_subscription_that_is_not_given_back_ends_and_that_is_told() {
+fn failed_restore_ends_subscription_and_emits_error() {
     run(async {
         let hub = Hub::start("alpha");
         let relay = Relay::to(&hub).await;
         let client = options(relay.addr()).connect().await.unwrap();
         let mut events = client.events();
         let ops = client.subscribe(["ops"]).await.unwrap();
-        let strict = Hub::with("beta", Limits { max_subscriptions: 0, ..Limits::default() });
-        relay.lead_to(Some(strict.addr()));
+        let strict = Hub::with_limits("beta", Limits { max_subscriptions: 0, ..Limits::default() });
+        relay.set_target(Some(strict.addr()));
         hub.drop_connections();
         assert!(matches!(ops.collect::<Vec<_>>().await[..], [Delivery::Disconnected]));
-        let refused = event(&mut events, |event| match event {
-            Event::Refused(refusal) => Some(refusal.code),
+        let code = find_event(&mut events, |event| match event {
+            Event::Rejected(error) => Some(error.code),
             _ => None,
         });
-        assert_eq!(refused.await, Code::TooMany);
+        assert_eq!(code.await, Code::TooMany);
         client.flush().await.expect("the rest goes on");
     });
 }
 
 #[test]
-fn without_reconnecting_everything_ends_with_the_connection() {
+fn disconnect_closes_client_when_reconnect_is_disabled() {
     run(async {
         let hub = Hub::start("alpha");
         let client = options(hub.addr()).reconnect(false).connect().await.unwrap();
@@ -330,7 +330,7 @@ fn without_reconnecting_everything_ends_with_the_connection() {
 }
 
 #[test]
-fn requests_are_answered_refused_or_given_up_but_never_left_open() {
+fn every_request_gets_response_or_error() {
     run(async {
         let hub = Hub::start("alpha");
         let (alice, bob) = (connect(&hub, "alice").await, connect(&hub, "bob").await);
@@ -346,41 +346,41 @@ fn requests_are_answered_refused_or_given_up_but_never_left_open() {
         };
         let caller = async {
             assert_eq!(bob.request("double", 21).await.unwrap().get(), "42");
-            let failed = bob.request("double", "x").await.unwrap_err();
-            assert!(failed.to_string().contains("not a number"), "{failed}");
-            let failed = bob.request("double", 1).await.unwrap_err();
-            assert!(failed.to_string().contains("dropped the request"), "{failed}");
+            let error = bob.request("double", "x").await.unwrap_err();
+            assert!(error.to_string().contains("not a number"), "{error}");
+            let error = bob.request("double", 1).await.unwrap_err();
+            assert!(error.to_string().contains("dropped the request"), "{error}");
         };
         futures::join!(provider, caller);
         requests.unserve().await.unwrap();
-        let none = bob.request("double", 1).await.unwrap_err();
-        assert!(matches!(none, Error::Refused(refusal) if refusal.code == Code::NoResponders));
+        let no_provider = bob.request("double", 1).await.unwrap_err();
+        assert!(matches!(no_provider, Error::Rejected(error) if error.code == Code::NoResponders));
     });
 }
 
 #[test]
-fn a_reader_that_is_away_keeps_no_other_waiting_and_is_told_what_it_lost() {
+fn slow_subscriber_gets_gap_without_blocking_client() {
     run(async {
         let hub = Hub::start("alpha");
-        let client = options(hub.addr()).queue(10).connect().await.unwrap();
-        let mut lazy = client.subscribe(["ops"]).await.unwrap();
+        let client = options(hub.addr()).queue_capacity(10).connect().await.unwrap();
+        let mut slow = client.subscribe(["ops"]).await.unwrap();
         for n in 0..100 {
-            client.publish_with("ops", n).forget().await.unwrap();
+            client.publish_with("ops", n).send_unacked().await.unwrap();
         }
         client.flush().await.unwrap();
-        let told = told(&mut lazy, 11).await;
-        assert_eq!((told[9].as_str(), told[10].as_str()), ("ops: 9", "gap ops 90"));
+        let deliveries = next_deliveries(&mut slow, 11).await;
+        assert_eq!((deliveries[9].as_str(), deliveries[10].as_str()), ("ops: 9", "gap ops 90"));
     });
 }
 
 #[test]
-fn closing_ends_every_stream_and_dropping_the_last_handle_closes() {
+fn close_ends_streams_and_last_handle_drop_disconnects() {
     run(async {
         let hub = Hub::start("alpha");
         let client = connect(&hub, "alice").await;
         let (ops, events) = (client.subscribe(["ops"]).await.unwrap(), client.events());
         let other = client.clone();
-        client.publish_with("ops", "last").forget().await.unwrap();
+        client.publish_with("ops", "last").send_unacked().await.unwrap();
         client.close().await.unwrap();
         assert!(matches!(ops.collect::<Vec<_>>().await[..], [Delivery::Message(_)]));
         assert!(events.collect::<Vec<_>>().await.is_empty());
@@ -389,51 +389,51 @@ fn closing_ends_every_stream_and_dropping_the_last_handle_closes() {
         let mut sub = client.subscribe(["ops"]).await.unwrap();
         drop(client);
         hub.publish("ops", "1");
-        assert_eq!(told(&mut sub, 1).await, ["ops: 1"]);
+        assert_eq!(next_deliveries(&mut sub, 1).await, ["ops: 1"]);
         drop(sub);
-        until(|| hub.server.hub.clients.count() == 0).await;
+        wait_until(|| hub.server.hub.clients.count() == 0).await;
     });
 }
 
 #[test]
-fn what_is_no_protocol_is_passed_over_and_heartbeats_are_answered() {
+fn invalid_lines_are_skipped_and_heartbeats_acknowledged() {
     run(async {
-        let odd = concat!(
+        let lines = concat!(
             "{\"re\":2,\"ok\":{}}\n* hello\n\n{\nnonsense\n{\"event\":\"later\"}\n{\"event\":\"ping\"}\n",
             r#"{"event":"notice","code":"welcome","message":"hi"}"#,
             "\n",
             r#"{"event":"message","channel":"ops","from":"hub","seq":1,"origin":"odd-1","at":"T","data":1}"#,
             "\n"
         );
-        let (addr, heard) = script(&[HELLO, odd]).await;
+        let (addr, transcript) = mock_server(&[HELLO, lines]).await;
         let client = options(&addr).connect().await.unwrap();
         let mut events = client.events();
         let mut ops = client.subscribe(["ops"]).await.unwrap();
-        let notice = event(&mut events, |event| match event {
+        let notice = find_event(&mut events, |event| match event {
             Event::Notice(notice) => Some(notice.message),
             other => panic!("{other:?}"),
         });
         assert_eq!(notice.await, "hi");
-        assert_eq!(told(&mut ops, 1).await, ["ops: 1"]);
-        until(|| heard.lock().unwrap().ends_with("\n\n")).await;
+        assert_eq!(next_deliveries(&mut ops, 1).await, ["ops: 1"]);
+        wait_until(|| transcript.lock().unwrap().ends_with("\n\n")).await;
     });
 }
 
 #[test]
-fn whatever_becomes_of_the_connection_every_message_arrives_or_is_told_as_missed() {
+fn every_message_is_delivered_or_reported_across_disconnects() {
     run(async {
         let hub = Hub::start("alpha");
         let client = options(hub.addr()).connect().await.unwrap();
         let mut ops = client.subscribe(["ops"]).await.unwrap();
         hub.publish("ops", "0");
-        let cutting = async {
+        let disconnecting = async {
             for _ in 0..20 {
                 for _ in 0..100 {
                     hub.publish("ops", "1");
                     async_std::task::yield_now().await;
                 }
                 hub.drop_connections();
-                until(|| !hub.subscriptions("alice").is_empty()).await;
+                wait_until(|| !hub.subscriptions("alice").is_empty()).await;
             }
             hub.publish("ops", r#""last""#)
         };
@@ -453,7 +453,7 @@ fn whatever_becomes_of_the_connection_every_message_arrives_or_is_told_as_missed
                 }
             }
         };
-        let (total, (arrived, missed)) = futures::join!(cutting, reading);
+        let (total, (arrived, missed)) = futures::join!(disconnecting, reading);
         assert_eq!(arrived + missed, total);
         assert!(arrived > 100, "only {arrived} of {total} arrived");
     });

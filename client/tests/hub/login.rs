@@ -1,68 +1,68 @@
 //! Logging in: again after a lost connection, and not any more once the hub refuses it.
 
 use crate::support::Hub;
-use crate::{run, told, until};
+use crate::{run, next_deliveries, wait_until};
 use futures::StreamExt;
 use hubbub_client::{Code, Error, Event, Options};
 use hubbub_shared::access::Access;
 
 /// A hub whose channels under `team` are open to Ann alone, and her token.
-fn closed_hub() -> (Hub, String) {
+fn restricted_hub() -> (Hub, String) {
     let hub = Hub::start("alpha");
-    let token = hub.adds("ann");
+    let token = hub.add_account("ann");
     hub.set_rule("everyone", "team.>", Access::None);
     hub.set_rule("ann", "team.>", Access::ReadWrite);
     (hub, token)
 }
 
 #[test]
-fn a_client_logs_in_again_until_its_token_is_deleted() {
+fn login_is_restored_until_token_is_deleted() {
     run(async {
-        let (hub, token) = closed_hub();
-        let id = hubbub_server::access::name_token(&token).0;
+        let (hub, token) = restricted_hub();
+        let id = hubbub_server::access::token_id_and_hash(&token).0;
         let client = Options::new(hub.addr()).token(token).connect().await.unwrap();
         assert_eq!((client.account().as_deref(), client.name().as_str()), (Some("ann"), "ann"));
         let mut events = client.events();
         let mut team = client.subscribe(["team.x"]).await.unwrap();
         hub.drop_connections();
-        assert_eq!(told(&mut team, 2).await, ["off", "on"]);
+        assert_eq!(next_deliveries(&mut team, 2).await, ["off", "on"]);
         client.publish("team.x", 1).await.unwrap();
-        assert_eq!(told(&mut team, 1).await, ["team.x: 1"]);
+        assert_eq!(next_deliveries(&mut team, 1).await, ["team.x: 1"]);
 
         hub.delete_token(&id);
-        let refused = loop {
+        let rejection = loop {
             match events.next().await.expect("it is told why") {
-                Event::Refused(refusal) => break refusal,
+                Event::Rejected(error) => break error,
                 _ => continue,
             }
         };
-        assert_eq!(refused.code, Code::NotAllowed);
+        assert_eq!(rejection.code, Code::NotAllowed);
         assert!(events.next().await.is_none(), "it does not try again");
-        let failed = client.publish("team.x", 2).await.unwrap_err();
-        assert!(matches!(&failed, Error::Disconnected { why } if why.contains("not-allowed")), "{failed}");
+        let error = client.publish("team.x", 2).await.unwrap_err();
+        assert!(matches!(&error, Error::Disconnected { reason } if reason.contains("not-allowed")), "{error}");
     });
 }
 
 #[test]
-fn a_login_on_the_way_lasts_too() {
+fn login_after_connect_survives_reconnect() {
     run(async {
-        let (hub, token) = closed_hub();
+        let (hub, token) = restricted_hub();
         let client = Options::new(hub.addr()).connect().await.unwrap();
-        let refused = client.login_with_token("tk_wrong").await.unwrap_err();
-        assert!(matches!(refused, Error::Refused(why) if why.code == Code::NotAllowed));
+        let rejection = client.login_with_token("tk_wrong").await.unwrap_err();
+        assert!(matches!(rejection, Error::Rejected(error) if error.code == Code::NotAllowed));
         client.publish("team.x", 1).await.unwrap_err();
         client.login_with_token(&token).await.unwrap();
         assert_eq!(client.name(), "ann");
         hub.drop_connections();
-        until(|| hub.visits() == 2).await;
+        wait_until(|| hub.total_connections() == 2).await;
         client.publish("team.x", 1).await.unwrap();
     });
 }
 
 #[test]
-fn what_is_closed_ends_and_the_rest_goes_on() {
+fn revoked_pattern_does_not_affect_other_patterns() {
     run(async {
-        let (hub, token) = closed_hub();
+        let (hub, token) = restricted_hub();
         let client = Options::new(hub.addr()).token(token).connect().await.unwrap();
         let mut both = client.subscribe(["team.a", "team.b"]).await.unwrap();
         let mut one = client.subscribe(["team.b"]).await.unwrap();
@@ -70,27 +70,27 @@ fn what_is_closed_ends_and_the_rest_goes_on() {
         assert!(one.next().await.is_none());
         hub.publish("team.b", "1");
         hub.publish("team.a", "2");
-        assert_eq!(told(&mut both, 1).await, ["team.a: 2"]);
+        assert_eq!(next_deliveries(&mut both, 1).await, ["team.a: 2"]);
         hub.drop_connections();
-        assert_eq!(told(&mut both, 2).await, ["off", "on"]);
+        assert_eq!(next_deliveries(&mut both, 2).await, ["off", "on"]);
         hub.publish("team.a", "3");
-        assert_eq!(told(&mut both, 1).await, ["team.a: 3"]);
+        assert_eq!(next_deliveries(&mut both, 1).await, ["team.a: 3"]);
     });
 }
 
 #[test]
-fn dropping_a_revoked_service_leaves_its_successor_alone() {
+fn dropping_revoked_service_keeps_its_successor() {
     run(async {
-        let (hub, token) = closed_hub();
-        let set_right = |access| hub.set_rule("ann", "service:copy", access);
-        set_right(Access::ReadWrite);
+        let (hub, token) = restricted_hub();
+        let set_access = |access| hub.set_rule("ann", "service:copy", access);
+        set_access(Access::ReadWrite);
         let client = Options::new(hub.addr()).token(token).connect().await.unwrap();
         let mut revoked = client.serve("copy", "").await.unwrap();
-        set_right(Access::None);
+        set_access(Access::None);
         assert!(revoked.next().await.is_none());
-        assert_eq!(revoked.refusal().unwrap().code, Code::NotAllowed);
+        assert_eq!(revoked.error().unwrap().code, Code::NotAllowed);
 
-        set_right(Access::ReadWrite);
+        set_access(Access::ReadWrite);
         let _successor = client.serve("copy", "").await.unwrap();
         drop(revoked);
         assert!(matches!(client.serve("copy", "").await, Err(Error::BadArgument(_))), "it is still offered");
@@ -98,18 +98,18 @@ fn dropping_a_revoked_service_leaves_its_successor_alone() {
 }
 
 #[test]
-fn a_subscription_reports_that_its_login_was_revoked() {
+fn subscription_reports_revoked_login() {
     for reconnect in [false, true] {
         run(async {
-            let (hub, token) = closed_hub();
-            let id = hubbub_server::access::name_token(&token).0;
+            let (hub, token) = restricted_hub();
+            let id = hubbub_server::access::token_id_and_hash(&token).0;
             let client = Options::new(hub.addr()).token(token).reconnect(reconnect).connect().await.unwrap();
             let mut team = client.subscribe(["team.x"]).await.unwrap();
-            assert!(team.refusal().is_none());
+            assert!(team.error().is_none());
 
             hub.delete_token(&id);
             while team.next().await.is_some() {}
-            assert_eq!(team.refusal().unwrap().code, Code::NotAllowed);
+            assert_eq!(team.error().unwrap().code, Code::NotAllowed);
         });
     }
 }

@@ -20,7 +20,7 @@ use std::future::Future;
 use std::time::Duration;
 use support::Hub;
 
-const LIMIT: Duration = Duration::from_secs(90);
+const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// The answer to `hello`, for scripts.
 const HELLO: &str = concat!(
     r#"{"re":0,"ok":{"client_id":"c","name":"alice","server":"odd","origin":"odd-1","version":"9","limits":{}}}"#,
@@ -29,7 +29,7 @@ const HELLO: &str = concat!(
 
 /// Runs a test, which must end within the time limit.
 fn run(test: impl Future<Output = ()>) {
-    async_std::task::block_on(async_std::future::timeout(LIMIT, test)).expect("the test took too long");
+    async_std::task::block_on(async_std::future::timeout(TEST_TIMEOUT, test)).expect("the test took too long");
 }
 
 async fn connect(hub: &Hub, name: &str) -> Client {
@@ -37,7 +37,7 @@ async fn connect(hub: &Hub, name: &str) -> Client {
 }
 
 /// The next deliveries in words, such as `ops: "text"`, `gap ops 2`, `off`, `on`.
-async fn told(stream: &mut (impl Stream<Item = Delivery> + Unpin), count: usize) -> Vec<String> {
+async fn next_deliveries(stream: &mut (impl Stream<Item = Delivery> + Unpin), count: usize) -> Vec<String> {
     let deliveries = stream.take(count).map(|delivery| match delivery {
         Delivery::Message(m) => format!("{}: {}", m.channel, m.data),
         Delivery::Gap(gap) => format!("gap {} {}", gap.channel, gap.missed),
@@ -48,8 +48,8 @@ async fn told(stream: &mut (impl Stream<Item = Delivery> + Unpin), count: usize)
 }
 
 /// Waits until it is so.
-async fn until(is_so: impl Fn() -> bool) {
-    while !is_so() {
+async fn wait_until(condition: impl Fn() -> bool) {
+    while !condition() {
         async_std::task::sleep(Duration::from_millis(1)).await;
     }
 }

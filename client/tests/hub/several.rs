@@ -1,6 +1,6 @@
 //! The command `hubbub` beside several servers: lists that are not whole, and a listener that moves.
 
-use crate::support::{script, Hub};
+use crate::support::{mock_server, Hub};
 use crate::{run, HELLO};
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
@@ -17,15 +17,15 @@ fn text(bytes: &[u8]) -> &str {
 }
 
 #[test]
-fn a_list_without_the_answer_of_some_servers_says_so_and_is_no_failure() {
+fn incomplete_list_warns_but_succeeds() {
     run(async {
         let hub = Hub::start("alpha");
-        hub.sees(&["127.0.0.1:1", "127.0.0.1:2"], 0);
+        hub.set_peers(&["127.0.0.1:1", "127.0.0.1:2"], 0);
         let missing = r#""missing":["server0","server1"]"#;
         for args in ["clients", "who ops", "channels", "services", "history ops"] {
             let Output { status, stderr, .. } = hubbub(hub.addr(), args).output().unwrap();
-            let told = "hubbub: no answer from server0, server1; the list is incomplete\n";
-            assert_eq!((status.code(), text(&stderr)), (Some(0), told), "{args}");
+            let warning = "hubbub: no answer from server0, server1; the list is incomplete\n";
+            assert_eq!((status.code(), text(&stderr)), (Some(0), warning), "{args}");
             let Output { status, stdout, stderr } =
                 hubbub(hub.addr(), &format!("--json {args}")).output().unwrap();
             assert_eq!((status.code(), text(&stderr)), (Some(0), ""), "{args}");
@@ -47,7 +47,7 @@ fn clients_are_listed_with_their_servers() {
             )
         };
         let rows = [row("bob", "alpha"), row("al", "beta")].join(",");
-        let (addr, _) = script(&[HELLO, &format!("{{\"re\":1,\"ok\":{{\"clients\":[{rows}]}}}}\n")]).await;
+        let (addr, _) = mock_server(&[HELLO, &format!("{{\"re\":1,\"ok\":{{\"clients\":[{rows}]}}}}\n")]).await;
         let output = hubbub(&addr, "clients").output().unwrap();
         let names: Vec<_> = text(&output.stdout).lines().filter_map(|line| line.split(' ').next()).collect();
         assert_eq!(names, ["NAME", "bob@alpha", "al@beta"]);
@@ -55,39 +55,39 @@ fn clients_are_listed_with_their_servers() {
 }
 
 #[test]
-fn a_question_to_one_server_stays_there_and_a_message_may_go_on() {
+fn publish_follows_redirects_but_server_query_does_not() {
     run(async {
         let (alpha, beta) = (Hub::start("alpha"), Hub::start("beta"));
-        alpha.sees(&[beta.addr()], 100);
+        alpha.set_peers(&[beta.addr()], 100);
         assert!(hubbub(alpha.addr(), "servers").output().unwrap().status.success());
-        assert_eq!((alpha.visits(), beta.visits()), (1, 0));
+        assert_eq!((alpha.total_connections(), beta.total_connections()), (1, 0));
         assert!(hubbub(alpha.addr(), "pub ops hello").output().unwrap().status.success());
-        assert_eq!((alpha.visits(), beta.visits()), (2, 1));
+        assert_eq!((alpha.total_connections(), beta.total_connections()), (2, 1));
     });
 }
 
 #[test]
-fn a_listener_goes_to_another_server_and_says_where_and_what_it_missed() {
+fn subscriber_reports_failover_and_gaps() {
     run(async {
         let (mut alpha, beta) = (Hub::start("alpha"), Hub::start("beta"));
-        alpha.sees(&[beta.addr()], 0);
+        alpha.set_peers(&[beta.addr()], 0);
         let mut sub = hubbub(alpha.addr(), "--name bob --timeout 20s sub ops --count 2")
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut said = BufReader::new(sub.stderr.take().unwrap()).lines().map(Result::unwrap);
-        let mut heard = BufReader::new(sub.stdout.take().unwrap()).lines().map(Result::unwrap);
-        assert!(said.next().unwrap().contains("subscribed to ops on alpha"));
+        let mut stderr = BufReader::new(sub.stderr.take().unwrap()).lines().map(Result::unwrap);
+        let mut stdout = BufReader::new(sub.stdout.take().unwrap()).lines().map(Result::unwrap);
+        assert!(stderr.next().unwrap().contains("subscribed to ops on alpha"));
         alpha.publish("ops", "1");
-        assert_eq!(heard.next().unwrap(), "[ops] hub: 1");
-        alpha.vanish().await;
-        assert!(said.next().unwrap().contains("disconnected: "));
-        let told = said.next().unwrap();
-        assert!(told.ends_with(&format!("connected to beta at {} as bob", beta.addr())), "{told}");
+        assert_eq!(stdout.next().unwrap(), "[ops] hub: 1");
+        alpha.kill().await;
+        assert!(stderr.next().unwrap().contains("disconnected: "));
+        let line = stderr.next().unwrap();
+        assert!(line.ends_with(&format!("connected to beta at {} as bob", beta.addr())), "{line}");
         beta.deliver(&alpha.server.hub.origin, 4, "ops", "4");
-        assert!(said.next().unwrap().ends_with("gap: 2 messages of ops missed"));
-        assert_eq!(heard.next().unwrap(), "[ops] hub: 4");
+        assert!(stderr.next().unwrap().ends_with("gap: 2 messages of ops missed"));
+        assert_eq!(stdout.next().unwrap(), "[ops] hub: 4");
         assert!(sub.wait().unwrap().success());
     });
 }

@@ -7,20 +7,20 @@ use hubbub_client::{Error, Event, Options};
 use std::time::Duration;
 
 #[test]
-fn a_hub_that_does_not_answer_costs_no_more_than_the_time_limits() {
+fn operations_on_unresponsive_hub_time_out() {
     run(async {
-        let silent = async_std::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let addr = silent.local_addr().unwrap().to_string();
+        let listener = async_std::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap().to_string();
         let short = Duration::from_millis(50);
         let connecting = Options::new(&addr).connect_timeout(short).connect().await;
         assert!(matches!(connecting, Err(Error::Timeout { .. })));
         let addr = hubbub_testkit::port::reserve().to_string();
-        for no_address in ["", "localhost", "127.0.0.1:99999"] {
-            let bad = Options::new(no_address).connect().await;
-            assert!(matches!(bad, Err(Error::BadArgument(message)) if message.contains("HOST:PORT")));
+        for invalid in ["", "localhost", "127.0.0.1:99999"] {
+            let result = Options::new(invalid).connect().await;
+            assert!(matches!(result, Err(Error::BadArgument(message)) if message.contains("HOST:PORT")));
         }
         let refused = Options::new(&addr).connect().await;
-        assert!(matches!(refused, Err(Error::Connect { addr: named, .. }) if named == addr));
+        assert!(matches!(refused, Err(Error::Connect { addr: reported, .. }) if reported == addr));
         let hub = Hub::start("alpha");
         let relay = Relay::to(&hub).await;
         let both = Options::from_servers(&format!("{addr}, {}", relay.addr()));
@@ -29,7 +29,7 @@ fn a_hub_that_does_not_answer_costs_no_more_than_the_time_limits() {
         let _requests = provider.serve("slow", "").await.unwrap();
         assert!(matches!(client.request("slow", 1).await, Err(Error::Timeout { .. })));
         let mut events = client.events();
-        relay.lead_to(None);
+        relay.set_target(None);
         hub.drop_connections();
         while !matches!(events.next().await.unwrap(), Event::Disconnected { .. }) {}
         assert!(matches!(client.publish("ops", 1).await, Err(Error::Timeout { .. })));
@@ -37,29 +37,29 @@ fn a_hub_that_does_not_answer_costs_no_more_than_the_time_limits() {
 }
 
 #[test]
-fn a_hub_that_hangs_is_noticed_by_its_silence() {
+fn idle_timeout_detects_hung_server() {
     run(async {
         let relay = Relay::to(&Hub::start("alpha")).await;
         let client = Options::new(relay.addr()).heartbeat(Some(1)).reconnect(false).connect().await.unwrap();
-        relay.fall_silent();
-        let ended: Vec<_> = client.events().collect().await;
-        assert!(matches!(&ended[..], [Event::Disconnected { why }] if why.contains("no sign of life")));
+        relay.freeze();
+        let events: Vec<_> = client.events().collect().await;
+        assert!(matches!(&events[..], [Event::Disconnected { reason }] if reason.contains("no sign of life")));
     });
 }
 
 #[test]
-fn a_client_leaves_a_hub_that_hangs_for_another() {
+fn client_fails_over_from_hung_server() {
     run(async {
-        let (hangs, lives) = (Relay::to(&Hub::start("alpha")).await, Hub::start("beta"));
-        let both = Options::from_servers(&format!("{},{}", hangs.addr(), lives.addr()));
-        let client = both.dead_after(Duration::from_secs(2)).connect().await.unwrap();
+        let (hung, healthy) = (Relay::to(&Hub::start("alpha")).await, Hub::start("beta"));
+        let both = Options::from_servers(&format!("{},{}", hung.addr(), healthy.addr()));
+        let client = both.idle_timeout(Duration::from_secs(2)).connect().await.unwrap();
         let mut events = client.events();
-        hangs.fall_silent();
+        hung.freeze();
         let disconnected = events.next().await.unwrap();
-        assert!(matches!(&disconnected, Event::Disconnected { why } if why.contains("no sign of life")));
+        assert!(matches!(&disconnected, Event::Disconnected { reason } if reason.contains("no sign of life")));
         let reconnected = events.next().await.unwrap();
         assert!(
-            matches!(&reconnected, Event::Reconnected { addr, .. } if *addr == lives.addr()),
+            matches!(&reconnected, Event::Reconnected { addr, .. } if *addr == healthy.addr()),
             "{reconnected:?}"
         );
     });

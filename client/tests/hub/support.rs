@@ -8,14 +8,14 @@ use async_std::task::{self, JoinHandle};
 use futures::{AsyncReadExt, AsyncWriteExt};
 use hubbub_client::Client;
 use hubbub_hub::{
-    AccountId, Batch, Credential, Farewell, Item, Now, Principal, Publisher, Reach, Run, Wanted,
+    AccountId, TurnContext, Credential, CloseReason, Item, Now, Principal, Publisher, DeliveryScope, MessageBatch, Audience,
 };
 use hubbub_server::access::records::{Account, Changes, Role, Token, Version};
-use hubbub_server::access::{name_token, new_token, Access};
+use hubbub_server::access::{token_id_and_hash, new_token, AccessControl};
 use hubbub_server::cluster::membership::State;
-use hubbub_server::cluster::server_manager::Seen;
+use hubbub_server::cluster::server_manager::MemberStatus;
 use hubbub_server::cluster::{Load, Member, ServerManager};
-use hubbub_server::config::Web;
+use hubbub_server::config::WebConfig;
 use hubbub_server::net::{listener::Listener, writer::Writer};
 use hubbub_server::operations::Server;
 use hubbub_server::protocols;
@@ -35,33 +35,33 @@ pub struct Hub {
     addr: String,
     pub server: Arc<Server>,
     writer: Arc<Writer>,
-    accepting: Option<JoinHandle<()>>,
+    accept_task: Option<JoinHandle<()>>,
 }
 
 impl Hub {
     pub fn start(name: &str) -> Hub {
-        Hub::with(name, Limits::default())
+        Hub::with_limits(name, Limits::default())
     }
 
-    pub fn with(name: &str, limits: Limits) -> Hub {
+    pub fn with_limits(name: &str, limits: Limits) -> Hub {
         let services = Arc::<Services>::default();
         let cluster = Arc::new(ServerManager::new(
             name,
             Uuid::now_v7(),
             Now::read(),
             services.clone(),
-            Access::for_all().into(),
+            AccessControl::allow_all().into(),
         ));
         let hub =
             hubbub_hub::Hub::new(name, &cluster.origin, limits, vec![services.clone(), cluster.clone()]);
         let writer = Writer::start(Arc::new(hub));
         let server = Arc::new(Server::new(writer.hub.clone(), services, cluster, None));
         let listener = Listener::bind(hubbub_testkit::port::reserve()).unwrap();
-        let addr = listener.addr().unwrap();
-        server.cluster.serves_at(addr, None);
-        let port = Arc::new(protocols::Protocols::new(&server, &Web::default(), Path::new("")).client_port());
-        let accepting = Some(task::spawn(listener.run(port, writer.clone())));
-        Hub { addr: addr.to_string(), server, writer, accepting }
+        let addr = listener.local_addr().unwrap();
+        server.cluster.set_addrs(addr, None);
+        let port = Arc::new(protocols::Protocols::new(&server, &WebConfig::default(), Path::new("")).client_port());
+        let accept_task = Some(task::spawn(listener.run(port, writer.clone())));
+        Hub { addr: addr.to_string(), server, writer, accept_task }
     }
 
     pub fn addr(&self) -> &str {
@@ -69,28 +69,28 @@ impl Hub {
     }
 
     /// Does something as the hub itself does, and has the clients written to.
-    fn act<T>(&self, act: impl FnOnce(&hubbub_hub::Hub, &mut Batch) -> T) -> T {
-        let mut batch = Batch::new(Now::read());
-        let done = act(&self.server.hub, &mut batch);
-        let _ = self.writer.hand_over(batch);
-        done
+    fn with_turn<T>(&self, f: impl FnOnce(&hubbub_hub::Hub, &mut TurnContext) -> T) -> T {
+        let mut turn = TurnContext::new(Now::read());
+        let result = f(&self.server.hub, &mut turn);
+        let _ = self.writer.submit(turn);
+        result
     }
 
     /// Publishes without a client. Returns the message's number.
     pub fn publish(&self, channel: &str, json: &str) -> u64 {
-        self.act(|hub, batch| {
-            let channel = hub.channels.open(channel, batch.now).unwrap();
+        self.with_turn(|hub, turn| {
+            let channel = hub.channels.open(channel, turn.now).unwrap();
             let items = [Item::new(Payload::Json(json))];
-            hub.publish(&channel, &Publisher::named("hub", Reach::Server), &items, batch).unwrap().first_seq
+            hub.publish(&channel, &Publisher::named("hub", DeliveryScope::Server), &items, turn).unwrap().first_seq
         })
     }
 
     /// Delivers a message as if a linked server had taken it. A number that skips some means that they were lost.
     pub fn deliver(&self, origin: &str, first_seq: u64, channel: &str, json: &str) {
-        self.act(|hub, batch| {
-            let (at, items) = (batch.stamp, [Item::new(Payload::Json(json))]);
-            let first_id = MessageId { server: 7, ..hub.channels.history.next_id(batch.now.unix_ms, 1) };
-            let run = Run {
+        self.with_turn(|hub, turn| {
+            let (at, items) = (turn.timestamp, [Item::new(Payload::Json(json))]);
+            let first_id = MessageId { server: 7, ..hub.channels.history.next_id(turn.now.unix_ms, 1) };
+            let messages = MessageBatch {
                 channel,
                 origin,
                 from: "hub",
@@ -98,17 +98,17 @@ impl Hub {
                 first_seq,
                 first_id,
                 items: &items,
-                once: &[],
-                previous: 0,
+                idempotency_keys: &[],
+                previous_position: 0,
             };
-            hub.channels.deliver(&run, Wanted { plain: true, groups: &[] }, batch).unwrap();
+            hub.channels.deliver(&messages, Audience { ungrouped: true, groups: &[] }, turn).unwrap();
         });
     }
 
     /// Tells it of other servers, as gossip does. It takes itself for full, since it has not measured its load: so
     /// it sends clients to those that have room, the first of them first.
-    pub fn sees(&self, addrs: &[&str], max_clients: u32) {
-        let other = |(n, addr): (usize, &&str)| Seen {
+    pub fn set_peers(&self, addrs: &[&str], max_clients: u32) {
+        let peer_status = |(n, addr): (usize, &&str)| MemberStatus {
             member: Member {
                 id: Uuid::now_v7(),
                 generation: 0,
@@ -120,9 +120,9 @@ impl Hub {
             },
             state: State::Alive,
             load: Load { clients: 10 * n as u32, max_clients, ..Load::default() },
-            told: Now::read(),
+            updated: Now::read(),
         };
-        self.server.cluster.see(addrs.iter().enumerate().map(other).collect());
+        self.server.cluster.set_members(addrs.iter().enumerate().map(peer_status).collect());
     }
 
     /// Updates the ACL cache as a commit does, and re-authorizes all clients.
@@ -130,13 +130,13 @@ impl Hub {
         let mut changes = Changes::default();
         change(&mut changes);
         self.server.access.apply(Version::default(), changes);
-        self.act(|hub, batch| {
-            hub.clients.all().iter().for_each(|client| self.server.enforce(client, batch));
+        self.with_turn(|hub, turn| {
+            hub.clients.all().iter().for_each(|client| self.server.enforce_acl(client, turn));
         });
     }
 
-    pub fn set_rule(&self, who: &str, subject: &str, access: hubbub_shared::access::Access) {
-        let key = (who.to_owned(), subject.parse().unwrap());
+    pub fn set_rule(&self, principal: &str, subject: &str, access: hubbub_shared::access::Access) {
+        let key = (principal.to_owned(), subject.parse().unwrap());
         self.change_acl(|changes| changes.rules.extend([(key, Some(access))]));
     }
 
@@ -145,7 +145,7 @@ impl Hub {
     }
 
     /// Adds an account, and returns a token for it.
-    pub fn adds(&self, name: &str) -> String {
+    pub fn add_account(&self, name: &str) -> String {
         let account = Account {
             name: name.to_owned(),
             role: Role::User,
@@ -156,13 +156,13 @@ impl Hub {
             created_ms: 0,
         };
         let secret = new_token().unwrap();
-        let (id, hash) = name_token(&secret);
+        let (id, hash) = token_id_and_hash(&secret);
         let token = Token {
             account: name.to_owned(),
             hash,
             label: String::new(),
             expires_ms: None,
-            can: None,
+            restrictions: None,
             serial: 0,
             issued_by: None,
             logged_out: false,
@@ -178,18 +178,18 @@ impl Hub {
 
     /// Sends all clients to the other servers.
     pub fn drain(&self) {
-        self.act(|_, batch| self.server.send_away(false, batch));
+        self.with_turn(|_, turn| self.server.drain_clients(false, turn));
     }
 
     /// Closes the connection of one client without a word.
     pub fn drop_connection(&self, name: &str) {
-        self.act(|hub, batch| hub.close(&hub.clients.find(name)[0], Farewell::Left("cut"), batch));
+        self.with_turn(|hub, turn| hub.close(&hub.clients.find(name)[0], CloseReason::ByClient("cut"), turn));
     }
 
     /// Has a client belong to an account.
     pub fn log_in(&self, client: &Client, account: &str) {
         let id = client.client_id();
-        let client = self.server.hub.clients.all().into_iter().find(|one| one.id.to_string() == id);
+        let client = self.server.hub.clients.all().into_iter().find(|candidate| candidate.id.to_string() == id);
         let account = AccountId { name: account.into(), serial: 0 };
         let login = self.server.access.login(Principal::Account(account, Credential::External));
         client.unwrap().set_login(Arc::new(login));
@@ -197,21 +197,21 @@ impl Hub {
 
     /// Closes every connection without a word.
     pub fn drop_connections(&self) {
-        self.act(|hub, batch| {
-            hub.clients.all().iter().for_each(|client| hub.close(client, Farewell::Left("cut"), batch));
+        self.with_turn(|hub, turn| {
+            hub.clients.all().iter().for_each(|client| hub.close(client, CloseReason::ByClient("cut"), turn));
         });
     }
 
     /// Ends as a killed process does: the connections are closed, and nobody listens on the port any more.
-    pub async fn vanish(&mut self) {
-        if let Some(accepting) = self.accepting.take() {
-            accepting.cancel().await;
+    pub async fn kill(&mut self) {
+        if let Some(accept_task) = self.accept_task.take() {
+            accept_task.cancel().await;
         }
         self.drop_connections();
     }
 
     /// How many connections there have been.
-    pub fn visits(&self) -> u64 {
+    pub fn total_connections(&self) -> u64 {
         self.server.hub.counters.clients_total.get()
     }
 
@@ -223,41 +223,41 @@ impl Hub {
     }
 
     /// Whether a client offers a service.
-    pub fn offers(&self, service: &str) -> bool {
-        self.server.services.offer_of(service).is_some()
+    pub fn has_provider(&self, service: &str) -> bool {
+        self.server.services.local_offer(service).is_some()
     }
 }
 
 /// Stands between clients and a hub.
 pub struct Relay {
     addr: String,
-    to: Arc<Mutex<Option<String>>>,
+    target: Arc<Mutex<Option<String>>>,
     is_one_shot: Arc<AtomicBool>,
-    is_silent: Arc<AtomicBool>,
+    is_frozen: Arc<AtomicBool>,
 }
 
 impl Relay {
     pub async fn to(hub: &Hub) -> Relay {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         // Otherwise clients would learn the hub's own address, and bypass the relay when they reconnect.
-        hub.server.cluster.serves_at(listener.local_addr().unwrap(), None);
+        hub.server.cluster.set_addrs(listener.local_addr().unwrap(), None);
         let addr = listener.local_addr().unwrap().to_string();
         let relay =
-            Relay { addr, to: Arc::default(), is_one_shot: Arc::default(), is_silent: Arc::default() };
-        relay.lead_to(Some(&hub.addr));
-        let (to, is_silent) = (relay.to.clone(), relay.is_silent.clone());
+            Relay { addr, target: Arc::default(), is_one_shot: Arc::default(), is_frozen: Arc::default() };
+        relay.set_target(Some(&hub.addr));
+        let (target, is_frozen) = (relay.target.clone(), relay.is_frozen.clone());
         let is_one_shot = relay.is_one_shot.clone();
         task::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let addr = if is_one_shot.swap(false, Ordering::Relaxed) {
-                    to.lock().unwrap().take()
+                    target.lock().unwrap().take()
                 } else {
-                    to.lock().unwrap().clone()
+                    target.lock().unwrap().clone()
                 };
                 let Some(addr) = addr else { continue };
                 let Ok(hub) = TcpStream::connect(addr).await else { continue };
-                task::spawn(pass(client.clone(), hub.clone(), is_silent.clone()));
-                task::spawn(pass(hub, client, is_silent.clone()));
+                task::spawn(forward(client.clone(), hub.clone(), is_frozen.clone()));
+                task::spawn(forward(hub, client, is_frozen.clone()));
             }
         });
         relay
@@ -268,29 +268,29 @@ impl Relay {
     }
 
     /// Where new connections lead; without an address they are closed at once.
-    pub fn lead_to(&self, addr: Option<&str>) {
-        *self.to.lock().unwrap() = addr.map(str::to_owned);
+    pub fn set_target(&self, addr: Option<&str>) {
+        *self.target.lock().unwrap() = addr.map(str::to_owned);
     }
 
-    /// Forwards the next connection, and closes later ones until [`Relay::lead_to`] is called.
+    /// Forwards the next connection, and closes later ones until [`Relay::set_target`] is called.
     pub fn forward_once(&self) {
         self.is_one_shot.store(true, Ordering::Relaxed);
     }
 
     /// Passes nothing on from now on, not even the end of a connection.
-    pub fn fall_silent(&self) {
-        self.is_silent.store(true, Ordering::Relaxed);
+    pub fn freeze(&self) {
+        self.is_frozen.store(true, Ordering::Relaxed);
     }
 }
 
-async fn pass(mut from: TcpStream, mut to: TcpStream, is_silent: Arc<AtomicBool>) {
-    let mut room = vec![0; 64 << 10];
+async fn forward(mut from: TcpStream, mut to: TcpStream, is_frozen: Arc<AtomicBool>) {
+    let mut buf = vec![0; 64 << 10];
     loop {
-        let count = from.read(&mut room).await.unwrap_or(0);
-        if is_silent.load(Ordering::Relaxed) {
+        let count = from.read(&mut buf).await.unwrap_or(0);
+        if is_frozen.load(Ordering::Relaxed) {
             pending::<()>().await;
         }
-        if count == 0 || to.write_all(&room[..count]).await.is_err() {
+        if count == 0 || to.write_all(&buf[..count]).await.is_err() {
             let _ = to.shutdown(Shutdown::Write);
             return;
         }
@@ -299,23 +299,23 @@ async fn pass(mut from: TcpStream, mut to: TcpStream, is_silent: Arc<AtomicBool>
 
 /// Stands in for a hub that says what no real one does: each time that a client has said something, it says the
 /// next of these. Returns its address, and all that it hears; `gone` is a client that has left.
-pub async fn script(says: &[&str]) -> (String, Arc<Mutex<String>>) {
-    let says: Vec<String> = says.iter().map(|text| (*text).to_owned()).collect();
+pub async fn mock_server(responses: &[&str]) -> (String, Arc<Mutex<String>>) {
+    let responses: Vec<String> = responses.iter().map(|text| (*text).to_owned()).collect();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (addr, heard) = (listener.local_addr().unwrap().to_string(), Arc::<Mutex<String>>::default());
-    let log = heard.clone();
+    let (addr, transcript) = (listener.local_addr().unwrap().to_string(), Arc::<Mutex<String>>::default());
+    let log = transcript.clone();
     task::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
-            let (mut says, log) = (says.clone().into_iter(), log.clone());
+            let (mut responses, log) = (responses.clone().into_iter(), log.clone());
             task::spawn(async move {
-                let mut room = vec![0; 64 << 10];
-                while let Ok(count @ 1..) = client.read(&mut room).await {
-                    log.lock().unwrap().push_str(&String::from_utf8_lossy(&room[..count]));
-                    let _ = client.write_all(says.next().unwrap_or_default().as_bytes()).await;
+                let mut buf = vec![0; 64 << 10];
+                while let Ok(count @ 1..) = client.read(&mut buf).await {
+                    log.lock().unwrap().push_str(&String::from_utf8_lossy(&buf[..count]));
+                    let _ = client.write_all(responses.next().unwrap_or_default().as_bytes()).await;
                 }
                 log.lock().unwrap().push_str("gone");
             });
         }
     });
-    (addr, heard)
+    (addr, transcript)
 }

@@ -5,7 +5,7 @@ use divan::{black_box, Bencher};
 use hubbub_builtin::factor::{factorize, is_prime};
 use hubbub_builtin::fibonacci::fibonacci;
 use hubbub_builtin::text::{is_palindrome, reversed};
-use hubbub_builtin::Cancelled;
+use hubbub_builtin::CancellationFlag;
 use std::cell::RefCell;
 
 fn main() {
@@ -13,9 +13,9 @@ fn main() {
 }
 
 /// A prime of exactly so many bits.
-fn prime(random: &mut fastrand::Rng, bits: u32) -> u64 {
+fn random_prime(rng: &mut fastrand::Rng, bits: u32) -> u64 {
     loop {
-        let n = random.u64(..) >> (64 - bits) | 1 << (bits - 1) | 1;
+        let n = rng.u64(..) >> (64 - bits) | 1 << (bits - 1) | 1;
         if is_prime(n) {
             return n;
         }
@@ -24,25 +24,25 @@ fn prime(random: &mut fastrand::Rng, bits: u32) -> u64 {
 
 /// Each time another number, the same ones in each run.
 #[divan::bench(args = [16, 20, 24, 28, 32], sample_count = 100, sample_size = 1)]
-fn factor_two_primes_of(bencher: Bencher<'_, '_>, bits: u32) {
-    let random = RefCell::new(fastrand::Rng::with_seed(7));
+fn factor_semiprime(bencher: Bencher<'_, '_>, bits: u32) {
+    let rng = RefCell::new(fastrand::Rng::with_seed(7));
     bencher
         .with_inputs(|| {
-            let mut random = random.borrow_mut();
-            prime(&mut random, bits) * prime(&mut random, bits)
+            let mut rng = rng.borrow_mut();
+            random_prime(&mut rng, bits) * random_prime(&mut rng, bits)
         })
         .bench_local_values(factorize);
 }
 
 #[divan::bench(sample_count = 1000, sample_size = 1)]
 fn factor_any_u64(bencher: Bencher<'_, '_>) {
-    let random = RefCell::new(fastrand::Rng::with_seed(7));
-    bencher.with_inputs(|| random.borrow_mut().u64(..)).bench_local_values(factorize);
+    let rng = RefCell::new(fastrand::Rng::with_seed(7));
+    bencher.with_inputs(|| rng.borrow_mut().u64(..)).bench_local_values(factorize);
 }
 
 #[divan::bench(args = [12, 100, 1_000, 2_000, 10_000, 121_212, 1_000_000])]
-fn fibonacci_printed(n: u64) -> usize {
-    fibonacci(black_box(n), &Cancelled::new()).map_or(0, |number| number.to_string().len())
+fn fibonacci_to_string(n: u64) -> usize {
+    fibonacci(black_box(n), &CancellationFlag::new()).map_or(0, |number| number.to_string().len())
 }
 
 #[divan::bench(args = [128, 512, 4096])]

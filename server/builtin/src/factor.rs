@@ -4,41 +4,41 @@
 //! Trial division finds the small ones, Pollard's rho the others. The hardest numbers, products of two primes
 //! of 32 bits, take a few milliseconds, so nothing here looks at the flag of cancelled work.
 
-use crate::task::{Effort, Task};
-use hubbub_shared::refusal::{Code, Refusal};
+use crate::task::{Cost, Task};
+use hubbub_shared::refusal::{Code, ProtocolError};
 
 /// Trial division goes up to here. A guess: more would take longer than rho, which follows.
-const TRIED: u64 = 256;
+const TRIAL_DIVISION_LIMIT: u64 = 256;
 /// Steps of rho between two checks for a divisor. A guess: a check costs as much as some 30 steps.
-const RHO_RUN: usize = 128;
+const STEPS_PER_GCD: usize = 128;
 /// Numbers below it take some ten microseconds at most (`cargo bench -p hubbub-builtin`).
-const INLINE: u64 = 1 << 40;
+const INLINE_LIMIT: u64 = 1 << 40;
 
-const EXPECTED: &str = "factor takes a whole number from 1 on, such as 75";
+const USAGE: &str = "factor takes a whole number from 1 on, such as 75";
 
 /// By the size of the number; an error is found at once.
-pub(crate) fn effort(task: &Task<'_>) -> Effort {
+pub(crate) fn cost(task: &Task<'_>) -> Cost {
     match parse(task) {
-        Ok(n) if n >= INLINE => Effort::Short,
-        Ok(_) | Err(_) => Effort::Inline,
+        Ok(n) if n >= INLINE_LIMIT => Cost::Short,
+        Ok(_) | Err(_) => Cost::Inline,
     }
 }
 
-pub(crate) fn answer(task: &Task<'_>) -> Result<String, Refusal> {
+pub(crate) fn handle(task: &Task<'_>) -> Result<String, ProtocolError> {
     let factors: Vec<String> = factorize(parse(task)?).iter().map(u64::to_string).collect();
     Ok(format!("[{}]", factors.join(",")))
 }
 
-fn parse(task: &Task<'_>) -> Result<u64, Refusal> {
+fn parse(task: &Task<'_>) -> Result<u64, ProtocolError> {
     let bits = task.limits.max_factor_bits.clamp(1, 64);
     let largest = u64::MAX >> (64 - bits);
-    match task.digits(EXPECTED)?.parse() {
-        Ok(0) => Err(Refusal::bad_argument(
+    match task.digits(USAGE)?.parse() {
+        Ok(0) => Err(ProtocolError::bad_argument(
             "0 has no prime factors, since every number divides it; factor takes 1 and more",
         )),
         Ok(n) if n <= largest => Ok(n),
         // Digits that do not parse are too many.
-        Ok(_) | Err(_) => Err(Refusal::new(
+        Ok(_) | Err(_) => Err(ProtocolError::new(
             Code::TooLarge,
             format!("this hub factors numbers of up to {bits} bits: {largest} is the largest"),
         )),
@@ -48,19 +48,19 @@ fn parse(task: &Task<'_>) -> Result<u64, Refusal> {
 /// The prime factors of a number, ascending, each as often as it divides; none for 1 and 0.
 pub fn factorize(n: u64) -> Vec<u64> {
     let (mut factors, mut rest) = (Vec::new(), n.max(1));
-    for d in std::iter::once(2).chain((3..TRIED).step_by(2)) {
+    for d in std::iter::once(2).chain((3..TRIAL_DIVISION_LIMIT).step_by(2)) {
         while rest.is_multiple_of(d) {
             rest /= d;
             factors.push(d);
         }
     }
-    let mut open = vec![rest];
-    while let Some(n) = open.pop() {
+    let mut pending = vec![rest];
+    while let Some(n) = pending.pop() {
         if is_prime(n) {
             factors.push(n);
         } else if n > 1 {
-            let divisor = divisor(n);
-            open.extend([divisor, n / divisor]);
+            let divisor = find_divisor(n);
+            pending.extend([divisor, n / divisor]);
         }
     }
     factors.sort_unstable();
@@ -91,14 +91,14 @@ pub fn is_prime(n: u64) -> bool {
     })
 }
 
-/// A divisor of an odd composite number that has none below [`TRIED`]: Pollard's rho in Brent's form.
-fn divisor(n: u64) -> u64 {
+/// A divisor of an odd composite number that has none below [`TRIAL_DIVISION_LIMIT`]: Pollard's rho in Brent's form.
+fn find_divisor(n: u64) -> u64 {
     // A constant fails if all divisors show up in the same step. That is rare, and worse for small numbers.
-    (1..n).find_map(|constant| rho(n, constant)).expect("the number is composite")
+    (1..n).find_map(|constant| pollard_rho(n, constant)).expect("the number is composite")
 }
 
 /// Iterates x² + constant until two values are equal modulo a divisor.
-fn rho(n: u64, constant: u64) -> Option<u64> {
+fn pollard_rho(n: u64, constant: u64) -> Option<u64> {
     // Montgomery's product, a·b / 2^64 modulo n, needs no division. The factor makes no difference to rho.
     let mut inverse = n; // of n modulo 2^64; each round doubles the bits that are right, from 3 on
     for _ in 0..5 {
@@ -125,24 +125,24 @@ fn rho(n: u64, constant: u64) -> Option<u64> {
     let (mut x, mut length) = (2, 1);
     loop {
         let fixed = x;
-        for from in (0..length).step_by(RHO_RUN) {
-            let (before, mut product) = (x, 1);
-            for _ in from..length.min(from + RHO_RUN) {
+        for start in (0..length).step_by(STEPS_PER_GCD) {
+            let (checkpoint, mut product) = (x, 1);
+            for _ in start..length.min(start + STEPS_PER_GCD) {
                 x = step(x);
                 product = mul(product, x.abs_diff(fixed));
             }
-            let mut found = gcd(product, n);
-            if found == n {
+            let mut divisor = gcd(product, n);
+            if divisor == n {
                 // Several divisors in one run: repeat it step by step.
-                x = before;
-                found = 1;
-                while found == 1 {
+                x = checkpoint;
+                divisor = 1;
+                while divisor == 1 {
                     x = step(x);
-                    found = gcd(x.abs_diff(fixed), n);
+                    divisor = gcd(x.abs_diff(fixed), n);
                 }
             }
-            if found > 1 {
-                return Some(found).filter(|found| *found < n);
+            if divisor > 1 {
+                return Some(divisor).filter(|divisor| *divisor < n);
             }
         }
         length *= 2;
@@ -163,14 +163,14 @@ mod tests {
     use hubbub_shared::limits::Limits;
     use proptest::prelude::*;
 
-    fn ask(payload: Payload<'_>, max_factor_bits: u32) -> Result<String, Refusal> {
-        answer(&Task::new(payload, &Limits { max_factor_bits, ..Limits::default() }))
+    fn call(payload: Payload<'_>, max_factor_bits: u32) -> Result<String, ProtocolError> {
+        handle(&Task::new(payload, &Limits { max_factor_bits, ..Limits::default() }))
     }
 
     #[test]
     fn agrees_with_trial_division() {
         // The first numbers, and those around the smallest that rho gets.
-        for n in (1..10_000_u64).chain(TRIED * TRIED..TRIED * TRIED + 10_000) {
+        for n in (1..10_000_u64).chain(TRIAL_DIVISION_LIMIT * TRIAL_DIVISION_LIMIT..TRIAL_DIVISION_LIMIT * TRIAL_DIVISION_LIMIT + 10_000) {
             let (mut rest, mut expected) = (n, Vec::new());
             let mut d = 2;
             while rest > 1 {
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_and_the_hardest_numbers() {
+    fn factors_worst_case_inputs() {
         assert_eq!(factorize(u64::MAX), [3, 5, 17, 257, 641, 65_537, 6_700_417]);
         assert_eq!(factorize(1 << 63), [2; 63]);
         assert_eq!(factorize(u64::MAX - 58), [u64::MAX - 58], "the largest prime");
@@ -200,11 +200,11 @@ mod tests {
     }
 
     #[test]
-    fn whole_numbers_are_taken_as_json_and_as_text() {
-        assert_eq!(ask(Payload::Json("75"), 64).as_deref(), Ok("[3,5,5]"));
-        assert_eq!(ask(Payload::Text(" 75757575\n"), 64).as_deref(), Ok("[3,5,5,73,101,137]"));
-        assert_eq!(ask(Payload::Text("0012"), 64).as_deref(), Ok("[2,2,3]"));
-        assert_eq!(ask(Payload::Json("1"), 64).as_deref(), Ok("[]"));
+    fn accepts_only_positive_integers() {
+        assert_eq!(call(Payload::Json("75"), 64).as_deref(), Ok("[3,5,5]"));
+        assert_eq!(call(Payload::Text(" 75757575\n"), 64).as_deref(), Ok("[3,5,5,73,101,137]"));
+        assert_eq!(call(Payload::Text("0012"), 64).as_deref(), Ok("[2,2,3]"));
+        assert_eq!(call(Payload::Json("1"), 64).as_deref(), Ok("[]"));
         for payload in [
             Payload::Json("\"7 5\""),
             Payload::Json("75.0"),
@@ -222,15 +222,15 @@ mod tests {
             Payload::Text("٧"),
             Payload::Text("000"),
         ] {
-            let refusal = ask(payload, 64).expect_err("it is no such number");
-            assert_eq!(refusal.code, Code::BadArgument, "{payload:?}");
-            assert!(refusal.message.contains("factor takes"), "{refusal}");
+            let error = call(payload, 64).expect_err("it is no such number");
+            assert_eq!(error.code, Code::BadArgument, "{payload:?}");
+            assert!(error.message.contains("factor takes"), "{error}");
         }
     }
 
     #[test]
-    fn what_is_larger_than_the_bound_is_too_large() {
-        let code = |text: &str, bits| ask(Payload::Json(text), bits).map_err(|refusal| refusal.code);
+    fn rejects_input_over_bit_limit() {
+        let code = |text: &str, bits| call(Payload::Json(text), bits).map_err(|error| error.code);
         assert_eq!(code("255", 8).as_deref(), Ok("[3,5,17]"));
         assert_eq!(code("256", 8), Err(Code::TooLarge));
         assert_eq!(code("1", 1).as_deref(), Ok("[]"));
@@ -238,13 +238,13 @@ mod tests {
         assert!(code(&u64::MAX.to_string(), 64).is_ok());
         assert_eq!(code("18446744073709551616", 64), Err(Code::TooLarge));
         assert_eq!(code(&"9".repeat(100_000), 64), Err(Code::TooLarge));
-        let refusal = ask(Payload::Json("256"), 8).expect_err("it has nine bits");
-        assert!(refusal.message.contains("255 is the largest"), "{refusal}");
+        let error = call(Payload::Json("256"), 8).expect_err("it has nine bits");
+        assert!(error.message.contains("255 is the largest"), "{error}");
     }
 
     proptest! {
         #[test]
-        fn factors_are_prime_and_multiply_to_the_number(n in 1..=u64::MAX, a: u32, b: u32) {
+        fn factors_are_prime_and_multiply_to_input(n in 1..=u64::MAX, a: u32, b: u32) {
             for n in [n, u64::from(a.max(1)) * u64::from(b.max(1))] {
                 let factors = factorize(n);
                 prop_assert_eq!(factors.iter().product::<u64>(), n);

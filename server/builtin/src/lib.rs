@@ -11,9 +11,9 @@ mod random;
 mod task;
 pub mod text;
 
-pub use task::{Cancelled, Effort, Task};
+pub use task::{CancellationFlag, Cost, Task};
 
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::refusal::ProtocolError;
 
 /// One service that the server answers itself.
 #[derive(Debug)]
@@ -23,9 +23,9 @@ pub struct Builtin {
     /// What the command `services` says about it.
     pub about: &'static str,
     /// What it takes to answer a request.
-    pub effort: fn(&Task<'_>) -> Effort,
+    pub cost: fn(&Task<'_>) -> Cost,
     /// The answer, as JSON.
-    pub answer: fn(&Task<'_>) -> Result<String, Refusal>,
+    pub handler: fn(&Task<'_>) -> Result<String, ProtocolError>,
     /// Whether clients may offer the service too. While one does, the server leaves it to them.
     pub replaceable: bool,
 }
@@ -35,57 +35,57 @@ pub const BUILTINS: &[Builtin] = &[
     Builtin {
         name: "echo",
         about: "answers with what it was asked",
-        effort: |_| Effort::Inline,
-        answer: text::echo,
+        cost: |_| Cost::Inline,
+        handler: text::echo,
         replaceable: false,
     },
     Builtin {
         name: "factor",
         about: "the prime factors of a whole number",
-        effort: factor::effort,
-        answer: factor::answer,
+        cost: factor::cost,
+        handler: factor::handle,
         replaceable: false,
     },
     Builtin {
         name: "fibonacci",
         about: "the Fibonacci number of an index, exact",
-        effort: fibonacci::effort,
-        answer: fibonacci::answer,
+        cost: fibonacci::cost,
+        handler: fibonacci::handle,
         replaceable: false,
     },
     Builtin {
         name: "normalize",
         about: "brings the name of a person or an organisation to its canonical form",
-        effort: |_| Effort::Short,
-        answer: normalize::answer,
+        cost: |_| Cost::Short,
+        handler: normalize::handle,
         replaceable: true,
     },
     Builtin {
         name: "palindrome",
         about: "whether a text reads the same backwards, white space aside",
-        effort: |task| task.inline_up_to(4 << 10),
-        answer: text::palindrome,
+        cost: |task| task.inline_up_to(4 << 10),
+        handler: text::palindrome,
         replaceable: false,
     },
     Builtin {
         name: "points",
         about: "16 random bytes, and the two points that they stand for",
-        effort: |_| Effort::Inline,
-        answer: random::points,
+        cost: |_| Cost::Inline,
+        handler: random::points,
         replaceable: false,
     },
     Builtin {
         name: "reverse",
         about: "reverses a text by grapheme cluster",
-        effort: |task| task.inline_up_to(512),
-        answer: text::reverse,
+        cost: |task| task.inline_up_to(512),
+        handler: text::reverse,
         replaceable: false,
     },
     Builtin {
         name: "uuid",
         about: "answers a title with a fresh uuid",
-        effort: |task| task.inline_up_to(4 << 10),
-        answer: random::uuid,
+        cost: |task| task.inline_up_to(4 << 10),
+        handler: random::uuid,
         replaceable: false,
     },
 ];

@@ -7,7 +7,7 @@
 
 use crate::task::{to_json, Task};
 use hubbub_shared::encoding::{json, Payload};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use unicode_normalization::UnicodeNormalization;
@@ -25,11 +25,11 @@ const MAX_ROUNDS: usize = 32;
 #[serde(rename_all = "lowercase")]
 enum Kind {
     Person,
-    Organisation,
+    #[serde(rename = "organisation")] Organization,
 }
 
 #[derive(Deserialize)]
-struct Asked<'a> {
+struct Request<'a> {
     #[serde(borrow)]
     name: &'a RawValue,
     #[serde(borrow)]
@@ -37,80 +37,80 @@ struct Asked<'a> {
 }
 
 #[derive(Serialize)]
-struct Answer<'a> {
+struct Response<'a> {
     name: &'a RawValue,
     normalized: &'a str,
     kind: Kind,
 }
 
-pub(crate) fn answer(task: &Task<'_>) -> Result<String, Refusal> {
-    let expected = || {
-        Refusal::bad_argument(
+pub(crate) fn handle(task: &Task<'_>) -> Result<String, ProtocolError> {
+    let usage_error = || {
+        ProtocolError::bad_argument(
             r#"normalize takes a name: a text, or {"name":T,"kind":"person" or "organisation"}"#,
         )
     };
     let Some(object) = task.object() else {
-        let (name, _) = normalized(&task.text().ok_or_else(expected)?, None)?;
+        let (name, _) = normalize(&task.text().ok_or_else(usage_error)?, None)?;
         return Ok(to_json(Payload::Text(&name)));
     };
-    let asked: Asked<'_> = serde_json::from_str(&object).map_err(|_| expected())?;
-    let name = json::string(asked.name.get()).ok_or_else(expected)?;
-    let kind = match asked.kind.map(RawValue::get) {
+    let request: Request<'_> = serde_json::from_str(&object).map_err(|_| usage_error())?;
+    let name = json::parse_string(request.name.get()).ok_or_else(usage_error)?;
+    let kind = match request.kind.map(RawValue::get) {
         None => None,
         Some(r#""person""#) => Some(Kind::Person),
-        Some(r#""organisation""#) => Some(Kind::Organisation),
+        Some(r#""organisation""#) => Some(Kind::Organization),
         Some(_) => {
             let message =
                 r#"the kind of a name is "person" or "organisation"; leave it out to have it found"#;
-            return Err(Refusal::bad_argument(message));
+            return Err(ProtocolError::bad_argument(message));
         }
     };
-    let (normalized, kind) = normalized(&name, kind)?;
-    serde_json::to_string(&Answer { name: asked.name, normalized: &normalized, kind }).map_err(|_| expected())
+    let (normalized, kind) = normalize(&name, kind)?;
+    serde_json::to_string(&Response { name: request.name, normalized: &normalized, kind }).map_err(|_| usage_error())
 }
 
 /// The canonical form of a name, and whose name it is where that was not given.
-fn normalized(name: &str, kind: Option<Kind>) -> Result<(String, Kind), Refusal> {
+fn normalize(name: &str, kind: Option<Kind>) -> Result<(String, Kind), ProtocolError> {
     let check_length = |name: &str| match name.chars().nth(MAX_NAME_CHARS) {
         None => Ok(()),
         Some(_) => {
-            Err(Refusal::new(Code::TooLarge, format!("a name has {MAX_NAME_CHARS} characters at the most")))
+            Err(ProtocolError::new(Code::TooLarge, format!("a name has {MAX_NAME_CHARS} characters at the most")))
         }
     };
     check_length(name)?;
-    let blank = || Refusal::bad_argument("normalize takes a name; this one has no visible characters");
-    let found = canonical(name, kind).ok_or_else(blank)?;
+    let blank = || ProtocolError::bad_argument("normalize takes a name; this one has no visible characters");
+    let result = canonicalize(name, kind).ok_or_else(blank)?;
     // Some characters stand for many, and clients may ask for what they were answered.
-    check_length(&found.0)?;
-    Ok(found)
+    check_length(&result.0)?;
+    Ok(result)
 }
 
 /// None for a name that has nothing to see.
-fn canonical(name: &str, kind: Option<Kind>) -> Option<(String, Kind)> {
-    let round = |name: &str| {
-        let name = cleaned(name);
-        let found = if is_organisation(&name) { Kind::Organisation } else { Kind::Person };
-        let kind = kind.unwrap_or(found);
+fn canonicalize(name: &str, kind: Option<Kind>) -> Option<(String, Kind)> {
+    let apply_rules = |name: &str| {
+        let name = clean(name);
+        let detected = if is_organization(&name) { Kind::Organization } else { Kind::Person };
+        let kind = kind.unwrap_or(detected);
         let name = match kind {
-            Kind::Person => person(&name),
-            Kind::Organisation => organisation(&name),
+            Kind::Person => normalize_person(&name),
+            Kind::Organization => normalize_organization(&name),
         };
         Some((name, kind)).filter(|(name, _)| !name.is_empty())
     };
-    let mut now = round(name)?;
+    let mut current = apply_rules(name)?;
     for _ in 1..MAX_ROUNDS {
-        match round(&now.0) {
-            Some(next) if next != now => now = next,
+        match apply_rules(&current.0) {
+            Some(next) if next != current => current = next,
             _ => break,
         }
     }
-    Some(now)
+    Some(current)
 }
 
 /// One way to write each character (NFKC), one kind of space, apostrophe, quotation mark and hyphen, and
 /// nothing invisible.
-fn cleaned(name: &str) -> String {
-    let unified = |ch: char| match ch {
+fn clean(name: &str) -> String {
+    let unify = |ch: char| match ch {
         '\u{2018}' | '\u{2019}' | '\u{2bc}' | '\u{b4}' | '`' => Some('\''),
         '\u{201c}'..='\u{201f}' | '«' | '»' => Some('"'),
         '\u{2010}'..='\u{2015}' | '\u{2212}' => Some('-'),
@@ -124,37 +124,37 @@ fn cleaned(name: &str) -> String {
         _ => Some(ch),
     };
     // Before as well as after: ´ would become a space and an accent, and ŉ becomes an apostrophe and an n.
-    let name: String = name.chars().filter_map(unified).nfkc().filter_map(unified).collect();
-    trimmed(&name.split_whitespace().collect::<Vec<_>>().join(" ")).to_owned()
+    let name: String = name.chars().filter_map(unify).nfkc().filter_map(unify).collect();
+    trim_punctuation(&name.split_whitespace().collect::<Vec<_>>().join(" ")).to_owned()
 }
 
 /// A name without the punctuation around it, and without quotation marks around all of it.
-fn trimmed(name: &str) -> &str {
+fn trim_punctuation(name: &str) -> &str {
     let name = name.trim_matches([' ', ',', ';', '-']);
     match name.strip_prefix('"').and_then(|name| name.strip_suffix('"')) {
-        Some(inner) if !inner.contains('"') => trimmed(inner),
+        Some(inner) if !inner.contains('"') => trim_punctuation(inner),
         _ => name,
     }
 }
 
 /// By which words are found in the tables: small letters without spaces and punctuation, so that `Ph.D.`,
 /// `Ph. D.` and `PhD` are the same.
-fn key(words: &[&str]) -> String {
-    let kept = |ch: &char| ch.is_alphanumeric() || matches!(ch, '&' | '/');
-    words.concat().to_lowercase().chars().filter(kept).collect()
+fn lookup_key(words: &[&str]) -> String {
+    let is_significant = |ch: &char| ch.is_alphanumeric() || matches!(ch, '&' | '/');
+    words.concat().to_lowercase().chars().filter(is_significant).collect()
 }
 
 /// Whether a text has capitals as well as small letters, so that they mean something.
-fn is_mixed(text: &str) -> bool {
+fn is_mixed_case(text: &str) -> bool {
     text.contains(char::is_lowercase) && text.contains(char::is_uppercase)
 }
 
 /// A word with a capital at the start, and behind a hyphen or a letter with an apostrophe: `Jean-Luc`,
 /// `O'Neill`.
-fn capitalized(word: &str) -> String {
+fn capitalize(word: &str) -> String {
     let word = word.to_lowercase();
     if let Some(rest) = word.strip_prefix("mc").filter(|rest| rest.chars().nth(1).is_some()) {
-        return format!("Mc{}", capitalized(rest));
+        return format!("Mc{}", capitalize(rest));
     }
     let (mut out, mut letters) = (String::with_capacity(word.len()), 0);
     for ch in word.chars() {
@@ -181,7 +181,7 @@ fn is_acronym(word: &str) -> bool {
 }
 
 fn is_title(words: &[&str]) -> bool {
-    let (key, text) = (key(words), words.concat());
+    let (key, text) = (lookup_key(words), words.concat());
     // M. R. James is no Mr. James, and H. C. Andersen no Dr. h.c.
     let is_initials = words.len() > 1 && text.chars().filter(|ch| ch.is_alphabetic()).count() == words.len();
     TITLES.contains(&key.as_str()) && !is_initials
@@ -191,12 +191,12 @@ fn is_title(words: &[&str]) -> bool {
 
 /// Whether a name is an organisation's: by its legal form, an ampersand, a word that people are not called,
 /// or because it is an acronym.
-fn is_organisation(name: &str) -> bool {
+fn is_organization(name: &str) -> bool {
     let words: Vec<&str> = name.split(' ').collect();
     // Smith, A.G. has initials, and Nguyen Co is a person.
-    let is_sure = |at: usize| {
-        let (key, form) = (key(&words[at..]), words[at..].concat());
-        let may_be_name = FORMS_AND_NAMES.contains(&key.as_str())
+    let is_unambiguous = |at: usize| {
+        let (key, form) = (lookup_key(&words[at..]), words[at..].concat());
+        let may_be_name = AMBIGUOUS_FORMS.contains(&key.as_str())
             && !form.contains('.')
             && form.contains(char::is_lowercase);
         key.chars().count() > 2 || !may_be_name && !words[at - 1].ends_with(',')
@@ -207,38 +207,38 @@ fn is_organisation(name: &str) -> bool {
     };
     // University of California, Berkeley; but Bank, Anna
     let before_comma = name.split(',').next().unwrap_or_default().to_lowercase();
-    legal_form(&words).is_some_and(|(at, _)| is_sure(at))
+    legal_form(&words).is_some_and(|(at, _)| is_unambiguous(at))
         || (0..words.len()).any(|at| words[at].contains('&') && !is_couple(at))
-        || before_comma.contains(' ') && before_comma.split(' ').any(|word| WORDS.contains(&word))
+        || before_comma.contains(' ') && before_comma.split(' ').any(|word| ORGANIZATION_WORDS.contains(&word))
         || words.len() == 1 && is_acronym(name)
 }
 
 /// Where the legal form at the end of a name begins, and its one spelling.
 fn legal_form(words: &[&str]) -> Option<(usize, &'static str)> {
-    let from = words.len().saturating_sub(MAX_FORM_WORDS).max(1);
-    (from..words.len()).find_map(|at| {
-        let key = key(&words[at..]);
+    let start = words.len().saturating_sub(MAX_FORM_WORDS).max(1);
+    (start..words.len()).find_map(|at| {
+        let key = lookup_key(&words[at..]);
         LEGAL_FORMS.iter().find(|(_, keys)| keys.contains(&key.as_str())).map(|(form, _)| (at, *form))
     })
 }
 
-fn organisation(name: &str) -> String {
+fn normalize_organization(name: &str) -> String {
     let words: Vec<&str> = name.split(' ').collect();
     let (end, form) = legal_form(&words).unwrap_or((words.len(), ""));
     let name = words[..end].join(" ");
-    let mut name = trimmed(&name).to_owned();
-    if !is_mixed(&name) {
-        let cased = |(n, word): (usize, &str)| match word.to_lowercase() {
-            lower if n > 0 && SMALL_WORDS.contains(&lower.as_str()) => lower,
+    let mut name = trim_punctuation(&name).to_owned();
+    if !is_mixed_case(&name) {
+        let fix_case = |(n, word): (usize, &str)| match word.to_lowercase() {
+            lower if n > 0 && LOWERCASE_WORDS.contains(&lower.as_str()) => lower,
             _ if is_acronym(word) => word.to_uppercase(),
-            _ => capitalized(word),
+            _ => capitalize(word),
         };
-        name = name.split(' ').enumerate().map(cased).collect::<Vec<_>>().join(" ");
+        name = name.split(' ').enumerate().map(fix_case).collect::<Vec<_>>().join(" ");
     }
     format!("{name} {form}").trim().to_owned()
 }
 
-fn person(name: &str) -> String {
+fn normalize_person(name: &str) -> String {
     // Prof.Dr.Braun and J.R.R.Tolkien are several words, J.-P. is one.
     let mut spaced = String::with_capacity(name.len());
     for ch in name.chars() {
@@ -253,28 +253,28 @@ fn person(name: &str) -> String {
     let mut parts = parts.iter().enumerate().map(|(n, part)| {
         // Smith, M.A. has initials; John Smith, M.A. has a degree.
         let may_be_initials = n == 1 && parts[0].len() == 1;
-        stripped(part, n == 0, may_be_initials, &mut generation)
+        strip_affixes(part, n == 0, may_be_initials, &mut generation)
     });
     // Last, First
     let last = parts.next().unwrap_or_default();
     let words: Vec<&str> = parts.flatten().chain(last).copied().collect();
-    let is_name_mixed = is_mixed(&words.concat());
-    let cased = |(n, word): (usize, &&str)| {
+    let is_name_mixed_case = is_mixed_case(&words.concat());
+    let fix_case = |(n, word): (usize, &&str)| {
         let (word, lower) = (*word, word.to_lowercase());
         let is_letter = word.chars().nth(1).is_none() && lower != word.to_uppercase();
-        let is_lower = is_name_mixed && word == lower;
+        let is_lower = is_name_mixed_case && word == lower;
         // Costa e Silva
-        if is_mixed(word) || is_lower && is_letter || is_name_mixed && word.starts_with('(') {
+        if is_mixed_case(word) || is_lower && is_letter || is_name_mixed_case && word.starts_with('(') {
             word.to_owned()
         } else if (n > 0 || is_lower) && PARTICLES.contains(&lower.as_str()) {
             lower
         } else if is_letter && n + 1 < words.len() {
-            format!("{}.", capitalized(word))
+            format!("{}.", capitalize(word))
         } else {
-            capitalized(word)
+            capitalize(word)
         }
     };
-    let name = words.iter().enumerate().map(cased).collect::<Vec<_>>().join(" ");
+    let name = words.iter().enumerate().map(fix_case).collect::<Vec<_>>().join(" ");
     // A full stop ends a sentence, not a name, unless it is behind an initial.
     let bare = name.trim_end_matches('.');
     let ends_with_letter = bare.rsplit([' ', '-']).next().is_some_and(|last| last.chars().nth(1).is_none());
@@ -284,29 +284,29 @@ fn person(name: &str) -> String {
 
 /// The words of a name between two commas, without titles and degrees. A generation is taken out. The first
 /// part has the family name, of which a word stays whatever it is.
-fn stripped<'a, 'b>(
+fn strip_affixes<'a, 'b>(
     mut part: &'a [&'b str],
     is_first: bool,
     may_be_initials: bool,
     generation: &mut Option<&'static str>,
 ) -> &'a [&'b str] {
-    let least = usize::from(is_first);
+    let min_words = usize::from(is_first);
     while let Some(count) =
-        (1..=MAX_TITLE_WORDS).rev().find(|count| part.len() >= least + count && is_title(&part[..*count]))
+        (1..=MAX_TITLE_WORDS).rev().find(|count| part.len() >= min_words + count && is_title(&part[..*count]))
     {
         part = &part[count..];
     }
-    let mut is_aside = |words: &[&str]| {
-        let key = key(words);
-        let found = GENERATIONS.iter().find(|(_, keys)| keys.contains(&key.as_str()));
-        *generation = found.map(|(written, _)| *written).or(*generation);
-        let is_sure = !is_first || words.concat().contains('.');
-        found.is_some()
+    let mut is_suffix = |words: &[&str]| {
+        let key = lookup_key(words);
+        let suffix = GENERATIONS.iter().find(|(_, keys)| keys.contains(&key.as_str()));
+        *generation = suffix.map(|(spelling, _)| *spelling).or(*generation);
+        let is_unambiguous = !is_first || words.concat().contains('.');
+        suffix.is_some()
             || DEGREES.contains(&key.as_str())
-            || is_sure && SHORT_DEGREES.contains(&key.as_str()) && !(may_be_initials && words.len() > 1)
+            || is_unambiguous && AMBIGUOUS_DEGREES.contains(&key.as_str()) && !(may_be_initials && words.len() > 1)
     };
     while let Some(at) =
-        (part.len().saturating_sub(MAX_TITLE_WORDS).max(least)..part.len()).find(|at| is_aside(&part[*at..]))
+        (part.len().saturating_sub(MAX_TITLE_WORDS).max(min_words)..part.len()).find(|at| is_suffix(&part[*at..]))
     {
         part = &part[..at];
     }
@@ -339,7 +339,7 @@ const DEGREES: &[&str] = &[
 ];
 
 /// Degrees only with full stops or after a comma, because they are also names: `Yo-Yo Ma`.
-const SHORT_DEGREES: &[&str] = &["md", "jd", "ba", "ma", "bs", "ms", "rn", "qc", "kc", "mp"];
+const AMBIGUOUS_DEGREES: &[&str] = &["md", "jd", "ba", "ma", "bs", "ms", "rn", "qc", "kc", "mp"];
 
 /// Part of the name of a person, and its last word.
 const GENERATIONS: &[(&str, &[&str])] = &[
@@ -359,7 +359,7 @@ const PARTICLES: &[&str] = &[
 
 /// Words in names of organisations that hardly anybody is called.
 #[rustfmt::skip] // a list, not a column
-const WORDS: &[&str] = &[
+const ORGANIZATION_WORDS: &[&str] = &[
     "university", "universität", "université", "universidad", "università", "college", "institute",
     "institut", "academy", "foundation", "stiftung", "fondation", "ministry", "ministerium", "bank",
     "banque", "banco", "sparkasse", "insurance", "versicherung", "holding", "group", "gruppe", "groupe",
@@ -369,7 +369,7 @@ const WORDS: &[&str] = &[
 
 /// Small letters inside the name of an organisation.
 #[rustfmt::skip] // a list, not a column
-const SMALL_WORDS: &[&str] = &[
+const LOWERCASE_WORDS: &[&str] = &[
     "of", "the", "and", "for", "in", "on", "at", "to", "de", "del", "la", "du", "des", "di", "do", "da",
     "und", "für", "der", "die", "das", "zu", "von", "van", "y", "et",
 ];
@@ -385,7 +385,7 @@ const ACRONYMS: &[&str] = &[
 const MAX_FORM_WORDS: usize = 5;
 
 /// Legal forms that are also names or words: they tell an organisation only in capitals or with a full stop.
-const FORMS_AND_NAMES: &[&str] = &["ab", "co", "sa", "se"];
+const AMBIGUOUS_FORMS: &[&str] = &["ab", "co", "sa", "se"];
 
 /// The legal forms, as they are written and as they are found.
 const LEGAL_FORMS: &[(&str, &[&str])] = &[

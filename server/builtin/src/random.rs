@@ -2,13 +2,13 @@
 
 use crate::task::{to_json, Task};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::points::RANDOM;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::points::RANDOM_LEN;
+use hubbub_shared::refusal::{Code, ProtocolError};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 #[derive(Serialize)]
-struct Points {
+struct PointsResponse {
     bytes: String,
     a: [f64; 2],
     b: [f64; 2],
@@ -16,44 +16,44 @@ struct Points {
 
 /// 16 random bytes and the two points that they stand for. The endpoint of the points system sends the bytes
 /// alone.
-pub(crate) fn points(task: &Task<'_>) -> Result<String, Refusal> {
+pub(crate) fn points(task: &Task<'_>) -> Result<String, ProtocolError> {
     if !matches!(task.payload, Payload::Text("" | "{}" | "null") | Payload::Json("null" | "{}" | "\"\"")) {
-        return Err(Refusal::bad_argument("points takes nothing: leave the data out, or say null"));
+        return Err(ProtocolError::bad_argument("points takes nothing: leave the data out, or say null"));
     }
-    let mut bytes = [0; RANDOM];
+    let mut bytes = [0; RANDOM_LEN];
     getrandom::fill(&mut bytes)
-        .map_err(|_| Refusal::new(Code::Internal, "the system has no random bytes"))?;
-    let [a, b] = hubbub_shared::points::points(&bytes);
-    let answer = Points { bytes: bytes.iter().map(|byte| format!("{byte:02x}")).collect(), a, b };
-    serde_json::to_string(&answer).map_err(|e| Refusal::new(Code::Internal, e.to_string()))
+        .map_err(|_| ProtocolError::new(Code::Internal, "the system has no random bytes"))?;
+    let [a, b] = hubbub_shared::points::decode_points(&bytes);
+    let response = PointsResponse { bytes: bytes.iter().map(|byte| format!("{byte:02x}")).collect(), a, b };
+    serde_json::to_string(&response).map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))
 }
 
 #[derive(Deserialize)]
-struct Titled<'a> {
+struct UuidRequest<'a> {
     #[serde(borrow)]
     title: Option<&'a RawValue>,
 }
 
 #[derive(Serialize)]
-struct Identified<'a> {
+struct UuidResponse<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     title: Option<&'a RawValue>,
     uuid: String,
 }
 
 /// Answers `{"title":T}` with `{"title":T,"uuid":32 hex digits}`. A text is taken as the title.
-pub(crate) fn uuid(task: &Task<'_>) -> Result<String, Refusal> {
-    let expected = || Refusal::bad_argument(r#"uuid takes {"title":T}, a text as the title, or nothing"#);
+pub(crate) fn uuid(task: &Task<'_>) -> Result<String, ProtocolError> {
+    let usage_error = || ProtocolError::bad_argument(r#"uuid takes {"title":T}, a text as the title, or nothing"#);
     let object = match (task.object(), task.text()) {
         (Some(object), _) => object,
         (None, Some(text)) if text.is_empty() => "{}".into(),
         (None, Some(text)) => format!(r#"{{"title":{}}}"#, to_json(Payload::Text(&text))).into(),
         (None, None) if task.payload.as_bytes() == b"null" => "{}".into(),
-        (None, None) => return Err(expected()),
+        (None, None) => return Err(usage_error()),
     };
-    let Titled { title } = serde_json::from_str(&object).map_err(|_| expected())?;
+    let UuidRequest { title } = serde_json::from_str(&object).map_err(|_| usage_error())?;
     let uuid = uuid::Uuid::now_v7().simple().to_string();
-    serde_json::to_string(&Identified { title, uuid }).map_err(|_| expected())
+    serde_json::to_string(&UuidResponse { title, uuid }).map_err(|_| usage_error())
 }
 
 #[cfg(test)]
@@ -62,17 +62,17 @@ mod tests {
     use hubbub_shared::limits::Limits;
 
     #[test]
-    fn an_answer_has_bytes_and_their_points() {
+    fn points_match_random_bytes() {
         let points = |payload| points(&Task::new(payload, &Limits::default()));
         let hex = |payload| {
-            let answer = points(payload).expect("an answer");
-            let hex = answer.split('"').nth(3).expect("the bytes").to_owned();
+            let response = points(payload).expect("an answer");
+            let hex = response.split('"').nth(3).expect("the bytes").to_owned();
             let mut bytes = [0; 16];
             for (n, byte) in bytes.iter_mut().enumerate() {
                 *byte = u8::from_str_radix(&hex[2 * n..2 * n + 2], 16).expect("hex digits");
             }
-            let [[x0, y0], [x1, y1]] = hubbub_shared::points::points(&bytes);
-            assert_eq!(answer, format!(r#"{{"bytes":"{hex}","a":[{x0:?},{y0:?}],"b":[{x1:?},{y1:?}]}}"#));
+            let [[x0, y0], [x1, y1]] = hubbub_shared::points::decode_points(&bytes);
+            assert_eq!(response, format!(r#"{{"bytes":"{hex}","a":[{x0:?},{y0:?}],"b":[{x1:?},{y1:?}]}}"#));
             hex
         };
         assert_ne!(hex(Payload::Json("null")), hex(Payload::Text("")));
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_title_comes_back_with_a_uuid() {
+    fn uuid_response_echoes_title() {
         let uuid = |payload| uuid(&Task::new(payload, &Limits::default()));
         let title = |payload| {
             let value: serde_json::Value =

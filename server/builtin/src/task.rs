@@ -4,7 +4,7 @@
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::encoding::{json, Payload};
 use hubbub_shared::limits::Limits;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -16,12 +16,12 @@ pub struct Task<'a> {
     /// Some services refuse what is beyond a limit.
     pub limits: &'a Limits,
     /// Long work looks at it from time to time.
-    pub cancelled: &'a Cancelled,
+    pub cancellation: &'a CancellationFlag,
 }
 
 /// What it takes to answer a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Effort {
+pub enum Cost {
     /// Some 20 µs at most: less than a hand-over to another thread and back.
     Inline,
     /// A few milliseconds at most.
@@ -32,12 +32,12 @@ pub enum Effort {
 
 /// Set when nobody waits for an answer any more.
 #[derive(Debug, Default)]
-pub struct Cancelled(AtomicBool);
+pub struct CancellationFlag(AtomicBool);
 
-impl Cancelled {
+impl CancellationFlag {
     /// Not cancelled.
     pub const fn new() -> Self {
-        Cancelled(AtomicBool::new(false))
+        CancellationFlag(AtomicBool::new(false))
     }
 
     /// Cancels.
@@ -51,9 +51,9 @@ impl Cancelled {
     }
 
     /// Ends work that is cancelled, with an error that nobody will see.
-    pub fn check(&self) -> Result<(), Refusal> {
+    pub fn check(&self) -> Result<(), ProtocolError> {
         if self.is_set() {
-            return Err(Refusal::new(Code::Timeout, "nobody waits for the answer any more"));
+            return Err(ProtocolError::new(Code::Timeout, "nobody waits for the answer any more"));
         }
         Ok(())
     }
@@ -62,15 +62,15 @@ impl Cancelled {
 impl<'a> Task<'a> {
     /// A task that is never cancelled.
     pub fn new(payload: Payload<'a>, limits: &'a Limits) -> Self {
-        static NEVER: Cancelled = Cancelled::new();
-        Task { payload, limits, cancelled: &NEVER }
+        static NEVER: CancellationFlag = CancellationFlag::new();
+        Task { payload, limits, cancellation: &NEVER }
     }
 
-    pub(crate) fn inline_up_to(&self, bytes: usize) -> Effort {
+    pub(crate) fn inline_up_to(&self, bytes: usize) -> Cost {
         if self.payload.len() <= bytes {
-            Effort::Inline
+            Cost::Inline
         } else {
-            Effort::Short
+            Cost::Short
         }
     }
 
@@ -78,7 +78,7 @@ impl<'a> Task<'a> {
     pub(crate) fn text(&self) -> Option<Cow<'a, str>> {
         match self.payload {
             Payload::Text(text) => Some(text.into()),
-            Payload::Json(raw) => json::string(raw),
+            Payload::Json(raw) => json::parse_string(raw),
             Payload::Bytes(_) => None,
         }
     }
@@ -99,7 +99,7 @@ impl<'a> Task<'a> {
 
     /// The digits of a whole number, given as JSON or as a text, without leading zeros. `expected` is the
     /// error message for anything else.
-    pub(crate) fn digits(&self, expected: &'static str) -> Result<&'a str, Refusal> {
+    pub(crate) fn digits(&self, usage: &'static str) -> Result<&'a str, ProtocolError> {
         let digits = match self.payload {
             Payload::Text(text) => text.trim(),
             Payload::Bytes(_) => "",
@@ -110,7 +110,7 @@ impl<'a> Task<'a> {
             },
         };
         if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-            return Err(Refusal::bad_argument(expected));
+            return Err(ProtocolError::bad_argument(usage));
         }
         let significant = digits.trim_start_matches('0');
         Ok(if significant.is_empty() { "0" } else { significant })

@@ -2,28 +2,28 @@
 
 use crate::task::{to_json, Task};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::refusal::ProtocolError;
 use unicode_segmentation::UnicodeSegmentation;
 
 /// Answers with the payload.
-pub(crate) fn echo(task: &Task<'_>) -> Result<String, Refusal> {
+pub(crate) fn echo(task: &Task<'_>) -> Result<String, ProtocolError> {
     Ok(to_json(task.payload))
 }
 
-pub(crate) fn palindrome(task: &Task<'_>) -> Result<String, Refusal> {
-    let text = task.text().ok_or_else(|| Refusal::bad_argument("palindrome takes a string as its data"))?;
+pub(crate) fn palindrome(task: &Task<'_>) -> Result<String, ProtocolError> {
+    let text = task.text().ok_or_else(|| ProtocolError::bad_argument("palindrome takes a string as its data"))?;
     Ok(is_palindrome(&text).to_string())
 }
 
-pub(crate) fn reverse(task: &Task<'_>) -> Result<String, Refusal> {
-    let text = task.text().ok_or_else(|| Refusal::bad_argument("reverse takes a string as its data"))?;
+pub(crate) fn reverse(task: &Task<'_>) -> Result<String, ProtocolError> {
+    let text = task.text().ok_or_else(|| ProtocolError::bad_argument("reverse takes a string as its data"))?;
     Ok(to_json(Payload::Text(&reversed(&text))))
 }
 
 /// Whether a text reads the same backwards. White space does not count; case and punctuation do.
 pub fn is_palindrome(text: &str) -> bool {
-    let counted = || text.chars().filter(|c| !c.is_whitespace());
-    counted().eq(counted().rev())
+    let significant_chars = || text.chars().filter(|c| !c.is_whitespace());
+    significant_chars().eq(significant_chars().rev())
 }
 
 /// A text, reversed by grapheme cluster: accents and flags stay whole.
@@ -37,15 +37,15 @@ mod tests {
     use hubbub_shared::limits::Limits;
     use proptest::prelude::*;
 
-    fn ask(
-        service: fn(&Task<'_>) -> Result<String, Refusal>,
+    fn call(
+        service: fn(&Task<'_>) -> Result<String, ProtocolError>,
         payload: Payload<'_>,
-    ) -> Result<String, Refusal> {
+    ) -> Result<String, ProtocolError> {
         service(&Task::new(payload, &Limits::default()))
     }
 
     #[test]
-    fn white_space_does_not_count_and_all_else_does() {
+    fn palindrome_ignores_only_whitespace() {
         for text in
             ["", " ", "a", "was it a cat i saw", "a\u{a0}b\u{2003}\tb\u{3000}a", "日本日", "é\u{2028}é"]
         {
@@ -58,28 +58,28 @@ mod tests {
     }
 
     #[test]
-    fn palindrome_takes_texts_and_json_strings() {
-        assert_eq!(ask(palindrome, Payload::Json(r#""was it a cat i saw""#)).as_deref(), Ok("true"));
-        assert_eq!(ask(palindrome, Payload::Json(r#""\u0061b\n\u0061""#)).as_deref(), Ok("true"));
-        assert_eq!(ask(palindrome, Payload::Text("\"ab\"")).as_deref(), Ok("false"));
+    fn palindrome_accepts_text_and_json_strings() {
+        assert_eq!(call(palindrome, Payload::Json(r#""was it a cat i saw""#)).as_deref(), Ok("true"));
+        assert_eq!(call(palindrome, Payload::Json(r#""\u0061b\n\u0061""#)).as_deref(), Ok("true"));
+        assert_eq!(call(palindrome, Payload::Text("\"ab\"")).as_deref(), Ok("false"));
         for raw in ["null", "7", "[\"a\"]", "{\"a\":\"a\"}", "true"] {
-            let refusal = ask(palindrome, Payload::Json(raw)).expect_err("it is no string");
-            assert!(refusal.message.contains("string"), "{raw}");
+            let error = call(palindrome, Payload::Json(raw)).expect_err("it is no string");
+            assert!(error.message.contains("string"), "{raw}");
         }
     }
 
     #[test]
-    fn grapheme_clusters_stay_whole() {
+    fn reverse_preserves_grapheme_clusters() {
         assert_eq!(reversed("abc"), "cba");
         assert_eq!(reversed("e\u{301}a"), "ae\u{301}");
         assert_eq!(reversed("🇩🇪x👨‍👩‍👧"), "👨‍👩‍👧x🇩🇪");
-        assert_eq!(ask(reverse, Payload::Json("\"a\\\"b\"")).as_deref(), Ok("\"b\\\"a\""));
-        assert!(ask(reverse, Payload::Json("7")).is_err());
+        assert_eq!(call(reverse, Payload::Json("\"a\\\"b\"")).as_deref(), Ok("\"b\\\"a\""));
+        assert!(call(reverse, Payload::Json("7")).is_err());
     }
 
     proptest! {
         #[test]
-        fn a_text_and_its_mirror_image_are_a_palindrome(text: String, gap in "[ \t\u{a0}\u{2009}]*") {
+        fn mirrored_text_is_palindrome(text: String, gap in "[ \t\u{a0}\u{2009}]*") {
             let mirrored: String = text.chars().rev().collect();
             let both = format!("{text}{gap}{mirrored}");
             prop_assert!(is_palindrome(&both));

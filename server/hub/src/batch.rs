@@ -1,11 +1,11 @@
 //! Collects the work that a batch of commands leaves behind: outboxes that have something to write, and slow
 //! consumers. Each receiver is listed once, however many messages the batch queued to it.
 
-use crate::block::{Block, Encoded};
+use crate::block::{Block, EncodedBlock};
 use crate::client::Client;
-use crate::outbox::Push;
+use crate::outbox::PushResult;
 use crate::remote::Remote;
-use crate::time::{Now, Stamp};
+use crate::time::{Now, Timestamp};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -13,40 +13,40 @@ use std::time::Instant;
 /// millisecond: a thousand receivers, or some hundred kilobytes of replies.
 pub const MAX_WORK: usize = 256 << 10;
 /// Roughly how long one unit of work takes.
-pub const NANOSECONDS_A_UNIT: usize = 4;
+pub const NANOS_PER_WORK_UNIT: usize = 4;
 /// How many commands run before the batch looks at the clock, in case one took longer than what it counts. The clock
 /// costs some 20 ns.
-const COMMANDS_A_LOOK: u8 = 4;
+const COMMANDS_PER_CLOCK_CHECK: u8 = 4;
 /// The cost of queueing to one receiver, or of one small reply, not counting its bytes.
-const STEP: usize = 256;
+const ENQUEUE_COST: usize = 256;
 
 /// The largest buffer that is kept for reuse. A guess.
-const SPARE_CAPACITY: usize = 1 << 20;
+const MAX_SPARE_CAPACITY: usize = 1 << 20;
 
 /// Everything that has something to write.
 #[derive(Default)]
-pub struct Dirty {
+pub struct DirtyOutboxes {
     /// Clients.
     pub clients: Vec<Arc<Client>>,
     /// Other servers.
-    pub servers: Vec<Arc<dyn Remote>>,
+    pub peers: Vec<Arc<dyn Remote>>,
 }
 
-impl Dirty {
+impl DirtyOutboxes {
     /// Whether there is nothing to write.
     pub fn is_empty(&self) -> bool {
-        self.clients.is_empty() && self.servers.is_empty()
+        self.clients.is_empty() && self.peers.is_empty()
     }
 }
 
 /// The state of one batch.
-pub struct Batch {
+pub struct TurnContext {
     /// The time of the batch. The clocks are read once for it.
     pub now: Now,
     /// The same time as text.
-    pub stamp: Stamp,
+    pub timestamp: Timestamp,
     /// Whether a receiver's queue is more than half full.
-    pub pressed: bool,
+    pub congested: bool,
     /// Counts the consumer groups that publishes have matched. A publisher that raises it must enqueue their jobs.
     pub matched_groups: usize,
     /// The work done so far. One unit is about the time that it takes to write one byte of a reply.
@@ -56,8 +56,8 @@ pub struct Batch {
     /// When it began, and how many commands ran since it last looked at the clock. Simulations have no such clock.
     clock: Option<(Instant, u8)>,
     /// Bytes queued, added up over the receivers.
-    pub bytes: usize,
-    dirty: Dirty,
+    pub bytes_queued: usize,
+    dirty: DirtyOutboxes,
     spare: Vec<u8>,
     /// Messages that clients published, not yet added to `stats`.
     pub messages_in: u64,
@@ -65,19 +65,19 @@ pub struct Batch {
     pub messages_out: u64,
 }
 
-impl Batch {
+impl TurnContext {
     /// An empty batch.
     pub fn new(now: Now) -> Self {
-        Batch {
+        TurnContext {
             now,
-            stamp: now.stamp(),
-            pressed: false,
+            timestamp: now.timestamp(),
+            congested: false,
             matched_groups: 0,
             work: 0,
             max_work: MAX_WORK,
             clock: None,
-            bytes: 0,
-            dirty: Dirty::default(),
+            bytes_queued: 0,
+            dirty: DirtyOutboxes::default(),
             spare: Vec::new(),
             messages_in: 0,
             messages_out: 0,
@@ -85,7 +85,7 @@ impl Batch {
     }
 
     /// Adds work that does not show in the length of what was queued.
-    pub fn worked(&mut self, work: usize) {
+    pub fn consume_budget(&mut self, work: usize) {
         self.work = self.work.saturating_add(work);
     }
 
@@ -106,15 +106,15 @@ impl Batch {
     }
 
     /// Measures from now on how long the commands take.
-    pub fn watch_clock(&mut self) {
+    pub fn start_timing(&mut self) {
         self.clock = Some((self.now.instant, 0));
     }
 
     /// Counts a command by the time that it took, in case that is more than what it has counted itself.
-    pub fn ran_command(&mut self) {
+    pub fn record_command(&mut self) {
         let Some((_, commands)) = &mut self.clock else { return };
         *commands += 1;
-        if *commands == COMMANDS_A_LOOK {
+        if *commands == COMMANDS_PER_CLOCK_CHECK {
             *commands = 0;
             self.charge_elapsed();
         }
@@ -123,75 +123,75 @@ impl Batch {
     /// Raises the work to the time since the batch began, if it watches the clock.
     pub fn charge_elapsed(&mut self) {
         if let Some((started, _)) = self.clock {
-            self.work = self.work.max(started.elapsed().as_nanos() as usize / NANOSECONDS_A_UNIT);
+            self.work = self.work.max(started.elapsed().as_nanos() as usize / NANOS_PER_WORK_UNIT);
         }
     }
 
     /// Whether the batch should end, so that other clients get their turn.
     #[inline]
-    pub fn is_long(&self) -> bool {
+    pub fn should_yield(&self) -> bool {
         self.work > self.max_work
     }
 
     /// Records the result of an append to a client's outbox. Returns whether it was queued.
     #[inline]
-    pub fn pushed(&mut self, client: &Arc<Client>, push: Push) -> bool {
+    pub fn record_push(&mut self, client: &Arc<Client>, push: PushResult) -> bool {
         match push {
-            Push::Queued | Push::Closed => {}
-            Push::Flush => self.dirty.clients.push(client.clone()),
+            PushResult::Queued | PushResult::Closed => {}
+            PushResult::Flush => self.dirty.clients.push(client.clone()),
             // Its connection closes it, in a batch of its own: many clients may overflow at once.
-            Push::Overflow => client.task.wake(),
+            PushResult::Overflow => client.waker.wake(),
         }
         push.is_queued()
     }
 
     /// Queues encoded messages to a client. Returns whether they were queued.
     #[inline]
-    pub fn deliver(&mut self, client: &Arc<Client>, encoded: &Encoded, messages: u64) -> bool {
-        let push = client.outbox.push(encoded, messages, &mut self.pressed);
-        self.work += STEP;
-        self.bytes += encoded.len();
-        self.pushed(client, push)
+    pub fn deliver(&mut self, client: &Arc<Client>, encoded: &EncodedBlock, messages: u64) -> bool {
+        let push = client.outbox.push(encoded, messages, &mut self.congested);
+        self.work += ENQUEUE_COST;
+        self.bytes_queued += encoded.len();
+        self.record_push(client, push)
     }
 
     /// Queues what a closure appends. Returns whether it was queued.
     #[inline]
     pub fn write(&mut self, client: &Arc<Client>, messages: u64, write: impl FnOnce(&mut Vec<u8>)) -> bool {
         let mut length = 0;
-        let push = client.outbox.push_with(messages, &mut self.pressed, |out| {
+        let push = client.outbox.push_with(messages, &mut self.congested, |out| {
             let before = out.len();
             write(out);
             length = out.len() - before;
         });
-        self.work += STEP + length;
-        self.bytes += length;
-        self.pushed(client, push)
+        self.work += ENQUEUE_COST + length;
+        self.bytes_queued += length;
+        self.record_push(client, push)
     }
 
     /// Queues something to another server. If that exceeds the bound, the link's task closes the link.
-    pub fn send(&mut self, server: &Arc<dyn Remote>, encoded: &Encoded) {
-        let push = server.outbox().push(encoded, 0, &mut self.pressed);
-        self.sent(server, push);
+    pub fn send_to_peer(&mut self, peer: &Arc<dyn Remote>, encoded: &EncodedBlock) {
+        let push = peer.outbox().push(encoded, 0, &mut self.congested);
+        self.record_peer_push(peer, push);
     }
 
     /// Queues what a closure appends to another server.
-    pub fn write_to(&mut self, server: &Arc<dyn Remote>, write: impl FnOnce(&mut Vec<u8>)) {
-        let push = server.outbox().push_with(0, &mut self.pressed, write);
-        self.sent(server, push);
+    pub fn write_to_peer(&mut self, peer: &Arc<dyn Remote>, write: impl FnOnce(&mut Vec<u8>)) {
+        let push = peer.outbox().push_with(0, &mut self.congested, write);
+        self.record_peer_push(peer, push);
     }
 
-    fn sent(&mut self, server: &Arc<dyn Remote>, push: Push) {
-        self.work += STEP;
+    fn record_peer_push(&mut self, peer: &Arc<dyn Remote>, push: PushResult) {
+        self.work += ENQUEUE_COST;
         match push {
-            Push::Queued | Push::Closed => {}
-            Push::Flush => self.dirty.servers.push(server.clone()),
-            Push::Overflow => server.wake(),
+            PushResult::Queued | PushResult::Closed => {}
+            PushResult::Flush => self.dirty.peers.push(peer.clone()),
+            PushResult::Overflow => peer.wake(),
         }
     }
 
     /// An empty block. It reuses the buffer of the last one if no receiver holds it any more.
     #[inline]
-    pub fn block(&mut self) -> Block {
+    pub fn new_block(&mut self) -> Block {
         let mut bytes = std::mem::take(&mut self.spare);
         bytes.clear();
         Block::from(bytes)
@@ -199,20 +199,20 @@ impl Batch {
 
     /// Takes back the buffer of a block after it was queued to all receivers.
     #[inline]
-    pub fn reuse(&mut self, encoded: Encoded) {
-        if let Some(bytes) = encoded.into_buffer().filter(|b| b.capacity() <= SPARE_CAPACITY) {
+    pub fn recycle(&mut self, encoded: EncodedBlock) {
+        if let Some(bytes) = encoded.into_buffer().filter(|b| b.capacity() <= MAX_SPARE_CAPACITY) {
             self.spare = bytes;
         }
     }
 
     /// Removes a client from the receivers. If it was one, the caller must flush its outbox.
-    pub fn take_receiver(&mut self, client: &Arc<Client>) -> bool {
+    pub fn take_dirty(&mut self, client: &Arc<Client>) -> bool {
         let index = self.dirty.clients.iter().rposition(|other| Arc::ptr_eq(other, client));
         index.map(|index| self.dirty.clients.remove(index)).is_some()
     }
 
     /// Ends the batch and returns what has something to write.
-    pub fn into_dirty(self) -> Dirty {
+    pub fn into_dirty(self) -> DirtyOutboxes {
         self.dirty
     }
 }

@@ -6,14 +6,14 @@
 
 mod durable;
 
-use crate::batch::Batch;
+use crate::batch::TurnContext;
 use crate::client::{Client, Subscription};
 use crate::fan_out::FanOut;
 use crate::groups::group::ConsumerGroup;
-use crate::history::{History, Past, Remembered, Since, FEW};
+use crate::history::{History, RecordBuffer, HistoryIndex, Since, QUIET_CHANNEL_MESSAGES};
 use crate::matcher::{Matcher, Matches, PatternNode};
-use crate::message::{Item, Published, Publisher, Reach, Run, Wanted};
-use crate::remote::{self, RemoteShares, Share};
+use crate::message::{Item, PublishOutcome, Publisher, DeliveryScope, MessageBatch, Audience};
+use crate::remote::{self, RemoteInterests, Interest};
 use crate::subscribers::Subscribers;
 use hubbub_shared::message::TRANSIENT_SEQ;
 use hubbub_shared::names::is_inbox;
@@ -25,19 +25,19 @@ use std::sync::Arc;
 
 /// How many matching patterns a channel remembers. If there are more, each run looks them up again, so that
 /// channels times patterns cannot fill the memory. A guess.
-const MAX_MATCHED: usize = 8;
+const MAX_CACHED_MATCHES: usize = 8;
 
 /// The cost of a run to nobody, in the batch's unit of work: half a microsecond, more if the channel was not used for
 /// long.
-const PUBLISHED: usize = 128;
+const PUBLISH_COST: usize = 128;
 /// The cost of comparing a channel with one pattern, in the same unit. A guess.
-const COMPARED: usize = 64;
+const PATTERN_COMPARE_COST: usize = 64;
 /// Messages of a run while it is not known how many groups get them. A guess.
-const FIRST_RUN: usize = 16;
+const INITIAL_BATCH_LEN: usize = 16;
 /// Messages of a run, added up over the groups that get them. A guess at a millisecond.
 const MAX_GROUP_MESSAGES: usize = 2_000;
 /// No version of the patterns.
-const UNKNOWN: u64 = u64::MAX;
+const UNKNOWN_VERSION: u64 = u64::MAX;
 
 /// A channel.
 pub struct Channel {
@@ -47,17 +47,17 @@ pub struct Channel {
     pub created_ms: i64,
     /// Numbering starts after this one. It is at least the last number of any removed channel: this may be the same
     /// channel again, and a number must never identify two messages.
-    base: u64,
+    base_seq: u64,
     /// Messages of earlier runs of the server.
-    earlier: u64,
+    restored_messages: u64,
     /// The key of its queue in [`crate::eviction::IdleChannels`].
-    pub(crate) opener: u64,
+    pub(crate) eviction_key: u64,
     /// Its turn among the channels that may be removed; 0 if it is not one of them. The channel manager sets it.
-    pub idle_turn: AtomicU64,
+    pub idle_ticket: AtomicU64,
     /// The same for the channels that have a past of their own. The history sets it.
-    pub past_turn: AtomicU64,
+    pub spill_ticket: AtomicU64,
     /// Whether the history has it in the queue of those to be saved.
-    pub is_queued: AtomicBool,
+    pub is_dirty: AtomicBool,
     /// Whether it was evicted for the limit on channels, which also deletes its stored history.
     pub is_discarded: AtomicBool,
     /// Whether its messages are committed to disk before they are delivered.
@@ -65,8 +65,8 @@ pub struct Channel {
     /// Whether it was removed. Somebody may still have it.
     is_removed: AtomicBool,
     /// How many groups got its last message, and the version of the patterns then.
-    groups: AtomicUsize,
-    groups_at: AtomicU64,
+    group_count: AtomicUsize,
+    group_count_version: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -78,18 +78,18 @@ struct State {
     epoch: i64,
     subscribers: Option<Box<Subscribers>>,
     /// Subscribers to exactly this channel on other servers.
-    remote: Option<Box<RemoteShares>>,
-    remembered: Remembered,
+    remote: Option<Box<RemoteInterests>>,
+    history_index: HistoryIndex,
     /// The place of its last non-durable message, or 0 once that is saved.
-    unsaved_place: u64,
+    unsaved_hlc: u64,
     /// The greatest `seq` of a durable message that was seen. The database assigns these.
     durable_seq: u64,
     /// The number of durable messages that this server has committed.
-    committed: u64,
-    matched_at: Option<u64>,
+    committed_count: u64,
+    matched_version: Option<u64>,
     matched: Box<[Arc<PatternNode>]>,
-    touched: bool,
-    dead: bool,
+    recently_used: bool,
+    is_removed: bool,
 }
 
 /// How long a durable channel keeps its messages.
@@ -105,51 +105,51 @@ pub struct Retention {
 
 /// What is to be saved of a channel.
 #[derive(Debug)]
-pub struct Unsaved {
+pub struct UnsavedState {
     /// The number of its last message.
     pub last_seq: u64,
     /// How many messages were ever published to it.
-    pub messages: u64,
+    pub message_count: u64,
     /// The version of the metadata that the messages follow. A later deletion makes all of this obsolete.
     pub epoch: i64,
     /// Messages that are not on disk yet.
-    pub new: Option<Arc<Past>>,
+    pub records: Option<Arc<RecordBuffer>>,
     /// A place up to which messages were dropped since the last save.
     pub dropped_until: Option<u64>,
     /// Whether it was removed from memory.
-    pub is_gone: bool,
+    pub is_removed: bool,
 }
 
 /// The channel has just been removed. Look it up again.
 #[derive(Debug)]
-pub struct Dead;
+pub struct ChannelRemoved;
 
 impl Channel {
     /// A new channel, or one of an earlier run, which had so many messages.
-    pub fn new(name: Arc<str>, created_ms: i64, base: u64, earlier: u64) -> Self {
-        let remembered = Remembered::after(base);
-        let state = State { seq: base, epoch: i64::MAX, remembered, ..State::default() };
+    pub fn new(name: Arc<str>, created_ms: i64, base_seq: u64, restored_messages: u64) -> Self {
+        let history_index = HistoryIndex::starting_after(base_seq);
+        let state = State { seq: base_seq, epoch: i64::MAX, history_index, ..State::default() };
         Channel {
             name,
             created_ms,
-            base,
-            earlier,
-            opener: 0,
-            idle_turn: AtomicU64::new(0),
-            past_turn: AtomicU64::new(0),
-            is_queued: AtomicBool::new(false),
+            base_seq,
+            restored_messages,
+            eviction_key: 0,
+            idle_ticket: AtomicU64::new(0),
+            spill_ticket: AtomicU64::new(0),
+            is_dirty: AtomicBool::new(false),
             is_discarded: AtomicBool::new(false),
             is_durable: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
-            groups: AtomicUsize::new(0),
-            groups_at: AtomicU64::new(UNKNOWN),
+            group_count: AtomicUsize::new(0),
+            group_count_version: AtomicU64::new(UNKNOWN_VERSION),
             state: Mutex::new(state),
         }
     }
 
     /// A channel for one run, which is in no table.
-    pub fn passing(name: Arc<str>, now_ms: i64, base: u64) -> Self {
-        Channel { is_removed: AtomicBool::new(true), ..Channel::new(name, now_ms, base, 0) }
+    pub fn unregistered(name: Arc<str>, now_ms: i64, base_seq: u64) -> Self {
+        Channel { is_removed: AtomicBool::new(true), ..Channel::new(name, now_ms, base_seq, 0) }
     }
 
     /// Counts, encodes and queues a run of messages from one publisher. Also returns whether the log is full.
@@ -160,25 +160,25 @@ impl Channel {
         origin: &str,
         matcher: &Matcher,
         history: &History,
-        batch: &mut Batch,
-    ) -> Result<(Published, bool), Dead> {
+        turn: &mut TurnContext,
+    ) -> Result<(PublishOutcome, bool), ChannelRemoved> {
         let mut state = self.state.lock();
-        if state.dead {
-            return Err(Dead);
+        if state.is_removed {
+            return Err(ChannelRemoved);
         }
-        let is_transient = publisher.reach == Reach::Live;
+        let is_transient = publisher.scope == DeliveryScope::Transient;
         debug_assert!(!is_transient || items.len() == 1);
         let first_seq = if is_transient { TRANSIENT_SEQ } else { state.seq + 1 };
         state.seq += if is_transient { 0 } else { items.len() as u64 };
-        state.touched = true;
+        state.recently_used = true;
 
-        batch.worked(PUBLISHED);
+        turn.consume_budget(PUBLISH_COST);
         let version = matcher.version_with_groups();
-        let looked_up = state.refresh_matched(&self.name, matcher, batch);
+        let uncached = state.refresh_matched(&self.name, matcher, turn);
         let state = &mut *state;
-        let nodes: &[Arc<PatternNode>] = looked_up.as_deref().unwrap_or(&state.matched);
-        let (at, first_id) = (batch.stamp, history.next_id(batch.now.unix_ms, items.len()));
-        let run = Run {
+        let nodes: &[Arc<PatternNode>] = uncached.as_deref().unwrap_or(&state.matched);
+        let (at, first_id) = (turn.timestamp, history.next_id(turn.now.unix_ms, items.len()));
+        let batch = MessageBatch {
             channel: &self.name,
             origin,
             from: publisher.name,
@@ -186,147 +186,147 @@ impl Channel {
             first_seq,
             first_id,
             items,
-            once: publisher.once,
-            previous: 0,
+            idempotency_keys: publisher.idempotency_keys,
+            previous_position: 0,
         };
         let (mut served, mut receivers, mut groups) = (None, 0, 0);
         if state.subscribers.is_some() || !nodes.is_empty() {
-            let mut fan_out = FanOut::new(&run, publisher, None, batch);
-            served = fan_out.local(state.subscribers.as_deref(), nodes);
-            (receivers, groups) = (fan_out.receivers, fan_out.groups);
+            let mut fan_out = FanOut::new(&batch, publisher, None, turn);
+            served = fan_out.deliver_local(state.subscribers.as_deref(), nodes);
+            (receivers, groups) = (fan_out.receivers, fan_out.per_message_load);
         }
-        if publisher.reach != Reach::Server && (state.remote.is_some() || !nodes.is_empty()) {
-            let exact = state.remote.iter().flat_map(|shares| shares.iter());
-            let wild: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
-            let shares = exact.chain(wild.iter().flat_map(|shares| shares.iter()));
-            groups += shares.clone().map(|shares| shares.share.groups.len()).sum::<usize>();
-            receivers += remote::send(
-                &run,
-                shares,
+        if publisher.scope != DeliveryScope::Server && (state.remote.is_some() || !nodes.is_empty()) {
+            let exact = state.remote.iter().flat_map(|interests| interests.iter());
+            let wildcard: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
+            let interests = exact.chain(wildcard.iter().flat_map(|interests| interests.iter()));
+            groups += interests.clone().map(|entry| entry.interest.groups.len()).sum::<usize>();
+            receivers += remote::forward(
+                &batch,
+                interests,
                 |group| served.as_ref().is_some_and(|served| served.contains(group)),
-                batch,
+                turn,
             );
         }
-        self.groups.store(groups, Ordering::Relaxed);
-        self.groups_at.store(version, Ordering::Relaxed);
-        let published = Published { first_seq, first_id, receivers };
+        self.group_count.store(groups, Ordering::Relaxed);
+        self.group_count_version.store(version, Ordering::Relaxed);
+        let published = PublishOutcome { first_seq, first_id, receivers };
         if is_transient {
             return Ok((published, false));
         }
 
         let mut is_full = false;
-        if history.keep.messages > 0 && !is_inbox(&self.name) {
-            state.unsaved_place = first_id.place + (items.len() as u64).saturating_sub(1);
+        if history.limits.messages > 0 && !is_inbox(&self.name) {
+            state.unsaved_hlc = first_id.hlc + (items.len() as u64).saturating_sub(1);
             let mut log = history.log.lock();
-            let first = (first_seq, first_id.place, at.unix_ms());
-            let from = state.remembered.append(&mut log, publisher, items, first, history.keep);
-            if !std::mem::replace(&mut state.remembered.is_listed, true) {
-                log.list(self.clone(), from);
-                history.call_saver();
+            let first = (first_seq, first_id.hlc, at.unix_ms());
+            let first_offset = state.history_index.append(&mut log, publisher, items, first, history.limits);
+            if !std::mem::replace(&mut state.history_index.is_registered, true) {
+                log.register(self.clone(), first_offset);
+                history.notify_writer();
             }
             is_full = log.is_full();
         } else {
             // Its count is saved.
-            history.note_changed(self);
+            history.mark_changed(self);
         }
         Ok((published, is_full))
     }
 
     /// How many messages a run may have. Each group costs as much per message as a subscriber costs per run.
     #[inline]
-    pub fn max_run(&self, matcher: &Matcher) -> usize {
-        if self.groups_at.load(Ordering::Relaxed) != matcher.version_with_groups() {
-            return FIRST_RUN;
+    pub fn max_batch_len(&self, matcher: &Matcher) -> usize {
+        if self.group_count_version.load(Ordering::Relaxed) != matcher.version_with_groups() {
+            return INITIAL_BATCH_LEN;
         }
         MAX_GROUP_MESSAGES
-            .checked_div(self.groups.load(Ordering::Relaxed))
-            .map_or(usize::MAX, |most| most.max(1))
+            .checked_div(self.group_count.load(Ordering::Relaxed))
+            .map_or(usize::MAX, |len| len.max(1))
     }
 
     /// Queues a run that is already counted and stored to the subscribers here, and never forwards it.
     pub fn deliver(
         &self,
-        run: &Run<'_>,
+        batch: &MessageBatch<'_>,
         publisher: &Publisher<'_>,
-        wanted: Wanted<'_>,
+        audience: Audience<'_>,
         matcher: &Matcher,
-        batch: &mut Batch,
-    ) -> Result<u64, Dead> {
+        turn: &mut TurnContext,
+    ) -> Result<u64, ChannelRemoved> {
         let mut state = self.state.lock();
-        if state.dead {
-            return Err(Dead);
+        if state.is_removed {
+            return Err(ChannelRemoved);
         }
-        state.touched = true;
-        if run.first_id.position().is_some() {
-            state.durable_seq = state.durable_seq.max(run.last_seq());
+        state.recently_used = true;
+        if batch.first_id.position().is_some() {
+            state.durable_seq = state.durable_seq.max(batch.last_seq());
         }
-        let looked_up = state.refresh_matched(&self.name, matcher, batch);
-        let nodes: &[Arc<PatternNode>] = looked_up.as_deref().unwrap_or(&state.matched);
-        let mut fan_out = FanOut::new(run, publisher, Some(wanted), batch);
-        fan_out.local(state.subscribers.as_deref(), nodes);
+        let uncached = state.refresh_matched(&self.name, matcher, turn);
+        let nodes: &[Arc<PatternNode>] = uncached.as_deref().unwrap_or(&state.matched);
+        let mut fan_out = FanOut::new(batch, publisher, Some(audience), turn);
+        fan_out.deliver_local(state.subscribers.as_deref(), nodes);
         Ok(fan_out.receivers)
     }
 
     /// Queues a run to a member of one group, here or else on another server. Returns whether the group has one.
     pub(crate) fn redeliver(
         &self,
-        run: &Run<'_>,
+        batch: &MessageBatch<'_>,
         group: &str,
         matcher: &Matcher,
-        batch: &mut Batch,
-    ) -> Result<bool, Dead> {
-        let wanted = Wanted { plain: false, groups: &[group] };
-        if self.deliver(run, &Publisher::named(run.from, Reach::Server), wanted, matcher, batch)? > 0 {
+        turn: &mut TurnContext,
+    ) -> Result<bool, ChannelRemoved> {
+        let audience = Audience { ungrouped: false, groups: &[group] };
+        if self.deliver(batch, &Publisher::named(batch.from, DeliveryScope::Server), audience, matcher, turn)? > 0 {
             return Ok(true);
         }
 
         let (state, nodes) = (self.state.lock(), matcher.matching(&self.name).nodes);
-        let exact = state.remote.iter().flat_map(|shares| shares.iter());
-        let wild: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
-        let shares = exact.chain(wild.iter().flat_map(|shares| shares.iter()));
-        Ok(remote::send_to_group(run, shares, group, batch))
+        let exact = state.remote.iter().flat_map(|interests| interests.iter());
+        let wildcard: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
+        let interests = exact.chain(wildcard.iter().flat_map(|interests| interests.iter()));
+        Ok(remote::forward_to_group(batch, interests, group, turn))
     }
 
     /// Replaces the list of subscribers on other servers.
-    pub fn set_remote(&self, shares: RemoteShares) {
-        self.state.lock().remote = (!shares.is_empty()).then(|| Box::new(shares));
-        self.groups_at.store(UNKNOWN, Ordering::Relaxed);
+    pub fn set_remote(&self, interests: RemoteInterests) {
+        self.state.lock().remote = (!interests.is_empty()).then(|| Box::new(interests));
+        self.group_count_version.store(UNKNOWN_VERSION, Ordering::Relaxed);
     }
 
     /// How many clients here are subscribed to exactly this channel.
-    pub fn share(&self) -> Share {
-        self.state.lock().subscribers.as_deref().map(Subscribers::share).unwrap_or_default()
+    pub fn interest(&self) -> Interest {
+        self.state.lock().subscribers.as_deref().map(Subscribers::interest).unwrap_or_default()
     }
 
     /// Adds a subscriber.
-    pub fn subscribe(&self, client: &Arc<Client>, subscription: &Subscription) -> Result<(), Dead> {
+    pub fn subscribe(&self, client: &Arc<Client>, subscription: &Subscription) -> Result<(), ChannelRemoved> {
         let mut state = self.state.lock();
-        if state.dead {
-            return Err(Dead);
+        if state.is_removed {
+            return Err(ChannelRemoved);
         }
         state.subscribers.get_or_insert_default().add(client, subscription);
-        if subscription.shortens_runs() {
-            self.groups_at.store(UNKNOWN, Ordering::Relaxed);
+        if subscription.limits_batch_size() {
+            self.group_count_version.store(UNKNOWN_VERSION, Ordering::Relaxed);
         }
         Ok(())
     }
 
     /// Makes publishes match a consumer group.
-    pub fn attach(&self, group: &Arc<ConsumerGroup>) -> Result<(), Dead> {
+    pub fn attach_group(&self, group: &Arc<ConsumerGroup>) -> Result<(), ChannelRemoved> {
         let mut state = self.state.lock();
-        if state.dead {
-            return Err(Dead);
+        if state.is_removed {
+            return Err(ChannelRemoved);
         }
-        state.subscribers.get_or_insert_default().attach(group);
-        self.groups_at.store(UNKNOWN, Ordering::Relaxed);
+        state.subscribers.get_or_insert_default().attach_group(group);
+        self.group_count_version.store(UNKNOWN_VERSION, Ordering::Relaxed);
         Ok(())
     }
 
     /// Removes a consumer group.
-    pub fn detach(&self, group: &ConsumerGroup) {
+    pub fn detach_group(&self, group: &ConsumerGroup) {
         let mut state = self.state.lock();
         if let Some(subscribers) = &mut state.subscribers {
-            subscribers.detach(group);
+            subscribers.detach_group(group);
             if subscribers.is_empty() {
                 state.subscribers = None;
             }
@@ -355,21 +355,21 @@ impl Channel {
                 state.subscribers = None;
             }
         }
-        let transient =
-            state.seq == self.base && self.earlier == 0 && state.durable_seq == 0 || is_inbox(&self.name);
-        if transient && state.is_idle() {
+        let is_disposable =
+            state.seq == self.base_seq && self.restored_messages == 0 && state.durable_seq == 0 || is_inbox(&self.name);
+        if is_disposable && state.is_idle() {
             last_seq.fetch_max(state.seq, Ordering::AcqRel);
-            state.dead = true;
+            state.is_removed = true;
             self.is_removed.store(true, Ordering::Relaxed);
         }
-        state.dead
+        state.is_removed
     }
 
     /// Applies the channel's settings.
-    pub(crate) fn configure(&self, is_permanent: bool, is_durable: bool) -> Result<(), Dead> {
+    pub(crate) fn configure(&self, is_permanent: bool, is_durable: bool) -> Result<(), ChannelRemoved> {
         let mut state = self.state.lock();
-        if state.dead {
-            return Err(Dead);
+        if state.is_removed {
+            return Err(ChannelRemoved);
         }
         state.is_permanent = is_permanent;
         self.is_durable.store(is_durable, Ordering::Relaxed);
@@ -377,13 +377,13 @@ impl Channel {
     }
 
     /// Lowers the version of the metadata that its messages follow. A new channel has none.
-    pub(crate) fn limit_epoch(&self, epoch: i64) {
+    pub(crate) fn clamp_epoch(&self, epoch: i64) {
         let mut state = self.state.lock();
         state.epoch = state.epoch.min(epoch);
     }
 
     /// Applies the deletion with this version, unless the channel is newer: drops the history, and removes the channel from
-    /// use if it has no subscribers. Returns the bytes freed. `last_seq` is as for [`Channel::retire`].
+    /// use if it has no subscribers. Returns the bytes freed. `last_seq` is as for [`Channel::try_evict`].
     pub(crate) fn delete(&self, version: i64, last_seq: &AtomicU64) -> usize {
         let mut state = self.state.lock();
         if state.epoch >= version {
@@ -394,17 +394,17 @@ impl Channel {
         } else {
             // The old epoch keeps the saver from writing its counts.
             last_seq.fetch_max(state.seq, Ordering::AcqRel);
-            state.dead = true;
+            state.is_removed = true;
             self.is_removed.store(true, Ordering::Relaxed);
         }
-        state.unsaved_place = 0;
-        state.forget()
+        state.unsaved_hlc = 0;
+        state.clear_history()
     }
 
     /// Messages published since it was created.
-    pub fn messages(&self) -> u64 {
+    pub fn message_count(&self) -> u64 {
         let state = self.state.lock();
-        self.earlier + state.seq - self.base + state.committed
+        self.restored_messages + state.seq - self.base_seq + state.committed_count
     }
 
     /// The number of its last message.
@@ -414,7 +414,7 @@ impl Channel {
 
     /// Whether a publisher has to look again: it is durable, or was removed.
     #[inline]
-    pub fn is_special(&self) -> bool {
+    pub fn needs_slow_path(&self) -> bool {
         self.is_durable.load(Ordering::Relaxed) || self.is_removed.load(Ordering::Relaxed)
     }
 
@@ -425,9 +425,9 @@ impl Channel {
     }
 
     /// The clients that are subscribed to exactly this channel, at most so many.
-    pub fn clients(&self, most: usize) -> Vec<Arc<Client>> {
+    pub fn clients(&self, limit: usize) -> Vec<Arc<Client>> {
         let state = self.state.lock();
-        state.subscribers.iter().flat_map(|all| all.everyone()).take(most).cloned().collect()
+        state.subscribers.iter().flat_map(|subscribers| subscribers.clients()).take(limit).cloned().collect()
     }
 
     /// How many clients are subscribed to exactly this channel.
@@ -437,104 +437,104 @@ impl Channel {
 
     /// Copies the last messages since some point, at most `limit`. Replies are built from the copy, without the
     /// lock.
-    pub fn past(&self, since: Since, limit: usize, history: &History) -> Past {
+    pub fn read_history(&self, since: Since, limit: usize, history: &History) -> RecordBuffer {
         let state = self.state.lock();
-        state.remembered.read(&history.log.lock(), since, limit, state.seq, history.keep)
+        state.history_index.read(&history.log.lock(), since, limit, state.seq, history.limits)
     }
 
     /// The log may drop what it has of this channel, or all of it is to be saved. Keeps what is still wanted, or lists
     /// the channel where that begins. Returns by how many bytes the channel's own past grew, if it did.
-    pub fn leave_log(self: &Arc<Self>, history: &History, is_saving: bool) -> Option<isize> {
+    pub fn spill_from_log(self: &Arc<Self>, history: &History, is_saving: bool) -> Option<isize> {
         let mut state = self.state.lock();
-        let State { seq, is_permanent, dead, ref mut remembered, .. } = *state;
+        let State { seq, is_permanent, is_removed, ref mut history_index, .. } = *state;
         let mut log = history.log.lock();
-        let (new, from) = (remembered.only_in_log(seq), remembered.wanted_from());
-        let is_wanted_later = !is_saving && new > 0 && !dead;
-        if is_wanted_later && !log.is_oldest(from) {
-            log.looked_at(0);
-            log.list(self.clone(), from);
+        let (log_only, needed_from) = (history_index.unspilled_count(seq), history_index.needed_from());
+        let is_still_needed = !is_saving && log_only > 0 && !is_removed;
+        if is_still_needed && !log.is_in_oldest_segment(needed_from) {
+            log.check_in(0);
+            log.register(self.clone(), needed_from);
             return None;
         }
-        if is_wanted_later && log.is_short() && !is_permanent && new > FEW {
+        if is_still_needed && log.is_under_pressure() && !is_permanent && log_only > QUIET_CHANNEL_MESSAGES {
             // It is busy, and somebody else's channel may be quiet.
-            log.looked_at(0);
+            log.check_in(0);
             let end = log.end();
-            log.list(self.clone(), end);
+            log.register(self.clone(), end);
             return None;
         }
-        remembered.is_listed = false;
-        if new == 0 || dead {
-            log.looked_at(0);
+        history_index.is_registered = false;
+        if log_only == 0 || is_removed {
+            log.check_in(0);
             return None;
         }
-        let before = remembered.memory();
-        let bytes = remembered.keep(&log, seq, history.keep);
-        log.looked_at(bytes);
-        Some(remembered.memory() as isize - before as isize)
+        let before = history_index.memory();
+        let bytes = history_index.spill(&log, seq, history.limits);
+        log.check_in(bytes);
+        Some(history_index.memory() as isize - before as isize)
     }
 
     /// What is to be saved, after [`History::next_changed`].
-    pub fn unsaved(&self) -> Unsaved {
+    pub fn unsaved(&self) -> UnsavedState {
         let state = self.state.lock();
-        Unsaved {
+        UnsavedState {
             last_seq: state.seq,
-            messages: self.earlier + state.seq - self.base + state.committed,
+            message_count: self.restored_messages + state.seq - self.base_seq + state.committed_count,
             epoch: state.epoch,
-            new: state.remembered.unsaved(),
-            dropped_until: if state.dead {
-                Some(state.unsaved_place).filter(|place| *place > 0)
+            records: state.history_index.unsaved(),
+            dropped_until: if state.is_removed {
+                Some(state.unsaved_hlc).filter(|hlc| *hlc > 0)
             } else {
-                state.remembered.dropped_until()
+                state.history_index.dropped_until()
             },
-            is_gone: state.dead,
+            is_removed: state.is_removed,
         }
     }
 
     /// Whether it has messages that are not in the log.
-    pub fn has_past(&self) -> bool {
-        self.state.lock().remembered.memory() > 0
+    pub fn has_spilled(&self) -> bool {
+        self.state.lock().history_index.memory() > 0
     }
 
     /// The disk has its messages up to this number. Returns by how many bytes its own past grew.
-    pub fn saved(&self, seq: u64) -> isize {
+    pub fn mark_saved(&self, seq: u64) -> isize {
         let mut state = self.state.lock();
-        let before = state.remembered.memory();
-        state.remembered.saved(seq);
+        let before = state.history_index.memory();
+        state.history_index.mark_saved(seq);
         if seq == state.seq {
-            state.unsaved_place = 0;
+            state.unsaved_hlc = 0;
         }
-        state.remembered.memory() as isize - before as isize
+        state.history_index.memory() as isize - before as isize
     }
 
     /// Whether it may be removed: it is not permanent and has no subscribers.
     pub fn is_idle(&self) -> bool {
         let state = self.state.lock();
-        !state.dead && state.is_idle()
+        !state.is_removed && state.is_idle()
     }
 
     /// Removes the channel from use if it is idle and nothing has happened to it since the last call, or in any case
-    /// if `must_go`. Returns the bytes freed. `last_seq` gets its last number before anybody can see that it is gone.
-    pub fn retire(&self, must_go: bool, last_seq: &AtomicU64) -> Option<usize> {
+    /// if `force`. Returns the bytes freed. `last_seq` gets its last number before anybody can see that it is gone.
+    pub fn try_evict(&self, force: bool, last_seq: &AtomicU64) -> Option<usize> {
         let mut state = self.state.lock();
-        if !state.is_idle() || std::mem::take(&mut state.touched) && !must_go {
+        if !state.is_idle() || std::mem::take(&mut state.recently_used) && !force {
             return None;
         }
         last_seq.fetch_max(state.seq, Ordering::AcqRel);
-        state.dead = true;
+        state.is_removed = true;
         self.is_removed.store(true, Ordering::Relaxed);
-        (state.matched, state.matched_at) = Default::default();
-        Some(state.forget())
+        (state.matched, state.matched_version) = Default::default();
+        Some(state.clear_history())
     }
 
     /// Drops the messages that are not in the log, if they take more than so many bytes. Those of a channel that
     /// somebody created are dropped only if any may go. Returns the bytes freed.
-    pub fn forget_past(&self, more_than: usize) -> Option<usize> {
+    pub fn drop_spilled(&self, threshold: usize) -> Option<usize> {
         let mut state = self.state.lock();
-        let freed = state.remembered.memory();
-        if more_than > 0 && (freed <= more_than || state.is_permanent) {
+        let freed = state.history_index.memory();
+        if threshold > 0 && (freed <= threshold || state.is_permanent) {
             return None;
         }
-        state.remembered.forget_past();
+        state.history_index.drop_spilled();
         Some(freed)
     }
 }
@@ -550,25 +550,25 @@ impl State {
         &mut self,
         name: &str,
         matcher: &Matcher,
-        batch: &mut Batch,
+        turn: &mut TurnContext,
     ) -> Option<Vec<Arc<PatternNode>>> {
-        if self.matched_at == Some(matcher.version()) {
+        if self.matched_version == Some(matcher.version()) {
             return None;
         }
         let Matches { version, nodes, compared } = matcher.matching(name);
-        batch.worked(COMPARED * compared);
-        if nodes.len() > MAX_MATCHED {
-            (self.matched_at, self.matched) = (None, Box::default());
+        turn.consume_budget(PATTERN_COMPARE_COST * compared);
+        if nodes.len() > MAX_CACHED_MATCHES {
+            (self.matched_version, self.matched) = (None, Box::default());
             return Some(nodes);
         }
-        (self.matched_at, self.matched) = (Some(version), nodes.into_boxed_slice());
+        (self.matched_version, self.matched) = (Some(version), nodes.into_boxed_slice());
         None
     }
 
     /// Forgets all messages. Returns the bytes freed.
-    fn forget(&mut self) -> usize {
-        let freed = self.remembered.memory();
-        self.remembered.forget(self.seq);
+    fn clear_history(&mut self) -> usize {
+        let freed = self.history_index.memory();
+        self.history_index.clear(self.seq);
         freed
     }
 }

@@ -1,18 +1,18 @@
 //! One connected client as the hub sees it: its name, its subscriptions, its outbox.
 
-use crate::batch::Batch;
+use crate::batch::TurnContext;
 use crate::format::Format;
 use crate::outbox::Outbox;
 use crate::pipe::Pipe;
 use crate::principal::Principal;
 use crate::quota::{Admission, Lease, Quota, RateLimiter, Resource, Tenant};
 use crate::stream::Stream;
-use crate::time::{seconds, Now, Stamp};
+use crate::time::{seconds, Now, Timestamp};
 use crossbeam_utils::atomic::AtomicCell;
 use futures::task::AtomicWaker;
-use hubbub_shared::encoding::{MessageRef, Out};
+use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::names::{ClientName, Pattern};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::ClientInfo;
 use parking_lot::Mutex;
 use std::collections::HashSet;
@@ -46,10 +46,10 @@ pub struct Client {
     /// The number of its [`PendingCommand`](crate::PendingCommand) guards.
     pub(crate) pending: AtomicU32,
     /// Whether a command that sends much waits until the client has read what is queued.
-    pub awaits_room: AtomicBool,
+    pub awaits_drain: AtomicBool,
     /// Wakes the connection's task when the hub closes the connection, or when a reply arrives that the task waits
     /// for.
-    pub task: AtomicWaker,
+    pub waker: AtomicWaker,
     /// Its quota and connection leases. No other lock of the client is taken inside this one.
     pub admission: Mutex<Admission>,
     /// Set while it is anonymous and its address has too many connections. It may then only log in.
@@ -57,14 +57,14 @@ pub struct Client {
     stream: Option<Box<dyn Stream>>,
     pipe: OnceLock<Arc<Pipe>>,
     /// The format until the client's protocol is known.
-    first_format: &'static Format,
+    initial_format: &'static Format,
     format: OnceLock<&'static Format>,
     /// The format while an HTTP connection is a stream of messages.
     stream_format: AtomicCell<Option<&'static Format>>,
     /// Whether it wants the ids of messages.
     wants_ids: AtomicBool,
     /// Whether direct messages are for the person's other connections only.
-    refuses_direct: AtomicBool,
+    direct_disabled: AtomicBool,
     /// Whether its principal may receive direct messages.
     direct_allowed: AtomicBool,
     state: Mutex<State>,
@@ -73,48 +73,48 @@ pub struct Client {
 struct State {
     name: ClientName,
     login: Option<Arc<Login>>,
-    gone: bool,
+    is_closed: bool,
     /// Sorted by number.
     subscriptions: Vec<Subscription>,
     /// State that few clients need.
-    extra: Option<Box<Extra>>,
+    extra: Option<Box<ExtraState>>,
 }
 
 impl State {
     /// Returns the index of the subscription that `new` replaces. For one with a handler, this is a binary search.
     fn find(&self, new: &Subscription) -> Option<usize> {
         let range =
-            if new.handler.is_some() { self.numbered(new.number) } else { 0..self.subscriptions.len() };
-        range.into_iter().find(|at| self.subscriptions[*at].is_same(new))
+            if new.handler.is_some() { self.range_with_number(new.number) } else { 0..self.subscriptions.len() };
+        range.into_iter().find(|index| self.subscriptions[*index].replaces(new))
     }
 
     /// Returns the indexes of the subscriptions with a number.
-    fn numbered(&self, number: u64) -> Range<usize> {
-        let all = &self.subscriptions;
-        all.partition_point(|it| it.number < number)..all.partition_point(|it| it.number <= number)
+    fn range_with_number(&self, number: u64) -> Range<usize> {
+        let subscriptions = &self.subscriptions;
+        subscriptions.partition_point(|existing| existing.number < number)..subscriptions.partition_point(|existing| existing.number <= number)
     }
 
     fn insert(&mut self, new: Subscription) {
         /// There are many clients, and most have fewer subscriptions. Their lists have no spare capacity.
-        const FEW: usize = 64;
-        if self.subscriptions.len() < FEW {
+        const EXACT_GROWTH_LIMIT: usize = 64;
+        if self.subscriptions.len() < EXACT_GROWTH_LIMIT {
             self.subscriptions.reserve_exact(1);
         }
-        self.subscriptions.insert(self.numbered(new.number).end, new);
+        self.subscriptions.insert(self.range_with_number(new.number).end, new);
     }
 }
 
 #[derive(Default)]
-struct Extra {
+struct ExtraState {
     welcome: Option<String>,
     agent: Option<String>,
     /// The address for which a proxy has made the connection.
-    behind_proxy: Option<IpAddr>,
+    forwarded_ip: Option<IpAddr>,
     welcomed_by: HashSet<u64>,
     /// Clients of other servers that have been shown its welcome.
     greeted: HashSet<Box<str>>,
     /// What its protocol sends at the end of a connection in place of the reason.
-    last_words: Option<Box<[u8]>>,
+    close_frame: Option<Box<[u8]>>,
     trailer: Option<Trailer>,
 }
 
@@ -150,9 +150,9 @@ impl Owner {
     }
 
     /// The same, as the whole cluster sees it: a loopback address there is that of the server's `machine`.
-    pub fn on(self, machine: IpAddr) -> Owner {
+    pub fn with_host(self, host: IpAddr) -> Owner {
         match self {
-            Owner::Address(ip) if ip.is_loopback() => Owner::new(None, machine),
+            Owner::Address(ip) if ip.is_loopback() => Owner::new(None, host),
             owner => owner,
         }
     }
@@ -160,7 +160,7 @@ impl Owner {
 
 impl Login {
     /// Whether somebody has logged in.
-    pub fn is_somebody(&self) -> bool {
+    pub fn is_authenticated(&self) -> bool {
         self.principal != Principal::Anonymous
     }
 
@@ -172,25 +172,25 @@ impl Login {
 
 /// On which terms a member of a group takes its messages as jobs, and acknowledges them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Terms {
+pub struct ConsumerConfig {
     /// How many it may have at a time.
-    pub in_flight: usize,
+    pub max_in_flight: usize,
     /// How long it may take to answer.
-    pub wait: Duration,
+    pub ack_timeout: Duration,
     /// How often a job is tried.
-    pub attempts: u32,
+    pub max_attempts: u32,
 }
 
 /// Sees the messages of one subscription before they are queued. It is for protocols that count deliveries, or wait for
 /// acknowledgements. It runs under the channel's lock, so it must not publish or subscribe.
 pub trait Handler: Send + Sync {
     /// Decides about a run of messages. `publisher` is the key of the client here that has published them.
-    fn take<'a>(
+    fn on_messages<'a>(
         &self,
         messages: &mut dyn ExactSizeIterator<Item = MessageRef<'a>>,
         publisher: Option<u64>,
-        batch: &mut Batch,
-    ) -> Take;
+        turn: &mut TurnContext,
+    ) -> HandlerAction;
 
     /// Returns the filter that the channel of a run must pass before the handler sees it.
     fn filter(&self) -> Option<&dyn ChannelFilter> {
@@ -201,7 +201,7 @@ pub trait Handler: Send + Sync {
     fn set_group(&self, _group: &Arc<str>) {}
 
     /// Whether a group may choose it for the next message.
-    fn wants_more(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         true
     }
 
@@ -209,7 +209,7 @@ pub trait Handler: Send + Sync {
     ///
     /// Returns how many of `count` messages it takes, and the number with which the format encodes a template of each.
     /// Handlers that return the same number share the template. `None` leaves the decision to `take`.
-    fn take_templates(&self, _count: usize) -> Option<(usize, u64)> {
+    fn accept_templates(&self, _count: usize) -> Option<(usize, u64)> {
         None
     }
 
@@ -222,15 +222,15 @@ pub trait Handler: Send + Sync {
 /// Restricts a wildcard subscription to the channels that its client may read. It runs under the channel's lock.
 pub trait ChannelFilter {
     /// Returns whether the subscription gets the messages of a channel.
-    fn passes(&self, channel: &str, batch: &mut Batch) -> bool;
+    fn passes(&self, channel: &str, turn: &mut TurnContext) -> bool;
 }
 
 /// What a [`Handler`] has decided.
-pub enum Take {
+pub enum HandlerAction {
     /// The hub queues so many of the first messages in the client's format, with this number. Clients share these bytes.
-    First(usize, u64),
+    QueueFirst(usize, u64),
     /// The handler has queued the messages itself.
-    Queued,
+    Handled,
 }
 
 /// One subscription of a client.
@@ -245,7 +245,7 @@ pub struct Subscription {
     /// The client's own number for it. Some protocols have such numbers and repeat them in each message.
     pub number: u64,
     /// If it acknowledges the messages of the group ([`crate::groups`]), on which terms.
-    pub terms: Option<Terms>,
+    pub consumer_config: Option<ConsumerConfig>,
     /// With a handler, it gets its own copy of each message, and the client may have others of the same pattern under other
     /// numbers. Without one, the client gets one copy for all its subscriptions.
     pub handler: Option<Arc<dyn Handler>>,
@@ -255,37 +255,37 @@ pub struct Subscription {
 
 impl Subscription {
     /// A subscription without group or number.
-    pub fn to(pattern: Pattern) -> Subscription {
+    pub fn new(pattern: Pattern) -> Subscription {
         Subscription {
             pattern,
             group: None,
             group_name: None,
             number: 0,
-            terms: None,
+            consumer_config: None,
             handler: None,
             leases: Default::default(),
         }
     }
 
     /// Whether it may need work of its own for each message: a group, a handler or a filter.
-    pub(crate) fn shortens_runs(&self) -> bool {
+    pub(crate) fn limits_batch_size(&self) -> bool {
         self.group.is_some() || self.handler.is_some() || self.number != 0
     }
 
     /// Whether one replaces the other.
-    pub fn is_same(&self, other: &Subscription) -> bool {
+    pub fn replaces(&self, other: &Subscription) -> bool {
         (self.handler.is_none() || self.number == other.number) && self.pattern == other.pattern
     }
 }
 
 /// What remains to be cleaned up after a client has gone.
-pub struct Belongings {
+pub struct ClosedClient {
     /// Its last name.
     pub name: ClientName,
     /// Its subscriptions.
     pub subscriptions: Vec<Subscription>,
     /// What to send at the end in place of the reason, if its protocol has its own message for that.
-    pub last_words: Option<Box<[u8]>>,
+    pub close_frame: Option<Box<[u8]>>,
     /// See [`Client::set_trailer`].
     pub trailer: Option<Trailer>,
 }
@@ -297,7 +297,7 @@ impl Client {
         name: ClientName,
         addr: SocketAddr,
         stream: Option<Box<dyn Stream>>,
-        first_format: &'static Format,
+        initial_format: &'static Format,
         max_queue: usize,
         now: Now,
     ) -> Client {
@@ -310,22 +310,22 @@ impl Client {
             messages_in: AtomicU64::new(0),
             pending_bytes: AtomicU64::new(0),
             pending: AtomicU32::new(0),
-            awaits_room: AtomicBool::new(false),
-            task: AtomicWaker::new(),
+            awaits_drain: AtomicBool::new(false),
+            waker: AtomicWaker::new(),
             admission: Mutex::default(),
             is_over_quota: AtomicBool::new(false),
             stream,
             pipe: OnceLock::new(),
-            first_format,
+            initial_format,
             format: OnceLock::new(),
             stream_format: AtomicCell::new(None),
             wants_ids: AtomicBool::new(false),
-            refuses_direct: AtomicBool::new(false),
+            direct_disabled: AtomicBool::new(false),
             direct_allowed: AtomicBool::new(true),
             state: Mutex::new(State {
                 name,
                 login: None,
-                gone: false,
+                is_closed: false,
                 subscriptions: Vec::new(),
                 extra: None,
             }),
@@ -360,7 +360,7 @@ impl Client {
     /// The format in which it is written to.
     #[inline]
     pub fn format(&self) -> &'static Format {
-        let format = self.stream_format.load().or(self.format.get().copied()).unwrap_or(self.first_format);
+        let format = self.stream_format.load().or(self.format.get().copied()).unwrap_or(self.initial_format);
         match format.with_ids {
             Some(with_ids) if self.wants_ids.load(Ordering::Relaxed) => with_ids,
             _ => format,
@@ -374,30 +374,30 @@ impl Client {
 
     /// The address of whoever uses it: that of the connection, unless a proxy has told another.
     pub fn ip(&self) -> IpAddr {
-        let told = self.state.lock().extra.as_ref().and_then(|extra| extra.behind_proxy);
-        told.unwrap_or_else(|| self.addr.ip())
+        let forwarded = self.state.lock().extra.as_ref().and_then(|extra| extra.forwarded_ip);
+        forwarded.unwrap_or_else(|| self.addr.ip())
     }
 
     /// Sets the address that a proxy has told.
     pub fn set_ip(&self, ip: IpAddr) {
-        self.state.lock().extra.get_or_insert_default().behind_proxy = Some(ip);
+        self.state.lock().extra.get_or_insert_default().forwarded_ip = Some(ip);
     }
 
     /// Whether somebody sees the direct messages that it is sent.
-    pub fn takes_direct(&self) -> bool {
-        self.format().takes_messages
-            && !self.refuses_direct.load(Ordering::Relaxed)
+    pub fn accepts_direct(&self) -> bool {
+        self.format().receives_messages
+            && !self.direct_disabled.load(Ordering::Relaxed)
             && self.direct_allowed.load(Ordering::Relaxed)
     }
 
     /// Sets whether its principal may receive direct messages, whatever the client itself asks for.
-    pub fn allow_direct(&self, is_allowed: bool) {
+    pub fn set_direct_allowed(&self, is_allowed: bool) {
         self.direct_allowed.store(is_allowed, Ordering::Relaxed);
     }
 
     /// Sets whether it takes direct messages.
-    pub fn set_takes_direct(&self, takes_direct: bool) {
-        self.refuses_direct.store(!takes_direct, Ordering::Relaxed);
+    pub fn set_accepts_direct(&self, accepts_direct: bool) {
+        self.direct_disabled.store(!accepts_direct, Ordering::Relaxed);
     }
 
     /// Sets the format when the client's protocol is known. Only the first call counts.
@@ -416,8 +416,8 @@ impl Client {
     }
 
     /// Appends something for the client, in its format.
-    pub fn push(&self, what: &Out<'_>, out: &mut Vec<u8>) {
-        (self.format().push)(what, out);
+    pub fn encode(&self, output: &Outgoing<'_>, out: &mut Vec<u8>) {
+        (self.format().encode_output)(output, out);
     }
 
     /// Returns how many of its commands wait for the database, other servers or a task.
@@ -432,9 +432,9 @@ impl Client {
     }
 
     /// Whether nothing waits to be sent to it. If something does, its task is woken when all is sent.
-    pub fn has_read_all(&self) -> bool {
+    pub fn is_drained(&self) -> bool {
         // In this order, or the last of it may be sent in between.
-        self.awaits_room.store(true, Ordering::SeqCst);
+        self.awaits_drain.store(true, Ordering::SeqCst);
         self.outbox.queued() == 0 && !self.pipe.get().is_some_and(|pipe| pipe.has_unsent())
     }
 
@@ -489,19 +489,19 @@ impl Client {
     }
 
     /// Charges `bytes` of memory to its quota. Fails with `too-many` if that is used up.
-    pub fn lease_memory(&self, bytes: usize) -> Result<Lease, Refusal> {
+    pub fn lease_memory(&self, bytes: usize) -> Result<Lease, ProtocolError> {
         let quota = &self.admission.lock().quota;
         quota.as_ref().map_or(Ok(Lease::default()), |quota| quota.acquire(Resource::Memory, bytes))
     }
 
     /// Charges a channel or filter to its quota. Fails with `too-many` if that is used up.
-    pub fn lease_shared(&self, resource: Resource, item: impl std::hash::Hash) -> Result<Lease, Refusal> {
+    pub fn lease_shared(&self, resource: Resource, item: impl std::hash::Hash) -> Result<Lease, ProtocolError> {
         let quota = &self.admission.lock().quota;
         quota.as_ref().map_or(Ok(Lease::default()), |quota| quota.acquire_shared(resource, item))
     }
 
     /// Returns the leases for a subscription of `bytes`, reusing those of the one that it replaces.
-    pub(crate) fn lease_subscription(&self, new: &Subscription, bytes: usize) -> Result<[Lease; 3], Refusal> {
+    pub(crate) fn lease_subscription(&self, new: &Subscription, bytes: usize) -> Result<[Lease; 3], ProtocolError> {
         let Some(quota) = self.quota().filter(|quota| quota.tenant.is_limited()) else {
             return Ok(Default::default());
         };
@@ -517,32 +517,32 @@ impl Client {
             return Ok([memory, channel, group]);
         }
 
-        let channel = (!new.pattern.is_wild()).then(|| quota.acquire_shared(Resource::Channels, pattern));
+        let channel = (!new.pattern.has_wildcards()).then(|| quota.acquire_shared(Resource::Channels, pattern));
         Ok([quota.acquire(Resource::Memory, bytes)?, channel.transpose()?.unwrap_or_default(), group])
     }
 
     /// Whether it was removed from the hub.
-    pub fn is_gone(&self) -> bool {
-        self.state.lock().gone
+    pub fn is_closed(&self) -> bool {
+        self.state.lock().is_closed
     }
 
     /// Marks it as gone. Only the first caller gets its belongings. No subscription or service can be added
     /// afterwards.
-    pub fn leave(&self) -> Option<Belongings> {
+    pub fn mark_closed(&self) -> Option<ClosedClient> {
         let mut state = self.state.lock();
-        if std::mem::replace(&mut state.gone, true) {
+        if std::mem::replace(&mut state.is_closed, true) {
             return None;
         }
-        Some(Belongings {
+        Some(ClosedClient {
             name: state.name.clone(),
             subscriptions: std::mem::take(&mut state.subscriptions),
-            last_words: state.extra.as_mut().and_then(|extra| extra.last_words.take()),
+            close_frame: state.extra.as_mut().and_then(|extra| extra.close_frame.take()),
             trailer: state.extra.as_mut().and_then(|extra| extra.trailer.take()),
         })
     }
 
     /// Whether it may have one more subscription.
-    pub fn has_room_for(&self, new: &Subscription, max: usize) -> bool {
+    pub fn can_subscribe(&self, new: &Subscription, max: usize) -> bool {
         let state = self.state.lock();
         state.subscriptions.len() < max || state.find(new).is_some()
     }
@@ -550,7 +550,7 @@ impl Client {
     /// Returns the subscription that `new` would replace.
     pub fn replaced_by(&self, new: &Subscription) -> Option<Subscription> {
         let state = self.state.lock();
-        state.find(new).map(|at| state.subscriptions[at].clone())
+        state.find(new).map(|index| state.subscriptions[index].clone())
     }
 
     /// Records a subscription and runs the closure under the same lock, so that a client that leaves at this moment
@@ -559,25 +559,25 @@ impl Client {
         &self,
         new: Subscription,
         max: usize,
-        enter: impl FnOnce(Option<&Subscription>, &Subscription),
+        register: impl FnOnce(Option<&Subscription>, &Subscription),
     ) -> Result<(), Code> {
         let mut state = self.state.lock();
-        if state.gone {
+        if state.is_closed {
             return Ok(());
         }
         match state.find(&new) {
-            Some(at) => {
-                enter(Some(&state.subscriptions[at]), &new);
-                if state.subscriptions[at].number == new.number {
-                    state.subscriptions[at] = new;
+            Some(index) => {
+                register(Some(&state.subscriptions[index]), &new);
+                if state.subscriptions[index].number == new.number {
+                    state.subscriptions[index] = new;
                 } else {
-                    state.subscriptions.remove(at);
+                    state.subscriptions.remove(index);
                     state.insert(new);
                 }
             }
             None if state.subscriptions.len() >= max => return Err(Code::TooMany),
             None => {
-                enter(None, &new);
+                register(None, &new);
                 state.insert(new);
             }
         }
@@ -587,18 +587,18 @@ impl Client {
     /// Removes the handler of its subscription to `pattern`. `update` gets the subscription before the change, under the same lock.
     pub(crate) fn remove_handler(&self, pattern: &Pattern, update: impl FnOnce(&Subscription)) {
         let mut state = self.state.lock();
-        let is_handled = |known: &&mut Subscription| known.handler.is_some() && known.pattern == *pattern;
-        if let Some(subscription) = state.subscriptions.iter_mut().find(is_handled) {
+        let has_handler = |existing: &&mut Subscription| existing.handler.is_some() && existing.pattern == *pattern;
+        if let Some(subscription) = state.subscriptions.iter_mut().find(has_handler) {
             update(subscription);
             subscription.handler = None;
         }
     }
 
     /// Removes the first such subscription from its list.
-    pub fn unsubscribe(&self, which: impl Fn(&Subscription) -> bool) -> Option<Subscription> {
+    pub fn unsubscribe(&self, predicate: impl Fn(&Subscription) -> bool) -> Option<Subscription> {
         let mut state = self.state.lock();
-        let at = state.subscriptions.iter().position(which)?;
-        Some(state.subscriptions.remove(at))
+        let index = state.subscriptions.iter().position(predicate)?;
+        Some(state.subscriptions.remove(index))
     }
 
     /// How many subscriptions it has.
@@ -628,27 +628,27 @@ impl Client {
     }
 
     /// Sets what its protocol sends at the end of a connection in place of the reason.
-    pub fn set_last_words(&self, words: Box<[u8]>) {
-        self.state.lock().extra.get_or_insert_default().last_words = Some(words);
+    pub fn set_close_frame(&self, frame: Box<[u8]>) {
+        self.state.lock().extra.get_or_insert_default().close_frame = Some(frame);
     }
 
     /// Sets what its transport sends after all other output, however the connection ends: a WebSocket's close frame.
-    pub fn set_trailer(&self, push: impl FnOnce(Option<Code>, &mut Vec<u8>) + Send + 'static) {
-        self.state.lock().extra.get_or_insert_default().trailer = Some(Box::new(push));
+    pub fn set_trailer(&self, trailer: impl FnOnce(Option<Code>, &mut Vec<u8>) + Send + 'static) {
+        self.state.lock().extra.get_or_insert_default().trailer = Some(Box::new(trailer));
     }
 
     /// Whether this is the first time that it messages the client with that key.
-    pub fn meets(&self, other: u64) -> bool {
+    pub fn record_recipient(&self, recipient_key: u64) -> bool {
         let mut state = self.state.lock();
         let welcomed = &mut state.extra.get_or_insert_default().welcomed_by;
-        welcomed.len() < MAX_WELCOMED && welcomed.insert(other)
+        welcomed.len() < MAX_WELCOMED && welcomed.insert(recipient_key)
     }
 
     /// Whether this is the first time that a client of another server, given by its id, messages it.
-    pub fn is_met_by(&self, other: &str) -> bool {
+    pub fn record_remote_sender(&self, sender_id: &str) -> bool {
         let mut state = self.state.lock();
         let greeted = &mut state.extra.get_or_insert_default().greeted;
-        greeted.len() < MAX_WELCOMED && greeted.insert(other.into())
+        greeted.len() < MAX_WELCOMED && greeted.insert(sender_id.into())
     }
 
     /// The row that `whoami`, `whois` and `clients` show.
@@ -660,9 +660,9 @@ impl Client {
             client_id: self.id.to_string(),
             name: state.name.to_string(),
             account,
-            ip: extra.and_then(|extra| extra.behind_proxy).unwrap_or(self.addr.ip()).to_string(),
+            ip: extra.and_then(|extra| extra.forwarded_ip).unwrap_or(self.addr.ip()).to_string(),
             port: self.addr.port(),
-            connected_at: Stamp::of(self.connected.unix_ms).to_string(),
+            connected_at: Timestamp::from_unix_ms(self.connected.unix_ms).to_string(),
             duration_s: seconds(now.since(self.connected)),
             connections: None,
             server: server.to_owned(),

@@ -1,15 +1,15 @@
 //! The connected clients by name, and the last closed connections. Several connections may use one name if they have the
 //! same [`Owner`](crate::Owner).
 
-use crate::client::{Belongings, Client};
+use crate::client::{ClosedClient, Client};
 use crate::format::Format;
 use crate::stream::Stream;
-use crate::time::{seconds, Now, Stamp};
+use crate::time::{seconds, Now, Timestamp};
 use dashmap::mapref::entry::Entry;
 use dashmap::DashMap;
 use hubbub_shared::limits::MAX_CLOSED_CLIENTS;
-use hubbub_shared::names::{fold, ClientName};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::names::{fold_case, ClientName};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::ClientInfo;
 use parking_lot::Mutex;
 use smallvec::{smallvec, SmallVec};
@@ -22,19 +22,19 @@ use std::sync::Arc;
 const MAX_CLOSED_CHANNELS: usize = 16;
 
 /// The names that the hub gives begin like this.
-pub const UNNAMED: &str = "anon-";
+pub const ANONYMOUS_PREFIX: &str = "anon-";
 
 /// A name for a client that has not chosen one. Another client may have it already.
-pub fn new_name() -> Option<ClientName> {
-    ClientName::parse(&format!("{UNNAMED}{:06x}", fastrand::u32(..1 << 24))).ok()
+pub fn random_name() -> Option<ClientName> {
+    ClientName::parse(&format!("{ANONYMOUS_PREFIX}{:06x}", fastrand::u32(..1 << 24))).ok()
 }
 
 /// The connections that use a name, in the order in which they took it.
-type Named = SmallVec<[Arc<Client>; 1]>;
+type Connections = SmallVec<[Arc<Client>; 1]>;
 
 /// The connected clients, and the last closed connections.
 pub struct ClientManager {
-    by_name: DashMap<Arc<str>, Named, foldhash::fast::RandomState>,
+    by_name: DashMap<Arc<str>, Connections, foldhash::fast::RandomState>,
     count: AtomicUsize,
     next_key: AtomicU64,
     closed: Mutex<VecDeque<Arc<ClientInfo>>>,
@@ -63,7 +63,7 @@ impl ClientManager {
     ) -> Arc<Client> {
         let key = self.next_key.fetch_add(1, Ordering::Relaxed);
         loop {
-            let Some(name) = new_name() else { continue };
+            let Some(name) = random_name() else { continue };
             if let Entry::Vacant(vacant) = self.by_name.entry(name.folded()) {
                 let client = Arc::new(Client::new(key, name, addr, stream, format, self.max_queue, now));
                 vacant.insert(smallvec![client.clone()]);
@@ -83,36 +83,36 @@ impl ClientManager {
     ///
     /// # Errors
     /// `name-taken` if a client of another owner uses the name.
-    pub fn rename(&self, client: &Arc<Client>, name: ClientName, is_reserved: bool) -> Result<(), Refusal> {
+    pub fn rename(&self, client: &Arc<Client>, name: ClientName, is_reserved: bool) -> Result<(), ProtocolError> {
         let old = client.name();
         if old.folded() != name.folded() {
             let owner = client.owner();
             let entry = self.by_name.entry(name.folded());
             let last = match &entry {
                 // Those that are gone are about to be removed.
-                Entry::Occupied(named) => named.get().iter().rev().find(|other| !other.is_gone()),
+                Entry::Occupied(connections) => connections.get().iter().rev().find(|other| !other.is_closed()),
                 Entry::Vacant(_) => None,
             };
             if !is_reserved && last.is_some_and(|last| last.owner() != owner) {
                 let message = format!("{name} is taken by somebody else on this server; choose another name");
-                return Err(Refusal::new(Code::NameTaken, message));
+                return Err(ProtocolError::new(Code::NameTaken, message));
             }
             entry.or_default().push(client.clone());
-            self.forget(client, &old);
+            self.unregister_name(client, &old);
         }
         client.set_name(name.clone());
         // A concurrent close has removed only the old name.
-        if client.is_gone() {
-            self.forget(client, &name);
+        if client.is_closed() {
+            self.unregister_name(client, &name);
         }
         Ok(())
     }
 
-    fn forget(&self, client: &Client, name: &ClientName) {
-        if let Entry::Occupied(mut named) = self.by_name.entry(name.folded()) {
-            named.get_mut().retain(|other| !std::ptr::eq(&**other, client));
-            if named.get().is_empty() {
-                named.remove();
+    fn unregister_name(&self, client: &Client, name: &ClientName) {
+        if let Entry::Occupied(mut connections) = self.by_name.entry(name.folded()) {
+            connections.get_mut().retain(|other| !std::ptr::eq(&**other, client));
+            if connections.get().is_empty() {
+                connections.remove();
             }
         }
     }
@@ -120,9 +120,9 @@ impl ClientManager {
     /// The connections of the person with this name, in any case. The one that took the name last comes first, and decides
     /// who that is: others may have logged in to another account since they took it.
     pub fn find(&self, name: &str) -> Vec<Arc<Client>> {
-        let Some(named) = self.by_name.get(&*fold(name)) else { return Vec::new() };
-        let mut clients: Vec<_> = named.iter().rev().filter(|client| !client.is_gone()).cloned().collect();
-        drop(named);
+        let Some(connections) = self.by_name.get(&*fold_case(name)) else { return Vec::new() };
+        let mut clients: Vec<_> = connections.iter().rev().filter(|client| !client.is_closed()).cloned().collect();
+        drop(connections);
         let owner = clients.first().map(|client| client.owner());
         clients.retain(|client| Some(client.owner()) == owner);
         clients
@@ -136,7 +136,7 @@ impl ClientManager {
     /// All connected clients, those connected for longest first.
     pub fn all(&self) -> Vec<Arc<Client>> {
         let mut clients = Vec::with_capacity(self.count());
-        self.by_name.iter().for_each(|named| clients.extend(named.iter().cloned()));
+        self.by_name.iter().for_each(|connections| clients.extend(connections.iter().cloned()));
         clients.sort_unstable_by_key(|client| client.key);
         // A client that is being renamed has two names for a moment.
         clients.dedup_by_key(|client| client.key);
@@ -155,16 +155,16 @@ impl ClientManager {
         reason: &str,
         server: &str,
         now: Now,
-    ) -> Option<(Belongings, ClientInfo)> {
-        if client.is_gone() {
+    ) -> Option<(ClosedClient, ClientInfo)> {
+        if client.is_closed() {
             return None;
         }
         let mut info = client.info(server, now);
-        let belongings = client.leave()?;
-        self.forget(client, &belongings.name);
+        let removed = client.mark_closed()?;
+        self.unregister_name(client, &removed.name);
         self.count.fetch_sub(1, Ordering::Relaxed);
-        info.name = belongings.name.to_string();
-        info.closed_at = Some(Stamp::of(now.unix_ms).to_string());
+        info.name = removed.name.to_string();
+        info.closed_at = Some(Timestamp::from_unix_ms(now.unix_ms).to_string());
         info.duration_s = seconds(now.since(client.connected));
         info.reason = Some(reason.to_owned());
         info.messages_in = Some(client.messages_in.load(Ordering::Relaxed));
@@ -175,7 +175,7 @@ impl ClientManager {
             closed.pop_front();
         }
         closed.push_back(Arc::new(info.clone()));
-        Some((belongings, info))
+        Some((removed, info))
     }
 }
 
@@ -195,7 +195,7 @@ mod tests {
     }
 
     /// A client at an address, logged in to an account if it is given, and called `text`.
-    fn named(
+    fn connect(
         clients: &ClientManager,
         ip: &str,
         account: Option<&str>,
@@ -205,7 +205,7 @@ mod tests {
         let client = clients.open(addr, None, &TEXT, Now::read());
         login(&client, account);
         let is_reserved = text.eq_ignore_ascii_case("ann");
-        clients.rename(&client, name(text), is_reserved).map_err(|refusal| refusal.code).map(|()| client)
+        clients.rename(&client, name(text), is_reserved).map_err(|error| error.code).map(|()| client)
     }
 
     fn login(client: &Client, account: Option<&str>) {
@@ -220,57 +220,57 @@ mod tests {
     }
 
     #[test]
-    fn a_name_has_one_owner_and_any_number_of_connections() {
+    fn name_has_one_owner_and_many_connections() {
         let (clients, _) = manager();
-        let bob = named(&clients, "127.0.0.1", None, "Bob").expect("free");
-        let again = named(&clients, "::1", None, "bOB").expect("this machine has many loopback addresses");
-        assert_eq!(keys(&clients, "BOB"), [again.key, bob.key]);
-        assert_eq!(named(&clients, "192.0.2.1", None, "bob").err(), Some(Code::NameTaken));
-        assert_eq!(named(&clients, "127.0.0.1", Some("eve"), "bob").err(), Some(Code::NameTaken));
+        let bob = connect(&clients, "127.0.0.1", None, "Bob").expect("free");
+        let second = connect(&clients, "::1", None, "bOB").expect("this machine has many loopback addresses");
+        assert_eq!(keys(&clients, "BOB"), [second.key, bob.key]);
+        assert_eq!(connect(&clients, "192.0.2.1", None, "bob").err(), Some(Code::NameTaken));
+        assert_eq!(connect(&clients, "127.0.0.1", Some("eve"), "bob").err(), Some(Code::NameTaken));
         clients.rename(&bob, name("BOB"), false).expect("its own name in another case");
         clients.rename(&bob, name("carl"), false).expect("free");
-        assert_eq!(keys(&clients, "bob"), [again.key]);
-        clients.close(&again, "test", "alpha", Now::read());
-        named(&clients, "192.0.2.1", None, "bob").expect("free again");
-        named(&clients, "::ffff:192.0.2.1", None, "bob").expect("the same address, written for IPv6");
+        assert_eq!(keys(&clients, "bob"), [second.key]);
+        clients.close(&second, "test", "alpha", Now::read());
+        connect(&clients, "192.0.2.1", None, "bob").expect("free again");
+        connect(&clients, "::ffff:192.0.2.1", None, "bob").expect("the same address, written for IPv6");
         assert_eq!((clients.count(), clients.all().len()), (5, 5));
     }
 
     #[test]
-    fn connections_of_one_account_share_a_name_wherever_they_are() {
+    fn account_connections_share_name_across_addresses() {
         let (clients, _) = manager();
         for ip in ["127.0.0.1", "192.0.2.1", "192.0.2.2"] {
-            named(&clients, ip, Some("deploy"), "backup").expect("deploy's");
+            connect(&clients, ip, Some("deploy"), "backup").expect("deploy's");
         }
         assert_eq!(clients.find("backup").len(), 3);
-        assert_eq!(named(&clients, "192.0.2.1", None, "backup").err(), Some(Code::NameTaken));
+        assert_eq!(connect(&clients, "192.0.2.1", None, "backup").err(), Some(Code::NameTaken));
     }
 
     #[test]
-    fn the_name_of_an_account_is_its_own() {
+    fn account_can_always_claim_its_name() {
         let (clients, addr) = manager();
         // This one had the name before there was the account.
         let old = clients.open(addr, None, &TEXT, Now::read());
         clients.rename(&old, name("ann"), false).expect("free");
-        let ann = named(&clients, "192.0.2.1", Some("Ann"), "ann").expect("hers");
+        let ann = connect(&clients, "192.0.2.1", Some("Ann"), "ann").expect("hers");
         assert_eq!(keys(&clients, "ann"), [ann.key]);
         login(&old, Some("Ann"));
         assert_eq!(keys(&clients, "ann"), [ann.key, old.key]);
     }
 
     #[test]
-    fn a_client_that_closes_while_it_is_renamed_leaves_nothing_behind() {
+    fn close_during_rename_leaks_no_entry() {
         let (clients, _) = manager();
-        let [one, other] = [1, 2].map(|_| named(&clients, "127.0.0.1", None, "bob").expect("free"));
-        clients.close(&one, "test", "alpha", Now::read());
-        clients.rename(&one, name("carl"), false).expect("free");
+        let [first, other] = [1, 2].map(|_| connect(&clients, "127.0.0.1", None, "bob").expect("free"));
+        clients.close(&first, "test", "alpha", Now::read());
+        clients.rename(&first, name("carl"), false).expect("free");
         assert_eq!((keys(&clients, "carl"), keys(&clients, "bob")), (vec![], vec![other.key]));
         clients.close(&other, "test", "alpha", Now::read());
         assert_eq!((clients.count(), clients.by_name.len()), (0, 0));
     }
 
     #[test]
-    fn closed_connections_are_remembered_once_and_up_to_a_bound() {
+    fn closed_connections_are_recorded_once_and_bounded() {
         let (clients, addr) = manager();
         for _ in 0..MAX_CLOSED_CLIENTS + 5 {
             let client = clients.open(addr, None, &TEXT, Now::read());

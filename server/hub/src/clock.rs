@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 /// A larger difference between the wall clock and the monotonic clock is a jump. NTP slews by far less.
 const TOLERANCE_MS: i64 = 60_000;
 /// How long expiry pauses after a jump, for the clock to be corrected.
-const PAUSE: Duration = Duration::from_secs(3_600);
+const EXPIRY_PAUSE: Duration = Duration::from_secs(3_600);
 
 /// Compares the wall clock with the monotonic clock.
 pub struct ClockMonitor {
@@ -26,7 +26,7 @@ impl ClockMonitor {
         self.last = now;
         if jump_ms.abs() > TOLERANCE_MS {
             log::warn!(seconds = jump_ms / 1000; "the clock has jumped; no data expires for an hour");
-            self.paused_until = Some(now.instant + PAUSE);
+            self.paused_until = Some(now.instant + EXPIRY_PAUSE);
         }
         self.paused_until.is_none_or(|until| until <= now.instant)
     }
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_jump_pauses_expiry_for_an_hour() {
+    fn clock_jump_pauses_expiry_for_one_hour() {
         let start = Now::read();
         let at = |elapsed_s: u64, ahead_s: i64| Now {
             instant: start.instant + Duration::from_secs(elapsed_s),

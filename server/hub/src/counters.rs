@@ -24,20 +24,20 @@ impl Counter {
 
 /// A histogram of durations in seconds, with buckets from 50 µs to 10 s.
 #[derive(Debug)]
-pub struct Durations(pub Histogram);
+pub struct DurationHistogram(pub Histogram);
 
-impl Default for Durations {
-    fn default() -> Durations {
-        Durations(Histogram::new([
+impl Default for DurationHistogram {
+    fn default() -> DurationHistogram {
+        DurationHistogram(Histogram::new([
             5e-5, 1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 1.0, 10.0,
         ]))
     }
 }
 
-impl Durations {
+impl DurationHistogram {
     /// Records one duration.
-    pub fn add(&self, took: Duration) {
-        self.0.observe(took.as_secs_f64());
+    pub fn observe(&self, duration: Duration) {
+        self.0.observe(duration.as_secs_f64());
     }
 }
 
@@ -63,7 +63,7 @@ impl Traffic {
 #[allow(missing_docs)] // each is described where it is shown: hubbub_shared::reply::StatsReply
 pub struct Counters {
     pub clients_total: Counter,
-    pub clients_refused: Counter,
+    pub clients_rejected: Counter,
     pub messages_in: Counter,
     pub messages_out: Counter,
     pub bytes_in: Counter,
@@ -71,15 +71,15 @@ pub struct Counters {
     pub link_bytes_in: Counter,
     pub link_bytes_out: Counter,
     pub slow_consumers: Counter,
-    pub refusals: Counter,
+    pub errors: Counter,
     /// From reading what clients sent until all that it led to was written. Not in `stats`.
-    pub delivery: Durations,
+    pub delivery_latency: DurationHistogram,
     /// From the beginning of a transaction until it was committed or has failed. Not in `stats`.
-    pub commits: Durations,
+    pub commit_latency: DurationHistogram,
     /// Transactions that have failed. Not in `stats`.
     pub failed_commits: Counter,
     /// The totals of the closed connections, by the name of their format. Not in `stats`.
-    pub closed: Mutex<BTreeMap<&'static str, Traffic>>,
+    pub closed_traffic: Mutex<BTreeMap<&'static str, Traffic>>,
     /// Replies that clients had to wait for. Not shown.
     pub replies: Counter,
 }

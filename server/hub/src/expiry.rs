@@ -9,26 +9,26 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The keys of a cache, in one FIFO queue per scope. A full cache evicts from the heaviest queue, so that no scope can flush
 /// the entries of the others.
 #[derive(Debug)]
-pub(crate) struct Expiry<K> {
-    queues: HashMap<Box<str>, Queue<K>>,
+pub(crate) struct ExpiryQueue<K> {
+    queues: HashMap<Box<str>, ScopeQueue<K>>,
     weight: usize,
     last_sweep: Option<Instant>,
 }
 
 #[derive(Debug)]
-struct Queue<K> {
+struct ScopeQueue<K> {
     /// Each key with its time of insertion and its weight.
     keys: VecDeque<(K, Instant, usize)>,
     weight: usize,
 }
 
-impl<K> Default for Expiry<K> {
+impl<K> Default for ExpiryQueue<K> {
     fn default() -> Self {
-        Expiry { queues: HashMap::new(), weight: 0, last_sweep: None }
+        ExpiryQueue { queues: HashMap::new(), weight: 0, last_sweep: None }
     }
 }
 
-impl<K> Expiry<K> {
+impl<K> ExpiryQueue<K> {
     /// Returns the total weight of all keys.
     #[cfg(test)]
     pub(crate) fn weight(&self) -> usize {
@@ -38,7 +38,7 @@ impl<K> Expiry<K> {
     /// Appends a key to the queue of its scope.
     pub(crate) fn push(&mut self, scope: &str, key: K, weight: usize, now: Instant) {
         let queue =
-            self.queues.entry(scope.into()).or_insert_with(|| Queue { keys: VecDeque::new(), weight: 0 });
+            self.queues.entry(scope.into()).or_insert_with(|| ScopeQueue { keys: VecDeque::new(), weight: 0 });
         queue.keys.push_back((key, now, weight));
         queue.weight += weight;
         self.weight += weight;
@@ -46,7 +46,7 @@ impl<K> Expiry<K> {
 
     /// Passes to `remove` the keys that are older than `ttl`, up to a second late, and then as many as exceed `capacity`.
     pub(crate) fn evict(&mut self, now: Instant, ttl: Duration, capacity: usize, mut remove: impl FnMut(K)) {
-        let mut pop = |queue: &mut Queue<K>| {
+        let mut pop = |queue: &mut ScopeQueue<K>| {
             let (key, _, weight) = queue.keys.pop_front().expect("a queue with weight has a key");
             remove(key);
             queue.weight -= weight;
@@ -56,7 +56,7 @@ impl<K> Expiry<K> {
         if self.last_sweep.is_none_or(|last| now - last >= SWEEP_INTERVAL) {
             self.last_sweep = Some(now);
             self.queues.retain(|_, queue| {
-                while queue.keys.front().is_some_and(|(_, since, _)| now - *since > ttl) {
+                while queue.keys.front().is_some_and(|(_, inserted_at, _)| now - *inserted_at > ttl) {
                     self.weight -= pop(queue);
                 }
                 !queue.keys.is_empty()

@@ -1,6 +1,6 @@
 //! What other servers must be told about the subscriptions here.
 
-use crate::channel_manager::is_servers_own;
+use crate::channel_manager::is_server_local;
 use hubbub_shared::names::Pattern;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -10,32 +10,32 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// no other servers.
 #[derive(Default)]
 pub struct InterestLog {
-    is_kept: AtomicBool,
+    is_enabled: AtomicBool,
     changed: Mutex<BTreeSet<Pattern>>,
 }
 
 impl InterestLog {
     /// Starts recording.
-    pub fn keep(&self) {
-        self.is_kept.store(true, Ordering::Release);
+    pub fn enable(&self) {
+        self.is_enabled.store(true, Ordering::Release);
     }
 
     /// Stops recording.
-    pub fn stop(&self) {
-        self.is_kept.store(false, Ordering::Release);
+    pub fn disable(&self) {
+        self.is_enabled.store(false, Ordering::Release);
         self.changed.lock().clear();
     }
 
     /// Records a change.
-    pub fn changed(&self, pattern: &Pattern) {
-        if self.is_kept.load(Ordering::Acquire) && !is_servers_own(pattern.as_str()) {
+    pub fn record(&self, pattern: &Pattern) {
+        if self.is_enabled.load(Ordering::Acquire) && !is_server_local(pattern.as_str()) {
             self.changed.lock().insert(pattern.clone());
         }
     }
 
     /// Takes the changes since the last call.
     pub fn take(&self) -> BTreeSet<Pattern> {
-        if !self.is_kept.load(Ordering::Acquire) {
+        if !self.is_enabled.load(Ordering::Acquire) {
             return BTreeSet::new();
         }
         std::mem::take(&mut *self.changed.lock())

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 /// Lines per [`WINDOW`]. A guess: as many as a person reads.
-const MOST: u32 = 10;
+const LINES_PER_WINDOW: u32 = 10;
 /// The time in which lines are counted.
 const WINDOW: Duration = Duration::from_secs(1);
 
@@ -13,9 +13,9 @@ const WINDOW: Duration = Duration::from_secs(1);
 pub struct LogLimit {
     /// The factor by which the window, and the lines in it, exceed the default.
     burst: u32,
-    since: Option<Instant>,
+    window_start: Option<Instant>,
     logged: u32,
-    left_out: u64,
+    suppressed: u64,
 }
 
 impl Default for LogLimit {
@@ -27,21 +27,21 @@ impl Default for LogLimit {
 impl LogLimit {
     /// Creates a limit that allows the lines of so many seconds at once.
     pub fn with_burst(seconds: u32) -> LogLimit {
-        LogLimit { burst: seconds, since: None, logged: 0, left_out: 0 }
+        LogLimit { burst: seconds, window_start: None, logged: 0, suppressed: 0 }
     }
 
     /// Whether to log one more line, and if so, how many were left out before it.
-    pub fn one_more(&mut self, now: Instant) -> Option<u64> {
-        if self.since.is_none_or(|since| now.saturating_duration_since(since) >= WINDOW * self.burst) {
-            self.since = Some(now);
+    pub fn try_acquire(&mut self, now: Instant) -> Option<u64> {
+        if self.window_start.is_none_or(|start| now.saturating_duration_since(start) >= WINDOW * self.burst) {
+            self.window_start = Some(now);
             self.logged = 0;
         }
-        if self.logged == MOST * self.burst {
-            self.left_out += 1;
+        if self.logged == LINES_PER_WINDOW * self.burst {
+            self.suppressed += 1;
             return None;
         }
         self.logged += 1;
-        Some(std::mem::take(&mut self.left_out))
+        Some(std::mem::take(&mut self.suppressed))
     }
 }
 
@@ -50,11 +50,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_is_a_few_lines() {
+    fn excess_lines_are_suppressed_and_counted() {
         let (mut limit, now) = (LogLimit::default(), Instant::now());
-        let logged = (0..1000).filter(|_| limit.one_more(now).is_some()).count();
-        assert_eq!(logged, MOST as usize);
-        assert_eq!(limit.one_more(now + WINDOW), Some(990));
-        assert_eq!(limit.one_more(now + WINDOW), Some(0));
+        let logged = (0..1000).filter(|_| limit.try_acquire(now).is_some()).count();
+        assert_eq!(logged, LINES_PER_WINDOW as usize);
+        assert_eq!(limit.try_acquire(now + WINDOW), Some(990));
+        assert_eq!(limit.try_acquire(now + WINDOW), Some(0));
     }
 }

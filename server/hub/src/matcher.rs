@@ -4,7 +4,7 @@
 
 use crate::client::{Client, Subscription};
 use crate::groups::group::ConsumerGroup;
-use crate::remote::{self, Remote, RemoteShares, Share};
+use crate::remote::{self, Remote, RemoteInterests, Interest};
 use crate::subscribers::Subscribers;
 use hubbub_shared::names::Pattern;
 use parking_lot::RwLock;
@@ -19,7 +19,7 @@ pub struct PatternNode {
     /// Its subscribers here.
     pub subscribers: RwLock<Subscribers>,
     /// Its subscribers on other servers.
-    pub remote: RwLock<RemoteShares>,
+    pub remote: RwLock<RemoteInterests>,
 }
 
 impl AsRef<Pattern> for PatternNode {
@@ -35,7 +35,7 @@ impl PatternNode {
 }
 
 /// Up to this many patterns are in a list. A guess: a look-up compares the channel with each.
-const LIST: usize = 8;
+const MAX_LIST_LEN: usize = 8;
 
 type Tree = PatternTree<PatternNode>;
 
@@ -54,8 +54,8 @@ pub struct Matcher {
     tree: RwLock<Tree>,
     version: AtomicU64,
     /// Counts subscriptions with groups or handlers.
-    groups: AtomicU64,
-    patterns: AtomicU64,
+    group_version: AtomicU64,
+    pattern_count: AtomicU64,
 }
 
 impl Matcher {
@@ -67,33 +67,33 @@ impl Matcher {
     /// Counts changes to the set of patterns, and groups that were added to them.
     #[inline]
     pub fn version_with_groups(&self) -> u64 {
-        self.version() + self.groups.load(Ordering::Relaxed)
+        self.version() + self.group_version.load(Ordering::Relaxed)
     }
 
     /// Distinct patterns now.
     pub fn len(&self) -> u64 {
-        self.patterns.load(Ordering::Relaxed)
+        self.pattern_count.load(Ordering::Relaxed)
     }
 
     /// Adds a subscriber to a pattern.
     pub fn subscribe(&self, client: &Arc<Client>, subscription: &Subscription) {
         let mut tree = self.tree.write();
-        self.node(&mut tree, &subscription.pattern).subscribers.write().add(client, subscription);
-        self.groups.fetch_add(u64::from(subscription.shortens_runs()), Ordering::Relaxed);
+        self.get_or_insert(&mut tree, &subscription.pattern).subscribers.write().add(client, subscription);
+        self.group_version.fetch_add(u64::from(subscription.limits_batch_size()), Ordering::Relaxed);
     }
 
     /// Makes publishes match a consumer group.
-    pub fn attach(&self, group: &Arc<ConsumerGroup>) {
+    pub fn attach_group(&self, group: &Arc<ConsumerGroup>) {
         let mut tree = self.tree.write();
-        self.node(&mut tree, &group.key.0).subscribers.write().attach(group);
-        self.groups.fetch_add(1, Ordering::Relaxed);
+        self.get_or_insert(&mut tree, &group.key.0).subscribers.write().attach_group(group);
+        self.group_version.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Removes a consumer group.
-    pub fn detach(&self, group: &ConsumerGroup) {
+    pub fn detach_group(&self, group: &ConsumerGroup) {
         let mut tree = self.tree.write();
         if let Some(node) = tree.find(&group.key.0) {
-            node.subscribers.write().detach(group);
+            node.subscribers.write().detach_group(group);
             self.prune(&mut tree, &node);
         }
     }
@@ -107,37 +107,37 @@ impl Matcher {
     }
 
     /// Records how many subscribers another server has for a pattern.
-    pub fn set_remote(&self, pattern: &Pattern, server: &Arc<dyn Remote>, share: Option<Share>) {
+    pub fn set_remote(&self, pattern: &Pattern, peer: &Arc<dyn Remote>, interest: Option<Interest>) {
         let mut tree = self.tree.write();
-        self.groups.fetch_add(1, Ordering::Relaxed);
-        if share.is_some() {
-            remote::set(&mut self.node(&mut tree, pattern).remote.write(), server, share);
+        self.group_version.fetch_add(1, Ordering::Relaxed);
+        if interest.is_some() {
+            remote::set_interest(&mut self.get_or_insert(&mut tree, pattern).remote.write(), peer, interest);
         } else if let Some(node) = tree.find(pattern) {
-            remote::set(&mut node.remote.write(), server, None);
+            remote::set_interest(&mut node.remote.write(), peer, None);
             self.prune(&mut tree, &node);
         }
     }
 
     /// How many clients here are subscribed to a pattern.
-    pub fn share(&self, pattern: &Pattern) -> Share {
+    pub fn interest(&self, pattern: &Pattern) -> Interest {
         let node = self.tree.read().find(pattern);
-        node.map(|node| node.subscribers.read().share()).unwrap_or_default()
+        node.map(|node| node.subscribers.read().interest()).unwrap_or_default()
     }
 
     /// The subscribers that other servers have for a pattern.
-    pub fn remote(&self, pattern: &Pattern) -> RemoteShares {
+    pub fn remote(&self, pattern: &Pattern) -> RemoteInterests {
         let node = self.tree.read().find(pattern);
         node.map(|node| node.remote.read().clone()).unwrap_or_default()
     }
 
     /// All patterns.
-    pub fn all(&self) -> Vec<Pattern> {
-        let mut found = Vec::new();
-        self.tree.read().walk(&mut found);
-        found
+    pub fn patterns(&self) -> Vec<Pattern> {
+        let mut patterns = Vec::new();
+        self.tree.read().collect_patterns(&mut patterns);
+        patterns
     }
 
-    fn node(&self, tree: &mut Tree, pattern: &Pattern) -> Arc<PatternNode> {
+    fn get_or_insert(&self, tree: &mut Tree, pattern: &Pattern) -> Arc<PatternNode> {
         if let Some(node) = tree.find(pattern) {
             return node;
         }
@@ -146,7 +146,7 @@ impl Matcher {
             subscribers: RwLock::default(),
             remote: RwLock::default(),
         });
-        self.patterns.fetch_add(1, Ordering::Relaxed);
+        self.pattern_count.fetch_add(1, Ordering::Relaxed);
         self.version.fetch_add(1, Ordering::Release);
         node
     }
@@ -154,7 +154,7 @@ impl Matcher {
     fn prune(&self, tree: &mut Tree, node: &PatternNode) {
         if node.is_unused() {
             tree.remove(&node.pattern);
-            self.patterns.fetch_sub(1, Ordering::Relaxed);
+            self.pattern_count.fetch_sub(1, Ordering::Relaxed);
             self.version.fetch_add(1, Ordering::Release);
         }
     }
@@ -171,7 +171,7 @@ impl Matcher {
     pub fn matching(&self, channel: &str) -> Matches {
         let tree = self.tree.read();
         let mut nodes = Vec::new();
-        let compared = tree.each_match(channel, &mut |node| nodes.push(node.clone()));
+        let compared = tree.for_each_match(channel, &mut |node| nodes.push(node.clone()));
         Matches { version: self.version(), nodes, compared }
     }
 }
@@ -187,7 +187,7 @@ pub struct Matches {
 }
 
 /// The token by which a pattern is sorted into the branches at this depth. `None` if it ends there, or has `>`.
-fn token(pattern: &Pattern, depth: usize) -> Option<&str> {
+fn branch_token(pattern: &Pattern, depth: usize) -> Option<&str> {
     pattern.as_str().split('.').nth(depth).filter(|token| *token != ">")
 }
 
@@ -205,7 +205,7 @@ impl<T: AsRef<Pattern>> PatternTree<T> {
             if let Some(node) = tree.list.iter().find(|node| T::as_ref(node) == pattern) {
                 return Some(node.clone());
             }
-            tree = tree.branches.get(token(pattern, depth)?)?;
+            tree = tree.branches.get(branch_token(pattern, depth)?)?;
         }
         None
     }
@@ -228,18 +228,18 @@ impl<T: AsRef<Pattern>> PatternTree<T> {
     }
 
     /// Calls `each` with the nodes whose patterns cover a channel. Returns how many patterns it has compared.
-    pub fn each_match(&self, channel: &str, each: &mut impl FnMut(&Arc<T>)) -> usize {
-        self.visit(channel, Some(channel), each)
+    pub fn for_each_match(&self, channel: &str, callback: &mut impl FnMut(&Arc<T>)) -> usize {
+        self.visit(channel, Some(channel), callback)
     }
 
     fn insert_at(&mut self, node: &Arc<T>, depth: usize) {
-        match token(T::as_ref(node), depth).filter(|_| !self.branches.is_empty()) {
+        match branch_token(T::as_ref(node), depth).filter(|_| !self.branches.is_empty()) {
             Some(token) => self.branches.entry(token.into()).or_default().insert_at(node, depth + 1),
             None => self.list.push(node.clone()),
         }
-        if self.list.len() > LIST {
+        if self.list.len() > MAX_LIST_LEN {
             for node in std::mem::take(&mut self.list) {
-                match token(T::as_ref(&node), depth) {
+                match branch_token(T::as_ref(&node), depth) {
                     Some(token) => self.branches.entry(token.into()).or_default().insert_at(&node, depth + 1),
                     None => self.list.push(node),
                 }
@@ -248,12 +248,12 @@ impl<T: AsRef<Pattern>> PatternTree<T> {
     }
 
     fn remove_at(&mut self, pattern: &Pattern, depth: usize) {
-        if let Some(at) = self.list.iter().position(|node| T::as_ref(node) == pattern) {
-            self.list.remove(at);
+        if let Some(index) = self.list.iter().position(|node| T::as_ref(node) == pattern) {
+            self.list.remove(index);
             self.list.shrink_to_fit();
             return;
         }
-        let Some(token) = token(pattern, depth) else { return };
+        let Some(token) = branch_token(pattern, depth) else { return };
         let Some(branch) = self.branches.get_mut(token) else { return };
         branch.remove_at(pattern, depth + 1);
         if branch.is_empty() {
@@ -264,19 +264,19 @@ impl<T: AsRef<Pattern>> PatternTree<T> {
         }
     }
 
-    fn walk(&self, found: &mut Vec<Pattern>) {
-        found.extend(self.list.iter().map(|node| T::as_ref(node).clone()));
-        self.branches.values().for_each(|tree| tree.walk(found));
+    fn collect_patterns(&self, patterns: &mut Vec<Pattern>) {
+        patterns.extend(self.list.iter().map(|node| T::as_ref(node).clone()));
+        self.branches.values().for_each(|tree| tree.collect_patterns(patterns));
     }
 
     /// `path` is the part of the channel's name that belongs to this tree. The recursion is as deep as the channel has
     /// tokens: at most 16.
-    fn visit(&self, channel: &str, path: Option<&str>, each: &mut impl FnMut(&Arc<T>)) -> usize {
-        self.list.iter().filter(|node| T::as_ref(node).matches(channel)).for_each(&mut *each);
+    fn visit(&self, channel: &str, path: Option<&str>, callback: &mut impl FnMut(&Arc<T>)) -> usize {
+        self.list.iter().filter(|node| T::as_ref(node).matches(channel)).for_each(&mut *callback);
         let Some(path) = path.filter(|_| !self.branches.is_empty()) else { return self.list.len() };
         let (token, rest) = path.split_once('.').map_or((path, None), |(token, rest)| (token, Some(rest)));
         let branches = [token, "*"].into_iter().filter_map(|token| self.branches.get(token));
-        self.list.len() + branches.map(|branch| branch.visit(channel, rest, each)).sum::<usize>()
+        self.list.len() + branches.map(|branch| branch.visit(channel, rest, callback)).sum::<usize>()
     }
 }
 
@@ -293,7 +293,7 @@ mod tests {
         ClientManager::new(1000).open(SocketAddr::from(([127, 0, 0, 1], 9)), None, &TEXT, Now::read())
     }
 
-    fn found(matcher: &Matcher, channel: &str) -> Vec<String> {
+    fn matching_patterns(matcher: &Matcher, channel: &str) -> Vec<String> {
         let mut names: Vec<_> =
             matcher.matching(channel).nodes.iter().map(|n| n.pattern.to_string()).collect();
         names.sort();
@@ -310,46 +310,46 @@ mod tests {
     proptest! {
         /// The tree finds the same patterns as checking each one in turn, after any additions and removals.
         #[test]
-        fn equals_the_naive_matcher(
+        fn agrees_with_naive_matcher(
             patterns in prop::collection::vec((pattern(), any::<bool>()), 0..20),
             channels in prop::collection::vec("(a|b|\\$s)(\\.(a|b|c)){0,3}", 1..8),
         ) {
             let (matcher, client) = (Matcher::default(), client());
-            let mut kept = std::collections::BTreeSet::new();
+            let mut subscribed = std::collections::BTreeSet::new();
             for (pattern, keep) in patterns {
                 let Some(pattern) = pattern else { continue };
-                matcher.subscribe(&client, &Subscription::to(pattern.clone()));
-                kept.insert(pattern.clone());
+                matcher.subscribe(&client, &Subscription::new(pattern.clone()));
+                subscribed.insert(pattern.clone());
                 if !keep {
-                    matcher.unsubscribe(&client, &Subscription::to(pattern.clone()));
-                    kept.remove(&pattern);
+                    matcher.unsubscribe(&client, &Subscription::new(pattern.clone()));
+                    subscribed.remove(&pattern);
                 }
             }
-            prop_assert_eq!(matcher.len(), kept.len() as u64);
+            prop_assert_eq!(matcher.len(), subscribed.len() as u64);
             for channel in channels {
                 let naive: Vec<String> =
-                    kept.iter().filter(|p| p.matches(&channel)).map(|p| p.to_string()).collect();
-                prop_assert_eq!(found(&matcher, &channel), naive);
+                    subscribed.iter().filter(|p| p.matches(&channel)).map(|p| p.to_string()).collect();
+                prop_assert_eq!(matching_patterns(&matcher, &channel), naive);
             }
-            for pattern in &kept {
-                matcher.unsubscribe(&client, &Subscription::to(pattern.clone()));
+            for pattern in &subscribed {
+                matcher.unsubscribe(&client, &Subscription::new(pattern.clone()));
             }
             prop_assert!(matcher.tree.read().is_empty());
         }
     }
 
     #[test]
-    fn the_version_changes_with_the_set_of_patterns_alone() {
+    fn version_changes_only_with_pattern_set() {
         let (matcher, one, two) = (Matcher::default(), client(), client());
         let pattern = Pattern::parse("a.*").expect("a pattern");
-        let plain = Subscription::to(pattern.clone());
-        matcher.subscribe(&one, &plain);
+        let ungrouped = Subscription::new(pattern.clone());
+        matcher.subscribe(&one, &ungrouped);
         let version = matcher.version();
-        let in_group = Subscription { group: Some("g".into()), ..Subscription::to(pattern) };
+        let in_group = Subscription { group: Some("g".into()), ..Subscription::new(pattern) };
         matcher.subscribe(&two, &in_group);
         matcher.unsubscribe(&two, &in_group);
         assert_eq!(matcher.version(), version);
-        matcher.unsubscribe(&one, &plain);
+        matcher.unsubscribe(&one, &ungrouped);
         assert!(matcher.version() > version);
     }
 }

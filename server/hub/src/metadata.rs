@@ -41,7 +41,7 @@ pub struct MetadataCache(RwLock<Entries>);
 #[derive(Default)]
 struct Entries {
     by_name: HashMap<Box<str>, Metadata>,
-    permanent: usize,
+    permanent_count: usize,
     /// The limit on the entries that are not permanent.
     capacity: usize,
     stored_rules: Vec<(Pattern, Retention)>,
@@ -50,12 +50,12 @@ struct Entries {
 
 impl Entries {
     /// Returns whether an adopted rule covers a channel. Adopts one if the cache is full.
-    fn adopts_rule_for(&mut self, name: &str) -> bool {
-        if covering(&self.adopted_rules, name).is_some() {
+    fn try_adopt_rule(&mut self, name: &str) -> bool {
+        if matching_rule(&self.adopted_rules, name).is_some() {
             return true;
         }
-        let is_full = self.by_name.len() - self.permanent >= self.capacity;
-        let Some(rule) = covering(&self.stored_rules, name).filter(|_| is_full) else { return false };
+        let is_full = self.by_name.len() - self.permanent_count >= self.capacity;
+        let Some(rule) = matching_rule(&self.stored_rules, name).filter(|_| is_full) else { return false };
         log::warn!(
             "adopting the --keep rule for {} from the database: it has too many channels to list",
             rule.0
@@ -65,7 +65,7 @@ impl Entries {
     }
 }
 
-fn covering<'a>(rules: &'a [(Pattern, Retention)], name: &str) -> Option<&'a (Pattern, Retention)> {
+fn matching_rule<'a>(rules: &'a [(Pattern, Retention)], name: &str) -> Option<&'a (Pattern, Retention)> {
     rules.iter().find(|(pattern, _)| pattern.matches(name) && !is_inbox(name))
 }
 
@@ -86,7 +86,7 @@ impl MetadataCache {
 
     /// Returns the number of permanent channels.
     pub fn permanent_count(&self) -> usize {
-        self.0.read().permanent
+        self.0.read().permanent_count
     }
 
     /// Returns the topic of a channel.
@@ -106,7 +106,7 @@ impl MetadataCache {
     }
 
     pub(crate) fn adopted_rule(&self, name: &str) -> Option<Retention> {
-        covering(&self.0.read().adopted_rules, name).map(|(_, retention)| *retention)
+        matching_rule(&self.0.read().adopted_rules, name).map(|(_, retention)| *retention)
     }
 
     /// Replaces an entry. `rule` is the retention that the channel has without one.
@@ -114,13 +114,13 @@ impl MetadataCache {
         let entries = &mut *self.0.write();
         // A rule may cover any number of channels, which must not take memory.
         let is_needed =
-            metadata.is_permanent || metadata.retention.or(rule) != rule && !entries.adopts_rule_for(name);
-        entries.permanent += usize::from(metadata.is_permanent);
+            metadata.is_permanent || metadata.retention.or(rule) != rule && !entries.try_adopt_rule(name);
+        entries.permanent_count += usize::from(metadata.is_permanent);
         let old = if is_needed {
             entries.by_name.insert(name.into(), metadata)
         } else {
             entries.by_name.remove(name)
         };
-        entries.permanent -= usize::from(old.is_some_and(|old| old.is_permanent));
+        entries.permanent_count -= usize::from(old.is_some_and(|old| old.is_permanent));
     }
 }

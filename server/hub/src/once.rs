@@ -5,10 +5,10 @@
 //! Publishers number their keys (`a1`, `a2`, …). So a key is split into a stem and a number, and consecutive ones are
 //! one entry, here and on the way to other servers.
 
-use crate::expiry::Expiry;
-use crate::message::Published;
-use hubbub_shared::limits::{MAX_ONCE_ANSWERS, MAX_ONCE_BYTES, MAX_ONCE_ENTRIES, ONCE_FOR};
-use hubbub_shared::refusal::Refusal;
+use crate::expiry::ExpiryQueue;
+use crate::message::PublishOutcome;
+use hubbub_shared::limits::{MAX_DEDUP_RESPONSE_BYTES, MAX_IDEMPOTENCY_KEY_BYTES, MAX_DEDUP_ENTRIES, DEDUP_WINDOW};
+use hubbub_shared::refusal::ProtocolError;
 use smallvec::{smallvec, SmallVec};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
@@ -18,52 +18,52 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// An entry grows for this long, and is kept for so much longer. A guess: a busy publisher has a dozen entries.
-const GROWS_FOR: Duration = Duration::from_secs(10);
+const MERGE_WINDOW: Duration = Duration::from_secs(10);
 /// The digits of a number at the most, so that it fits into 64 bits.
 const MAX_DIGITS: usize = 18;
 /// What an answer takes besides its text. A guess at its share of the tables.
-const ANSWER_BYTES: usize = 160;
+const RESPONSE_OVERHEAD: usize = 160;
 
 /// The keys of consecutive messages of a run, if they count up.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Keys<'a> {
+pub struct IdempotencyKeys<'a> {
     /// The index of the first message.
-    pub at: usize,
+    pub index: usize,
     /// How many messages.
     pub count: usize,
     /// What the keys have in common.
-    pub stem: Cow<'a, str>,
+    pub prefix: Cow<'a, str>,
     /// The number at the end of the first key; 0 if it does not end in a number.
     pub number: u64,
 }
 
-impl<'a> Keys<'a> {
+impl<'a> IdempotencyKeys<'a> {
     /// The key of one message.
-    pub fn new(key: Cow<'a, str>, at: usize) -> Result<Self, Refusal> {
-        if !(1..=MAX_ONCE_BYTES).contains(&key.len()) || !key.bytes().all(|byte| matches!(byte, b' '..=b'~'))
+    pub fn new(key: Cow<'a, str>, index: usize) -> Result<Self, ProtocolError> {
+        if !(1..=MAX_IDEMPOTENCY_KEY_BYTES).contains(&key.len()) || !key.bytes().all(|byte| matches!(byte, b' '..=b'~'))
         {
-            let message = format!("once must be 1 to {MAX_ONCE_BYTES} printable ASCII characters");
-            return Err(Refusal::bad_argument(message));
+            let message = format!("once must be 1 to {MAX_IDEMPOTENCY_KEY_BYTES} printable ASCII characters");
+            return Err(ProtocolError::bad_argument(message));
         }
-        Ok(Keys::split(key, at))
+        Ok(IdempotencyKeys::split(key, index))
     }
 
     /// Splits a key that was validated before, and may have a scope by now.
-    pub(crate) fn split(key: Cow<'a, str>, at: usize) -> Self {
+    pub(crate) fn split(key: Cow<'a, str>, index: usize) -> Self {
         let digits = key.bytes().rev().take(MAX_DIGITS).take_while(u8::is_ascii_digit).count();
         let number = key[key.len() - digits..].trim_start_matches('0');
         // Zeros belong to the stem, or `a1` and `a01` would be the same.
         let (length, number) = (key.len() - number.len(), number.parse().unwrap_or(0));
-        let stem = match key {
+        let prefix = match key {
             Cow::Borrowed(key) => Cow::Borrowed(&key[..length]),
             Cow::Owned(key) => Cow::Owned(key[..length].to_owned()),
         };
-        Keys { at, count: 1, stem, number }
+        IdempotencyKeys { index, count: 1, prefix, number }
     }
 
     /// The same, to be kept.
-    pub fn to_owned(&self) -> Keys<'static> {
-        Keys { stem: Cow::Owned(self.stem.to_string()), ..*self }
+    pub fn to_owned(&self) -> IdempotencyKeys<'static> {
+        IdempotencyKeys { prefix: Cow::Owned(self.prefix.to_string()), ..*self }
     }
 
     /// The number after the last one.
@@ -73,79 +73,79 @@ impl<'a> Keys<'a> {
 
     /// Adds the key of the next message, if it is the next key. Returns whether it is.
     #[inline]
-    pub fn extend(&mut self, next: &Keys<'_>) -> bool {
-        let is_next = next.number == self.end() && next.at == self.at + self.count && next.stem == self.stem;
+    pub fn try_extend(&mut self, next: &IdempotencyKeys<'_>) -> bool {
+        let is_next = next.number == self.end() && next.index == self.index + self.count && next.prefix == self.prefix;
         self.count += usize::from(is_next);
         is_next
     }
 
     /// Whether they have a key in common.
-    pub fn overlaps(&self, other: &Keys<'_>) -> bool {
-        self.number < other.end() && other.number < self.end() && self.stem == other.stem
+    pub fn overlaps(&self, other: &IdempotencyKeys<'_>) -> bool {
+        self.number < other.end() && other.number < self.end() && self.prefix == other.prefix
     }
 
     /// The keys of a part of the run.
-    pub fn within(&self, part: &Range<usize>) -> Option<Keys<'_>> {
-        let (from, to) = (self.at.max(part.start), (self.at + self.count).min(part.end));
-        (from < to).then(|| Keys {
-            at: from - part.start,
+    pub fn slice(&self, range: &Range<usize>) -> Option<IdempotencyKeys<'_>> {
+        let (from, to) = (self.index.max(range.start), (self.index + self.count).min(range.end));
+        (from < to).then(|| IdempotencyKeys {
+            index: from - range.start,
             count: to - from,
-            stem: Cow::Borrowed(&self.stem),
-            number: self.number + (from - self.at) as u64,
+            prefix: Cow::Borrowed(&self.prefix),
+            number: self.number + (from - self.index) as u64,
         })
     }
 }
 
 /// What became of messages with keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Taken {
+pub struct PublishReceipt {
     /// The server run that took them; `None` is this one.
     pub origin: Option<Arc<str>>,
     /// The answer of that time.
-    pub published: Published,
+    pub published: PublishOutcome,
 }
 
 /// A part of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Part {
+pub struct BatchSegment {
     /// The indexes of its messages.
     pub messages: Range<usize>,
     /// What became of them; `None` if they are new.
-    pub taken: Option<Taken>,
+    pub receipt: Option<PublishReceipt>,
 }
 
 /// Messages whose keys count up, and that were taken together.
 #[derive(Debug)]
 struct Entry {
     count: u64,
-    since: Instant,
+    created_at: Instant,
     /// How often it is in the eviction order: once, and once more for each renewal.
-    queued: u32,
-    taken: Taken,
+    expiry_refs: u32,
+    receipt: PublishReceipt,
 }
 
-/// What was taken, by the keys. Beyond [`MAX_ONCE_ENTRIES`], the scope with the most entries loses its oldest.
+/// What was taken, by the keys. Beyond [`MAX_DEDUP_ENTRIES`], the scope with the most entries loses its oldest.
 #[derive(Debug, Default)]
-pub struct Once {
+pub struct DedupCache {
     /// By the hash of channel and stem, and the first number. The hash is keyed and has 64 bits: nobody can find two
     /// names with the same one, and chance does not.
     entries: BTreeMap<(u64, u64), Entry>,
-    order: Expiry<(u64, u64)>,
+    expiry: ExpiryQueue<(u64, u64)>,
     hasher: RandomState,
-    answers: Answers,
+    responses: ResponseCache,
 }
 
 /// The answers to requests with keys, by the key.
 #[derive(Debug, Default)]
-struct Answers {
-    by_key: HashMap<Arc<str>, Result<Box<str>, Refusal>>,
-    order: Expiry<Arc<str>>,
+struct ResponseCache {
+    by_key: HashMap<Arc<str>, Result<Box<str>, ProtocolError>>,
+    expiry: ExpiryQueue<Arc<str>>,
 }
 
-impl Answers {
+impl ResponseCache {
     /// Evicts those that have expired, or that exceed the capacity.
-    fn forget(&mut self, now: Instant) {
-        self.order.evict(now, ONCE_FOR, MAX_ONCE_ANSWERS, |key| drop(self.by_key.remove(&key)));
+    fn evict(&mut self, now: Instant) {
+        self.expiry.evict(now, DEDUP_WINDOW, MAX_DEDUP_RESPONSE_BYTES, |key| drop(self.by_key.remove(&key)));
     }
 }
 
@@ -155,131 +155,131 @@ fn scope(key: &str) -> &str {
     key.split_once('\t').map(|(scope, _)| scope).filter(|scope| !scope.starts_with('@')).unwrap_or_default()
 }
 
-impl Once {
+impl DedupCache {
     /// Splits a run into new messages and those that were taken before.
-    pub fn parts(
+    pub fn partition(
         &mut self,
         channel: &str,
-        keys: &[Keys<'_>],
+        keys: &[IdempotencyKeys<'_>],
         length: usize,
         now: Instant,
-    ) -> SmallVec<[Part; 1]> {
-        self.forget_old(now);
-        let mut known: Vec<(Range<usize>, Taken)> = Vec::new();
+    ) -> SmallVec<[BatchSegment; 1]> {
+        self.evict(now);
+        let mut duplicates: Vec<(Range<usize>, PublishReceipt)> = Vec::new();
         for keys in keys {
-            let name = self.hasher.hash_one((channel, &*keys.stem));
-            let entries = self.entries.range((name, 0)..(name, keys.end())).rev();
+            let hash = self.hasher.hash_one((channel, &*keys.prefix));
+            let entries = self.entries.range((hash, 0)..(hash, keys.end())).rev();
             for ((_, number), entry) in entries.take_while(|((_, n), entry)| n + entry.count > keys.number) {
                 let (from, to) = (keys.number.max(*number), keys.end().min(number + entry.count));
-                let at = |number: u64| keys.at + (number - keys.number) as usize;
-                let mut taken = entry.taken.clone();
-                taken.published = taken.published.after((from - number) as usize);
-                known.push((at(from)..at(to), taken));
+                let index_of = |number: u64| keys.index + (number - keys.number) as usize;
+                let mut receipt = entry.receipt.clone();
+                receipt.published = receipt.published.advanced_by((from - number) as usize);
+                duplicates.push((index_of(from)..index_of(to), receipt));
             }
         }
-        if known.is_empty() {
-            return smallvec![Part { messages: 0..length, taken: None }];
+        if duplicates.is_empty() {
+            return smallvec![BatchSegment { messages: 0..length, receipt: None }];
         }
-        known.sort_by_key(|(messages, _)| messages.start);
-        let (mut parts, mut next) = (SmallVec::new(), 0);
-        for (messages, taken) in known {
+        duplicates.sort_by_key(|(messages, _)| messages.start);
+        let (mut segments, mut next) = (SmallVec::new(), 0);
+        for (messages, receipt) in duplicates {
             if messages.start > next {
-                parts.push(Part { messages: next..messages.start, taken: None });
+                segments.push(BatchSegment { messages: next..messages.start, receipt: None });
             }
             next = messages.end;
-            parts.push(Part { messages, taken: Some(taken) });
+            segments.push(BatchSegment { messages, receipt: Some(receipt) });
         }
         if next < length {
-            parts.push(Part { messages: next..length, taken: None });
+            segments.push(BatchSegment { messages: next..length, receipt: None });
         }
-        parts
+        segments
     }
 
     /// Remembers new messages. `taken` is about the first message of the run.
-    pub fn note(&mut self, channel: &str, keys: &[Keys<'_>], taken: &Taken, now: Instant) {
+    pub fn record(&mut self, channel: &str, keys: &[IdempotencyKeys<'_>], receipt: &PublishReceipt, now: Instant) {
         for keys in keys {
-            let name = self.hasher.hash_one((channel, &*keys.stem));
+            let hash = self.hasher.hash_one((channel, &*keys.prefix));
             let (number, count) = (keys.number, keys.count as u64);
-            let mut taken = taken.clone();
-            taken.published = taken.published.after(keys.at);
-            let last = self.entries.range_mut((name, 0)..(name, number)).next_back();
+            let mut receipt = receipt.clone();
+            receipt.published = receipt.published.advanced_by(keys.index);
+            let last = self.entries.range_mut((hash, 0)..(hash, number)).next_back();
             if let Some(((_, first), last)) = last {
-                let goes_on = Taken {
-                    published: Published {
-                        first_seq: last.taken.published.first_seq + last.count,
+                let continuation = PublishReceipt {
+                    published: PublishOutcome {
+                        first_seq: last.receipt.published.first_seq + last.count,
                         // Ids have gaps. What is counted from the first one is a little too early, which does no harm.
-                        first_id: taken.published.first_id,
-                        ..last.taken.published
+                        first_id: receipt.published.first_id,
+                        ..last.receipt.published
                     },
-                    origin: last.taken.origin.clone(),
+                    origin: last.receipt.origin.clone(),
                 };
-                let is_young = now.saturating_duration_since(last.since) < GROWS_FOR;
-                if first + last.count == number && goes_on == taken && is_young {
+                let is_mergeable = now.saturating_duration_since(last.created_at) < MERGE_WINDOW;
+                if first + last.count == number && continuation == receipt && is_mergeable {
                     last.count += count;
                     continue;
                 }
             }
-            let queued = self.entries.get(&(name, number)).map(|old| old.queued);
+            let expiry_refs = self.entries.get(&(hash, number)).map(|old| old.expiry_refs);
             self.entries
-                .insert((name, number), Entry { count, since: now, queued: queued.unwrap_or(1), taken });
-            if queued.is_none() {
-                self.order.push(scope(&keys.stem), (name, number), 1, now);
+                .insert((hash, number), Entry { count, created_at: now, expiry_refs: expiry_refs.unwrap_or(1), receipt });
+            if expiry_refs.is_none() {
+                self.expiry.push(scope(&keys.prefix), (hash, number), 1, now);
             }
         }
     }
 
     /// Restarts the lifetime of keys whose publisher is still retrying.
-    pub fn renew(&mut self, channel: &str, keys: &Keys<'_>, now: Instant) {
-        let name = self.hasher.hash_one((channel, &*keys.stem));
-        let entries = self.entries.range_mut((name, 0)..(name, keys.end())).rev();
+    pub fn renew(&mut self, channel: &str, keys: &IdempotencyKeys<'_>, now: Instant) {
+        let hash = self.hasher.hash_one((channel, &*keys.prefix));
+        let entries = self.entries.range_mut((hash, 0)..(hash, keys.end())).rev();
         for (key, entry) in entries.take_while(|((_, first), entry)| first + entry.count > keys.number) {
-            if now.saturating_duration_since(entry.since) >= GROWS_FOR {
-                (entry.since, entry.queued) = (now, entry.queued + 1);
-                self.order.push(scope(&keys.stem), *key, 1, now);
+            if now.saturating_duration_since(entry.created_at) >= MERGE_WINDOW {
+                (entry.created_at, entry.expiry_refs) = (now, entry.expiry_refs + 1);
+                self.expiry.push(scope(&keys.prefix), *key, 1, now);
             }
         }
     }
 
     /// Remembers what another server has taken, except what is known already. `taken` is about the first key.
-    pub fn learn(&mut self, channel: &str, keys: &Keys<'_>, taken: &Taken, now: Instant) {
-        for part in self.parts(channel, std::slice::from_ref(keys), keys.count, now) {
-            let new = keys.within(&part.messages).filter(|_| part.taken.is_none());
-            let mut taken = taken.clone();
-            taken.published = taken.published.after(part.messages.start);
-            self.note(channel, new.as_slice(), &taken, now);
+    pub fn record_remote(&mut self, channel: &str, keys: &IdempotencyKeys<'_>, receipt: &PublishReceipt, now: Instant) {
+        for segment in self.partition(channel, std::slice::from_ref(keys), keys.count, now) {
+            let new = keys.slice(&segment.messages).filter(|_| segment.receipt.is_none());
+            let mut receipt = receipt.clone();
+            receipt.published = receipt.published.advanced_by(segment.messages.start);
+            self.record(channel, new.as_slice(), &receipt, now);
         }
     }
 
     /// What was taken from a key on, as other servers are told: the first number, how many, and what became of them.
-    pub fn since(&self, channel: &str, stem: &str, number: u64, most: usize) -> Vec<(u64, u64, Taken)> {
-        let name = self.hasher.hash_one((channel, stem));
-        let entries = self.entries.range((name, 0)..=(name, u64::MAX)).rev();
-        let entries = entries.take_while(|((_, first), entry)| first + entry.count > number).take(most);
-        entries.map(|((_, first), entry)| (*first, entry.count, entry.taken.clone())).collect()
+    pub fn entries_from(&self, channel: &str, prefix: &str, number: u64, limit: usize) -> Vec<(u64, u64, PublishReceipt)> {
+        let hash = self.hasher.hash_one((channel, prefix));
+        let entries = self.entries.range((hash, 0)..=(hash, u64::MAX)).rev();
+        let entries = entries.take_while(|((_, first), entry)| first + entry.count > number).take(limit);
+        entries.map(|((_, first), entry)| (*first, entry.count, entry.receipt.clone())).collect()
     }
 
     /// Remembers the answer to a request, as JSON.
-    pub fn answered(&mut self, key: &str, answer: Result<&str, &Refusal>, now: Instant) {
-        let Answers { by_key, order } = &mut self.answers;
+    pub fn record_response(&mut self, key: &str, response: Result<&str, &ProtocolError>, now: Instant) {
+        let ResponseCache { by_key, expiry } = &mut self.responses;
         let key: Arc<str> = key.into();
-        let size = ANSWER_BYTES + 2 * key.len() + answer.map_or(0, str::len);
-        if by_key.insert(key.clone(), answer.map(Box::from).map_err(Clone::clone)).is_none() {
-            order.push(scope(&key), key.clone(), size, now);
+        let size = RESPONSE_OVERHEAD + 2 * key.len() + response.map_or(0, str::len);
+        if by_key.insert(key.clone(), response.map(Box::from).map_err(Clone::clone)).is_none() {
+            expiry.push(scope(&key), key.clone(), size, now);
         }
-        self.answers.forget(now);
+        self.responses.evict(now);
     }
 
     /// The answer to a request with this key, if there was one.
-    pub fn answer(&mut self, key: &str, now: Instant) -> Option<Result<Box<str>, Refusal>> {
-        self.answers.forget(now);
-        self.answers.by_key.get(key).cloned()
+    pub fn response(&mut self, key: &str, now: Instant) -> Option<Result<Box<str>, ProtocolError>> {
+        self.responses.evict(now);
+        self.responses.by_key.get(key).cloned()
     }
 
-    fn forget_old(&mut self, now: Instant) {
-        self.order.evict(now, ONCE_FOR + GROWS_FOR, MAX_ONCE_ENTRIES, |key| {
+    fn evict(&mut self, now: Instant) {
+        self.expiry.evict(now, DEDUP_WINDOW + MERGE_WINDOW, MAX_DEDUP_ENTRIES, |key| {
             let Some(entry) = self.entries.get_mut(&key) else { return };
-            entry.queued -= 1;
-            if entry.queued == 0 {
+            entry.expiry_refs -= 1;
+            if entry.expiry_refs == 0 {
                 self.entries.remove(&key);
             }
         });
@@ -292,129 +292,129 @@ mod tests {
     use hubbub_shared::message_id::MessageId;
     use proptest::prelude::*;
 
-    fn key(text: &str, at: usize) -> Keys<'_> {
-        Keys::new(text.into(), at).expect("it is a key")
+    fn key(text: &str, index: usize) -> IdempotencyKeys<'_> {
+        IdempotencyKeys::new(text.into(), index).expect("it is a key")
     }
 
-    fn taken(first_seq: u64) -> Taken {
-        Taken {
+    fn receipt(first_seq: u64) -> PublishReceipt {
+        PublishReceipt {
             origin: None,
-            published: Published { first_seq, first_id: MessageId::default(), receivers: 1 },
+            published: PublishOutcome { first_seq, first_id: MessageId::default(), receivers: 1 },
         }
     }
 
     /// Publishes one message. Returns its `seq`, and whether it is new.
-    fn publish(once: &mut Once, text: &str, seq: u64, now: Instant) -> (u64, bool) {
+    fn publish(cache: &mut DedupCache, text: &str, seq: u64, now: Instant) -> (u64, bool) {
         let keys = [key(text, 0)];
-        let parts = once.parts("ops", &keys, 1, now);
-        match &parts[0].taken {
-            Some(taken) => (taken.published.first_seq, false),
+        let segments = cache.partition("ops", &keys, 1, now);
+        match &segments[0].receipt {
+            Some(receipt) => (receipt.published.first_seq, false),
             None => {
-                once.note("ops", &keys, &taken(seq), now);
+                cache.record("ops", &keys, &receipt(seq), now);
                 (seq, true)
             }
         }
     }
 
     #[test]
-    fn a_key_is_a_stem_and_a_number() {
-        for (text, stem, number) in
+    fn key_splits_into_prefix_and_number() {
+        for (text, prefix, number) in
             [("a17", "a", 17), ("a007", "a00", 7), ("a", "a", 0), ("a0", "a0", 0), ("17", "", 17)]
         {
-            assert_eq!(key(text, 0), Keys { at: 0, count: 1, stem: stem.into(), number });
+            assert_eq!(key(text, 0), IdempotencyKeys { index: 0, count: 1, prefix: prefix.into(), number });
         }
-        for wrong in ["", "é", "a\n", &"x".repeat(65)] {
-            assert!(Keys::new(wrong.into(), 0).is_err(), "{wrong:?}");
+        for invalid in ["", "é", "a\n", &"x".repeat(65)] {
+            assert!(IdempotencyKeys::new(invalid.into(), 0).is_err(), "{invalid:?}");
         }
     }
 
     #[test]
-    fn keys_that_count_up_are_one_entry() {
-        let (mut once, now) = (Once::default(), Instant::now());
+    fn consecutive_keys_share_one_entry() {
+        let (mut cache, now) = (DedupCache::default(), Instant::now());
         let mut keys = key("a8", 0);
-        assert!(keys.extend(&key("a9", 1)) && keys.extend(&key("a10", 2)));
-        assert!(!keys.extend(&key("a12", 3)) && !keys.extend(&key("b11", 3)));
-        once.note("ops", &[keys], &taken(5), now);
-        once.note("ops", &[key("a11", 0)], &taken(8), now);
-        assert_eq!(once.entries.len(), 1);
-        assert_eq!(once.since("ops", "a", 10, 9), [(8, 4, taken(5))]);
-        assert_eq!(once.since("ops", "a", 12, 9), []);
+        assert!(keys.try_extend(&key("a9", 1)) && keys.try_extend(&key("a10", 2)));
+        assert!(!keys.try_extend(&key("a12", 3)) && !keys.try_extend(&key("b11", 3)));
+        cache.record("ops", &[keys], &receipt(5), now);
+        cache.record("ops", &[key("a11", 0)], &receipt(8), now);
+        assert_eq!(cache.entries.len(), 1);
+        assert_eq!(cache.entries_from("ops", "a", 10, 9), [(8, 4, receipt(5))]);
+        assert_eq!(cache.entries_from("ops", "a", 12, 9), []);
         // The middle of a longer run was taken before.
-        let run = Keys { at: 1, count: 6, stem: "a".into(), number: 7 };
-        let parts = once.parts("ops", std::slice::from_ref(&run), 8, now);
-        let part = |messages, taken| Part { messages, taken };
-        assert_eq!(parts.as_slice(), [part(0..2, None), part(2..6, Some(taken(5))), part(6..8, None)]);
-        assert_eq!(once.parts("dev", &[run], 8, now).as_slice(), [part(0..8, None)]);
+        let keys_in_batch = IdempotencyKeys { index: 1, count: 6, prefix: "a".into(), number: 7 };
+        let segments = cache.partition("ops", std::slice::from_ref(&keys_in_batch), 8, now);
+        let segment = |messages, receipt| BatchSegment { messages, receipt };
+        assert_eq!(segments.as_slice(), [segment(0..2, None), segment(2..6, Some(receipt(5))), segment(6..8, None)]);
+        assert_eq!(cache.partition("dev", &[keys_in_batch], 8, now).as_slice(), [segment(0..8, None)]);
     }
 
     #[test]
-    fn keys_are_forgotten_after_two_minutes_or_when_there_are_too_many() {
-        let (mut once, start) = (Once::default(), Instant::now());
-        assert_eq!(publish(&mut once, "a", 1, start), (1, true));
-        assert_eq!(publish(&mut once, "a", 2, start + ONCE_FOR), (1, false));
-        assert_eq!(publish(&mut once, "a", 3, start + ONCE_FOR + 2 * GROWS_FOR), (3, true));
-        for n in 0..MAX_ONCE_ENTRIES + 10 {
-            publish(&mut once, &format!("{n}x"), 1, start + 2 * ONCE_FOR);
+    fn keys_are_evicted_by_age_and_count() {
+        let (mut cache, start) = (DedupCache::default(), Instant::now());
+        assert_eq!(publish(&mut cache, "a", 1, start), (1, true));
+        assert_eq!(publish(&mut cache, "a", 2, start + DEDUP_WINDOW), (1, false));
+        assert_eq!(publish(&mut cache, "a", 3, start + DEDUP_WINDOW + 2 * MERGE_WINDOW), (3, true));
+        for n in 0..MAX_DEDUP_ENTRIES + 10 {
+            publish(&mut cache, &format!("{n}x"), 1, start + 2 * DEDUP_WINDOW);
         }
-        assert!(once.entries.len() <= MAX_ONCE_ENTRIES + 1);
-        assert_eq!(once.entries.len(), once.order.weight());
+        assert!(cache.entries.len() <= MAX_DEDUP_ENTRIES + 1);
+        assert_eq!(cache.entries.len(), cache.expiry.weight());
     }
 
     #[test]
-    fn a_renewed_key_outlives_the_retries() {
-        let (mut once, mut now) = (Once::default(), Instant::now());
-        publish(&mut once, "a1", 1, now);
+    fn renewed_key_outlives_retries() {
+        let (mut cache, mut now) = (DedupCache::default(), Instant::now());
+        publish(&mut cache, "a1", 1, now);
         for _ in 0..100 {
-            now += ONCE_FOR / 2;
-            assert_eq!(publish(&mut once, "a1", 2, now), (1, false));
-            once.renew("ops", &key("a1", 0), now);
+            now += DEDUP_WINDOW / 2;
+            assert_eq!(publish(&mut cache, "a1", 2, now), (1, false));
+            cache.renew("ops", &key("a1", 0), now);
         }
-        assert_eq!(publish(&mut once, "a1", 3, now + 2 * ONCE_FOR), (3, true));
+        assert_eq!(publish(&mut cache, "a1", 3, now + 2 * DEDUP_WINDOW), (3, true));
     }
 
     #[test]
-    fn answers_are_remembered_up_to_a_size() {
-        let (mut once, now) = (Once::default(), Instant::now());
-        let refusal = Refusal::bad_argument("no");
-        once.answered("a", Ok("1"), now);
-        once.answered("b", Err(&refusal), now);
-        assert_eq!(once.answer("a", now), Some(Ok("1".into())));
-        assert_eq!(once.answer("b", now), Some(Err(refusal)));
-        once.answered("c", Ok(&"x".repeat(MAX_ONCE_ANSWERS - 1_000)), now);
-        let has = |once: &mut Once, key| once.answer(key, now).is_some();
-        assert!(has(&mut once, "a") && has(&mut once, "c"));
-        once.answered("d", Ok(&"x".repeat(1_000)), now);
-        assert!(!has(&mut once, "a") && !has(&mut once, "c") && has(&mut once, "d"));
+    fn response_cache_is_bounded_by_size() {
+        let (mut cache, now) = (DedupCache::default(), Instant::now());
+        let error = ProtocolError::bad_argument("no");
+        cache.record_response("a", Ok("1"), now);
+        cache.record_response("b", Err(&error), now);
+        assert_eq!(cache.response("a", now), Some(Ok("1".into())));
+        assert_eq!(cache.response("b", now), Some(Err(error)));
+        cache.record_response("c", Ok(&"x".repeat(MAX_DEDUP_RESPONSE_BYTES - 1_000)), now);
+        let is_cached = |cache: &mut DedupCache, key| cache.response(key, now).is_some();
+        assert!(is_cached(&mut cache, "a") && is_cached(&mut cache, "c"));
+        cache.record_response("d", Ok(&"x".repeat(1_000)), now);
+        assert!(!is_cached(&mut cache, "a") && !is_cached(&mut cache, "c") && is_cached(&mut cache, "d"));
         // Nothing else has come since.
-        assert_eq!(once.answer("d", now + 2 * ONCE_FOR), None);
-        assert_eq!((once.answers.by_key.len(), once.answers.order.weight()), (0, 0));
+        assert_eq!(cache.response("d", now + 2 * DEDUP_WINDOW), None);
+        assert_eq!((cache.responses.by_key.len(), cache.responses.expiry.weight()), (0, 0));
     }
 
     proptest! {
         /// However keys are numbered and repeated, each is taken once, and always answered as the first time.
         #[test]
-        fn agrees_with_a_plain_table(texts in prop::collection::vec("[ab]?[0-2]{0,3}", 1..200)) {
-            let (mut once, now, mut plain) = (Once::default(), Instant::now(), HashMap::new());
+        fn agrees_with_hash_map_model(texts in prop::collection::vec("[ab]?[0-2]{0,3}", 1..200)) {
+            let (mut cache, now, mut model) = (DedupCache::default(), Instant::now(), HashMap::new());
             for (seq, text) in (1..).zip(texts.iter().filter(|text| !text.is_empty())) {
-                let first = *plain.entry(text).or_insert(seq);
-                prop_assert_eq!(publish(&mut once, text, seq, now), (first, first == seq));
+                let first = *model.entry(text).or_insert(seq);
+                prop_assert_eq!(publish(&mut cache, text, seq, now), (first, first == seq));
             }
         }
     }
 
     #[test]
-    fn one_scope_cannot_evict_the_keys_of_another() {
-        let (mut once, now) = (Once::default(), Instant::now());
-        let keys = |key: String| [Keys::split(key.into(), 0)];
-        once.note("ops", &keys("bob\tjob".into()), &taken(1), now);
-        once.answered("bob\tjob", Ok("paid"), now);
-        for n in 0..=MAX_ONCE_ENTRIES {
-            once.note("ops", &keys(format!("eve\t{n}x")), &taken(2), now);
-            once.answered(&format!("eve\t{n}x"), Ok(""), now);
+    fn scope_cannot_evict_keys_of_other_scopes() {
+        let (mut cache, now) = (DedupCache::default(), Instant::now());
+        let keys = |key: String| [IdempotencyKeys::split(key.into(), 0)];
+        cache.record("ops", &keys("bob\tjob".into()), &receipt(1), now);
+        cache.record_response("bob\tjob", Ok("paid"), now);
+        for n in 0..=MAX_DEDUP_ENTRIES {
+            cache.record("ops", &keys(format!("eve\t{n}x")), &receipt(2), now);
+            cache.record_response(&format!("eve\t{n}x"), Ok(""), now);
         }
 
-        assert!(once.parts("ops", &keys("bob\tjob".into()), 1, now)[0].taken.is_some());
-        assert!(once.parts("ops", &keys("eve\t0x".into()), 1, now)[0].taken.is_none());
-        assert!(once.answer("bob\tjob", now).is_some() && once.answer("eve\t0x", now).is_none());
+        assert!(cache.partition("ops", &keys("bob\tjob".into()), 1, now)[0].receipt.is_some());
+        assert!(cache.partition("ops", &keys("eve\t0x".into()), 1, now)[0].receipt.is_none());
+        assert!(cache.response("bob\tjob", now).is_some() && cache.response("eve\t0x", now).is_none());
     }
 }

@@ -1,7 +1,7 @@
 //! Tracks the commands of a client that complete in the background, and reports the outcome of its publishes.
 
 use crate::client::Client;
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::refusal::ProtocolError;
 use std::any::Any;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -14,14 +14,14 @@ pub struct CommitReceipt(Arc<Outcome>);
 
 #[derive(Default)]
 struct Outcome {
-    failure: OnceLock<Refusal>,
+    failure: OnceLock<ProtocolError>,
     completion: Option<Box<dyn Completion>>,
 }
 
 /// Work that depends on the outcome of a [`CommitReceipt`].
 pub trait Completion: Any + Send + Sync {
     /// Runs when the last clone of the receipt is dropped. That can be on any thread, and under locks.
-    fn complete(self: Box<Self>, failure: Option<&Refusal>);
+    fn complete(self: Box<Self>, failure: Option<&ProtocolError>);
 }
 
 impl Drop for Outcome {
@@ -45,13 +45,13 @@ impl CommitReceipt {
     }
 
     /// Returns the first failure. It is final once the publisher has no [`PendingCommand`].
-    pub fn failure(&self) -> Option<&Refusal> {
+    pub fn failure(&self) -> Option<&ProtocolError> {
         self.0.failure.get()
     }
 
     /// Records that a commit has failed.
-    pub fn fail(&self, refusal: &Refusal) {
-        self.0.failure.get_or_init(|| refusal.clone());
+    pub fn fail(&self, error: &ProtocolError) {
+        self.0.failure.get_or_init(|| error.clone());
     }
 }
 
@@ -84,9 +84,9 @@ impl PendingCommand {
     }
 
     /// Records a failure in the receipt, if there is one.
-    pub fn fail(&self, refusal: &Refusal) {
+    pub fn fail(&self, error: &ProtocolError) {
         if let Some(receipt) = &self.receipt {
-            receipt.fail(refusal);
+            receipt.fail(error);
         }
     }
 }
@@ -100,6 +100,6 @@ impl Clone for PendingCommand {
 impl Drop for PendingCommand {
     fn drop(&mut self) {
         self.client.pending.fetch_sub(1, Ordering::AcqRel);
-        self.client.task.wake();
+        self.client.waker.wake();
     }
 }

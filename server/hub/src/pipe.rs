@@ -25,7 +25,7 @@ pub struct Pipe {
 
 /// How much a [`Pipe`] accepts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Flow {
+pub enum FlowControl {
     /// Everything, for a reply that is needed whole. The outbox has limited its size.
     #[default]
     Unbounded,
@@ -40,20 +40,20 @@ struct State {
     bytes: Vec<u8>,
     /// Whether bytes were accepted since the reader has last flushed the socket.
     has_unsent: bool,
-    flow: Flow,
+    flow: FlowControl,
     /// [`Shutdown::Write`] after the last byte, and [`Shutdown::Both`] if bytes were lost.
-    end: Option<Shutdown>,
+    shutdown: Option<Shutdown>,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
 
 impl State {
-    fn room(&self) -> usize {
+    fn free_capacity(&self) -> usize {
         let capacity = match self.flow {
-            Flow::Unbounded => usize::MAX,
-            Flow::Bounded if memory::is_short() => SMALL_CAPACITY,
-            Flow::Bounded => CAPACITY,
-            Flow::Paused => 0,
+            FlowControl::Unbounded => usize::MAX,
+            FlowControl::Bounded if memory::is_low() => SMALL_CAPACITY,
+            FlowControl::Bounded => CAPACITY,
+            FlowControl::Paused => 0,
         };
         capacity.saturating_sub(self.bytes.len())
     }
@@ -61,7 +61,7 @@ impl State {
 
 impl Pipe {
     /// Sets how much it accepts from now on.
-    pub fn set_flow(&self, flow: Flow) {
+    pub fn set_flow(&self, flow: FlowControl) {
         let mut state = self.state.lock();
         state.flow = flow;
         wake(&mut state.writer);
@@ -83,7 +83,7 @@ impl Pipe {
     /// `BrokenPipe` if the connection was given up.
     pub fn poll_take(&self, context: &Context<'_>) -> Poll<Option<io::Result<Vec<u8>>>> {
         let mut state = self.state.lock();
-        match state.end {
+        match state.shutdown {
             Some(Shutdown::Both) => Poll::Ready(Some(Err(ErrorKind::BrokenPipe.into()))),
             _ if !state.bytes.is_empty() => {
                 wake(&mut state.writer);
@@ -98,7 +98,7 @@ impl Pipe {
     }
 
     /// Records that everything that the reader has taken is in the socket. Returns whether that was the last unsent byte.
-    pub fn note_flushed(&self) -> bool {
+    pub fn record_flush(&self) -> bool {
         let mut state = self.state.lock();
         state.bytes.is_empty() && std::mem::take(&mut state.has_unsent)
     }
@@ -108,7 +108,7 @@ impl Pipe {
     }
 
     /// Records that the reader has sent bytes to the socket. A client whose count grows has not stalled.
-    pub fn note_forwarded(&self, bytes: usize) {
+    pub fn record_forwarded(&self, bytes: usize) {
         self.forwarded.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 }
@@ -126,27 +126,27 @@ impl Stream for Pipe {
 
     fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut state = self.state.lock();
-        if state.end.is_some() {
+        if state.shutdown.is_some() {
             return Err(ErrorKind::BrokenPipe.into());
         }
-        let accepted = state.room().min(slices.iter().map(|slice| slice.len()).sum());
+        let accepted = state.free_capacity().min(slices.iter().map(|slice| slice.len()).sum());
         if accepted == 0 {
             return Err(ErrorKind::WouldBlock.into());
         }
 
         state.has_unsent = true;
         state.bytes.reserve(accepted);
-        let mut left = accepted;
+        let mut remaining = accepted;
         for slice in slices {
-            let part = &slice[..left.min(slice.len())];
+            let part = &slice[..remaining.min(slice.len())];
             state.bytes.extend_from_slice(part);
-            left -= part.len();
+            remaining -= part.len();
         }
         wake(&mut state.reader);
         Ok(accepted)
     }
 
-    fn sent(&self) -> u64 {
+    fn bytes_sent(&self) -> u64 {
         self.forwarded.load(Ordering::Relaxed)
     }
 
@@ -160,7 +160,7 @@ impl Stream for Pipe {
 
     fn poll_writable(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut state = self.state.lock();
-        if state.room() > 0 || state.end.is_some() || self.is_detached() {
+        if state.free_capacity() > 0 || state.shutdown.is_some() || self.is_detached() {
             return Poll::Ready(());
         }
         state.writer = Some(context.waker().clone());
@@ -169,8 +169,8 @@ impl Stream for Pipe {
 
     fn shutdown(&self, how: Shutdown) {
         let mut state = self.state.lock();
-        if state.end != Some(Shutdown::Both) {
-            state.end = Some(how);
+        if state.shutdown != Some(Shutdown::Both) {
+            state.shutdown = Some(how);
         }
         wake(&mut state.reader);
         wake(&mut state.writer);
@@ -183,25 +183,25 @@ mod tests {
     use super::*;
 
     fn take(pipe: &Pipe) -> Poll<Option<Result<usize, ErrorKind>>> {
-        let taken = pipe.poll_take(&Context::from_waker(Waker::noop()));
-        taken.map_ok(|bytes| bytes.len()).map_err(|error| error.kind())
+        let result = pipe.poll_take(&Context::from_waker(Waker::noop()));
+        result.map_ok(|bytes| bytes.len()).map_err(|error| error.kind())
     }
 
     #[test]
-    fn bytes_are_unsent_until_they_are_taken_and_flushed() {
+    fn bytes_are_unsent_until_read_and_flushed() {
         let pipe = Pipe::default();
         pipe.try_write(&[IoSlice::new(b"x")]).unwrap();
-        assert!(!pipe.note_flushed() && pipe.has_unsent());
+        assert!(!pipe.record_flush() && pipe.has_unsent());
         assert!(take(&pipe).is_ready() && pipe.has_unsent());
-        assert!(pipe.note_flushed() && !pipe.has_unsent());
+        assert!(pipe.record_flush() && !pipe.has_unsent());
     }
 
     #[test]
-    fn a_bounded_pipe_accepts_more_only_after_a_read() {
+    fn full_pipe_accepts_writes_after_read() {
         let (pipe, half) = (Pipe::default(), vec![b'x'; CAPACITY / 2 + 1]);
         let write =
             || pipe.try_write(&[IoSlice::new(&half), IoSlice::new(&half)]).map_err(|error| error.kind());
-        pipe.set_flow(Flow::Bounded);
+        pipe.set_flow(FlowControl::Bounded);
         assert_eq!([write(), write()], [Ok(CAPACITY), Err(ErrorKind::WouldBlock)]);
         assert_eq!([take(&pipe), take(&pipe)], [Poll::Ready(Some(Ok(CAPACITY))), Poll::Pending]);
 

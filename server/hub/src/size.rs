@@ -2,17 +2,17 @@
 //! disconnects its receivers. Publishes, schedules, imports, direct messages, requests and responses are checked here.
 
 use crate::memory;
-use hubbub_shared::encoding::escape::{is_plain, needs_escape};
+use hubbub_shared::encoding::escape::{is_printable_ascii, needs_escape};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::limits::Limits;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 
 /// The most that escaping multiplies a length by: a control character becomes `\u0001`.
 const MAX_EXPANSION: usize = 6;
 /// The same for printable ASCII: JSON's `\b` may be encoded again as `\u0008`.
 const MAX_PLAIN_EXPANSION: usize = 3;
 /// Encoded bytes up to which free memory is not consulted, as in an outbox.
-const SMALL: usize = 16 << 10;
+const MAX_UNCHECKED_BYTES: usize = 16 << 10;
 
 /// Checks that a payload and its headers fit into a receiver's outbox in every format.
 ///
@@ -20,9 +20,9 @@ const SMALL: usize = 16 << 10;
 ///
 /// `too-large` above [`Limits::max_message`] or [`Limits::max_binary_message`], and `too-many` if memory is too short to queue the message.
 #[inline]
-pub fn check_size(payload: Payload<'_>, headers: Option<&str>, limits: &Limits) -> Result<(), Refusal> {
+pub fn check_size(payload: Payload<'_>, headers: Option<&str>, limits: &Limits) -> Result<(), ProtocolError> {
     let (headers, max) = (headers.unwrap_or_default(), limits.max_message());
-    if (payload.len() + headers.len()) * MAX_EXPANSION <= max.min(SMALL) {
+    if (payload.len() + headers.len()) * MAX_EXPANSION <= max.min(MAX_UNCHECKED_BYTES) {
         return Ok(());
     }
     match payload {
@@ -32,23 +32,23 @@ pub fn check_size(payload: Payload<'_>, headers: Option<&str>, limits: &Limits) 
 }
 
 /// `fixed` is a number of bytes that need no escapes.
-fn check_large(parts: [&str; 2], fixed: usize, max: usize) -> Result<(), Refusal> {
+fn check_large(parts: [&str; 2], unescaped_bytes: usize, max: usize) -> Result<(), ProtocolError> {
     // Encoding uses memory too, so less is free by the time the message is queued.
-    let fits = |bytes: usize| bytes <= max && (bytes <= SMALL || memory::may_hold(bytes + bytes / 2));
+    let fits = |bytes: usize| bytes <= max && (bytes <= MAX_UNCHECKED_BYTES || memory::may_hold(bytes + bytes / 2));
     let length = parts[0].len() + parts[1].len();
-    if fits(fixed + length * MAX_EXPANSION)
-        || fits(fixed + length * MAX_PLAIN_EXPANSION) && parts.iter().all(|part| is_plain(part.as_bytes()))
+    if fits(unescaped_bytes + length * MAX_EXPANSION)
+        || fits(unescaped_bytes + length * MAX_PLAIN_EXPANSION) && parts.iter().all(|part| is_printable_ascii(part.as_bytes()))
     {
         return Ok(());
     }
 
-    let bytes = fixed + parts.into_iter().map(escaped_len).sum::<usize>();
+    let bytes = unescaped_bytes + parts.into_iter().map(escaped_len).sum::<usize>();
     if bytes > max {
         let message =
             format!("a message may have at most {max} bytes with its headers and escapes, not {bytes}");
-        return Err(Refusal::new(Code::TooLarge, message));
+        return Err(ProtocolError::new(Code::TooLarge, message));
     }
-    fits(bytes).then_some(()).ok_or_else(memory::refusal)
+    fits(bytes).then_some(()).ok_or_else(memory::exhausted_error)
 }
 
 fn base64_len(bytes: &[u8]) -> usize {

@@ -20,7 +20,7 @@ pub trait Stream: Send + Sync {
     }
 
     /// How many bytes it has sent so far, if it buffers. As long as this grows, the other side reads.
-    fn sent(&self) -> u64 {
+    fn bytes_sent(&self) -> u64 {
         0
     }
 
@@ -39,7 +39,7 @@ pub trait Stream: Send + Sync {
     fn shutdown(&self, how: Shutdown);
 
     /// Acknowledges received data at once, if the transport would delay that.
-    fn acknowledge(&self) {}
+    fn quick_ack(&self) {}
 
     /// Returns whether the connection was reset or has timed out, so that the peer may not have read what was written.
     fn is_reset(&self) -> bool {

@@ -4,7 +4,7 @@
 use crate::client::{Client, Handler, Subscription};
 use crate::format::Format;
 use crate::groups::group::ConsumerGroup;
-use crate::remote::Share;
+use crate::remote::Interest;
 use indexmap::IndexMap;
 use smallvec::SmallVec;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,7 +27,7 @@ pub struct Member {
 type Members = IndexMap<(u64, u64), Member, foldhash::fast::RandomState>;
 
 /// Subscribers that get the same bytes.
-pub struct Lane {
+pub struct EncodingGroup {
     /// Their format.
     pub format: &'static Format,
     /// Their own number for the subscription, if their protocol has such numbers.
@@ -40,9 +40,9 @@ pub struct Lane {
 #[derive(Default)]
 pub struct Subscribers {
     /// Usually one: most clients of a channel use the same protocol.
-    lanes: SmallVec<[Lane; 1]>,
+    encoding_groups: SmallVec<[EncodingGroup; 1]>,
     /// Those with a handler, outside of groups.
-    handled: Option<Box<Members>>,
+    with_handler: Option<Box<Members>>,
     groups: Vec<Group>,
 }
 
@@ -51,7 +51,7 @@ pub struct Group {
     /// Its name.
     pub name: Arc<str>,
     /// Set if its members acknowledge the messages. Such a group stays when its members leave.
-    pub durable: Option<Arc<ConsumerGroup>>,
+    pub consumer_group: Option<Arc<ConsumerGroup>>,
     members: Members,
     next: AtomicUsize,
 }
@@ -62,57 +62,57 @@ impl Subscribers {
         let number = subscription.number;
         let member = || Member { client: client.clone(), number, handler: subscription.handler.clone() };
         if let Some(name) = &subscription.group {
-            let found = self.find(name, subscription.terms.is_some());
-            if found.is_none() && subscription.terms.is_some() {
+            let found = self.find_group(name, subscription.consumer_config.is_some());
+            if found.is_none() && subscription.consumer_config.is_some() {
                 // Another thread has just deleted the group.
                 return;
             }
-            let at = found.unwrap_or_else(|| {
+            let index = found.unwrap_or_else(|| {
                 self.groups.push(Group::new(name, None));
                 self.groups.len() - 1
             });
-            let group = &mut self.groups[at];
+            let group = &mut self.groups[index];
             if let Some(handler) = &subscription.handler {
                 handler.set_group(name);
             }
             group.members.insert((client.key, number), member());
-            if let (Some(durable), Some(terms)) = (&group.durable, subscription.terms) {
-                durable.join(client, terms);
+            if let (Some(consumer_group), Some(config)) = (&group.consumer_group, subscription.consumer_config) {
+                consumer_group.join(client, config);
             }
             return;
         }
         if subscription.handler.is_some() {
-            self.handled.get_or_insert_default().insert((client.key, number), member());
+            self.with_handler.get_or_insert_default().insert((client.key, number), member());
             return;
         }
         let format = client.format();
-        let is_same = |lane: &Lane| lane.number == number && lane.format == format;
-        let at = self.lanes.iter().position(is_same).unwrap_or_else(|| {
-            self.lanes.push(Lane { format, number, clients: Clients::default() });
-            self.lanes.len() - 1
+        let is_same = |group: &EncodingGroup| group.number == number && group.format == format;
+        let index = self.encoding_groups.iter().position(is_same).unwrap_or_else(|| {
+            self.encoding_groups.push(EncodingGroup { format, number, clients: Clients::default() });
+            self.encoding_groups.len() - 1
         });
-        self.lanes[at].clients.insert(client.key, client.clone());
+        self.encoding_groups[index].clients.insert(client.key, client.clone());
     }
 
     /// How many subscribers are in no group.
-    pub fn plain(&self) -> usize {
-        self.lanes.iter().map(|lane| lane.clients.len()).sum::<usize>() + self.handled().len()
+    pub fn ungrouped_count(&self) -> usize {
+        self.encoding_groups.iter().map(|group| group.clients.len()).sum::<usize>() + self.with_handler().len()
     }
 
     /// Removes a client that was added with the same subscription.
     pub fn remove(&mut self, client: &Client, subscription: &Subscription) {
         let Some(name) = &subscription.group else {
             if subscription.handler.is_some() {
-                self.handled.take_if(|handled| {
-                    handled.swap_remove(&(client.key, subscription.number));
-                    handled.is_empty()
+                self.with_handler.take_if(|members| {
+                    members.swap_remove(&(client.key, subscription.number));
+                    members.is_empty()
                 });
-            } else if let Some(at) = self.lanes.iter().position(|lane| lane.clients.contains_key(&client.key))
+            } else if let Some(index) = self.encoding_groups.iter().position(|group| group.clients.contains_key(&client.key))
             {
-                let clients = &mut self.lanes[at].clients;
+                let clients = &mut self.encoding_groups[index].clients;
                 clients.swap_remove(&client.key);
                 if clients.is_empty() {
-                    self.lanes.swap_remove(at);
+                    self.encoding_groups.swap_remove(index);
                 } else if clients.capacity() > 64 && clients.len() < clients.capacity() / 4 {
                     // Many clients have left.
                     clients.shrink_to(clients.len() * 2);
@@ -120,29 +120,29 @@ impl Subscribers {
             }
             return;
         };
-        if let Some(at) = self.find(name, subscription.terms.is_some()) {
-            let Group { members, durable, .. } = &mut self.groups[at];
+        if let Some(index) = self.find_group(name, subscription.consumer_config.is_some()) {
+            let Group { members, consumer_group, .. } = &mut self.groups[index];
             members.swap_remove(&(client.key, subscription.number));
-            if let Some(durable) = durable {
-                durable.leave(client);
+            if let Some(consumer_group) = consumer_group {
+                consumer_group.leave(client);
             } else if members.is_empty() {
-                self.groups.swap_remove(at);
+                self.groups.swap_remove(index);
             }
         }
     }
 
-    fn find(&self, group: &str, is_durable: bool) -> Option<usize> {
-        self.groups.iter().position(|known| *known.name == *group && known.durable.is_some() == is_durable)
+    fn find_group(&self, group: &str, is_durable: bool) -> Option<usize> {
+        self.groups.iter().position(|existing| *existing.name == *group && existing.consumer_group.is_some() == is_durable)
     }
 
     /// Adds a consumer group.
-    pub fn attach(&mut self, durable: &Arc<ConsumerGroup>) {
-        self.groups.push(Group::new(&durable.key.1, Some(durable.clone())));
+    pub fn attach_group(&mut self, consumer_group: &Arc<ConsumerGroup>) {
+        self.groups.push(Group::new(&consumer_group.key.1, Some(consumer_group.clone())));
     }
 
     /// Removes a consumer group.
-    pub fn detach(&mut self, durable: &ConsumerGroup) {
-        self.groups.retain(|group| group.durable.as_ref().is_none_or(|own| own.key != durable.key));
+    pub fn detach_group(&mut self, consumer_group: &ConsumerGroup) {
+        self.groups.retain(|group| group.consumer_group.as_ref().is_none_or(|existing| existing.key != consumer_group.key));
     }
 
     /// Calls `flush`, and then moves a subscription with a handler into a lane.
@@ -159,24 +159,24 @@ impl Subscribers {
 
     /// Whether there are no subscribers.
     pub fn is_empty(&self) -> bool {
-        self.groups.is_empty() && self.lanes.is_empty() && self.handled.is_none()
+        self.groups.is_empty() && self.encoding_groups.is_empty() && self.with_handler.is_none()
     }
 
     /// The subscribers outside of groups.
     #[inline]
-    pub fn lanes(&self) -> &[Lane] {
-        &self.lanes
+    pub fn encoding_groups(&self) -> &[EncodingGroup] {
+        &self.encoding_groups
     }
 
     /// The subscriptions with a handler, outside of groups.
     #[inline]
-    pub fn handled(&self) -> impl ExactSizeIterator<Item = &Member> {
-        self.handled.as_deref().map(Members::values).unwrap_or_default()
+    pub fn with_handler(&self) -> impl ExactSizeIterator<Item = &Member> {
+        self.with_handler.as_deref().map(Members::values).unwrap_or_default()
     }
 
     /// Whether a client is in a lane.
-    pub fn has(&self, client: &Client) -> bool {
-        self.lanes.iter().any(|lane| lane.clients.contains_key(&client.key))
+    pub fn contains(&self, client: &Client) -> bool {
+        self.encoding_groups.iter().any(|group| group.clients.contains_key(&client.key))
     }
 
     /// The groups.
@@ -185,14 +185,14 @@ impl Subscribers {
     }
 
     /// The counts that other servers get.
-    pub fn share(&self) -> Share {
-        Share {
-            plain: self.plain() as u32,
+    pub fn interest(&self) -> Interest {
+        Interest {
+            ungrouped: self.ungrouped_count() as u32,
             // Every server knows the consumer groups from the database.
             groups: self
                 .groups
                 .iter()
-                .filter(|group| group.durable.is_none())
+                .filter(|group| group.consumer_group.is_none())
                 .map(|group| (group.name.to_string(), group.members.len() as u32))
                 .collect(),
         }
@@ -200,30 +200,30 @@ impl Subscribers {
 
     /// How many there are, including the members of groups.
     pub fn len(&self) -> usize {
-        self.plain() + self.groups.iter().map(|group| group.members.len()).sum::<usize>()
+        self.ungrouped_count() + self.groups.iter().map(|group| group.members.len()).sum::<usize>()
     }
 
     /// All subscribers, including the members of groups.
-    pub fn everyone(&self) -> impl Iterator<Item = &Arc<Client>> {
+    pub fn clients(&self) -> impl Iterator<Item = &Arc<Client>> {
         let members = self
             .groups
             .iter()
             .flat_map(|g| g.members.values())
-            .chain(self.handled())
+            .chain(self.with_handler())
             .map(|member| &member.client);
-        self.lanes.iter().flat_map(|lane| lane.clients.values()).chain(members)
+        self.encoding_groups.iter().flat_map(|group| group.clients.values()).chain(members)
     }
 }
 
 impl Group {
-    fn new(name: &Arc<str>, durable: Option<Arc<ConsumerGroup>>) -> Group {
-        Group { name: name.clone(), durable, members: IndexMap::default(), next: AtomicUsize::new(0) }
+    fn new(name: &Arc<str>, consumer_group: Option<Arc<ConsumerGroup>>) -> Group {
+        Group { name: name.clone(), consumer_group, members: IndexMap::default(), next: AtomicUsize::new(0) }
     }
 }
 
 /// Chooses the next member among groups with the same name. Those for which `skip` returns true are left out.
-pub fn pick<'a>(groups: &[&'a Group], mut skip: impl FnMut(&Member) -> bool) -> Option<&'a Member> {
-    let turn = groups.first()?.next.fetch_add(1, Ordering::Relaxed);
+pub fn select_member<'a>(groups: &[&'a Group], mut skip: impl FnMut(&Member) -> bool) -> Option<&'a Member> {
+    let start = groups.first()?.next.fetch_add(1, Ordering::Relaxed);
     let count: usize = groups.iter().map(|group| group.members.len()).sum();
     let member = |mut n: usize| {
         groups.iter().find_map(|group| {
@@ -232,5 +232,5 @@ pub fn pick<'a>(groups: &[&'a Group], mut skip: impl FnMut(&Member) -> bool) -> 
             member.map(|(_, member)| member)
         })
     };
-    (0..count).filter_map(|n| member(turn.wrapping_add(n) % count)).find(|member| !skip(member))
+    (0..count).filter_map(|n| member(start.wrapping_add(n) % count)).find(|member| !skip(member))
 }

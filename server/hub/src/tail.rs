@@ -6,7 +6,7 @@
 //! commit without an answer are the same case.
 
 use crate::client::Client;
-use crate::message::Run;
+use crate::message::MessageBatch;
 use futures::task::AtomicWaker;
 use hubbub_shared::message_id::MessageId;
 use parking_lot::{Mutex, MutexGuard};
@@ -58,9 +58,9 @@ pub struct LocalPublisher {
 
 impl Tail {
     /// Starts after the last `position` in the database, with the id clock at `place`. Call it before any client connects.
-    pub fn start(&self, origin: &str, position: u64, place: u64) {
+    pub fn start(&self, origin: &str, position: u64, hlc: u64) {
         let _ = self.origin.set(origin.into());
-        *self.state.lock() = TailState { position, started_after: place, ..TailState::default() };
+        *self.state.lock() = TailState { position, started_after: hlc, ..TailState::default() };
     }
 
     /// Returns the `origin` of all durable messages, or `None` if the servers share no database.
@@ -104,10 +104,10 @@ impl TailState {
 
     /// Returns a position that was delivered when this server delivered the non-durable message at `place`, or `None` if that
     /// was before it started.
-    pub fn position_at(&self, place: u64) -> Option<u64> {
-        let overtaken = self.overtaken.iter().find(|(_, overtaking)| place <= *overtaking);
-        (place > self.started_after)
-            .then(|| overtaken.map_or(self.position, |(before, _)| *before).min(place))
+    pub fn position_at(&self, hlc: u64) -> Option<u64> {
+        let overtaken = self.overtaken.iter().find(|(_, overtaking)| hlc <= *overtaking);
+        (hlc > self.started_after)
+            .then(|| overtaken.map_or(self.position, |(before, _)| *before).min(hlc))
     }
 
     /// Registers the publisher of a run. Call it before the commit, because the run may be read before that returns.
@@ -117,8 +117,8 @@ impl TailState {
 
     /// Removes the publisher of the run that starts with `first`, because its transaction has failed.
     pub fn remove_publisher(&mut self, first: MessageId) {
-        if let Ok(at) = self.publishers.binary_search_by_key(&first.place, |run| run.positions.start) {
-            self.publishers.remove(at);
+        if let Ok(index) = self.publishers.binary_search_by_key(&first.hlc, |publisher| publisher.positions.start) {
+            self.publishers.remove(index);
         }
     }
 
@@ -154,40 +154,40 @@ impl TailState {
 
     /// Moves past a run if it is next. Returns how many of its messages were delivered before, and its local publisher.
     ///
-    /// `last_place` is that of the greatest id that this server has seen.
+    /// `last_hlc` is that of the greatest id that this server has seen.
     pub(crate) fn advance(
         &mut self,
-        run: &Run<'_>,
-        last_place: u64,
+        batch: &MessageBatch<'_>,
+        last_hlc: u64,
     ) -> Option<(usize, Option<LocalPublisher>)> {
-        let (before, first) = (self.position, run.first_id.place);
-        let last = first + run.items.len().saturating_sub(1) as u64;
-        if !self.skip(run.previous, last) {
+        let (before, first) = (self.position, batch.first_id.hlc);
+        let last = first + batch.items.len().saturating_sub(1) as u64;
+        if !self.skip(batch.previous_position, last) {
             return None;
         }
         if last <= before {
-            return Some((run.items.len(), None));
+            return Some((batch.items.len(), None));
         }
 
-        if last_place > last {
+        if last_hlc > last {
             if self.overtaken.len() == MAX_OVERTAKEN {
                 self.overtaken.pop_front();
             }
-            self.overtaken.push_back((before, last_place));
+            self.overtaken.push_back((before, last_hlc));
         }
 
-        while self.publishers.pop_front_if(|known| known.positions.end <= first).is_some() {}
+        while self.publishers.pop_front_if(|publisher| publisher.positions.end <= first).is_some() {}
         // After a rollback, another server may have used the same positions.
-        let is_of_run =
-            |known: &&LocalPublisher| known.positions.contains(&first) && *known.name == *run.from;
-        let publisher = self.publishers.front().filter(is_of_run).cloned();
-        while self.publishers.pop_front_if(|known| known.positions.end <= last + 1).is_some() {}
+        let matches_batch =
+            |publisher: &&LocalPublisher| publisher.positions.contains(&first) && *publisher.name == *batch.from;
+        let publisher = self.publishers.front().filter(matches_batch).cloned();
+        while self.publishers.pop_front_if(|publisher| publisher.positions.end <= last + 1).is_some() {}
         Some(((before + 1).saturating_sub(first) as usize, publisher))
     }
 
     /// Returns the end of the registered run that contains `position`, or the start of the next one, if there is one.
-    pub fn run_boundary(&self, position: u64) -> Option<u64> {
-        let next = self.publishers.iter().map(|known| &known.positions).find(|run| position < run.end)?;
+    pub fn batch_boundary(&self, position: u64) -> Option<u64> {
+        let next = self.publishers.iter().map(|publisher| &publisher.positions).find(|positions| position < positions.end)?;
         Some(if position < next.start { next.start } else { next.end })
     }
 }
@@ -195,28 +195,28 @@ impl TailState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Item, Stamp};
+    use crate::{Item, Timestamp};
     use hubbub_shared::encoding::Payload;
 
     /// Offers a run of three messages, and returns how many of them were delivered before.
-    fn advance(tail: &mut TailState, previous: u64, first: u64, last_place: u64) -> Option<usize> {
+    fn advance(tail: &mut TailState, previous_position: u64, first: u64, last_hlc: u64) -> Option<usize> {
         let items = [(); 3].map(|()| Item::new(Payload::Text("x")));
-        let run = Run {
+        let batch = MessageBatch {
             channel: "ops",
             origin: "hub-1",
             from: "ann",
-            at: &Stamp::of(0),
+            at: &Timestamp::from_unix_ms(0),
             first_seq: 1,
             first_id: MessageId::durable(first),
             items: &items,
-            once: &[],
-            previous,
+            idempotency_keys: &[],
+            previous_position,
         };
-        tail.advance(&run, last_place).map(|(delivered, _)| delivered)
+        tail.advance(&batch, last_hlc).map(|(delivered, _)| delivered)
     }
 
     #[test]
-    fn each_message_is_delivered_once_and_in_order() {
+    fn messages_are_delivered_once_in_order() {
         let mut tail = TailState::default();
         assert_eq!(advance(&mut tail, 12, 20, 0), None);
         assert_eq!(advance(&mut tail, 0, 10, 0), Some(0));
@@ -228,9 +228,9 @@ mod tests {
     }
 
     #[test]
-    fn an_id_maps_to_the_position_before_the_runs_that_it_has_overtaken() {
+    fn id_maps_to_position_before_overtaken_batches() {
         let mut tail = TailState { position: 3, started_after: 5, ..TailState::default() };
         advance(&mut tail, 3, 10, 15);
-        assert_eq!([5, 15, 16].map(|place| tail.position_at(place)), [None, Some(3), Some(12)]);
+        assert_eq!([5, 15, 16].map(|hlc| tail.position_at(hlc)), [None, Some(3), Some(12)]);
     }
 }

@@ -28,8 +28,8 @@ impl Now {
     }
 
     /// The time as the protocol writes it.
-    pub fn stamp(&self) -> Stamp {
-        Stamp::of(self.unix_ms)
+    pub fn timestamp(&self) -> Timestamp {
+        Timestamp::from_unix_ms(self.unix_ms)
     }
 }
 
@@ -40,33 +40,33 @@ pub fn seconds(duration: Duration) -> f64 {
 
 /// A point in time as text: `2026-05-01T09:30:00.123Z`.
 #[derive(Debug, Clone, Copy)]
-pub struct Stamp {
+pub struct Timestamp {
     text: ArrayString<24>,
     unix_ms: i64,
 }
 
 thread_local! {
     /// The last formatted second, up to the decimal point, so that chrono runs once a second and not once a batch.
-    static SECOND: Cell<(i64, ArrayString<24>)> = const { Cell::new((i64::MIN, ArrayString::new_const())) };
+    static CACHED_SECOND: Cell<(i64, ArrayString<24>)> = const { Cell::new((i64::MIN, ArrayString::new_const())) };
 }
 
-impl Stamp {
+impl Timestamp {
     /// Formats milliseconds since 1970.
-    pub fn of(unix_ms: i64) -> Stamp {
+    pub fn from_unix_ms(unix_ms: i64) -> Timestamp {
         let (second, ms) = (unix_ms.div_euclid(1000), unix_ms.rem_euclid(1000));
-        let (cached, mut text) = SECOND.get();
+        let (cached, mut text) = CACHED_SECOND.get();
         if cached != second {
-            let when = chrono::DateTime::from_timestamp(second, 0).unwrap_or_default();
-            let formatted = when.format("%Y-%m-%dT%H:%M:%S.").to_string();
+            let datetime = chrono::DateTime::from_timestamp(second, 0).unwrap_or_default();
+            let formatted = datetime.format("%Y-%m-%dT%H:%M:%S.").to_string();
             // Only years from 10,000 on would be longer.
             text = ArrayString::from(&formatted).unwrap_or_default();
-            SECOND.set((second, text));
+            CACHED_SECOND.set((second, text));
         }
         for digit in [ms / 100, ms / 10 % 10, ms % 10] {
             let _ = text.try_push(char::from(b'0' + digit as u8));
         }
         let _ = text.try_push('Z');
-        Stamp { text, unix_ms }
+        Timestamp { text, unix_ms }
     }
 
     /// The text.
@@ -81,7 +81,7 @@ impl Stamp {
     }
 }
 
-impl std::fmt::Display for Stamp {
+impl std::fmt::Display for Timestamp {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.as_str())
     }
@@ -92,10 +92,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stamps_are_utc_with_milliseconds() {
-        assert_eq!(Stamp::of(0).as_str(), "1970-01-01T00:00:00.000Z");
-        assert_eq!(Stamp::of(1_777_627_800_123).as_str(), "2026-05-01T09:30:00.123Z");
-        assert_eq!(Stamp::of(1_777_627_800_007).as_str(), "2026-05-01T09:30:00.007Z");
-        assert_eq!(Stamp::of(-1).as_str(), "1969-12-31T23:59:59.999Z");
+    fn timestamps_are_utc_with_milliseconds() {
+        assert_eq!(Timestamp::from_unix_ms(0).as_str(), "1970-01-01T00:00:00.000Z");
+        assert_eq!(Timestamp::from_unix_ms(1_777_627_800_123).as_str(), "2026-05-01T09:30:00.123Z");
+        assert_eq!(Timestamp::from_unix_ms(1_777_627_800_007).as_str(), "2026-05-01T09:30:00.007Z");
+        assert_eq!(Timestamp::from_unix_ms(-1).as_str(), "1969-12-31T23:59:59.999Z");
     }
 }

@@ -5,7 +5,7 @@ use super::names::ReservedNames;
 use super::records::{Account, Ban, Changes, Token, Version};
 use super::rules;
 use hubbub_shared::access::{Access, Rule, Subject};
-use hubbub_shared::names::fold;
+use hubbub_shared::names::fold_case;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 /// The accounts, tokens, rules and bans of one [`Version`] of the database.
@@ -52,16 +52,16 @@ impl AclCache {
             self.names.insert(name, deleted_ms);
         }
         for (name, account) in changes.accounts {
-            set(&mut self.accounts, name, account);
+            upsert_or_remove(&mut self.accounts, name, account);
         }
         for (id, token) in changes.tokens {
             self.set_token(id, token);
         }
-        for ((who, subject), access) in changes.rules {
-            rules::set(self.rules.entry(who).or_default(), subject, access);
+        for ((grantee, subject), access) in changes.rules {
+            rules::set(self.rules.entry(grantee).or_default(), subject, access);
         }
-        for (whom, ban) in changes.bans {
-            set(&mut self.bans, whom, ban);
+        for (target, ban) in changes.bans {
+            upsert_or_remove(&mut self.bans, target, ban);
         }
         if let Some(welcome) = changes.welcome {
             self.welcome = welcome;
@@ -70,8 +70,8 @@ impl AclCache {
 
     fn set_token(&mut self, id: String, token: Option<Token>) {
         let accounts = |token: &Token| {
-            let issuer = token.issuer().account().map(|issuer| fold(&issuer.name).into());
-            issuer.into_iter().chain([fold(&token.account).into()]).collect::<Vec<String>>()
+            let issuer = token.issuer().account().map(|issuer| fold_case(&issuer.name).into());
+            issuer.into_iter().chain([fold_case(&token.account).into()]).collect::<Vec<String>>()
         };
         if let Some(old) = self.tokens.remove(&id) {
             for account in accounts(&old) {
@@ -96,14 +96,14 @@ impl AclCache {
     }
 
     /// Returns the number of accounts, tokens, rules and bans.
-    pub fn rows(&self) -> usize {
+    pub fn row_count(&self) -> usize {
         let rules: usize = self.rules.values().map(Vec::len).sum();
         self.accounts.len() + self.tokens.len() + rules + self.bans.len()
     }
 
     /// Looks up an account by name, in any case.
     pub fn account(&self, name: &str) -> Option<&Account> {
-        self.accounts.get(&*fold(name))
+        self.accounts.get(&*fold_case(name))
     }
 
     /// Iterates over all accounts, by name.
@@ -113,12 +113,12 @@ impl AclCache {
 
     /// Returns whether an account has this name, or once had it.
     pub fn was_account(&self, name: &str) -> bool {
-        self.names.contains_key(&*fold(name))
+        self.names.contains_key(&*fold_case(name))
     }
 
     /// Returns when an account of this name was last deleted, in milliseconds since the Unix epoch.
     pub fn deleted_ms(&self, name: &str) -> Option<i64> {
-        *self.names.get(&*fold(name))?
+        *self.names.get(&*fold_case(name))?
     }
 
     /// Looks up a token by id.
@@ -133,15 +133,15 @@ impl AclCache {
 
     /// Iterates over the tokens that an account owns or has issued, by id.
     pub fn related_tokens(&self, account: &str) -> impl Iterator<Item = (&str, &Token)> + Clone {
-        let ids = self.tokens_by_account.get(&*fold(account)).into_iter().flatten();
+        let ids = self.tokens_by_account.get(&*fold_case(account)).into_iter().flatten();
         ids.map(|id| (id.as_str(), &self.tokens[id]))
     }
 
     /// Summarizes the tokens of an account, for its quotas.
     pub fn token_usage(&self, account: &str, now_ms: i64) -> TokenUsage {
         let related = self.related_tokens(account);
-        let own = related.clone().filter(|(_, token)| token.account.eq_ignore_ascii_case(account));
-        let (usable, mut inactive): (Vec<_>, Vec<_>) = own
+        let owned = related.clone().filter(|(_, token)| token.account.eq_ignore_ascii_case(account));
+        let (usable, mut inactive): (Vec<_>, Vec<_>) = owned
             .partition(|(_, token)| !token.logged_out && token.expires_ms.is_none_or(|at_ms| at_ms > now_ms));
         let bytes = usable.iter().chain(&inactive).map(|(_, token)| token.bytes()).sum();
 
@@ -159,30 +159,30 @@ impl AclCache {
     }
 
     /// Returns the rules of an account or of everyone, in the order of their precedence.
-    pub fn rules_of(&self, who: &str) -> &[Rule] {
-        self.rules.get(&*fold(who)).map(Vec::as_slice).unwrap_or_default()
+    pub fn rules_of(&self, grantee: &str) -> &[Rule] {
+        self.rules.get(&*fold_case(grantee)).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// Looks up the rule for exactly this subject.
-    pub fn rule(&self, who: &str, subject: &Subject) -> Option<Access> {
-        self.rules_of(who).iter().find(|rule| rule.subject == *subject).map(|rule| rule.access)
+    pub fn rule(&self, grantee: &str, subject: &Subject) -> Option<Access> {
+        self.rules_of(grantee).iter().find(|rule| rule.subject == *subject).map(|rule| rule.access)
     }
 
     /// Looks up the ban of an account or an address. It may have ended.
-    pub fn ban(&self, whom: &str) -> Option<&Ban> {
-        self.bans.get(&*fold(whom))
+    pub fn ban(&self, target: &str) -> Option<&Ban> {
+        self.bans.get(&*fold_case(target))
     }
 
     /// Iterates over all bans, by account name or address.
     pub fn bans(&self) -> impl Iterator<Item = (&str, &Ban)> {
-        self.bans.iter().map(|(whom, ban)| (whom.as_str(), ban))
+        self.bans.iter().map(|(target, ban)| (target.as_str(), ban))
     }
 
     /// Adds the deletion of an account, its rules and its ban to `changes`. The name stays reserved.
     ///
     /// [`AclCache::revoke_orphans`] adds its tokens.
     pub fn delete_account(&self, name: &str, now_ms: i64, changes: &mut Changes) {
-        let key: String = fold(name).into();
+        let key: String = fold_case(name).into();
         changes
             .rules
             .extend(self.rules_of(name).iter().map(|rule| ((key.clone(), rule.subject.clone()), None)));
@@ -192,7 +192,7 @@ impl AclCache {
     }
 }
 
-fn set<T>(rows: &mut BTreeMap<String, T>, key: String, row: Option<T>) {
+fn upsert_or_remove<T>(rows: &mut BTreeMap<String, T>, key: String, row: Option<T>) {
     match row {
         Some(row) => rows.insert(key, row),
         None => rows.remove(&key),

@@ -14,17 +14,17 @@ pub mod throttle;
 mod view;
 
 pub use cache::{AclCache, TokenUsage};
-pub use read_filter::{ReadFilter, AUTHORIZATION};
-pub use secrets::{digest, hash_password, matches_password, name_token, new_token, unguessable};
-pub use view::View;
+pub use read_filter::{ReadFilter, AUTHORIZATION_COST};
+pub use secrets::{digest, hash_password, verify_password, token_id_and_hash, new_token, random_secret};
+pub use view::Visibility;
 
 use event_listener::Event;
-use hubbub_hub::quota::Allowance;
+use hubbub_hub::quota::TenantLimits;
 use hubbub_hub::{Client, Login, Principal};
-use hubbub_shared::access::{Access as Given, Kind, Right, Rule, Subject};
-use hubbub_shared::names::{fold, is_dead, is_hubs_own, quote, ClientName};
-use hubbub_shared::refusal::{Code, Refusal};
-use operator::Token;
+use hubbub_shared::access::{Access as AccessLevel, SubjectKind, Permission, Rule, Subject};
+use hubbub_shared::names::{fold_case, is_dead_letter_channel, is_system_channel, quote, ClientName};
+use hubbub_shared::refusal::{Code, ProtocolError};
+use operator::OperatorToken;
 use parking_lot::RwLock;
 use records::{Ban, Changes, Role, Version, EVERYONE};
 use std::borrow::Cow;
@@ -45,74 +45,74 @@ pub enum AnonymousPolicy {
 }
 
 /// The rules of one server.
-pub struct Access {
-    operator: Token,
+pub struct AccessControl {
+    operator: OperatorToken,
     /// Whether any client of this machine may shut the server down in the persistent protocol.
     pub allow_shutdown: bool,
     anonymous: AnonymousPolicy,
     /// What each user may do.
-    pub allowance: Allowance,
-    known: RwLock<AclCache>,
+    pub quota: TenantLimits,
+    cache: RwLock<AclCache>,
     /// Changes whenever somebody's rights may have changed.
     version: AtomicU32,
     /// Whether nothing was ever decided, so that everybody may do everything.
-    is_plain: AtomicBool,
-    last_login: AtomicU32,
-    /// Notified after every update of the cache. [`Access::stamp`] shows whether rights may have changed.
+    is_open: AtomicBool,
+    last_login_number: AtomicU32,
+    /// Notified after every update of the cache. [`Access::acl_version`] shows whether rights may have changed.
     pub changed: Event,
 }
 
 /// What somebody may do by default.
-static ALL: std::sync::LazyLock<[Rule; 1]> = std::sync::LazyLock::new(|| {
-    let subject = Subject { kind: Kind::Channel, pattern: ">".into() };
-    [Rule { access: Given::ReadWrite, subject }]
+static ALLOW_ALL: std::sync::LazyLock<[Rule; 1]> = std::sync::LazyLock::new(|| {
+    let subject = Subject { kind: SubjectKind::Channel, pattern: ">".into() };
+    [Rule { access: AccessLevel::ReadWrite, subject }]
 });
 
-impl Access {
+impl AccessControl {
     /// Without any accounts.
-    pub fn new(operator: Token, anonymous: AnonymousPolicy) -> Access {
-        Access {
+    pub fn new(operator: OperatorToken, anonymous: AnonymousPolicy) -> AccessControl {
+        AccessControl {
             operator,
             allow_shutdown: false,
             anonymous,
-            allowance: Allowance::default(),
-            known: RwLock::default(),
+            quota: TenantLimits::default(),
+            cache: RwLock::default(),
             version: AtomicU32::new(0),
-            is_plain: AtomicBool::new(anonymous == AnonymousPolicy::Open),
-            last_login: AtomicU32::new(0),
+            is_open: AtomicBool::new(anonymous == AnonymousPolicy::Open),
+            last_login_number: AtomicU32::new(0),
             changed: Event::new(),
         }
     }
 
     /// Lets everybody do everything, for hubs in tests.
-    pub fn for_all() -> Access {
-        Access::new(Token::untold().expect("the system has random bytes"), AnonymousPolicy::Open)
+    pub fn allow_all() -> AccessControl {
+        AccessControl::new(OperatorToken::generate().expect("the system has random bytes"), AnonymousPolicy::Open)
     }
 
     /// Differs whenever a caller's rights may differ. What was allowed under one stamp is allowed while it lasts.
     #[inline]
-    pub fn stamp(&self, login: Option<&Arc<Login>>) -> u64 {
+    pub fn acl_version(&self, login: Option<&Arc<Login>>) -> u64 {
         let version = u64::from(self.version.load(Ordering::Acquire));
         version << 32 | u64::from(login.map_or(0, |login| login.number))
     }
 
     /// Locks the cache for reading.
-    pub fn records(&self) -> impl std::ops::Deref<Target = AclCache> + '_ {
+    pub fn cache(&self) -> impl std::ops::Deref<Target = AclCache> + '_ {
         // Recursive, because another thread may be waiting to update it.
-        self.known.read_recursive()
+        self.cache.read_recursive()
     }
 
     /// Applies the committed changes that lead from the cached version to `version`.
     pub fn apply(&self, version: Version, changes: Changes) {
-        let mut known = self.known.write();
+        let mut cache = self.cache.write();
         // A new token changes the rights of no connection.
-        let affects_rights = changes.has_acl() || changes.tokens.keys().any(|id| known.token(id).is_some());
-        known.apply(version, changes);
-        if affects_rights {
-            self.is_plain.store(false, Ordering::Release);
+        let affects_permissions = changes.has_acl() || changes.tokens.keys().any(|id| cache.token(id).is_some());
+        cache.apply(version, changes);
+        if affects_permissions {
+            self.is_open.store(false, Ordering::Release);
             self.version.fetch_add(1, Ordering::AcqRel);
         }
-        drop(known);
+        drop(cache);
         self.changed.notify(usize::MAX);
     }
 
@@ -120,179 +120,179 @@ impl Access {
     /// cache is freed.
     pub fn replace(&self, mut cache: AclCache, has_acl: bool) {
         // Restoring a backup from before the first account must not open a running hub.
-        let forgotten = |(name, _): &(&String, &Option<i64>)| !cache.was_account(name);
+        let is_missing = |(name, _): &(&String, &Option<i64>)| !cache.was_account(name);
         let names =
-            self.records().names.iter().filter(forgotten).map(|(name, at)| (name.clone(), *at)).collect();
+            self.cache().names.iter().filter(is_missing).map(|(name, deleted_ms)| (name.clone(), *deleted_ms)).collect();
         cache.apply(cache.version, Changes { names, ..Changes::default() });
 
-        let mut known = self.known.write();
-        if has_acl || cache.has_accounts() || cache.rows() > 0 {
-            self.is_plain.store(false, Ordering::Release);
+        let mut current = self.cache.write();
+        if has_acl || cache.has_accounts() || cache.row_count() > 0 {
+            self.is_open.store(false, Ordering::Release);
         }
-        std::mem::swap(&mut *known, &mut cache);
+        std::mem::swap(&mut *current, &mut cache);
         self.version.fetch_add(1, Ordering::AcqRel);
-        drop(known);
+        drop(current);
         self.changed.notify(usize::MAX);
     }
 
     /// Returns whether there is room for more records. Half of it is reserved for admins.
-    pub fn has_room(&self, for_admin: bool) -> bool {
-        self.records().rows() < if for_admin { MAX_RECORDS } else { MAX_RECORDS / 2 }
+    pub fn has_capacity(&self, for_admin: bool) -> bool {
+        self.cache().row_count() < if for_admin { MAX_RECORDS } else { MAX_RECORDS / 2 }
     }
 
     /// Returns the text that greets new clients. It is empty if none is set.
     pub fn welcome(&self) -> String {
-        self.records().welcome.clone()
+        self.cache().welcome.clone()
     }
 
     /// Whether a caller may read or write a channel, a service or a person. `client` is its connection. While nobody has
     /// set up anything, this costs nothing.
     #[inline]
-    pub fn may(
+    pub fn authorize(
         &self,
         login: Option<&Login>,
         client: Option<&Client>,
-        right: Right,
-        kind: Kind,
+        permission: Permission,
+        kind: SubjectKind,
         name: &str,
-    ) -> Result<(), Refusal> {
-        if right == Right::Write && kind == Kind::Channel && is_broker_statistic(name) {
-            return refused("topics below $SYS/broker are reserved for the statistics of MQTT brokers");
+    ) -> Result<(), ProtocolError> {
+        if permission == Permission::Write && kind == SubjectKind::Channel && is_broker_statistic(name) {
+            return not_allowed("topics below $SYS/broker are reserved for the statistics of MQTT brokers");
         }
-        let is_hubs_own = kind == Kind::Channel && is_hubs_own(name.strip_prefix('#').unwrap_or(name));
-        if self.is_plain() && !is_hubs_own {
+        let is_system = kind == SubjectKind::Channel && is_system_channel(name.strip_prefix('#').unwrap_or(name));
+        if self.is_open() && !is_system {
             return Ok(());
         }
         let subject = Subject::new(kind, name)?;
-        if is_hubs_own {
-            return self.may_use_own(login, client, right, &subject.pattern);
+        if is_system {
+            return self.authorize_system_channel(login, client, permission, &subject.pattern);
         }
-        let known = self.records();
-        self.decide(&known, login, right, &subject)
+        let cache = self.cache();
+        self.evaluate(&cache, login, permission, &subject)
             .map(drop)
-            .map_err(|why| self.explain(&known, login, right, &subject, why))
+            .map_err(|denied_by| self.denial_error(&cache, login, permission, &subject, denied_by))
     }
 
     /// Whether nobody has set up anything, so that everybody may do everything.
     #[inline]
-    pub fn is_plain(&self) -> bool {
-        self.is_plain.load(Ordering::Acquire)
+    pub fn is_open(&self) -> bool {
+        self.is_open.load(Ordering::Acquire)
     }
 
     /// Whether a caller may see something in a list.
-    pub fn may_see(&self, login: Option<&Login>, kind: Kind, name: &str) -> bool {
+    pub fn can_see(&self, login: Option<&Login>, kind: SubjectKind, name: &str) -> bool {
         // Everybody sees themselves.
-        let is_own = || login.and_then(Login::account).is_some_and(|own| own.eq_ignore_ascii_case(name));
-        self.allows(login, Right::Read, kind, name) || kind == Kind::Person && is_own()
+        let is_self = || login.and_then(Login::account).is_some_and(|account| account.eq_ignore_ascii_case(name));
+        self.allows(login, Permission::Read, kind, name) || kind == SubjectKind::Person && is_self()
     }
 
-    /// Like [`Access::may`] for a caller without a connection, but skips the slow explanation of a refusal.
-    pub fn allows(&self, login: Option<&Login>, right: Right, kind: Kind, name: &str) -> bool {
-        if self.is_plain() || is_hubs_own(name) {
-            return self.may(login, None, right, kind, name).is_ok();
+    /// Like [`Access::authorize`] for a caller without a connection, but skips the slow explanation of a refusal.
+    pub fn allows(&self, login: Option<&Login>, permission: Permission, kind: SubjectKind, name: &str) -> bool {
+        if self.is_open() || is_system_channel(name) {
+            return self.authorize(login, None, permission, kind, name).is_ok();
         }
         Subject::new(kind, name)
-            .is_ok_and(|subject| self.decide(&self.records(), login, right, &subject).is_ok())
+            .is_ok_and(|subject| self.evaluate(&self.cache(), login, permission, &subject).is_ok())
     }
 
     /// Returns whether a caller may be able to read some channel of a pattern. Each channel must still be authorized.
-    pub fn may_read_part(&self, login: Option<&Login>, pattern: &str) -> bool {
-        let Ok(subject) = Subject::new(Kind::Channel, pattern) else { return false };
-        let known = self.records();
-        known.token_of(login).is_none_or(|can| rules::grants_part(can.iter(), Right::Read, &subject))
-            && (known.has_admins_account(login)
-                || rules::grants_part(self.rules_of(&known, login), Right::Read, &subject))
+    pub fn can_read_subset(&self, login: Option<&Login>, pattern: &str) -> bool {
+        let Ok(subject) = Subject::new(SubjectKind::Channel, pattern) else { return false };
+        let cache = self.cache();
+        cache.token_restrictions(login).is_none_or(|token_rules| rules::grants_subset(token_rules.iter(), Permission::Read, &subject))
+            && (cache.has_admin_role(login)
+                || rules::grants_subset(self.effective_rules(&cache, login), Permission::Read, &subject))
     }
 
     /// The rule by which a caller may do something, or the one by which it may not.
-    fn decide<'a>(
+    fn evaluate<'a>(
         &self,
-        known: &'a AclCache,
+        cache: &'a AclCache,
         login: Option<&Login>,
-        right: Right,
+        permission: Permission,
         subject: &Subject,
     ) -> Result<&'a Rule, Option<&'a Rule>> {
-        if let Some(can) = known.token_of(login) {
-            rules::decide(can.iter(), right, subject)?;
+        if let Some(token_rules) = cache.token_restrictions(login) {
+            rules::evaluate(token_rules.iter(), permission, subject)?;
         }
-        if known.has_admins_account(login) {
-            return Ok(&ALL[0]);
+        if cache.has_admin_role(login) {
+            return Ok(&ALLOW_ALL[0]);
         }
-        rules::decide(self.rules_of(known, login), right, subject)
+        rules::evaluate(self.effective_rules(cache, login), permission, subject)
     }
 
     /// The rules of a caller, in the order in which they count.
-    fn rules_of<'a>(
+    fn effective_rules<'a>(
         &self,
-        known: &'a AclCache,
+        cache: &'a AclCache,
         login: Option<&Login>,
     ) -> impl Iterator<Item = &'a Rule> + Clone {
-        let of = |who: &str| known.rules.get(who).map(Vec::as_slice).unwrap_or_default();
-        let own = login.and_then(Login::account).map(|name| of(&fold(name)));
-        own.unwrap_or_default().iter().chain(of(EVERYONE)).chain(self.default(known))
+        let lookup = |grantee: &str| cache.rules.get(grantee).map(Vec::as_slice).unwrap_or_default();
+        let account_rules = login.and_then(Login::account).map(|name| lookup(&fold_case(name)));
+        account_rules.unwrap_or_default().iter().chain(lookup(EVERYONE)).chain(self.default_rules(cache))
     }
 
     /// What everybody may do where no rule says anything.
-    fn default(&self, known: &AclCache) -> &'static [Rule] {
-        let everyone = known.rules.get(EVERYONE).map(Vec::as_slice).unwrap_or_default();
-        let may_all = self.anonymous == AnonymousPolicy::Open
-            && !known.has_accounts()
-            && !everyone.iter().any(|rule| rule.subject == ALL[0].subject);
-        if may_all {
-            &*ALL
+    fn default_rules(&self, cache: &AclCache) -> &'static [Rule] {
+        let everyone = cache.rules.get(EVERYONE).map(Vec::as_slice).unwrap_or_default();
+        let allows_all = self.anonymous == AnonymousPolicy::Open
+            && !cache.has_accounts()
+            && !everyone.iter().any(|rule| rule.subject == ALLOW_ALL[0].subject);
+        if allows_all {
+            &*ALLOW_ALL
         } else {
             &[]
         }
     }
 
-    fn explain(
+    fn denial_error(
         &self,
-        known: &AclCache,
+        cache: &AclCache,
         login: Option<&Login>,
-        right: Right,
+        permission: Permission,
         subject: &Subject,
-        why: Option<&Rule>,
-    ) -> Refusal {
-        let act = match (subject.kind, right) {
-            (Kind::Channel, Right::Read) => "read",
-            (Kind::Channel, Right::Write) => "publish to",
-            (Kind::Service, Right::Read) => "offer the service",
-            (Kind::Service, Right::Write) => "use the service",
-            (Kind::Person, Right::Read) => "see",
-            (Kind::Person, Right::Write) => "message",
+        denied_by: Option<&Rule>,
+    ) -> ProtocolError {
+        let action = match (subject.kind, permission) {
+            (SubjectKind::Channel, Permission::Read) => "read",
+            (SubjectKind::Channel, Permission::Write) => "publish to",
+            (SubjectKind::Service, Permission::Read) => "offer the service",
+            (SubjectKind::Service, Permission::Write) => "use the service",
+            (SubjectKind::Person, Permission::Read) => "see",
+            (SubjectKind::Person, Permission::Write) => "message",
         };
-        let mut message = format!("you may not {act} {}", quote(&subject.pattern));
-        if let Some(rule) = why.filter(|rule| rule.subject != *subject && !rule.subject.covers(subject)) {
+        let mut message = format!("you may not {action} {}", quote(&subject.pattern));
+        if let Some(rule) = denied_by.filter(|rule| rule.subject != *subject && !rule.subject.covers(subject)) {
             message += &format!(": {} is closed to you", quote(&rule.subject.to_string()));
         }
-        let widest = match known.token_of(login) {
-            Some(can) => rules::widest(can.iter(), right, subject),
-            None => rules::widest(self.rules_of(known, login), right, subject),
+        let widest = match cache.token_restrictions(login) {
+            Some(token_rules) => rules::widest_allowed(token_rules.iter(), permission, subject),
+            None => rules::widest_allowed(self.effective_rules(cache, login), permission, subject),
         };
-        if let Some(part) = widest {
-            message += &format!("; {} is allowed", quote(&part.to_string()));
+        if let Some(allowed) = widest {
+            message += &format!("; {} is allowed", quote(&allowed.to_string()));
         } else if login.and_then(Login::account).is_none() {
             message += "; log in first";
         }
-        Refusal::new(Code::NotAllowed, message)
+        ProtocolError::new(Code::NotAllowed, message)
     }
 
     /// The hub's own channels: `$inbox`, `$sys` and `$dead`.
-    fn may_use_own(
+    fn authorize_system_channel(
         &self,
         login: Option<&Login>,
         client: Option<&Client>,
-        right: Right,
+        permission: Permission,
         pattern: &str,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ProtocolError> {
         let mut tokens = pattern[1..].split('.');
         let first = tokens.next();
-        if right == Right::Write {
+        if permission == Permission::Write {
             // Whoever may read something may answer to it.
             return match first.filter(|_| tokens.next().is_some()) {
-                Some("inbox") if self.may_something(login, Some(Right::Read)) => Ok(()),
-                Some("inbox") => refused("you may not publish to inboxes; log in first"),
-                _ => refused(
+                Some("inbox") if self.has_any_permission(login, Some(Permission::Read)) => Ok(()),
+                Some("inbox") => not_allowed("you may not publish to inboxes; log in first"),
+                _ => not_allowed(
                     "channels that start with $ belong to the hub; only $inbox channels may be published to",
                 ),
             };
@@ -300,146 +300,146 @@ impl Access {
         let id = client.map(|client| client.id.to_string()).unwrap_or_default();
         match first {
             Some("sys" | "dead") => {
-                let known = self.records();
-                if known.is_admin(login) || !self.default(&known).is_empty() {
+                let cache = self.cache();
+                if cache.is_admin(login) || !self.default_rules(&cache).is_empty() {
                     return Ok(());
                 }
                 if first == Some("sys") {
-                    return refused("channels below $sys are for admins");
+                    return not_allowed("channels below $sys are for admins");
                 }
-                if self.may_read_dead_letters(&known, login, &Subject::new(Kind::Channel, pattern)?) {
+                if self.can_read_dead_letters(&cache, login, &Subject::new(SubjectKind::Channel, pattern)?) {
                     return Ok(());
                 }
-                refused(format!(
+                not_allowed(format!(
                     "you may not read {pattern}; an admin can grant that with: allow NAME {pattern} read"
                 ))
             }
-            Some("inbox") if !self.may_something(login, None) => self.check_any_right(login),
+            Some("inbox") if !self.has_any_permission(login, None) => self.require_any_permission(login),
             Some("inbox") if tokens.next() == Some(&id) && tokens.next().is_some() => Ok(()),
-            Some("inbox") => refused(format!("a client may subscribe only to its own inbox: $inbox.{id}.>")),
-            _ => refused("the hub's own channels start with $sys, $dead or $inbox"),
+            Some("inbox") => not_allowed(format!("a client may subscribe only to its own inbox: $inbox.{id}.>")),
+            _ => not_allowed("the hub's own channels start with $sys, $dead or $inbox"),
         }
     }
 
     /// Whether a rule below `$dead` grants read access. Other rules, such as `>`, do not cover dead letters.
-    fn may_read_dead_letters(&self, known: &AclCache, login: Option<&Login>, subject: &Subject) -> bool {
-        let is_explicit = |rule: &&Rule| is_dead(&rule.subject.pattern);
-        known
-            .token_of(login)
-            .is_none_or(|can| rules::decide(can.iter().filter(is_explicit), Right::Read, subject).is_ok())
-            && (known.has_admins_account(login)
-                || rules::decide(self.rules_of(known, login).filter(is_explicit), Right::Read, subject)
+    fn can_read_dead_letters(&self, cache: &AclCache, login: Option<&Login>, subject: &Subject) -> bool {
+        let is_explicit = |rule: &&Rule| is_dead_letter_channel(&rule.subject.pattern);
+        cache
+            .token_restrictions(login)
+            .is_none_or(|token_rules| rules::evaluate(token_rules.iter().filter(is_explicit), Permission::Read, subject).is_ok())
+            && (cache.has_admin_role(login)
+                || rules::evaluate(self.effective_rules(cache, login).filter(is_explicit), Permission::Read, subject)
                     .is_ok())
     }
 
     /// Whether a caller may do anything at all, or read or write anything. Strangers on a hub with accounts may not.
-    pub fn may_something(&self, login: Option<&Login>, right: Option<Right>) -> bool {
-        if self.is_plain() {
+    pub fn has_any_permission(&self, login: Option<&Login>, permission: Option<Permission>) -> bool {
+        if self.is_open() {
             return true;
         }
-        let known = self.records();
-        let gives = |rule: &Rule| match right {
-            Some(right) => rule.access.gives(right),
-            None => rule.access != Given::None,
+        let cache = self.cache();
+        let grants = |rule: &Rule| match permission {
+            Some(permission) => rule.access.grants(permission),
+            None => rule.access != AccessLevel::None,
         };
-        known.token_of(login).is_none_or(|can| can.iter().any(gives))
-            && (known.has_admins_account(login) || self.rules_of(&known, login).any(gives))
+        cache.token_restrictions(login).is_none_or(|token_rules| token_rules.iter().any(grants))
+            && (cache.has_admin_role(login) || self.effective_rules(&cache, login).any(grants))
     }
 
     /// Checks that at least one rule grants the caller a right.
     ///
     /// # Errors
     /// `not-allowed` otherwise.
-    pub fn check_any_right(&self, login: Option<&Login>) -> Result<(), Refusal> {
-        if self.may_something(login, None) {
+    pub fn require_any_permission(&self, login: Option<&Login>) -> Result<(), ProtocolError> {
+        if self.has_any_permission(login, None) {
             return Ok(());
         }
         match login.and_then(Login::account) {
-            Some(name) => refused(format!("{name} has no rights; an admin can grant some with allow")),
-            None => refused("this hub is for people with an account; log in first"),
+            Some(name) => not_allowed(format!("{name} has no rights; an admin can grant some with allow")),
+            None => not_allowed("this hub is for people with an account; log in first"),
         }
     }
 
     /// Whether a caller may do `what`, which only admins may.
-    pub fn may_operate(&self, login: Option<&Login>, what: &str) -> Result<(), Refusal> {
+    pub fn require_admin(&self, login: Option<&Login>, action: &str) -> Result<(), ProtocolError> {
         if self.is_admin(login) {
             return Ok(());
         }
-        refused(format!("{what} is for admins; log in as one, or with the token in operator.token first"))
+        not_allowed(format!("{action} is for admins; log in as one, or with the token in operator.token first"))
     }
 
     /// Whether a caller is an admin.
     pub fn is_admin(&self, login: Option<&Login>) -> bool {
-        login.is_some() && self.records().is_admin(login)
+        login.is_some() && self.cache().is_admin(login)
     }
 
     /// Whether a caller's token may do less than its account.
-    pub fn is_narrow(&self, login: Option<&Login>) -> bool {
-        self.records().token_of(login).is_some()
+    pub fn is_restricted(&self, login: Option<&Login>) -> bool {
+        self.cache().token_restrictions(login).is_some()
     }
 
     /// Returns a text that is equal for the logins of one account if their tokens restrict them in the same way.
-    pub fn scope(&self, login: Option<&Login>) -> String {
-        let records = self.records();
-        records.token_of(login).map_or("*".into(), |can| can.iter().map(|rule| format!("{rule}\n")).collect())
+    pub fn token_scope(&self, login: Option<&Login>) -> String {
+        let cache = self.cache();
+        cache.token_restrictions(login).map_or("*".into(), |token_rules| token_rules.iter().map(|rule| format!("{rule}\n")).collect())
     }
 
     /// Returns whether an account was ever created. Deleting the last account does not open the hub again.
     pub fn has_accounts(&self) -> bool {
-        self.records().has_accounts()
+        self.cache().has_accounts()
     }
 
     /// Whether there is an admin who is not called this. Otherwise nobody could change anything.
-    pub fn has_admin_beside(&self, name: &str) -> bool {
-        self.records()
+    pub fn has_other_admin(&self, name: &str) -> bool {
+        self.cache()
             .accounts()
             .any(|other| other.role == Role::Admin && !other.name.eq_ignore_ascii_case(name))
     }
 
     /// Whether somebody may do something, and why.
-    pub fn why(&self, who: &str, right: Right, subject: &Subject) -> (bool, String) {
-        let known = self.records();
-        let login = known.account(who).map(|account| self.login(account.password_principal()));
-        if known.is_admin(login.as_ref()) {
-            return (true, format!("{who} is an admin"));
+    pub fn explain(&self, grantee: &str, permission: Permission, subject: &Subject) -> (bool, String) {
+        let cache = self.cache();
+        let login = cache.account(grantee).map(|account| self.login(account.password_principal()));
+        if cache.is_admin(login.as_ref()) {
+            return (true, format!("{grantee} is an admin"));
         }
-        let decision = self.decide(&known, login.as_ref(), right, subject);
+        let decision = self.evaluate(&cache, login.as_ref(), permission, subject);
         let is_allowed = decision.is_ok();
         let Some(rule) = decision.map_or_else(|rule| rule, Some) else {
             return (false, "no rule allows it".to_owned());
         };
-        let is_own = known.rules.get(&*fold(who)).is_some_and(|own| own.contains(rule));
-        let whose = if is_own { who } else { EVERYONE };
-        (is_allowed, format!("{whose} has {} on {}", rule.access, rule.subject))
+        let is_own = cache.rules.get(&*fold_case(grantee)).is_some_and(|rules| rules.contains(rule));
+        let rule_owner = if is_own { grantee } else { EVERYONE };
+        (is_allowed, format!("{rule_owner} has {} on {}", rule.access, rule.subject))
     }
 
     /// The rules for an account in the order in which they count, or all rules.
-    pub fn rules_for(&self, who: Option<&str>) -> Vec<(String, Rule)> {
-        let known = self.records();
-        let mut names: Vec<&str> = match who {
-            Some(who) if !who.eq_ignore_ascii_case(EVERYONE) => vec![who],
+    pub fn list_rules(&self, grantee: Option<&str>) -> Vec<(String, Rule)> {
+        let cache = self.cache();
+        let mut names: Vec<&str> = match grantee {
+            Some(grantee) if !grantee.eq_ignore_ascii_case(EVERYONE) => vec![grantee],
             Some(_) => Vec::new(),
-            None => known.rules.keys().map(|name| &**name).filter(|name| *name != EVERYONE).collect(),
+            None => cache.rules.keys().map(|name| &**name).filter(|name| *name != EVERYONE).collect(),
         };
         names.sort_unstable();
         names.push(EVERYONE);
-        let of = |name: &&str| {
-            let own = known.rules.get(&*fold(name)).cloned().unwrap_or_default();
-            own.into_iter().map(|rule| ((*name).to_owned(), rule)).collect::<Vec<_>>()
+        let lookup = |name: &&str| {
+            let rules = cache.rules.get(&*fold_case(name)).cloned().unwrap_or_default();
+            rules.into_iter().map(|rule| ((*name).to_owned(), rule)).collect::<Vec<_>>()
         };
-        let mut rules: Vec<_> = names.iter().flat_map(of).collect();
-        rules.extend(self.default(&known).iter().map(|rule| (EVERYONE.to_owned(), rule.clone())));
+        let mut rules: Vec<_> = names.iter().flat_map(lookup).collect();
+        rules.extend(self.default_rules(&cache).iter().map(|rule| (EVERYONE.to_owned(), rule.clone())));
         rules
     }
 
     /// Whether a client may shut the server down in the persistent protocol: with the operator token, or from this
     /// machine if an option allows it.
-    pub fn may_shut_down(&self, client: &Client, token: Option<&str>) -> Result<(), Refusal> {
+    pub fn authorize_shutdown(&self, client: &Client, token: Option<&str>) -> Result<(), ProtocolError> {
         let is_local = client.addr.ip().to_canonical().is_loopback();
         if token.is_some_and(|token| self.operator.matches(token)) || self.allow_shutdown && is_local {
             return Ok(());
         }
-        refused(
+        not_allowed(
             "this server is shut down by its operators, who send their token (as token in the data), \
              or by any client on its loopback where it runs with --allow-shutdown",
         )
@@ -449,27 +449,27 @@ impl Access {
     ///
     /// # Errors
     /// `name-taken` if another account has, or had, this name or a confusable one.
-    pub fn check_name(&self, name: &ClientName, login: Option<&Login>) -> Result<bool, Refusal> {
-        let known = self.records();
-        let Some(holder) = known.reserved.holder(name.as_str()) else { return Ok(false) };
-        if login.and_then(Login::account).is_some_and(|own| own.eq_ignore_ascii_case(holder)) {
+    pub fn check_name(&self, name: &ClientName, login: Option<&Login>) -> Result<bool, ProtocolError> {
+        let cache = self.cache();
+        let Some(holder) = cache.reserved.holder(name.as_str()) else { return Ok(false) };
+        if login.and_then(Login::account).is_some_and(|account| account.eq_ignore_ascii_case(holder)) {
             return Ok(true);
         }
         let message = format!("{name} is reserved for an account with this or a similar name; log in to it, or choose another name");
-        Err(Refusal::new(Code::NameTaken, message))
+        Err(ProtocolError::new(Code::NameTaken, message))
     }
 
     /// Whether there is an account with this name.
     pub fn is_account(&self, name: &str) -> bool {
-        !self.is_plain() && self.records().account(name).is_some()
+        !self.is_open() && self.cache().account(name).is_some()
     }
 
     /// Whether an address may connect.
-    pub fn may_connect(&self, addr: IpAddr, now_ms: i64) -> Result<(), Refusal> {
-        if self.is_plain() || is_localhost(addr) {
+    pub fn check_address(&self, addr: IpAddr, now_ms: i64) -> Result<(), ProtocolError> {
+        if self.is_open() || is_localhost(addr) {
             return Ok(());
         }
-        self.records().is_welcome(&addr.to_canonical().to_string(), now_ms)
+        self.cache().check_not_banned(&addr.to_canonical().to_string(), now_ms)
     }
 }
 
@@ -480,10 +480,10 @@ impl AclCache {
 
     /// Whether the caller is an admin, and its token may do as much as its account.
     fn is_admin(&self, login: Option<&Login>) -> bool {
-        self.has_admins_account(login) && self.token_of(login).is_none()
+        self.has_admin_role(login) && self.token_restrictions(login).is_none()
     }
 
-    fn has_admins_account(&self, login: Option<&Login>) -> bool {
+    fn has_admin_role(&self, login: Option<&Login>) -> bool {
         match login.map(|login| &login.principal) {
             Some(Principal::Operator) => true,
             Some(Principal::Account(id, _)) => {
@@ -494,19 +494,19 @@ impl AclCache {
     }
 
     /// Returns the rules that narrow the rights of the caller's account. A revoked principal has an empty list.
-    fn token_of(&self, login: Option<&Login>) -> Option<&[Rule]> {
+    fn token_restrictions(&self, login: Option<&Login>) -> Option<&[Rule]> {
         let principal = &login?.principal;
         if self.check_current(principal).is_err() {
             return Some(&[]);
         }
-        self.token(principal.token()?)?.can.as_deref()
+        self.token(principal.token()?)?.restrictions.as_deref()
     }
 
-    fn is_welcome(&self, whom: &str, now_ms: i64) -> Result<(), Refusal> {
-        match self.ban(whom) {
+    fn check_not_banned(&self, target: &str, now_ms: i64) -> Result<(), ProtocolError> {
+        match self.ban(target) {
             Some(Ban { until_ms, reason }) if until_ms.is_none_or(|until| until > now_ms) => {
                 let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-                refused(format!("{whom} is banned{reason}"))
+                not_allowed(format!("{target} is banned{reason}"))
             }
             _ => Ok(()),
         }
@@ -525,6 +525,6 @@ fn is_broker_statistic(channel: &str) -> bool {
     topic.is_some_and(|topic| !(topic.starts_with("connection.") && topic.ends_with(".state")))
 }
 
-fn refused(message: impl Into<Cow<'static, str>>) -> Result<(), Refusal> {
-    Err(Refusal::new(Code::NotAllowed, message))
+fn not_allowed(message: impl Into<Cow<'static, str>>) -> Result<(), ProtocolError> {
+    Err(ProtocolError::new(Code::NotAllowed, message))
 }

@@ -3,8 +3,8 @@
 //! The account `alice` reserves its name, confusable spellings (`alice.`, `a_lice`, `a1ice`), and names that extend it
 //! after punctuation (`alice-phone`). Names are compared by their skeleton, an ASCII version of UTS #39, section 4.
 
-use hubbub_hub::UNNAMED;
-use hubbub_shared::names::fold;
+use hubbub_hub::ANONYMOUS_PREFIX;
+use hubbub_shared::names::fold_case;
 use std::collections::{BTreeSet, HashMap};
 
 /// The case-folded names of all accounts, including deleted ones, by skeleton.
@@ -13,7 +13,7 @@ pub(super) struct ReservedNames(HashMap<String, BTreeSet<Box<str>>>);
 
 impl ReservedNames {
     pub(super) fn insert(&mut self, account: &str) {
-        self.0.entry(skeleton(account)).or_default().insert(fold(account));
+        self.0.entry(skeleton(account)).or_default().insert(fold_case(account));
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -22,14 +22,14 @@ impl ReservedNames {
 
     /// Returns the account that reserves a name. The longest match wins.
     pub(super) fn holder(&self, name: &str) -> Option<&str> {
-        if name.strip_prefix(UNNAMED).is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_hexdigit())) {
+        if name.strip_prefix(ANONYMOUS_PREFIX).is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_hexdigit())) {
             return None;
         }
 
-        let prefixes = name.rmatch_indices(|c: char| c.is_ascii_punctuation()).map(|(at, _)| &name[..at]);
+        let prefixes = name.rmatch_indices(|c: char| c.is_ascii_punctuation()).map(|(index, _)| &name[..index]);
         std::iter::once(name).chain(prefixes).find_map(|prefix| {
             let accounts = self.0.get(&skeleton(prefix))?;
-            accounts.get(&fold(prefix)).or(accounts.first()).map(|account| &**account)
+            accounts.get(&fold_case(prefix)).or(accounts.first()).map(|account| &**account)
         })
     }
 }
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_account_reserves_confusable_and_extended_names() {
+    fn account_reserves_confusable_and_extended_names() {
         let mut names = ReservedNames::default();
         for account in ["Alice", "alice.b", "s-1-11", "s-11-1", "anon"] {
             names.insert(account);

@@ -2,39 +2,39 @@
 //! data folder know. The server checks the argument of `operator TOKEN` here; nothing here counts attempts or
 //! closes connections.
 
-use super::secrets::is_same;
+use super::secrets::constant_time_eq;
 use crate::files;
 use hubbub_shared::run::TOKEN_FILE;
 use std::io;
 use std::path::Path;
 
 /// Random bytes in a token. 256 bits cannot be guessed at any rate.
-const BYTES: usize = 32;
+const TOKEN_BYTES: usize = 32;
 
 /// This run's token. Has no `Debug` or `Display`, so that it cannot end up in a log.
-pub struct Token(String);
+pub struct OperatorToken(String);
 
-impl Token {
+impl OperatorToken {
     /// Creates a token and writes it to its file, readable by this user only. Replaces the token of the last
     /// run and creates the data folder if needed.
-    pub fn create(data_dir: &Path) -> io::Result<Token> {
-        let token = Token::untold()?;
+    pub fn create(data_dir: &Path) -> io::Result<OperatorToken> {
+        let token = OperatorToken::generate()?;
         files::create_private_dir(data_dir)?;
-        files::write_whole(&data_dir.join(TOKEN_FILE), format!("{}\n", token.0).as_bytes(), 0o600)?;
+        files::write_atomic(&data_dir.join(TOKEN_FILE), format!("{}\n", token.0).as_bytes(), 0o600)?;
         Ok(token)
     }
 
     /// A token that is not written anywhere, for a hub without operators (simulations).
-    pub fn untold() -> io::Result<Token> {
-        let mut random = [0u8; BYTES];
+    pub fn generate() -> io::Result<OperatorToken> {
+        let mut random = [0u8; TOKEN_BYTES];
         getrandom::fill(&mut random).map_err(io::Error::other)?;
-        Ok(Token(random.iter().map(|byte| format!("{byte:02x}")).collect()))
+        Ok(OperatorToken(random.iter().map(|byte| format!("{byte:02x}")).collect()))
     }
 
     /// Compares a text with the token in constant time. Ignores surrounding white space, since the text was
     /// read from a file.
-    pub fn matches(&self, offered: &str) -> bool {
-        is_same(&self.0, offered.trim_ascii())
+    pub fn matches(&self, candidate: &str) -> bool {
+        constant_time_eq(&self.0, candidate.trim_ascii())
     }
 }
 
@@ -46,38 +46,38 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn the_file_holds_the_token_and_is_private() {
+    fn token_file_is_private_and_contains_token() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
-        let token = Token::create(&data).unwrap();
+        let token = OperatorToken::create(&data).unwrap();
         let path = data.join(TOKEN_FILE);
         let written = fs::read_to_string(&path).unwrap();
-        assert_eq!(written.trim_end().len(), 2 * BYTES);
+        assert_eq!(written.trim_end().len(), 2 * TOKEN_BYTES);
         assert!(token.matches(&written) && token.matches(written.trim_end()));
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(fs::metadata(&data).unwrap().permissions().mode() & 0o777, 0o700);
     }
 
     #[test]
-    fn only_the_token_matches() {
+    fn only_exact_token_matches() {
         let dir = tempfile::tempdir().unwrap();
-        let token = Token::create(dir.path()).unwrap();
-        let right = token.0.clone();
-        for at in [0, 31, 63] {
-            let mut wrong = right.clone().into_bytes();
-            wrong[at] = if wrong[at] == b'0' { b'1' } else { b'0' };
-            assert!(!token.matches(std::str::from_utf8(&wrong).unwrap()), "differs at {at}");
+        let token = OperatorToken::create(dir.path()).unwrap();
+        let correct = token.0.clone();
+        for index in [0, 31, 63] {
+            let mut wrong = correct.clone().into_bytes();
+            wrong[index] = if wrong[index] == b'0' { b'1' } else { b'0' };
+            assert!(!token.matches(std::str::from_utf8(&wrong).unwrap()), "differs at {index}");
         }
-        for wrong in ["", &right[1..], &format!("{right}0"), &right.to_uppercase().replace('0', "O")] {
+        for wrong in ["", &correct[1..], &format!("{correct}0"), &correct.to_uppercase().replace('0', "O")] {
             assert!(!token.matches(wrong), "{wrong}");
         }
     }
 
     #[test]
-    fn each_start_creates_a_new_token() {
+    fn each_start_creates_new_token() {
         let dir = tempfile::tempdir().unwrap();
-        let first = Token::create(dir.path()).unwrap();
-        let second = Token::create(dir.path()).unwrap();
+        let first = OperatorToken::create(dir.path()).unwrap();
+        let second = OperatorToken::create(dir.path()).unwrap();
         assert!(!second.matches(&first.0));
         assert!(second.matches(&fs::read_to_string(dir.path().join(TOKEN_FILE)).unwrap()));
     }

@@ -4,11 +4,11 @@
 //! therefore revokes everything derived from it.
 
 use super::records::{Account, Changes, Role, Token};
-use super::{refused, secrets, Access, AclCache};
+use super::{not_allowed, secrets, AccessControl, AclCache};
 use hubbub_hub::{AccountId, Credential, Login, Principal};
 use hubbub_shared::limits::MAX_TOKEN_DEPTH;
-use hubbub_shared::names::fold;
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::names::fold_case;
+use hubbub_shared::refusal::ProtocolError;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
@@ -19,7 +19,7 @@ struct Overlay<'a>(&'a AclCache, Option<&'a Changes>);
 
 impl<'a> Overlay<'a> {
     fn account(self, name: &str) -> Option<&'a Account> {
-        let changed = self.1.and_then(|changes| changes.accounts.get(&*fold(name)));
+        let changed = self.1.and_then(|changes| changes.accounts.get(&*fold_case(name)));
         changed.map_or_else(|| self.0.account(name), Option::as_ref)
     }
 
@@ -33,34 +33,34 @@ impl<'a> Overlay<'a> {
         std::iter::successors(Some(principal.clone()), issuer).take(MAX_TOKEN_DEPTH + 1)
     }
 
-    fn check_current(self, principal: &Principal) -> Result<(), Refusal> {
+    fn check_current(self, principal: &Principal) -> Result<(), ProtocolError> {
         let Principal::Account(id, credential) = principal else { return Ok(()) };
         let Some(account) = self.account(&id.name).filter(|account| account.serial == id.serial) else {
-            return refused(format!("the account {} was deleted", id.name));
+            return not_allowed(format!("the account {} was deleted", id.name));
         };
 
         match credential {
             Credential::Password(version) if *version != account.password_version => {
-                refused(format!("the password of {} was changed; log in again", id.name))
+                not_allowed(format!("the password of {} was changed; log in again", id.name))
             }
-            Credential::Token(token) if self.token(token).is_none() => refused("your token was revoked"),
+            Credential::Token(token) if self.token(token).is_none() => not_allowed("your token was revoked"),
             _ => Ok(()),
         }
     }
 
     /// Checks that neither a principal nor any of its issuers was revoked.
-    fn check_chain(self, principal: &Principal) -> Result<(), Refusal> {
+    fn check_chain(self, principal: &Principal) -> Result<(), ProtocolError> {
         self.check_current(principal)?;
 
         let is_revoked = |issuer: Principal| {
-            let is_own = issuer.namespace() == principal.namespace();
+            let is_same_account = issuer.namespace() == principal.namespace();
             let role = issuer.account().and_then(|id| self.account(&id.name)).map(|account| account.role);
             // Only admins can issue tokens to other accounts.
             self.check_current(&issuer).is_err()
-                || if is_own { self.is_logged_out(&issuer) } else { role == Some(Role::User) }
+                || if is_same_account { self.is_logged_out(&issuer) } else { role == Some(Role::User) }
         };
         if self.issuers(principal).skip(1).any(is_revoked) {
-            return refused("your token was revoked, together with the login that created it");
+            return not_allowed("your token was revoked, together with the login that created it");
         }
         Ok(())
     }
@@ -77,7 +77,7 @@ impl AclCache {
     }
 
     /// Checks that a principal's account and credential still exist. Ignores issuers, bans and expiry.
-    pub fn check_current(&self, principal: &Principal) -> Result<(), Refusal> {
+    pub fn check_current(&self, principal: &Principal) -> Result<(), ProtocolError> {
         Overlay(self, None).check_current(principal)
     }
 
@@ -90,7 +90,7 @@ impl AclCache {
             (BTreeSet::new(), BTreeSet::from_iter(changes.tokens.keys().map(|id| &**id)));
         // A depth-first search from issuers to the owners of their tokens.
         while let Some(account) = accounts.pop() {
-            if visited.insert(fold(account)) {
+            if visited.insert(fold_case(account)) {
                 for (id, token) in self.related_tokens(account) {
                     ids.insert(id);
                     accounts.push(&token.account);
@@ -105,39 +105,39 @@ impl AclCache {
     }
 }
 
-impl Access {
+impl AccessControl {
     /// Creates a login for a principal. It does not check that the principal is valid.
     pub fn login(&self, principal: Principal) -> Login {
-        Login { number: self.last_login.fetch_add(1, Ordering::Relaxed) + 1, principal }
+        Login { number: self.last_login_number.fetch_add(1, Ordering::Relaxed) + 1, principal }
     }
 
-    /// Looks up the login for a token's secret. [`Access::standing`] checks whether it has expired.
-    pub fn token(&self, text: &str) -> Option<Login> {
-        if self.operator.matches(text) {
+    /// Looks up the login for a token's secret. [`AccessControl::validate_login`] checks whether it has expired.
+    pub fn authenticate_token(&self, secret: &str) -> Option<Login> {
+        if self.operator.matches(secret) {
             return Some(self.login(Principal::Operator));
         }
 
-        let hash = secrets::hash_token(text.trim());
-        let id = secrets::id_of(&hash);
-        let records = self.records();
+        let hash = secrets::hash_token(secret.trim());
+        let id = secrets::token_id(&hash);
+        let cache = self.cache();
         let token =
-            records.token(id).filter(|token| secrets::is_same(&token.hash, &hash) && !token.logged_out)?;
+            cache.token(id).filter(|token| secrets::constant_time_eq(&token.hash, &hash) && !token.logged_out)?;
         Some(self.login(token.principal(id)))
     }
 
     /// Returns the hash of an account's password, and the principal that this password authenticates.
-    pub fn password(&self, name: &str) -> Option<(String, Principal)> {
-        let records = self.records();
-        let account = records.account(name)?;
+    pub fn password_hash(&self, name: &str) -> Option<(String, Principal)> {
+        let cache = self.cache();
+        let account = cache.account(name)?;
         Some((account.password.clone()?, account.password_principal()))
     }
 
     /// Returns the principal of an older schedule, which has only the sender's name. It belongs to the account that had
     /// the name then, or else to the operator.
-    pub fn schedule_owner(&self, sender: &str) -> Principal {
-        if self.is_plain() {
+    pub fn legacy_schedule_owner(&self, sender: &str) -> Principal {
+        if self.is_open() {
             Principal::Anonymous
-        } else if self.records().was_account(sender) {
+        } else if self.cache().was_account(sender) {
             Principal::Account(AccountId { name: sender.into(), serial: 0 }, Credential::External)
         } else {
             Principal::Operator
@@ -145,8 +145,8 @@ impl Access {
     }
 
     /// Returns when a principal's token expires, in milliseconds since the Unix epoch.
-    pub fn expiry(&self, principal: &Principal) -> Option<i64> {
-        self.records().token(principal.token()?)?.expires_ms
+    pub fn token_expiry(&self, principal: &Principal) -> Option<i64> {
+        self.cache().token(principal.token()?)?.expires_ms
     }
 
     /// Checks that a principal's deferred work may continue.
@@ -154,28 +154,28 @@ impl Access {
     /// # Errors
     /// `not-allowed` after account deletion, a ban, a password change or token revocation, also those of a token's issuer.
     /// Logging out and token expiry are not revocations.
-    pub fn check_not_revoked(&self, principal: &Principal, now_ms: i64) -> Result<(), Refusal> {
-        let known = self.records();
-        Overlay(&known, None).check_chain(principal)?;
-        let mut chain = known.issuers(principal);
-        chain.try_for_each(|issuer| issuer.account().map_or(Ok(()), |id| known.is_welcome(&id.name, now_ms)))
+    pub fn check_not_revoked(&self, principal: &Principal, now_ms: i64) -> Result<(), ProtocolError> {
+        let cache = self.cache();
+        Overlay(&cache, None).check_chain(principal)?;
+        let mut chain = cache.issuers(principal);
+        chain.try_for_each(|issuer| issuer.account().map_or(Ok(()), |id| cache.check_not_banned(&id.name, now_ms)))
     }
 
     /// Checks that a connection from `addr` may use a login.
     ///
     /// # Errors
     /// `not-allowed` if the principal was revoked, its token has expired or logged out, or the address is banned.
-    pub fn standing(&self, login: &Login, addr: Option<IpAddr>, now_ms: i64) -> Result<(), Refusal> {
+    pub fn validate_login(&self, login: &Login, addr: Option<IpAddr>, now_ms: i64) -> Result<(), ProtocolError> {
         if let Some(addr) = addr {
-            self.may_connect(addr, now_ms)?;
+            self.check_address(addr, now_ms)?;
         }
         self.check_not_revoked(&login.principal, now_ms)?;
 
-        if Overlay(&self.records(), None).is_logged_out(&login.principal) {
-            return refused("your token was revoked");
+        if Overlay(&self.cache(), None).is_logged_out(&login.principal) {
+            return not_allowed("your token was revoked");
         }
-        if self.expiry(&login.principal).is_some_and(|at_ms| at_ms <= now_ms) {
-            return refused("your token has expired");
+        if self.token_expiry(&login.principal).is_some_and(|at_ms| at_ms <= now_ms) {
+            return not_allowed("your token has expired");
         }
         Ok(())
     }

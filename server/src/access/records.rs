@@ -84,7 +84,7 @@ pub struct Token {
     /// When it expires, in milliseconds since the Unix epoch.
     pub expires_ms: Option<i64>,
     /// The rules that narrow its account's rights, if any.
-    pub can: Option<Vec<Rule>>,
+    #[serde(rename = "can")] pub restrictions: Option<Vec<Rule>>,
     /// The [`AccountId::serial`] of its account.
     #[serde(default)]
     pub serial: u64,
@@ -118,13 +118,13 @@ impl Token {
 
     /// Estimates its size in memory, in bytes.
     pub fn bytes(&self) -> usize {
-        let rules = self.can.iter().flatten().map(|rule| size_of::<Rule>() + rule.subject.pattern.len());
+        let rules = self.restrictions.iter().flatten().map(|rule| size_of::<Rule>() + rule.subject.pattern.len());
         size_of::<Token>() + self.hash.len() + self.label.len() + rules.sum::<usize>()
     }
 
     /// Returns whether it is a login session: it has all the rights of its account, and was exchanged for its password.
     pub fn is_session(&self) -> bool {
-        self.can.is_none()
+        self.restrictions.is_none()
             && matches!(self.issuer(), Principal::Account(id, Credential::Password(_)) if id == self.account_id())
     }
 }

@@ -1,7 +1,7 @@
 //! Decides by rules. The first rule that is about a subject counts: the account's own come first, then those for
 //! everyone, and among these the more specific one. Pure.
 
-use hubbub_shared::access::{Access, Right, Rule, Subject};
+use hubbub_shared::access::{Access, Permission, Rule, Subject};
 use std::collections::HashSet;
 
 /// Candidates that [`widest`] evaluates. Each costs a pass over all rules.
@@ -11,42 +11,42 @@ fn has_wildcard(subject: &Subject) -> bool {
     subject.pattern.contains(['*', '>'])
 }
 
-/// The more specific rules come first, so that [`decide`] finds them first.
-fn order(subject: &Subject) -> impl Ord + '_ {
-    (subject.rank(), subject)
+/// The more specific rules come first, so that [`evaluate`] finds them first.
+fn precedence(subject: &Subject) -> impl Ord + '_ {
+    (subject.sort_key(), subject)
 }
 
 /// Sorts the rules of one account.
 pub fn sort(rules: &mut [Rule]) {
-    rules.sort_by(|a, b| order(&a.subject).cmp(&order(&b.subject)));
+    rules.sort_by(|a, b| precedence(&a.subject).cmp(&precedence(&b.subject)));
 }
 
 /// Sets one of an account's sorted rules, or removes it.
 pub fn set(rules: &mut Vec<Rule>, subject: Subject, access: Option<Access>) {
-    let found = rules.binary_search_by(|rule| order(&rule.subject).cmp(&order(&subject)));
+    let found = rules.binary_search_by(|rule| precedence(&rule.subject).cmp(&precedence(&subject)));
     match (found, access) {
-        (Ok(at), Some(access)) => rules[at].access = access,
-        (Ok(at), None) => drop(rules.remove(at)),
-        (Err(at), Some(access)) => rules.insert(at, Rule { access, subject }),
+        (Ok(index), Some(access)) => rules[index].access = access,
+        (Ok(index), None) => drop(rules.remove(index)),
+        (Err(index), Some(access)) => rules.insert(index, Rule { access, subject }),
         (Err(_), None) => {}
     }
 }
 
 /// The rule that allows something; or the one that forbids it, if any. A pattern must be allowed as a whole: nobody who
 /// subscribes to `team.>` would notice that a part of it is left out.
-pub fn decide<'a>(
+pub fn evaluate<'a>(
     rules: impl Iterator<Item = &'a Rule>,
-    right: Right,
+    permission: Permission,
     subject: &Subject,
 ) -> Result<&'a Rule, Option<&'a Rule>> {
     // Only a wildcard covers a subject other than itself, so only wildcards need a scan.
     let (mut allowed, mut wildcards) = (HashSet::new(), Vec::new());
     for rule in rules.filter(|rule| rule.subject.overlaps(subject)) {
-        let gives = rule.access.gives(right);
+        let grants = rule.access.grants(permission);
         if rule.subject.covers(subject) {
-            return if gives { Ok(rule) } else { Err(Some(rule)) };
+            return if grants { Ok(rule) } else { Err(Some(rule)) };
         }
-        if gives {
+        if grants {
             if allowed.insert(&rule.subject) && has_wildcard(&rule.subject) {
                 wildcards.push(&rule.subject);
             }
@@ -60,37 +60,37 @@ pub fn decide<'a>(
 }
 
 /// Returns whether a rule grants a part of a subject before another one denies all of it.
-pub fn grants_part<'a>(rules: impl Iterator<Item = &'a Rule>, right: Right, subject: &Subject) -> bool {
+pub fn grants_subset<'a>(rules: impl Iterator<Item = &'a Rule>, permission: Permission, subject: &Subject) -> bool {
     rules
         .filter(|rule| rule.subject.kind == subject.kind && rule.subject.overlaps(subject))
-        .find(|rule| rule.access.gives(right) || rule.subject.covers(subject))
-        .is_some_and(|rule| rule.access.gives(right))
+        .find(|rule| rule.access.grants(permission) || rule.subject.covers(subject))
+        .is_some_and(|rule| rule.access.grants(permission))
 }
 
 /// The widest part of a subject that is allowed, to suggest it in place of the whole.
-pub fn widest<'a>(
+pub fn widest_allowed<'a>(
     rules: impl Iterator<Item = &'a Rule> + Clone,
-    right: Right,
+    permission: Permission,
     subject: &Subject,
 ) -> Option<Subject> {
     if !has_wildcard(subject) {
         return None;
     }
-    let with = |pattern: String| Subject { pattern: pattern.into(), kind: subject.kind };
+    let to_subject = |pattern: String| Subject { pattern: pattern.into(), kind: subject.kind };
     // A closed part may begin deeper: `*` and `*.*` are parts of `>`.
-    let stem = subject.pattern.strip_suffix('>').map(|stem| [format!("{stem}*.*"), format!("{stem}*")]);
-    let inside = rules.clone().filter(|rule| rule.access.gives(right) && subject.covers(&rule.subject));
-    let mut parts: Vec<Subject> = inside.map(|rule| rule.subject.clone()).collect();
-    parts.extend(stem.into_iter().flatten().map(with));
-    parts.retain(|part| part.kind == subject.kind);
-    parts.sort_by_cached_key(|part| std::cmp::Reverse(part.rank()));
-    parts.into_iter().take(MAX_SUGGESTIONS).find(|part| decide(rules.clone(), right, part).is_ok())
+    let shallower = subject.pattern.strip_suffix('>').map(|shallower| [format!("{shallower}*.*"), format!("{shallower}*")]);
+    let granted = rules.clone().filter(|rule| rule.access.grants(permission) && subject.covers(&rule.subject));
+    let mut candidates: Vec<Subject> = granted.map(|rule| rule.subject.clone()).collect();
+    candidates.extend(shallower.into_iter().flatten().map(to_subject));
+    candidates.retain(|candidate| candidate.kind == subject.kind);
+    candidates.sort_by_cached_key(|candidate| std::cmp::Reverse(candidate.sort_key()));
+    candidates.into_iter().take(MAX_SUGGESTIONS).find(|candidate| evaluate(rules.clone(), permission, candidate).is_ok())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hubbub_shared::access::Kind;
+    use hubbub_shared::access::SubjectKind;
     use hubbub_shared::names::Pattern;
     use proptest::prelude::*;
 
@@ -105,8 +105,8 @@ mod tests {
         [parse(own), parse(everyone)].concat()
     }
 
-    fn verdict(rules: &[Rule], right: Right, subject: &str) -> String {
-        match decide(rules.iter(), right, &subject.parse().expect(subject)) {
+    fn verdict(rules: &[Rule], permission: Permission, subject: &str) -> String {
+        match evaluate(rules.iter(), permission, &subject.parse().expect(subject)) {
             Ok(rule) => format!("yes {rule}"),
             Err(Some(rule)) => format!("no {rule}"),
             Err(None) => "no".to_owned(),
@@ -114,47 +114,47 @@ mod tests {
     }
 
     #[test]
-    fn own_rules_come_first_and_the_more_specific_wins() {
+    fn account_rules_and_specific_rules_take_precedence() {
         let rules =
             rules("read=team.> read-write=team.private.ann", "read=> none=team.private.> read-write=lobby");
-        for (right, subject, wanted) in [
-            (Right::Read, "team.private.x", "yes read=team.>"),
-            (Right::Write, "team.private.ann", "yes read-write=team.private.ann"),
-            (Right::Write, "team.x", "no read=team.>"),
-            (Right::Write, "lobby", "yes read-write=lobby"),
-            (Right::Read, "service:deploy", "yes read=>"),
-            (Right::Read, "$sys.>", "no"),
+        for (permission, subject, expected) in [
+            (Permission::Read, "team.private.x", "yes read=team.>"),
+            (Permission::Write, "team.private.ann", "yes read-write=team.private.ann"),
+            (Permission::Write, "team.x", "no read=team.>"),
+            (Permission::Write, "lobby", "yes read-write=lobby"),
+            (Permission::Read, "service:deploy", "yes read=>"),
+            (Permission::Read, "$sys.>", "no"),
         ] {
-            assert_eq!(verdict(&rules, right, subject), wanted, "{right} {subject}");
+            assert_eq!(verdict(&rules, permission, subject), expected, "{permission} {subject}");
         }
     }
 
     #[test]
-    fn a_rule_that_is_set_has_the_place_that_sorting_gives_it() {
-        let mut one_by_one = Vec::new();
+    fn set_preserves_sort_order() {
+        let mut inserted = Vec::new();
         let all = rules("read=team.> none=> write=team.x read=*.x read=service:>", "");
         for rule in all.iter().rev().chain(&all) {
-            set(&mut one_by_one, rule.subject.clone(), Some(rule.access));
+            set(&mut inserted, rule.subject.clone(), Some(rule.access));
         }
-        assert_eq!(one_by_one, all);
-        set(&mut one_by_one, all[0].subject.clone(), None);
-        set(&mut one_by_one, all[0].subject.clone(), None);
-        assert_eq!(one_by_one, all[1..]);
+        assert_eq!(inserted, all);
+        set(&mut inserted, all[0].subject.clone(), None);
+        set(&mut inserted, all[0].subject.clone(), None);
+        assert_eq!(inserted, all[1..]);
     }
 
     #[test]
-    fn a_pattern_is_allowed_only_as_a_whole() {
+    fn partly_denied_pattern_is_denied() {
         let rules = rules("", "read=> none=team.private.> read=team.private.open");
-        assert_eq!(verdict(&rules, Right::Read, ">"), "no none=team.private.>");
-        assert_eq!(verdict(&rules, Right::Read, "team.*"), "yes read=>");
-        assert_eq!(verdict(&rules, Right::Read, "team.private.open"), "yes read=team.private.open");
-        let widest = |subject: &str| {
-            let part = widest(rules.iter(), Right::Read, &subject.parse().expect(subject));
-            part.map(|part| part.to_string())
+        assert_eq!(verdict(&rules, Permission::Read, ">"), "no none=team.private.>");
+        assert_eq!(verdict(&rules, Permission::Read, "team.*"), "yes read=>");
+        assert_eq!(verdict(&rules, Permission::Read, "team.private.open"), "yes read=team.private.open");
+        let suggest = |subject: &str| {
+            let candidate = widest_allowed(rules.iter(), Permission::Read, &subject.parse().expect(subject));
+            candidate.map(|candidate| candidate.to_string())
         };
-        assert_eq!(widest(">").as_deref(), Some("*.*"));
-        assert_eq!(widest("team.private.*").as_deref(), Some("team.private.open"));
-        assert_eq!(widest("team.private.x"), None);
+        assert_eq!(suggest(">").as_deref(), Some("*.*"));
+        assert_eq!(suggest("team.private.*").as_deref(), Some("team.private.open"));
+        assert_eq!(suggest("team.private.x"), None);
     }
 
     const PATTERN: &str = "(a|b|\\*)(\\.(a|b|\\*)){0,2}(\\.>)?|>";
@@ -162,25 +162,25 @@ mod tests {
     proptest! {
         /// Who may read a pattern may read each channel that it covers.
         #[test]
-        fn a_pattern_shows_nothing_that_the_channel_does_not(
+        fn readable_pattern_implies_readable_channels(
             own in prop::collection::vec((any::<bool>(), PATTERN), 0..4),
             everyone in prop::collection::vec((any::<bool>(), PATTERN), 0..4),
-            wanted in PATTERN,
+            requested in PATTERN,
             channel in "(a|b|c)(\\.(a|b|c)){0,3}",
         ) {
             let texts = |rules: Vec<(bool, String)>| {
-                let access = |gives| if gives { "read" } else { "none" };
-                rules.into_iter().map(|(gives, it)| format!("{}={it}", access(gives))).collect::<Vec<_>>().join(" ")
+                let access = |grants| if grants { "read" } else { "none" };
+                rules.into_iter().map(|(grants, pattern)| format!("{}={pattern}", access(grants))).collect::<Vec<_>>().join(" ")
             };
             let rules = rules(&texts(own), &texts(everyone));
-            let pattern = Pattern::parse(&wanted).expect("a pattern");
-            let may = |text: &str| {
-                decide(rules.iter(), Right::Read, &Subject::new(Kind::Channel, text).expect(text)).is_ok()
+            let pattern = Pattern::parse(&requested).expect("a pattern");
+            let can_read = |text: &str| {
+                evaluate(rules.iter(), Permission::Read, &Subject::new(SubjectKind::Channel, text).expect(text)).is_ok()
             };
-            prop_assert!(!pattern.matches(&channel) || !may(&wanted) || may(&channel));
+            prop_assert!(!pattern.matches(&channel) || !can_read(&requested) || can_read(&channel));
             // A pattern with a readable channel is not refused to those who take a subset.
-            let subject = Subject::new(Kind::Channel, &wanted).expect("a pattern");
-            prop_assert!(!pattern.matches(&channel) || !may(&channel) || grants_part(rules.iter(), Right::Read, &subject));
+            let subject = Subject::new(SubjectKind::Channel, &requested).expect("a pattern");
+            prop_assert!(!pattern.matches(&channel) || !can_read(&channel) || grants_subset(rules.iter(), Permission::Read, &subject));
         }
     }
 }

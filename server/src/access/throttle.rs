@@ -11,9 +11,9 @@
 //! Only the first applies to an address from which the account has logged in before. Repeating a wrong password is not a
 //! new guess and throttles that password alone, so a misconfigured device affects no other client.
 
-use super::secrets::{hash_token, is_same};
+use super::secrets::{hash_token, constant_time_eq};
 use hubbub_hub::quota::network;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use std::collections::hash_map::{HashMap, RandomState};
 use std::hash::BuildHasher;
 use std::net::IpAddr;
@@ -52,7 +52,7 @@ impl Attempt {
 #[derive(Clone, Copy, Hash)]
 enum Scope {
     Password,
-    Pair,
+    AddressAndName,
     Address,
     Site,
     Name,
@@ -62,7 +62,7 @@ impl Scope {
     /// The failures after which the backoff starts, and the time in which one is forgotten. Guesses.
     fn policy(self) -> (u32, Duration) {
         match self {
-            Scope::Password | Scope::Pair => (5, Duration::from_secs(600)),
+            Scope::Password | Scope::AddressAndName => (5, Duration::from_secs(600)),
             Scope::Address => (20, Duration::from_secs(30)),
             Scope::Site | Scope::Name => (50, Duration::from_secs(30)),
         }
@@ -94,46 +94,46 @@ impl Throttle {
     ///
     /// Fails with `rate-limited` during a backoff. A mismatch with the cache counts immediately: the lack of an instant
     /// reply reveals it, even if the client disconnects.
-    pub fn begin(&mut self, attempt: &Attempt, now: Instant) -> Result<Option<bool>, Refusal> {
+    pub fn begin(&mut self, attempt: &Attempt, now: Instant) -> Result<Option<bool>, ProtocolError> {
         self.check(attempt, now)?;
         let is_current =
             |cached: &&Verified| cached.credential == attempt.credential && now - cached.at < CACHE_TTL;
-        let cached = self.verified.get(&self.key(Scope::Pair, attempt)).filter(is_current);
-        let is_correct = cached.map(|cached| is_same(&cached.password, &attempt.password));
+        let cached = self.verified.get(&self.key(Scope::AddressAndName, attempt)).filter(is_current);
+        let is_correct = cached.map(|cached| constant_time_eq(&cached.password, &attempt.password));
         if is_correct == Some(false) {
-            self.fail(attempt, now);
+            self.record_failure(attempt, now);
         }
         Ok(is_correct)
     }
 
     /// Records the result of hashing. Fails with `rate-limited` if parallel attempts have started a backoff in the
     /// meantime; the result must then be withheld.
-    pub fn finish(&mut self, attempt: &Attempt, is_correct: bool, now: Instant) -> Result<(), Refusal> {
+    pub fn finish(&mut self, attempt: &Attempt, is_correct: bool, now: Instant) -> Result<(), ProtocolError> {
         self.check(attempt, now)?;
         if is_correct {
             prune(&mut self.verified, |verified| verified.at);
             let (credential, password) = (attempt.credential.clone(), attempt.password.clone());
-            self.verified.insert(self.key(Scope::Pair, attempt), Verified { credential, password, at: now });
+            self.verified.insert(self.key(Scope::AddressAndName, attempt), Verified { credential, password, at: now });
         } else {
-            self.fail(attempt, now);
+            self.record_failure(attempt, now);
         }
         Ok(())
     }
 
     /// Whether the account is under a distributed attack and has not logged in from this address before.
     pub fn is_suspect(&self, attempt: &Attempt, now: Instant) -> bool {
-        !self.is_familiar(attempt) && self.level(Scope::Name, attempt, now) >= Scope::Name.policy().0
+        !self.is_known_address(attempt) && self.failure_count(Scope::Name, attempt, now) >= Scope::Name.policy().0
     }
 
-    fn is_familiar(&self, attempt: &Attempt) -> bool {
-        self.verified.contains_key(&self.key(Scope::Pair, attempt))
+    fn is_known_address(&self, attempt: &Attempt) -> bool {
+        self.verified.contains_key(&self.key(Scope::AddressAndName, attempt))
     }
 
-    fn check(&self, attempt: &Attempt, now: Instant) -> Result<(), Refusal> {
-        let scopes: &[Scope] = if self.is_familiar(attempt) {
-            &[Scope::Password, Scope::Pair]
+    fn check(&self, attempt: &Attempt, now: Instant) -> Result<(), ProtocolError> {
+        let scopes: &[Scope] = if self.is_known_address(attempt) {
+            &[Scope::Password, Scope::AddressAndName]
         } else {
-            &[Scope::Password, Scope::Pair, Scope::Address, Scope::Site]
+            &[Scope::Password, Scope::AddressAndName, Scope::Address, Scope::Site]
         };
         let buckets = scopes.iter().filter_map(|scope| self.failures.get(&self.key(*scope, attempt)));
         let wait = buckets.map(|bucket| bucket.blocked_until - now).max().unwrap_or_default();
@@ -142,21 +142,21 @@ impl Throttle {
         }
         let message =
             format!("too many failed logins from your address; wait {} s", wait.as_secs_f64().ceil());
-        Err(Refusal::new(Code::RateLimited, message).retry_after(wait))
+        Err(ProtocolError::new(Code::RateLimited, message).retry_after(wait))
     }
 
-    fn fail(&mut self, attempt: &Attempt, now: Instant) {
+    fn record_failure(&mut self, attempt: &Attempt, now: Instant) {
         prune(&mut self.failures, |bucket| bucket.empty_at);
-        let is_repeated = self.level(Scope::Password, attempt, now) > 0;
+        let is_repeated = self.failure_count(Scope::Password, attempt, now) > 0;
         self.add(Scope::Password, attempt, now);
         if is_repeated {
             return;
         }
 
         let is_suspect = self.is_suspect(attempt, now);
-        let pair = self.add(Scope::Pair, attempt, now);
+        let bucket = self.add(Scope::AddressAndName, attempt, now);
         if is_suspect {
-            pair.blocked_until = now + MAX_BACKOFF;
+            bucket.blocked_until = now + MAX_BACKOFF;
         }
         for scope in [Scope::Address, Scope::Site, Scope::Name] {
             self.add(scope, attempt, now);
@@ -164,11 +164,11 @@ impl Throttle {
     }
 
     fn add(&mut self, scope: Scope, attempt: &Attempt, now: Instant) -> &mut Bucket {
-        let (free, leak) = scope.policy();
-        let excess = (self.level(scope, attempt, now) + 1).checked_sub(free);
+        let (threshold, leak_interval) = scope.policy();
+        let excess = (self.failure_count(scope, attempt, now) + 1).checked_sub(threshold);
         let key = self.key(scope, attempt);
         let bucket = self.failures.entry(key).or_insert(Bucket { empty_at: now, blocked_until: now });
-        bucket.empty_at = (bucket.empty_at.max(now) + leak).min(now + leak * (free + MAX_DOUBLINGS));
+        bucket.empty_at = (bucket.empty_at.max(now) + leak_interval).min(now + leak_interval * (threshold + MAX_DOUBLINGS));
         if let Some(excess) = excess {
             bucket.blocked_until = now + MAX_BACKOFF.min(Duration::from_secs(1 << excess.min(MAX_DOUBLINGS)));
         }
@@ -176,7 +176,7 @@ impl Throttle {
     }
 
     /// The number of failures that are still remembered.
-    fn level(&self, scope: Scope, attempt: &Attempt, now: Instant) -> u32 {
+    fn failure_count(&self, scope: Scope, attempt: &Attempt, now: Instant) -> u32 {
         let bucket = self.failures.get(&self.key(scope, attempt));
         bucket.map_or(0, |bucket| (bucket.empty_at - now).div_duration_f64(scope.policy().1).ceil() as u32)
     }
@@ -185,7 +185,7 @@ impl Throttle {
         let Attempt { network, name, password, .. } = attempt;
         match (scope, network) {
             (Scope::Password, _) => self.hasher.hash_one((scope, network, name, password)),
-            (Scope::Pair, _) => self.hasher.hash_one((scope, network, name)),
+            (Scope::AddressAndName, _) => self.hasher.hash_one((scope, network, name)),
             (Scope::Site, IpAddr::V6(network)) => self.hasher.hash_one((scope, network.to_bits() >> 80)),
             (Scope::Address | Scope::Site, _) => self.hasher.hash_one((scope, network)),
             (Scope::Name, _) => self.hasher.hash_one((scope, name)),
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn the_backoff_doubles_despite_successful_logins() {
+    fn backoff_doubles_despite_successful_logins() {
         let (throttle, mut now) = (&mut Throttle::default(), Instant::now());
         let waits = (0..13).map(|n| {
             let before = now;
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn abandoned_attempts_cannot_probe_the_cache() {
+    fn abandoned_attempts_cannot_probe_cache() {
         let (throttle, now) = (&mut Throttle::default(), Instant::now());
         login(throttle, 1, "ann", "right", now);
         let changed = Attempt::new([0, 0, 0, 1].into(), "ann", "right", Some("new hash"));
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn parallel_attempts_reveal_no_more_results() {
+    fn parallel_attempts_do_not_bypass_throttle() {
         let (throttle, now) = (&mut Throttle::default(), Instant::now());
         let attempts: Vec<_> = (0..99).map(|n| attempt(1, "ann", &n.to_string())).collect();
         assert!(attempts.iter().all(|attempt| throttle.begin(attempt, now).is_ok()));
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn spraying_is_throttled_but_familiar_accounts_log_in() {
+    fn spraying_is_throttled_without_blocking_known_logins() {
         let (throttle, now) = (&mut Throttle::default(), Instant::now());
         login(throttle, 1, "ann", "right", now);
         assert_eq!((0..99).filter_map(|n| login(throttle, 1, &n.to_string(), "wrong", now)).count(), 20);
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn many_addresses_neither_flush_the_table_nor_lock_the_account() {
+    fn distributed_attack_neither_evicts_buckets_nor_locks_account() {
         let (throttle, now) = (&mut Throttle::default(), Instant::now());
         let guesses = |throttle: &mut Throttle, host| {
             (0..9).map_while(|n| login(throttle, host, "ann", &n.to_string(), now)).count()

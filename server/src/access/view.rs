@@ -1,30 +1,30 @@
 //! The ACL filter for lists. Every server applies it while it collects rows, so hidden rows count towards no limit and do not
 //! affect `truncated`. It never authorizes anything but reading a list.
 
-use super::Access;
+use super::AccessControl;
 use hubbub_hub::{Login, Principal};
-use hubbub_shared::access::Kind;
+use hubbub_shared::access::SubjectKind;
 use std::sync::Arc;
 
 /// The rows that one caller may see. The default hides nothing.
 #[derive(Clone, Default)]
-pub struct View {
-    access: Option<Arc<Access>>,
+pub struct Visibility {
+    access: Option<Arc<AccessControl>>,
     login: Option<Arc<Login>>,
 }
 
-impl View {
+impl Visibility {
     /// Creates the view of a caller on this server.
-    pub fn new(access: &Arc<Access>, login: Option<Arc<Login>>) -> View {
-        View { access: (!access.is_plain()).then(|| access.clone()), login }
+    pub fn new(access: &Arc<AccessControl>, login: Option<Arc<Login>>) -> Visibility {
+        Visibility { access: (!access.is_open()).then(|| access.clone()), login }
     }
 
     /// Creates the view of a caller on another server.
-    pub fn remote(access: &Arc<Access>, viewer: Principal) -> View {
-        View::new(access, Some(Arc::new(access.login(viewer))))
+    pub fn remote(access: &Arc<AccessControl>, viewer: Principal) -> Visibility {
+        Visibility::new(access, Some(Arc::new(access.login(viewer))))
     }
 
-    /// Returns the argument for [`View::remote`], or `None` if other servers need not filter.
+    /// Returns the argument for [`Visibility::remote`], or `None` if other servers need not filter.
     pub fn viewer(&self) -> Option<Principal> {
         let login = self.login.as_deref();
         (!self.access.as_ref()?.is_admin(login))
@@ -32,7 +32,7 @@ impl View {
     }
 
     /// Returns whether the caller may see a channel, a service or a person.
-    pub fn shows(&self, kind: Kind, name: &str) -> bool {
-        self.access.as_ref().is_none_or(|access| access.may_see(self.login.as_deref(), kind, name))
+    pub fn includes(&self, kind: SubjectKind, name: &str) -> bool {
+        self.access.as_ref().is_none_or(|access| access.can_see(self.login.as_deref(), kind, name))
     }
 }

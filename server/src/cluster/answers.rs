@@ -4,93 +4,93 @@
 
 use super::frame;
 use super::peer::Peer;
-use super::questions::{self, Answer, Question};
-use crate::access::Access;
+use super::questions::{self, ResponseBuilder, PeerRequest};
+use crate::access::AccessControl;
 use crate::services::{RemoteRequest, Services};
-use hubbub_hub::{Batch, Hub, Remote};
+use hubbub_hub::{TurnContext, Hub, Remote};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
 /// Lists wait while more than this is queued to the other server. A guess: the longest answers together with it are a
 /// small part of the queue's limit.
-const ROOM: usize = 4 << 20;
+const CONGESTION_THRESHOLD: usize = 4 << 20;
 
 /// The lists that a server waits for.
 #[derive(Default)]
-pub struct Answers {
-    waiting: VecDeque<Waiting>,
+pub struct ResponseQueue {
+    pending: VecDeque<PendingResponse>,
     /// Whether a task goes on with them.
     pub has_task: bool,
 }
 
-struct Waiting {
+struct PendingResponse {
     id: u64,
     /// When the other server stops waiting.
     deadline: Instant,
-    answer: Answer,
+    builder: ResponseBuilder,
 }
 
-impl Answers {
+impl ResponseQueue {
     /// Whether there are any.
-    pub fn is_waiting(&self) -> bool {
-        !self.waiting.is_empty()
+    pub fn has_pending(&self) -> bool {
+        !self.pending.is_empty()
     }
 }
 
 /// Answers another server's question, or begins to.
-pub fn answer(
+pub fn handle_request(
     hub: &Hub,
     services: &Services,
-    access: &Arc<Access>,
+    access: &Arc<AccessControl>,
     peer: &Arc<Peer>,
     request: &RemoteRequest<'_>,
-    batch: &mut Batch,
+    turn: &mut TurnContext,
 ) {
-    let question = serde_json::from_slice::<Question>(request.payload.as_bytes());
-    let question = question
-        .map_err(|e| Refusal::new(Code::BadArgument, format!("{} cannot answer that: {e}", hub.name)));
-    let deadline = batch.now.instant + request.within;
-    let is_long = question.as_ref().is_ok_and(Question::is_long);
-    match question.and_then(|question| questions::answer(question, &peer.origin, access)) {
-        Err(refusal) => send(peer, request.id, Err(&refusal), batch),
-        Ok(answer) if is_long => {
-            peer.answers.lock().waiting.push_back(Waiting { id: request.id, deadline, answer });
-            go_on(hub, services, peer, batch);
+    let parsed = serde_json::from_slice::<PeerRequest>(request.payload.as_bytes());
+    let parsed = parsed
+        .map_err(|e| ProtocolError::new(Code::BadArgument, format!("{} cannot answer that: {e}", hub.name)));
+    let deadline = turn.now.instant + request.timeout;
+    let is_large = parsed.as_ref().is_ok_and(PeerRequest::has_large_response);
+    match parsed.and_then(|parsed| questions::dispatch(parsed, &peer.origin, access)) {
+        Err(error) => send(peer, request.id, Err(&error), turn),
+        Ok(builder) if is_large => {
+            peer.responses.lock().pending.push_back(PendingResponse { id: request.id, deadline, builder });
+            send_pending(hub, services, peer, turn);
         }
-        Ok(mut answer) => {
-            if let Some(answer) = answer(hub, services, batch) {
-                send(peer, request.id, answer.as_deref(), batch);
+        Ok(mut builder) => {
+            if let Some(response) = builder(hub, services, turn) {
+                send(peer, request.id, response.as_deref(), turn);
             }
         }
     }
 }
 
 /// Goes on with the lists, until the batch is long or the link is full. Returns whether there is more to do.
-pub fn go_on(hub: &Hub, services: &Services, peer: &Arc<Peer>, batch: &mut Batch) -> bool {
-    let mut answers = peer.answers.lock();
-    while let Some(next) = answers.waiting.front_mut() {
-        if next.deadline > batch.now.instant && peer.outbox.is_open() {
-            if is_full(peer) || batch.is_long() {
+pub fn send_pending(hub: &Hub, services: &Services, peer: &Arc<Peer>, turn: &mut TurnContext) -> bool {
+    let mut responses = peer.responses.lock();
+    while let Some(next) = responses.pending.front_mut() {
+        if next.deadline > turn.now.instant && peer.outbox.is_open() {
+            if is_congested(peer) || turn.should_yield() {
                 return true;
             }
-            let Some(answer) = (next.answer)(hub, services, batch) else { return true };
-            send(peer, next.id, answer.as_deref(), batch);
+            let Some(response) = (next.builder)(hub, services, turn) else { return true };
+            send(peer, next.id, response.as_deref(), turn);
         }
-        answers.waiting.pop_front();
+        responses.pending.pop_front();
     }
     false
 }
 
 /// Whether lists have to wait for the link.
-pub fn is_full(peer: &Peer) -> bool {
-    peer.outbox.queued() > ROOM
+pub fn is_congested(peer: &Peer) -> bool {
+    peer.outbox.queued() > CONGESTION_THRESHOLD
 }
 
-fn send(peer: &Arc<Peer>, id: u64, answer: Result<&str, &Refusal>, batch: &mut Batch) {
+fn send(peer: &Arc<Peer>, id: u64, response: Result<&str, &ProtocolError>, turn: &mut TurnContext) {
     // As text: it may contain payloads as deep as any may be, and is one level more for each list around them.
     let remote: Arc<dyn Remote> = peer.clone();
-    batch.write_to(&remote, |out| frame::push_respond(id, answer.map(Payload::Text), out));
+    turn.write_to_peer(&remote, |out| frame::encode_response(id, response.map(Payload::Text), out));
 }

@@ -6,7 +6,7 @@
 //! Blocking code: called before a server serves, when it ends, and by `status` and `shutdown`.
 
 use crate::files;
-use hubbub_shared::run::{RunFile, MAX_RUN_FILE, MAX_RUN_FILES, RUN_FILE_END};
+use hubbub_shared::run::{RunFile, MAX_RUN_FILE_BYTES, MAX_RUN_FILES, RUN_FILE_SUFFIX};
 use rustix::fs::{flock, FlockOperation, Mode, OFlags};
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -19,80 +19,80 @@ use uuid::Uuid;
 const LOCK_FILE: &str = "lock";
 /// How long to wait for [`LOCK_FILE`]. A start takes milliseconds, and at most a dozen servers queue up. A
 /// guess, with room for a busy machine and a slow disk.
-const LOCK_PATIENCE: Duration = Duration::from_secs(30);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between attempts.
-const LOCK_PAUSE: Duration = Duration::from_millis(5);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The run folder.
 #[derive(Debug, Clone)]
-pub struct RunDir(PathBuf);
+pub struct RuntimeDir(PathBuf);
 
 /// The lock on the run folder. While one server holds it, no other chooses its name or ports.
 #[derive(Debug)]
-pub struct Guard {
-    _locked: File,
+pub struct DirLock {
+    _file: File,
 }
 
 /// This server's run file. Dropping it removes the file.
 #[derive(Debug)]
-pub struct Registered {
+pub struct Registration {
     path: PathBuf,
-    _locked: File,
+    _file: File,
 }
 
-impl RunDir {
+impl RuntimeDir {
     /// Opens the folder and creates it if it is missing. Refuses a folder that others can write to: they
     /// could tell this server which peers to connect to.
-    pub fn open(path: &Path) -> io::Result<RunDir> {
-        let made = files::create_private_dir(path);
-        match RunDir::look(path)? {
+    pub fn open(path: &Path) -> io::Result<RuntimeDir> {
+        let created = files::create_private_dir(path);
+        match RuntimeDir::open_existing(path)? {
             Some(dir) => Ok(dir),
-            None => Err(made.err().unwrap_or_else(|| io::ErrorKind::NotFound.into())),
+            None => Err(created.err().unwrap_or_else(|| io::ErrorKind::NotFound.into())),
         }
     }
 
     /// Opens the folder for reading, if it exists.
-    pub fn look(path: &Path) -> io::Result<Option<RunDir>> {
-        let found = match fs::symlink_metadata(path) {
+    pub fn open_existing(path: &Path) -> io::Result<Option<RuntimeDir>> {
+        let metadata = match fs::symlink_metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            found => found?,
+            metadata => metadata?,
         };
-        let refuse = |why: &str| {
-            let why = format!("{} {why}; give --run-dir another folder", path.display());
-            Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
+        let reject = |problem: &str| {
+            let message = format!("{} {problem}; give --run-dir another folder", path.display());
+            Err(io::Error::new(io::ErrorKind::PermissionDenied, message))
         };
-        if !found.is_dir() {
-            return refuse("is not a folder");
+        if !metadata.is_dir() {
+            return reject("is not a folder");
         }
-        if found.uid() != own_user() {
-            return refuse("belongs to another user");
+        if metadata.uid() != effective_uid() {
+            return reject("belongs to another user");
         }
-        if found.mode() & 0o022 != 0 {
-            return refuse("can be written by other users");
+        if metadata.mode() & 0o022 != 0 {
+            return reject("can be written by other users");
         }
         // Absolute, because the run file is removed through this path, whatever the working directory is
         // then.
-        Ok(Some(RunDir(std::path::absolute(path)?)))
+        Ok(Some(RuntimeDir(std::path::absolute(path)?)))
     }
 
     /// Waits for the lock and holds it until the guard is dropped.
-    pub fn lock(&self) -> io::Result<Guard> {
+    pub fn lock(&self) -> io::Result<DirLock> {
         let path = self.0.join(LOCK_FILE);
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(&path, flags, Mode::RUSR | Mode::WUSR)?);
-        let give_up = Instant::now() + LOCK_PATIENCE;
+        let deadline = Instant::now() + LOCK_TIMEOUT;
         loop {
             match flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from) {
-                Ok(()) => return Ok(Guard { _locked: file }),
+                Ok(()) => return Ok(DirLock { _file: file }),
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
-                Err(_) if Instant::now() < give_up => std::thread::sleep(LOCK_PAUSE),
+                Err(_) if Instant::now() < deadline => std::thread::sleep(LOCK_RETRY_INTERVAL),
                 Err(_) => {
-                    let why = format!(
+                    let message = format!(
                         "{} has been locked for {} s: a starting server hangs or is suspended",
                         path.display(),
-                        LOCK_PATIENCE.as_secs()
+                        LOCK_TIMEOUT.as_secs()
                     );
-                    return Err(io::Error::new(io::ErrorKind::TimedOut, why));
+                    return Err(io::Error::new(io::ErrorKind::TimedOut, message));
                 }
             }
         }
@@ -101,20 +101,20 @@ impl RunDir {
     /// The running servers of all clusters, by name.
     pub fn running(&self) -> io::Result<Vec<RunFile>> {
         let mut running: Vec<RunFile> = self.entries()?.iter().filter_map(|entry| self.read(entry)).collect();
-        running.sort_by(|a, b| (&a.serving.name, &a.id).cmp(&(&b.serving.name, &b.id)));
+        running.sort_by(|a, b| (&a.ready.name, &a.id).cmp(&(&b.ready.name, &b.id)));
         Ok(running)
     }
 
     /// The running servers of one cluster.
-    pub fn others(&self, cluster: &str) -> io::Result<Vec<RunFile>> {
+    pub fn running_in_cluster(&self, cluster: &str) -> io::Result<Vec<RunFile>> {
         let mut running = self.running()?;
-        running.retain(|run| run.cluster.eq_ignore_ascii_case(cluster));
+        running.retain(|run_file| run_file.cluster.eq_ignore_ascii_case(cluster));
         Ok(running)
     }
 
     /// Removes the files of crashed servers. Needs the lock: a server that is registering right now has not
     /// locked its file yet.
-    pub fn sweep(&self, _guard: &Guard) -> io::Result<()> {
+    pub fn remove_stale(&self, _guard: &DirLock) -> io::Result<()> {
         for entry in self.entries()? {
             let path = self.0.join(&entry.file);
             if open(&path).is_ok_and(|file| is_locked(&file).is_ok_and(|locked| !locked)) {
@@ -126,12 +126,12 @@ impl RunDir {
     }
 
     /// Registers this server until the returned value is dropped.
-    pub fn register(&self, run: &RunFile, _guard: &Guard) -> io::Result<Registered> {
-        let path = self.0.join(format!("{}{RUN_FILE_END}", run.id));
+    pub fn register(&self, run_file: &RunFile, _guard: &DirLock) -> io::Result<Registration> {
+        let path = self.0.join(format!("{}{RUN_FILE_SUFFIX}", run_file.id));
         // Locked before it gets its final name, so nobody sees it unlocked.
         let lock = |file: &File| Ok(flock(file, FlockOperation::NonBlockingLockExclusive)?);
-        let locked = files::write_whole_and(&path, &run.to_json(), 0o600, lock)?;
-        Ok(Registered { path, _locked: locked })
+        let locked = files::write_atomic_with(&path, &run_file.to_json(), 0o600, lock)?;
+        Ok(Registration { path, _file: locked })
     }
 
     fn entries(&self) -> io::Result<Vec<Entry>> {
@@ -145,8 +145,8 @@ impl RunDir {
             return None;
         }
         let path = self.0.join(&entry.file);
-        let skip = |why: String| {
-            log::debug!(file:% = path.display(), why; "ignored a file in the run folder");
+        let skip = |reason: String| {
+            log::debug!(file:% = path.display(), reason; "ignored a file in the run folder");
             None
         };
         let file = match open(&path) {
@@ -161,17 +161,17 @@ impl RunDir {
             Err(error) => return skip(error.to_string()),
         }
         let mut content = Vec::new();
-        if let Err(error) = file.take(MAX_RUN_FILE as u64 + 1).read_to_end(&mut content) {
+        if let Err(error) = file.take(MAX_RUN_FILE_BYTES as u64 + 1).read_to_end(&mut content) {
             return skip(error.to_string());
         }
         match RunFile::parse(&entry.id, &content) {
-            Ok(run) => Some(run),
-            Err(why) => skip(why),
+            Ok(run_file) => Some(run_file),
+            Err(reason) => skip(reason),
         }
     }
 }
 
-impl Drop for Registered {
+impl Drop for Registration {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.path);
     }
@@ -187,11 +187,11 @@ struct Entry {
 
 impl Entry {
     fn parse(file: &str) -> Option<Entry> {
-        let (id, rest) = file.split_once(RUN_FILE_END)?;
+        let (id, rest) = file.split_once(RUN_FILE_SUFFIX)?;
         // Accept one spelling only, so that a run has one file.
-        let known = Uuid::parse_str(id).is_ok_and(|uuid| uuid.to_string() == id);
+        let is_canonical = Uuid::parse_str(id).is_ok_and(|uuid| uuid.to_string() == id);
         let temporary = rest.ends_with(files::TEMPORARY_SUFFIX);
-        (known && (rest.is_empty() || temporary)).then(|| Entry {
+        (is_canonical && (rest.is_empty() || temporary)).then(|| Entry {
             file: file.into(),
             id: id.into(),
             is_temporary: temporary,
@@ -203,8 +203,8 @@ impl Entry {
 fn open(path: &Path) -> io::Result<File> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
-    let found = file.metadata()?;
-    if !found.is_file() || found.uid() != own_user() {
+    let metadata = file.metadata()?;
+    if !metadata.is_file() || metadata.uid() != effective_uid() {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "it is not a regular file of this user"));
     }
     Ok(file)
@@ -219,7 +219,7 @@ fn is_locked(file: &File) -> io::Result<bool> {
     }
 }
 
-fn own_user() -> u32 {
+fn effective_uid() -> u32 {
     rustix::process::geteuid().as_raw()
 }
 
@@ -227,16 +227,16 @@ fn own_user() -> u32 {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use hubbub_shared::run::Serving;
+    use hubbub_shared::run::ReadyInfo;
     use std::collections::BTreeSet;
     use std::os::unix::fs::{symlink, PermissionsExt};
     use std::sync::Barrier;
 
-    fn run(name: &str, cluster: &str) -> RunFile {
+    fn run_file(name: &str, cluster: &str) -> RunFile {
         RunFile {
             id: Uuid::now_v7().to_string(),
             cluster: cluster.into(),
-            serving: Serving {
+            ready: ReadyInfo {
                 pid: std::process::id(),
                 name: name.into(),
                 origin: format!("{name}-3f2a9c"),
@@ -252,126 +252,126 @@ mod tests {
         }
     }
 
-    fn names(runs: &[RunFile]) -> Vec<&str> {
-        runs.iter().map(|run| run.serving.name.as_str()).collect()
+    fn names(files: &[RunFile]) -> Vec<&str> {
+        files.iter().map(|file| file.ready.name.as_str()).collect()
     }
 
     #[test]
-    fn a_server_is_listed_while_it_is_registered() {
+    fn server_is_listed_while_registered() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("made/run");
-        assert!(RunDir::look(&path).unwrap().is_none(), "looking creates nothing");
-        let runs = RunDir::open(&path).unwrap();
+        assert!(RuntimeDir::open_existing(&path).unwrap().is_none(), "looking creates nothing");
+        let runtime_dir = RuntimeDir::open(&path).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o700);
-        let guard = runs.lock().unwrap();
-        let beta = runs.register(&run("beta", "hubbub"), &guard).unwrap();
-        let alpha = run("alpha", "hubbub");
-        let _alpha = runs.register(&alpha, &guard).unwrap();
-        let _blue = runs.register(&run("alpha", "blue"), &guard).unwrap();
-        runs.sweep(&guard).unwrap();
+        let guard = runtime_dir.lock().unwrap();
+        let beta = runtime_dir.register(&run_file("beta", "hubbub"), &guard).unwrap();
+        let alpha = run_file("alpha", "hubbub");
+        let _alpha = runtime_dir.register(&alpha, &guard).unwrap();
+        let _blue = runtime_dir.register(&run_file("alpha", "blue"), &guard).unwrap();
+        runtime_dir.remove_stale(&guard).unwrap();
         drop(guard);
 
-        let seen = RunDir::look(&path).unwrap().unwrap();
-        assert_eq!(names(&seen.running().unwrap()), ["alpha", "alpha", "beta"]);
-        let others = seen.others("Hubbub").unwrap();
+        let reopened = RuntimeDir::open_existing(&path).unwrap().unwrap();
+        assert_eq!(names(&reopened.running().unwrap()), ["alpha", "alpha", "beta"]);
+        let others = reopened.running_in_cluster("Hubbub").unwrap();
         assert_eq!((names(&others), &others[0]), (vec!["alpha", "beta"], &alpha));
         drop(beta);
-        assert_eq!(names(&seen.others("hubbub").unwrap()), ["alpha"]);
+        assert_eq!(names(&reopened.running_in_cluster("hubbub").unwrap()), ["alpha"]);
     }
 
     #[test]
-    fn files_of_crashed_servers_are_ignored_and_swept() {
+    fn stale_files_are_ignored_and_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let runs = RunDir::open(dir.path()).unwrap();
-        let (live, dead) = (run("alpha", "hubbub"), run("beta", "hubbub"));
-        let guard = runs.lock().unwrap();
-        let _alpha = runs.register(&live, &guard).unwrap();
-        let left = dir.path().join(format!("{}.json", dead.id));
-        fs::write(&left, dead.to_json()).unwrap();
+        let runtime_dir = RuntimeDir::open(dir.path()).unwrap();
+        let (live, dead) = (run_file("alpha", "hubbub"), run_file("beta", "hubbub"));
+        let guard = runtime_dir.lock().unwrap();
+        let _alpha = runtime_dir.register(&live, &guard).unwrap();
+        let stale = dir.path().join(format!("{}.json", dead.id));
+        fs::write(&stale, dead.to_json()).unwrap();
         let temporary = dir.path().join(format!("{}.json.1.tmp", dead.id));
         fs::write(&temporary, "{").unwrap();
         let foreign = dir.path().join("notes.json");
         fs::write(&foreign, "mine").unwrap();
 
-        assert_eq!(names(&runs.running().unwrap()), ["alpha"]);
-        assert!(left.exists(), "looking removes nothing");
-        runs.sweep(&guard).unwrap();
-        assert!(!left.exists() && !temporary.exists());
+        assert_eq!(names(&runtime_dir.running().unwrap()), ["alpha"]);
+        assert!(stale.exists(), "looking removes nothing");
+        runtime_dir.remove_stale(&guard).unwrap();
+        assert!(!stale.exists() && !temporary.exists());
         assert!(foreign.exists(), "files that are not run files stay");
-        assert_eq!(names(&runs.running().unwrap()), ["alpha"]);
+        assert_eq!(names(&runtime_dir.running().unwrap()), ["alpha"]);
     }
 
     #[test]
     fn invalid_run_files_are_ignored() {
         let dir = tempfile::tempdir().unwrap();
-        let runs = RunDir::open(dir.path()).unwrap();
-        let guard = runs.lock().unwrap();
-        let mut held = Vec::new();
-        let mut place = |content: &[u8]| {
+        let runtime_dir = RuntimeDir::open(dir.path()).unwrap();
+        let guard = runtime_dir.lock().unwrap();
+        let mut locked_files = Vec::new();
+        let mut write_locked = |content: &[u8]| {
             let path = dir.path().join(format!("{}.json", Uuid::now_v7()));
             fs::write(&path, content).unwrap();
             let file = File::open(&path).unwrap();
             flock(&file, FlockOperation::LockExclusive).unwrap();
-            held.push(file);
+            locked_files.push(file);
         };
-        place(b"");
-        place(b"not JSON");
-        place(&run("alpha", "hubbub").to_json());
-        place(&[b'['; MAX_RUN_FILE + 7]);
-        place(&[0xff; 40]);
-        let fine = run("alpha", "hubbub");
-        let elsewhere = dir.path().join("elsewhere");
-        fs::write(&elsewhere, fine.to_json()).unwrap();
-        symlink(&elsewhere, dir.path().join(format!("{}.json", fine.id))).unwrap();
+        write_locked(b"");
+        write_locked(b"not JSON");
+        write_locked(&run_file("alpha", "hubbub").to_json());
+        write_locked(&[b'['; MAX_RUN_FILE_BYTES + 7]);
+        write_locked(&[0xff; 40]);
+        let valid = run_file("alpha", "hubbub");
+        let link_target = dir.path().join("elsewhere");
+        fs::write(&link_target, valid.to_json()).unwrap();
+        symlink(&link_target, dir.path().join(format!("{}.json", valid.id))).unwrap();
         fs::create_dir(dir.path().join(format!("{}.json", Uuid::now_v7()))).unwrap();
         let pipe = dir.path().join(format!("{}.json", Uuid::now_v7()));
         let node = rustix::fs::FileType::Fifo;
         rustix::fs::mknodat(rustix::fs::CWD, &pipe, node, Mode::RUSR, 0).unwrap();
-        assert_eq!(names(&runs.running().unwrap()), [""; 0]);
-        runs.sweep(&guard).unwrap();
-        assert!(pipe.exists() && elsewhere.exists());
+        assert_eq!(names(&runtime_dir.running().unwrap()), [""; 0]);
+        runtime_dir.remove_stale(&guard).unwrap();
+        assert!(pipe.exists() && link_target.exists());
     }
 
     #[test]
-    fn a_folder_that_others_can_write_to_is_refused() {
+    fn directory_writable_by_others_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("run");
-        for (mode, fine) in [(0o700, true), (0o755, true), (0o775, false), (0o777, false), (0o1777, false)] {
-            RunDir::open(&path).unwrap_or_else(|_| RunDir(path.clone()));
+        for (mode, is_allowed) in [(0o700, true), (0o755, true), (0o775, false), (0o777, false), (0o1777, false)] {
+            RuntimeDir::open(&path).unwrap_or_else(|_| RuntimeDir(path.clone()));
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-            match RunDir::open(&path) {
-                Ok(_) => assert!(fine, "{mode:o}"),
-                Err(error) => assert!(!fine && error.to_string().contains("--run-dir"), "{error}"),
+            match RuntimeDir::open(&path) {
+                Ok(_) => assert!(is_allowed, "{mode:o}"),
+                Err(error) => assert!(!is_allowed && error.to_string().contains("--run-dir"), "{error}"),
             }
         }
         let link = dir.path().join("link");
         symlink(&path, &link).unwrap();
-        assert!(RunDir::open(&link).unwrap_err().to_string().contains("is not a folder"));
+        assert!(RuntimeDir::open(&link).unwrap_err().to_string().contains("is not a folder"));
         let file = dir.path().join("file");
         fs::write(&file, "").unwrap();
-        assert!(RunDir::open(&file).is_err());
+        assert!(RuntimeDir::open(&file).is_err());
     }
 
     #[test]
-    fn servers_that_start_together_choose_one_at_a_time() {
-        const STARTING: usize = 8;
+    fn concurrent_startups_choose_distinct_names() {
+        const SERVERS: usize = 8;
         let dir = tempfile::tempdir().unwrap();
-        let (start, registered) = (Barrier::new(STARTING), Barrier::new(STARTING));
+        let (start, registered) = (Barrier::new(SERVERS), Barrier::new(SERVERS));
         let chosen: BTreeSet<String> = std::thread::scope(|scope| {
-            let each = || {
-                let runs = RunDir::open(&dir.path().join("run")).unwrap();
+            let start_server = || {
+                let runtime_dir = RuntimeDir::open(&dir.path().join("run")).unwrap();
                 start.wait();
-                let guard = runs.lock().unwrap();
-                runs.sweep(&guard).unwrap();
-                let name = format!("server-{}", runs.others("hubbub").unwrap().len());
-                let _registered = runs.register(&run(&name, "hubbub"), &guard).unwrap();
+                let guard = runtime_dir.lock().unwrap();
+                runtime_dir.remove_stale(&guard).unwrap();
+                let name = format!("server-{}", runtime_dir.running_in_cluster("hubbub").unwrap().len());
+                let _registered = runtime_dir.register(&run_file(&name, "hubbub"), &guard).unwrap();
                 drop(guard);
                 registered.wait();
                 name
             };
-            let all: Vec<_> = (0..STARTING).map(|_| scope.spawn(each)).collect();
-            all.into_iter().map(|one| one.join().unwrap()).collect()
+            let threads: Vec<_> = (0..SERVERS).map(|_| scope.spawn(start_server)).collect();
+            threads.into_iter().map(|thread| thread.join().unwrap()).collect()
         });
-        assert_eq!(chosen.len(), STARTING, "{chosen:?}");
+        assert_eq!(chosen.len(), SERVERS, "{chosen:?}");
     }
 }

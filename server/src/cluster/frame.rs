@@ -2,15 +2,15 @@
 //! requests and responses are frequent, so they are binary; everything else is JSON. Pure.
 
 use super::hints::Hint;
-use super::tables::{ClientRow, Closed};
+use super::tables::{ClientRow, ClosedRow};
 use crate::services::{Offer, RemoteRequest};
-use hubbub_hub::once::Keys;
-use hubbub_hub::{self as hub, Item, Share, Wanted};
+use hubbub_hub::once::IdempotencyKeys;
+use hubbub_hub::{self as hub, Item, Interest, Audience};
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::names::{channel_str, client_str};
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::names::{validate_channel_name, validate_client_name};
+use hubbub_shared::refusal::ProtocolError;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use std::net::SocketAddr;
@@ -24,22 +24,22 @@ const MAX_FRAME_GROUPS: usize = 1_000;
 pub const MAX_ROWS: usize = 1_000;
 
 const ADOPT: u8 = 0;
-const RUN: u8 = 1;
+const MESSAGES: u8 = 1;
 const CONTROL: u8 = 2;
 const REQUEST: u8 = 3;
-const RESPOND: u8 = 4;
+const RESPONSE: u8 = 4;
 
-const PLAIN: u8 = 1;
+const UNGROUPED: u8 = 1;
 const HAS_KEYS: u8 = 2;
 
 /// Typical bytes of a run before its messages, and of a message before its payload.
-const RUN_HEAD: usize = 74;
-const ITEM_HEAD: usize = 5;
+const BATCH_HEADER_LEN: usize = 74;
+const ITEM_HEADER_LEN: usize = 5;
 
 const IS_JSON: u8 = 1;
 const HAS_HEADERS: u8 = 2;
 const HAS_REPLY: u8 = 4;
-const IS_REFUSAL: u8 = 8;
+const IS_ERROR: u8 = 8;
 const IS_BYTES: u8 = 16;
 
 /// One frame.
@@ -48,15 +48,15 @@ pub enum Frame<'a> {
     /// The sender uses this link from now on.
     Adopt,
     /// Messages for the reader's subscribers.
-    Run(Run<'a>),
+    Messages(RemoteBatch<'a>),
     /// A request to a service that the reader offers.
     Request(RemoteRequest<'a>),
     /// The response to a request.
-    Respond {
+    Response {
         /// The id of the request.
         id: u64,
         /// The answer, or why there is none.
-        result: Result<Payload<'a>, Refusal>,
+        result: Result<Payload<'a>, ProtocolError>,
     },
     /// Everything else.
     Control(Control),
@@ -64,9 +64,9 @@ pub enum Frame<'a> {
 
 /// Consecutive messages of one publisher to one channel, from the server that accepted them.
 #[derive(Debug, PartialEq)]
-pub struct Run<'a> {
+pub struct RemoteBatch<'a> {
     /// Whether it goes to all subscribers that are not in a group.
-    pub plain: bool,
+    pub ungrouped: bool,
     /// The groups in which one member gets each message.
     pub groups: Vec<&'a str>,
     /// The channel.
@@ -82,9 +82,9 @@ pub struct Run<'a> {
     /// The messages.
     pub items: Items<'a>,
     /// The keys of those that may come again.
-    pub once: Vec<Keys<'a>>,
+    pub keys: Vec<IdempotencyKeys<'a>>,
     /// For durable messages, the position of the one before them. Otherwise 0.
-    pub previous: u64,
+    pub previous_position: u64,
 }
 
 /// The messages of a run. With many publishers, most runs are short.
@@ -94,13 +94,13 @@ pub type Items<'a> = SmallVec<[Item<'a>; 2]>;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Row {
     /// The subscribers to a pattern on this server; `None` if there are none left.
-    Interest(String, Option<Share>),
+    Interest(String, Option<Interest>),
     /// The providers of a service on this server; `None` if there are none left.
     Service(String, Option<Offer>),
     /// A client connected or changed its name.
     Client(String, ClientRow),
     /// A client disconnected.
-    Closed(String, Closed),
+    Closed(String, ClosedRow),
 }
 
 /// Everything but messages and requests.
@@ -143,78 +143,78 @@ pub enum Control {
 
 /// Why a frame is unreadable. The link ends.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub enum Unreadable {
+pub enum FrameError {
     /// The frame claims to be too long.
     #[error("a frame of {0} bytes is over the limit of {MAX_FRAME}")]
     TooLong(usize),
     /// The body does not match the kind.
     #[error("invalid frame of kind {0}: {1}")]
-    Shape(u8, String),
+    Malformed(u8, String),
 }
 
 /// Decodes the first frame and returns it with its length in bytes; `None` if it is incomplete.
-pub fn read(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, Unreadable> {
+pub fn decode(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
     let Some((length, rest)) = bytes.split_first_chunk::<4>() else { return Ok(None) };
     let length = u32::from_be_bytes(*length) as usize;
     if length > MAX_FRAME {
-        return Err(Unreadable::TooLong(length));
+        return Err(FrameError::TooLong(length));
     }
     let Some(body) = rest.get(..length) else { return Ok(None) };
-    let (kind, body) = body.split_first().ok_or_else(|| Unreadable::Shape(0, "it is empty".into()))?;
-    let shape = |why: &str| Unreadable::Shape(*kind, why.into());
+    let (kind, body) = body.split_first().ok_or_else(|| FrameError::Malformed(0, "it is empty".into()))?;
+    let malformed = |reason: &str| FrameError::Malformed(*kind, reason.into());
     let frame = match *kind {
         ADOPT => Frame::Adopt,
-        RUN => Frame::Run(read_run(body).map_err(shape)?),
-        REQUEST => Frame::Request(read_request(body).map_err(shape)?),
-        RESPOND => read_respond(body).map_err(shape)?,
-        CONTROL => Frame::Control(serde_json::from_slice(body).map_err(|e| shape(&e.to_string()))?),
-        _ => return Err(shape("unknown kind")),
+        MESSAGES => Frame::Messages(decode_batch(body).map_err(malformed)?),
+        REQUEST => Frame::Request(decode_request(body).map_err(malformed)?),
+        RESPONSE => decode_response(body).map_err(malformed)?,
+        CONTROL => Frame::Control(serde_json::from_slice(body).map_err(|e| malformed(&e.to_string()))?),
+        _ => return Err(malformed("unknown kind")),
     };
     Ok(Some((frame, 4 + length)))
 }
 
 /// Appends a [`Frame::Adopt`].
-pub fn push_adopt(out: &mut Vec<u8>) {
-    framed(out, ADOPT, |_| {});
+pub fn encode_adopt(out: &mut Vec<u8>) {
+    encode_frame(out, ADOPT, |_| {});
 }
 
 /// Appends a control frame.
-pub fn push_control(control: &Control, out: &mut Vec<u8>) {
-    framed(out, CONTROL, |out| {
+pub fn encode_control(control: &Control, out: &mut Vec<u8>) {
+    encode_frame(out, CONTROL, |out| {
         serde_json::to_writer(&mut *out, control).expect("control frames serialize to JSON");
     });
 }
 
 /// Appends a request.
-pub fn push_request(request: &RemoteRequest<'_>, out: &mut Vec<u8>) {
-    let RemoteRequest { id, service, from, payload, within } = request;
-    framed(out, REQUEST, |out| {
+pub fn encode_request(request: &RemoteRequest<'_>, out: &mut Vec<u8>) {
+    let RemoteRequest { id, service, from, payload, timeout } = request;
+    encode_frame(out, REQUEST, |out| {
         out.extend_from_slice(&id.to_be_bytes());
-        out.extend_from_slice(&(within.as_millis() as u64).to_be_bytes());
-        push_short(service, out);
-        push_short(from, out);
-        push_payload(*payload, out);
+        out.extend_from_slice(&(timeout.as_millis() as u64).to_be_bytes());
+        encode_short_str(service, out);
+        encode_short_str(from, out);
+        encode_payload(*payload, out);
     });
 }
 
 /// Appends the response to a request.
-pub fn push_respond(id: u64, result: Result<Payload<'_>, &Refusal>, out: &mut Vec<u8>) {
-    framed(out, RESPOND, |out| {
+pub fn encode_response(id: u64, result: Result<Payload<'_>, &ProtocolError>, out: &mut Vec<u8>) {
+    encode_frame(out, RESPONSE, |out| {
         out.extend_from_slice(&id.to_be_bytes());
         match result {
-            Ok(payload) => push_payload(payload, out),
-            Err(refusal) => {
-                let text = serde_json::to_string(refusal).expect("refusals serialize to JSON");
-                out.push(IS_REFUSAL);
-                push_long(&text, out);
+            Ok(payload) => encode_payload(payload, out),
+            Err(error) => {
+                let text = serde_json::to_string(error).expect("refusals serialize to JSON");
+                out.push(IS_ERROR);
+                encode_long_bytes(&text, out);
             }
         }
     });
 }
 
-fn push_payload(payload: Payload<'_>, out: &mut Vec<u8>) {
+fn encode_payload(payload: Payload<'_>, out: &mut Vec<u8>) {
     out.push(kind_flag(payload));
-    push_long(payload.as_bytes(), out);
+    encode_long_bytes(payload.as_bytes(), out);
 }
 
 fn kind_flag(payload: Payload<'_>) -> u8 {
@@ -226,32 +226,32 @@ fn kind_flag(payload: Payload<'_>) -> u8 {
 }
 
 /// Appends a run: one frame, unless it is for more than [`MAX_FRAME_GROUPS`] groups.
-pub fn push_run(run: &hub::Run<'_>, wanted: Wanted<'_>, out: &mut Vec<u8>) {
-    let mut groups = wanted.groups.chunks(MAX_FRAME_GROUPS);
-    push_run_to(run, wanted.plain, groups.next().unwrap_or_default(), run.once, out);
+pub fn encode_batch(batch: &hub::MessageBatch<'_>, audience: Audience<'_>, out: &mut Vec<u8>) {
+    let mut groups = audience.groups.chunks(MAX_FRAME_GROUPS);
+    encode_batch_frame(batch, audience.ungrouped, groups.next().unwrap_or_default(), batch.idempotency_keys, out);
     // Without keys: the reader would take the second frame for a repetition of the first.
-    groups.for_each(|groups| push_run_to(run, false, groups, &[], out));
+    groups.for_each(|groups| encode_batch_frame(batch, false, groups, &[], out));
 }
 
-fn push_run_to(run: &hub::Run<'_>, plain: bool, groups: &[&str], once: &[Keys<'_>], out: &mut Vec<u8>) {
+fn encode_batch_frame(batch: &hub::MessageBatch<'_>, ungrouped: bool, groups: &[&str], keys: &[IdempotencyKeys<'_>], out: &mut Vec<u8>) {
     // Reserves everything at once, because the queue may have no capacity yet.
-    out.reserve(RUN_HEAD + run.items.iter().map(|item| ITEM_HEAD + item.payload.len()).sum::<usize>());
-    framed(out, RUN, |out| {
-        let flags = [(plain, PLAIN), (!once.is_empty(), HAS_KEYS)];
+    out.reserve(BATCH_HEADER_LEN + batch.items.iter().map(|item| ITEM_HEADER_LEN + item.payload.len()).sum::<usize>());
+    encode_frame(out, MESSAGES, |out| {
+        let flags = [(ungrouped, UNGROUPED), (!keys.is_empty(), HAS_KEYS)];
         out.push(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum());
         out.extend_from_slice(&(groups.len() as u16).to_be_bytes());
-        groups.iter().for_each(|group| push_short(group, out));
-        push_short(run.channel, out);
-        push_short(run.from, out);
-        out.extend_from_slice(&run.at.unix_ms().to_be_bytes());
-        out.extend_from_slice(&run.first_seq.to_be_bytes());
-        out.extend_from_slice(&run.first_id.place.to_be_bytes());
-        out.extend_from_slice(&run.first_id.server.to_be_bytes());
-        if run.first_id.position().is_some() {
-            out.extend_from_slice(&run.previous.to_be_bytes());
+        groups.iter().for_each(|group| encode_short_str(group, out));
+        encode_short_str(batch.channel, out);
+        encode_short_str(batch.from, out);
+        out.extend_from_slice(&batch.at.unix_ms().to_be_bytes());
+        out.extend_from_slice(&batch.first_seq.to_be_bytes());
+        out.extend_from_slice(&batch.first_id.hlc.to_be_bytes());
+        out.extend_from_slice(&batch.first_id.server.to_be_bytes());
+        if batch.first_id.position().is_some() {
+            out.extend_from_slice(&batch.previous_position.to_be_bytes());
         }
-        out.extend_from_slice(&(run.items.len() as u32).to_be_bytes());
-        for Item { payload, headers, reply } in run.items {
+        out.extend_from_slice(&(batch.items.len() as u32).to_be_bytes());
+        for Item { payload, headers, reply } in batch.items {
             let has_headers = if headers.is_some() { HAS_HEADERS } else { 0 };
             let has_reply = if reply.is_some() { HAS_REPLY } else { 0 };
             let raw = payload.as_bytes();
@@ -259,33 +259,33 @@ fn push_run_to(run: &hub::Run<'_>, plain: bool, groups: &[&str], once: &[Keys<'_
             let flags = kind_flag(*payload) | has_headers | has_reply;
             out.extend_from_slice(&[flags, length[0], length[1], length[2], length[3]]);
             out.extend_from_slice(raw);
-            headers.iter().for_each(|headers| push_long(headers, out));
-            reply.iter().for_each(|reply| push_short(reply, out));
+            headers.iter().for_each(|headers| encode_long_bytes(headers, out));
+            reply.iter().for_each(|reply| encode_short_str(reply, out));
         }
-        for Keys { at, count, stem, number } in once {
-            out.extend_from_slice(&(*at as u32).to_be_bytes());
+        for IdempotencyKeys { index, count, prefix, number } in keys {
+            out.extend_from_slice(&(*index as u32).to_be_bytes());
             out.extend_from_slice(&(*count as u32).to_be_bytes());
             out.extend_from_slice(&number.to_be_bytes());
-            push_short(stem, out);
+            encode_short_str(prefix, out);
         }
     });
 }
 
-fn framed(out: &mut Vec<u8>, kind: u8, body: impl FnOnce(&mut Vec<u8>)) {
-    let at = out.len();
+fn encode_frame(out: &mut Vec<u8>, kind: u8, body: impl FnOnce(&mut Vec<u8>)) {
+    let start = out.len();
     out.extend_from_slice(&[0, 0, 0, 0, kind]);
     body(out);
-    let length = u32::try_from(out.len() - at - 4).expect("messages are shorter than 4 GiB");
-    out[at..at + 4].copy_from_slice(&length.to_be_bytes());
+    let length = u32::try_from(out.len() - start - 4).expect("messages are shorter than 4 GiB");
+    out[start..start + 4].copy_from_slice(&length.to_be_bytes());
 }
 
 /// Appends a name, after its length in two bytes.
-fn push_short(text: &str, out: &mut Vec<u8>) {
+fn encode_short_str(text: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(&u16::try_from(text.len()).expect("names are validated on input").to_be_bytes());
     out.extend_from_slice(text.as_bytes());
 }
 
-fn push_long(bytes: impl AsRef<[u8]>, out: &mut Vec<u8>) {
+fn encode_long_bytes(bytes: impl AsRef<[u8]>, out: &mut Vec<u8>) {
     let bytes = bytes.as_ref();
     out.extend_from_slice(
         &u32::try_from(bytes.len()).expect("messages are shorter than 4 GiB").to_be_bytes(),
@@ -293,7 +293,7 @@ fn push_long(bytes: impl AsRef<[u8]>, out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-fn read_run(body: &[u8]) -> Result<Run<'_>, &'static str> {
+fn decode_batch(body: &[u8]) -> Result<RemoteBatch<'_>, &'static str> {
     let mut reader = Reader { rest: body };
     let flags = reader.byte()?;
     let groups = u16::from_be_bytes(reader.array()?);
@@ -302,57 +302,57 @@ fn read_run(body: &[u8]) -> Result<Run<'_>, &'static str> {
     let (channel, from) = (reader.channel()?, reader.name()?);
     let at_ms = i64::from_be_bytes(reader.array()?);
     let first_seq = u64::from_be_bytes(reader.array()?);
-    let (place, server) = (u64::from_be_bytes(reader.array()?), u16::from_be_bytes(reader.array()?));
-    let first_id = MessageId { place, server };
-    let previous = if first_id.position().is_some() { u64::from_be_bytes(reader.array()?) } else { 0 };
+    let (hlc, server) = (u64::from_be_bytes(reader.array()?), u16::from_be_bytes(reader.array()?));
+    let first_id = MessageId { hlc, server };
+    let previous_position = if first_id.position().is_some() { u64::from_be_bytes(reader.array()?) } else { 0 };
     let count = u32::from_be_bytes(reader.array()?) as usize;
-    let mut items = Items::with_capacity(count.min(reader.rest.len() / ITEM_HEAD));
+    let mut items = Items::with_capacity(count.min(reader.rest.len() / ITEM_HEADER_LEN));
     for _ in 0..count {
         let flags = reader.byte()?;
         let payload = reader.payload(flags)?;
-        let headers = if flags & HAS_HEADERS != 0 { Some(json(reader.long()?)?) } else { None };
+        let headers = if flags & HAS_HEADERS != 0 { Some(validate_json(reader.long_str()?)?) } else { None };
         let reply = if flags & HAS_REPLY != 0 { Some(reader.channel()?.into()) } else { None };
         items.push(Item { payload, headers, reply });
     }
-    let mut once = Vec::new();
+    let mut keys = Vec::new();
     while flags & HAS_KEYS != 0 && !reader.rest.is_empty() {
-        let (at, count) = (u32::from_be_bytes(reader.array()?), u32::from_be_bytes(reader.array()?));
-        let (at, count, number) = (at as usize, count as usize, u64::from_be_bytes(reader.array()?));
-        if at.checked_add(count).is_none_or(|end| end > items.len()) {
+        let (index, count) = (u32::from_be_bytes(reader.array()?), u32::from_be_bytes(reader.array()?));
+        let (index, count, number) = (index as usize, count as usize, u64::from_be_bytes(reader.array()?));
+        if index.checked_add(count).is_none_or(|end| end > items.len()) {
             return Err("a key of no message");
         }
-        once.push(Keys { at, count, stem: reader.short()?.into(), number });
+        keys.push(IdempotencyKeys { index, count, prefix: reader.short_str()?.into(), number });
     }
-    reader.end()?;
-    let plain = flags & PLAIN != 0;
-    Ok(Run { plain, groups, channel, from, at_ms, first_seq, first_id, items, once, previous })
+    reader.finish()?;
+    let ungrouped = flags & UNGROUPED != 0;
+    Ok(RemoteBatch { ungrouped, groups, channel, from, at_ms, first_seq, first_id, items, keys, previous_position })
 }
 
-fn read_request(body: &[u8]) -> Result<RemoteRequest<'_>, &'static str> {
+fn decode_request(body: &[u8]) -> Result<RemoteRequest<'_>, &'static str> {
     let mut reader = Reader { rest: body };
-    let (id, within_ms) = (u64::from_be_bytes(reader.array()?), u64::from_be_bytes(reader.array()?));
+    let (id, timeout_ms) = (u64::from_be_bytes(reader.array()?), u64::from_be_bytes(reader.array()?));
     let (service, from) = (reader.channel()?, reader.name()?);
     let flags = reader.byte()?;
     let payload = reader.payload(flags)?;
-    reader.end()?;
-    Ok(RemoteRequest { id, service, from, payload, within: Duration::from_millis(within_ms) })
+    reader.finish()?;
+    Ok(RemoteRequest { id, service, from, payload, timeout: Duration::from_millis(timeout_ms) })
 }
 
-fn read_respond(body: &[u8]) -> Result<Frame<'_>, &'static str> {
+fn decode_response(body: &[u8]) -> Result<Frame<'_>, &'static str> {
     let mut reader = Reader { rest: body };
     let id = u64::from_be_bytes(reader.array()?);
     let flags = reader.byte()?;
-    let result = if flags & IS_REFUSAL != 0 {
-        Err(serde_json::from_str(reader.long()?).map_err(|_| "invalid refusal")?)
+    let result = if flags & IS_ERROR != 0 {
+        Err(serde_json::from_str(reader.long_str()?).map_err(|_| "invalid refusal")?)
     } else {
         Ok(reader.payload(flags)?)
     };
-    reader.end()?;
-    Ok(Frame::Respond { id, result })
+    reader.finish()?;
+    Ok(Frame::Response { id, result })
 }
 
 /// Payloads marked as JSON must be valid, because they are passed on to clients as they are.
-fn json(raw: &str) -> Result<&str, &'static str> {
+fn validate_json(raw: &str) -> Result<&str, &'static str> {
     Scanner::new(raw).value().map(|()| raw).map_err(|_| "a payload is not JSON")
 }
 
@@ -362,12 +362,12 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn take(&mut self, length: usize) -> Result<&'a [u8], &'static str> {
-        let (taken, rest) = self.rest.split_at_checked(length).ok_or("unexpected end")?;
+        let (bytes, rest) = self.rest.split_at_checked(length).ok_or("unexpected end")?;
         self.rest = rest;
-        Ok(taken)
+        Ok(bytes)
     }
 
-    fn end(&self) -> Result<(), &'static str> {
+    fn finish(&self) -> Result<(), &'static str> {
         if self.rest.is_empty() {
             Ok(())
         } else {
@@ -380,8 +380,8 @@ impl<'a> Reader<'a> {
             let length = u32::from_be_bytes(self.array()?);
             return self.take(length as usize).map(Payload::Bytes);
         }
-        let raw = self.long()?;
-        Ok(if flags & IS_JSON != 0 { Payload::Json(json(raw)?) } else { Payload::Text(raw) })
+        let raw = self.long_str()?;
+        Ok(if flags & IS_JSON != 0 { Payload::Json(validate_json(raw)?) } else { Payload::Text(raw) })
     }
 
     fn byte(&mut self) -> Result<u8, &'static str> {
@@ -389,31 +389,31 @@ impl<'a> Reader<'a> {
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], &'static str> {
-        let (taken, rest) = self.rest.split_first_chunk().ok_or("unexpected end")?;
+        let (bytes, rest) = self.rest.split_first_chunk().ok_or("unexpected end")?;
         self.rest = rest;
-        Ok(*taken)
+        Ok(*bytes)
     }
 
     fn text(&mut self, length: usize) -> Result<&'a str, &'static str> {
         simdutf8::basic::from_utf8(self.take(length)?).map_err(|_| "a string is not UTF-8")
     }
 
-    fn short(&mut self) -> Result<&'a str, &'static str> {
+    fn short_str(&mut self) -> Result<&'a str, &'static str> {
         let length = u16::from_be_bytes(self.array()?);
         self.text(usize::from(length))
     }
 
     /// Clients see this name, so it must be valid.
     fn name(&mut self) -> Result<&'a str, &'static str> {
-        client_str(self.short()?).map_err(|_| "a name is not valid")
+        validate_client_name(self.short_str()?).map_err(|_| "a name is not valid")
     }
 
     /// A channel or a service: both follow the same rules.
     fn channel(&mut self) -> Result<&'a str, &'static str> {
-        channel_str(self.short()?).map_err(|_| "a channel's name is not valid")
+        validate_channel_name(self.short_str()?).map_err(|_| "a channel's name is not valid")
     }
 
-    fn long(&mut self) -> Result<&'a str, &'static str> {
+    fn long_str(&mut self) -> Result<&'a str, &'static str> {
         let length = u32::from_be_bytes(self.array()?);
         self.text(length as usize)
     }

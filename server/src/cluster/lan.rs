@@ -12,16 +12,16 @@ pub const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 74, 11
 const TTL: u32 = 1;
 /// Beacons that are sent in quick succession at the start, so that a lost one costs a second. A guess.
 const FAST_BEACONS: u32 = 5;
-const FAST: Duration = Duration::from_secs(1);
+const FAST_INTERVAL: Duration = Duration::from_secs(1);
 /// Between later beacons, for servers that start or come back while others run. A guess.
-const SLOW: Duration = Duration::from_secs(10);
+const SLOW_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The pause before the next beacon after `sent` beacons. The first goes out at once.
-pub fn pause_after(sent: u32) -> Duration {
+pub fn beacon_delay(sent: u32) -> Duration {
     match sent {
         0 => Duration::ZERO,
-        1..FAST_BEACONS => FAST,
-        _ => SLOW,
+        1..FAST_BEACONS => FAST_INTERVAL,
+        _ => SLOW_INTERVAL,
     }
 }
 
@@ -58,11 +58,11 @@ pub mod beacon {
     use uuid::Uuid;
 
     /// Every beacon starts with this. The last byte is the version of the rest. Protocol.
-    const HEAD: &[u8; 7] = b"hubbub\x01";
+    const MAGIC: &[u8; 7] = b"hubbub\x01";
     const V4: u8 = 4;
     const V6: u8 = 6;
     /// The longest beacon: head, uuid, address family, address, port, and the cluster's name.
-    pub const MAX_BEACON: usize = HEAD.len() + 16 + 1 + 16 + 2 + MAX_NAME_BYTES;
+    pub const MAX_BEACON: usize = MAGIC.len() + 16 + 1 + 16 + 2 + MAX_NAME_BYTES;
 
     /// The address that a server announces.
     #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,7 +78,7 @@ pub mod beacon {
     impl Beacon {
         /// Where to reach the server whose beacon came from `source`. A server that listens on all addresses
         /// is reached at `source`.
-        pub fn reach(&self, source: IpAddr) -> SocketAddr {
+        pub fn seed_addr(&self, source: IpAddr) -> SocketAddr {
             if self.peer_addr.ip().is_unspecified() {
                 SocketAddr::new(source.to_canonical(), self.peer_addr.port())
             } else {
@@ -90,7 +90,7 @@ pub mod beacon {
     /// Encodes a beacon for sealing. The cluster's name must be valid.
     pub fn encode(cluster: &str, id: Uuid, peer_addr: SocketAddr) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(MAX_BEACON);
-        bytes.extend_from_slice(HEAD);
+        bytes.extend_from_slice(MAGIC);
         bytes.extend_from_slice(id.as_bytes());
         match peer_addr.ip() {
             IpAddr::V4(ip) => {
@@ -109,7 +109,7 @@ pub mod beacon {
 
     /// Decodes the bytes of an opened beacon. `None` if they are not a beacon of this version.
     pub fn parse(bytes: &[u8]) -> Option<Beacon> {
-        let rest = bytes.strip_prefix(HEAD)?;
+        let rest = bytes.strip_prefix(MAGIC)?;
         let (id, rest) = rest.split_first_chunk::<16>()?;
         let (family, rest) = rest.split_first()?;
         let (ip, rest): (IpAddr, &[u8]) = match *family {
@@ -148,41 +148,41 @@ pub mod beacon {
             }
 
             #[test]
-            fn any_bytes_can_be_parsed(bytes: Vec<u8>, tail: Vec<u8>) {
+            fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>, tail: Vec<u8>) {
                 let _ = parse(&bytes);
-                let _ = parse(&[HEAD.as_slice(), &tail].concat());
+                let _ = parse(&[MAGIC.as_slice(), &tail].concat());
             }
         }
 
         #[test]
         fn invalid_beacons_are_rejected() {
-            let good = encode("hubbub", Uuid::from_u128(7), SocketAddr::from(([192, 0, 2, 7], 7412)));
-            assert!(parse(&good).is_some());
-            for length in 0..good.len() - "hubbub".len() + 1 {
-                assert_eq!(parse(&good[..length]), None, "cut at {length}");
+            let valid = encode("hubbub", Uuid::from_u128(7), SocketAddr::from(([192, 0, 2, 7], 7412)));
+            assert!(parse(&valid).is_some());
+            for length in 0..valid.len() - "hubbub".len() + 1 {
+                assert_eq!(parse(&valid[..length]), None, "cut at {length}");
             }
-            let with = |at: usize, byte: u8| {
-                let mut wrong = good.clone();
-                wrong[at] = byte;
-                parse(&wrong)
+            let parse_with_byte = |index: usize, byte: u8| {
+                let mut corrupted = valid.clone();
+                corrupted[index] = byte;
+                parse(&corrupted)
             };
-            assert_eq!(with(6, 2), None, "another version");
-            assert_eq!(with(23, 5), None, "another family");
-            assert_eq!(with(24, 239), None, "a group");
-            assert_eq!(with(30, b' '), None, "no cluster's name");
-            assert_eq!(parse(&[good, vec![b'x'; MAX_NAME_BYTES]].concat()), None, "too long a name");
+            assert_eq!(parse_with_byte(6, 2), None, "another version");
+            assert_eq!(parse_with_byte(23, 5), None, "another family");
+            assert_eq!(parse_with_byte(24, 239), None, "a group");
+            assert_eq!(parse_with_byte(30, b' '), None, "no cluster's name");
+            assert_eq!(parse(&[valid, vec![b'x'; MAX_NAME_BYTES]].concat()), None, "too long a name");
             let no_port = encode("hubbub", Uuid::nil(), SocketAddr::from(([192, 0, 2, 7], 0)));
             assert_eq!(parse(&no_port), None);
         }
 
         #[test]
-        fn a_server_on_all_addresses_is_reached_at_the_beacons_source() {
-            let reach = |ip: [u8; 4]| {
+        fn unspecified_address_resolves_to_datagram_source() {
+            let seed_addr_of = |ip: [u8; 4]| {
                 let beacon = parse(&encode("hubbub", Uuid::nil(), SocketAddr::from((ip, 7412))));
-                beacon.expect("it is one").reach(IpAddr::from([192, 0, 2, 9])).to_string()
+                beacon.expect("it is one").seed_addr(IpAddr::from([192, 0, 2, 9])).to_string()
             };
-            assert_eq!(reach([0, 0, 0, 0]), "192.0.2.9:7412");
-            assert_eq!(reach([192, 0, 2, 7]), "192.0.2.7:7412");
+            assert_eq!(seed_addr_of([0, 0, 0, 0]), "192.0.2.9:7412");
+            assert_eq!(seed_addr_of([192, 0, 2, 7]), "192.0.2.7:7412");
         }
     }
 }
@@ -193,13 +193,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn five_fast_beacons_and_then_one_every_ten_seconds() {
-        let seconds: Vec<u64> = (0..8).map(|sent| pause_after(sent).as_secs()).collect();
+    fn beacon_interval_slows_after_five_beacons() {
+        let seconds: Vec<u64> = (0..8).map(|sent| beacon_delay(sent).as_secs()).collect();
         assert_eq!(seconds, [0, 1, 1, 1, 1, 10, 10, 10]);
     }
 
     #[test]
-    fn servers_of_one_machine_hear_each_other() {
+    fn sockets_on_same_host_all_receive_beacons() {
         let interface = interface_of("127.0.0.1:7412".parse().unwrap());
         // Probed with a plain socket, so that a defect in `open` fails the test instead of skipping it.
         let probe = std::net::UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.send_to(&[], GROUP));

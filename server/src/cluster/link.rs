@@ -3,13 +3,13 @@
 
 use super::answers;
 use super::frame::{self, Frame};
-use super::handshake::{self, Accepting, Dialing, Met, Open, Ours, Seal};
+use super::handshake::{self, Responder, Initiator, Session, Decryptor, HandshakeConfig, Encryptor};
 use super::peer::Peer;
-use super::settlement::Failure;
-use super::shell::Shell;
+use super::settlement::DialError;
+use super::shell::Driver;
 use crate::net::stream::Tcp;
 use crate::rt::{self, Socket};
-use hubbub_hub::{Batch, Hub, Now, Remote, Stream};
+use hubbub_hub::{TurnContext, Hub, Now, Remote, Stream};
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
@@ -21,76 +21,76 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 /// Timeout for the connection, and again for the handshake. A guess: several round trips on a bad line.
-const CONNECT: Duration = Duration::from_secs(3);
-const HANDSHAKE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Buffer for one read. Reading the messages of many publishers at once means fewer writes to each
 /// subscriber.
-const READ: usize = 256 << 10;
+const READ_SIZE: usize = 256 << 10;
 /// Buffer size while a long frame arrives.
-const LARGE_READ: usize = 1 << 20;
+const LARGE_READ_SIZE: usize = 1 << 20;
 /// How long lists wait before they look again whether the link has room. A guess.
-const CROWDED: Duration = Duration::from_millis(5);
+const CONGESTION_BACKOFF: Duration = Duration::from_millis(5);
 /// Bytes of frames handled in one batch. A guess at a few milliseconds of work.
-const HANDLED_AT_ONCE: usize = 4 << 20;
+const MAX_BYTES_PER_TURN: usize = 4 << 20;
 
 /// Connects to a server, performs the handshake, and reads until the link ends.
-pub async fn dial(shell: Arc<Shell>, to: Uuid, addr: SocketAddr) {
-    let failed = |failure| shell.dial_failed(to, failure);
-    let socket = match rt::before(Instant::now() + CONNECT, rt::connect(addr)).await {
+pub async fn dial(driver: Arc<Driver>, to: Uuid, addr: SocketAddr) {
+    let report_failure = |error| driver.on_dial_failed(to, error);
+    let socket = match rt::timeout_at(Instant::now() + CONNECT_TIMEOUT, rt::connect(addr)).await {
         Some(Ok(socket)) => socket,
         Some(Err(e)) if e.kind() == ErrorKind::ConnectionRefused => {
-            return failed(Failure::ConnectionRefused)
+            return report_failure(DialError::ConnectionRefused)
         }
-        Some(Err(_)) | None => return failed(Failure::Unreachable),
+        Some(Err(_)) | None => return report_failure(DialError::Unreachable),
     };
-    let me = shell.me();
-    let ours =
-        Ours { keys: &shell.keys, me: &me, is_local: is_local(&socket), tls: shell.servers.fingerprint() };
-    let greeted = async {
-        let (dialing, hello) = Dialing::new(ours, to)?;
+    let me = driver.me();
+    let config =
+        HandshakeConfig { keys: &driver.keys, me: &me, is_local: is_local(&socket), tls: driver.servers.fingerprint() };
+    let exchange = async {
+        let (initiator, hello) = Initiator::new(config, to)?;
         write_all(&socket, &hello).await?;
         let mut received = Vec::new();
-        let (met, proof) = dialing.finish(&read_message(&socket, &mut received).await?)?;
+        let (session, proof) = initiator.finish(&read_message(&socket, &mut received).await?)?;
         write_all(&socket, &proof).await?;
-        Ok((met, received))
+        Ok((session, received))
     };
-    match rt::before(Instant::now() + HANDSHAKE, greeted).await {
-        Some(Ok((met, early))) => run(shell.clone(), socket, met, early, true).await,
-        Some(Err(handshake::Failure::Refused(code, message))) => failed(Failure::TurnedAway(code, message)),
-        Some(Err(failure)) => {
-            log::debug!(addr:% = addr; "no link: {failure}");
-            failed(Failure::Unreachable)
+    match rt::timeout_at(Instant::now() + HANDSHAKE_TIMEOUT, exchange).await {
+        Some(Ok((session, early_data))) => run(driver.clone(), socket, session, early_data, true).await,
+        Some(Err(handshake::HandshakeError::Rejected(code, message))) => report_failure(DialError::Rejected(code, message)),
+        Some(Err(error)) => {
+            log::debug!(addr:% = addr; "no link: {error}");
+            report_failure(DialError::Unreachable)
         }
-        None => failed(Failure::Unreachable),
+        None => report_failure(DialError::Unreachable),
     }
 }
 
 /// Performs the handshake on an accepted connection. `None` if the other end is not a server of this cluster.
-pub async fn accept(shell: &Arc<Shell>, socket: Socket, addr: SocketAddr) -> Option<(Met, Socket, Vec<u8>)> {
-    let (me, is_local) = (shell.me(), is_local(&socket));
-    if !is_local && !shell.keys.is_secret() {
+pub async fn accept(driver: &Arc<Driver>, socket: Socket, addr: SocketAddr) -> Option<(Session, Socket, Vec<u8>)> {
+    let (me, is_local) = (driver.me(), is_local(&socket));
+    if !is_local && !driver.keys.has_secret() {
         log::debug!(addr:% = addr; "refused a link from another machine: this server has no cluster secret");
         return None;
     }
-    let ours = Ours { keys: &shell.keys, me: &me, is_local, tls: shell.servers.fingerprint() };
-    let greeted = async {
+    let config = HandshakeConfig { keys: &driver.keys, me: &me, is_local, tls: driver.servers.fingerprint() };
+    let exchange = async {
         let mut received = Vec::new();
         let hello = read_message(&socket, &mut received).await?;
-        let mut answer = Vec::new();
-        let accepting = Accepting::new(ours, &hello, |member| shell.admit(member), &mut answer);
-        write_all(&socket, &answer).await?;
-        let met = accepting?.finish(&read_message(&socket, &mut received).await?)?;
-        shell.wait_until_admitted(met.peer.id).await;
-        Ok((met, received))
+        let mut response = Vec::new();
+        let responder = Responder::new(config, &hello, |member| driver.admit(member), &mut response);
+        write_all(&socket, &response).await?;
+        let session = responder?.finish(&read_message(&socket, &mut received).await?)?;
+        driver.wait_until_admitted(session.peer.id).await;
+        Ok((session, received))
     };
-    match rt::before(Instant::now() + HANDSHAKE, greeted).await? {
-        Ok((met, early)) => Some((met, socket, early)),
-        Err(handshake::Failure::Refused(_, message)) => {
+    match rt::timeout_at(Instant::now() + HANDSHAKE_TIMEOUT, exchange).await? {
+        Ok((session, early_data)) => Some((session, socket, early_data)),
+        Err(handshake::HandshakeError::Rejected(_, message)) => {
             log::info!(addr:% = addr; "refused a server: {message}");
             None
         }
-        Err(failure) => {
-            log::debug!(addr:% = addr; "no link: {failure}");
+        Err(error) => {
+            log::debug!(addr:% = addr; "no link: {error}");
             None
         }
     }
@@ -98,62 +98,62 @@ pub async fn accept(shell: &Arc<Shell>, socket: Socket, addr: SocketAddr) -> Opt
 
 /// Whether both ends of the connection are on this machine.
 fn is_local(socket: &Socket) -> bool {
-    let both = (socket.get_ref().local_addr(), socket.get_ref().peer_addr());
-    matches!(both, (Ok(here), Ok(there)) if here.ip().to_canonical().is_loopback() && there.ip().to_canonical().is_loopback())
+    let addrs = (socket.get_ref().local_addr(), socket.get_ref().peer_addr());
+    matches!(addrs, (Ok(local), Ok(remote)) if local.ip().to_canonical().is_loopback() && remote.ip().to_canonical().is_loopback())
 }
 
 /// The byte stream of a link: TCP, sealed if it leaves this machine.
 struct LinkStream {
     tcp: Tcp,
     hub: Arc<Hub>,
-    records: Option<(Mutex<Sealing>, Mutex<Opening>)>,
+    encryption: Option<(Mutex<WriteState>, Mutex<ReadState>)>,
 }
 
-struct Sealing {
-    seal: Seal,
+struct WriteState {
+    encryptor: Encryptor,
     /// How many sealed bytes were sent so far.
-    total: u64,
+    total_sent: u64,
     /// Sealed bytes; those from `sent` on still have to be sent.
     out: Vec<u8>,
     sent: usize,
 }
 
-struct Opening {
-    open: Open,
+struct ReadState {
+    decryptor: Decryptor,
     /// Received bytes that are not opened yet. Between two reads, less than one record.
     received: Vec<u8>,
 }
 
 impl LinkStream {
     /// Sends sealed bytes.
-    fn flush(&self, sealing: &mut Sealing) -> io::Result<()> {
-        while sealing.sent < sealing.out.len() {
-            let sent = self.tcp.try_write(&[IoSlice::new(&sealing.out[sealing.sent..])])?;
+    fn flush(&self, write_state: &mut WriteState) -> io::Result<()> {
+        while write_state.sent < write_state.out.len() {
+            let sent = self.tcp.try_write(&[IoSlice::new(&write_state.out[write_state.sent..])])?;
             self.hub.counters.link_bytes_out.add(sent as u64);
-            sealing.sent += sent;
-            sealing.total += sent as u64;
+            write_state.sent += sent;
+            write_state.total_sent += sent as u64;
         }
-        (sealing.sent, sealing.out) = (0, Vec::new());
+        (write_state.sent, write_state.out) = (0, Vec::new());
         Ok(())
     }
 }
 
 impl Stream for LinkStream {
     fn try_read(&self, buffer: &mut Vec<u8>) -> io::Result<usize> {
-        let count = |read: usize| {
+        let count_bytes = |read: usize| {
             self.hub.counters.bytes_in.add(read as u64);
             self.hub.counters.link_bytes_in.add(read as u64);
             read
         };
-        let Some((_, opening)) = &self.records else { return self.tcp.try_read(buffer).map(count) };
-        let Opening { open, received } = &mut *opening.lock();
-        received.reserve(READ);
-        if count(self.tcp.try_read(received)?) == 0 {
+        let Some((_, read_state)) = &self.encryption else { return self.tcp.try_read(buffer).map(count_bytes) };
+        let ReadState { decryptor, received } = &mut *read_state.lock();
+        received.reserve(READ_SIZE);
+        if count_bytes(self.tcp.try_read(received)?) == 0 {
             return Ok(0);
         }
-        let before = buffer.len();
-        open.open(received, buffer).map_err(io::Error::other)?;
-        match buffer.len() - before {
+        let old_len = buffer.len();
+        decryptor.decrypt(received, buffer).map_err(io::Error::other)?;
+        match buffer.len() - old_len {
             // The record is incomplete.
             0 => Err(ErrorKind::WouldBlock.into()),
             read => Ok(read),
@@ -161,24 +161,24 @@ impl Stream for LinkStream {
     }
 
     fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let Some((sealing, _)) = &self.records else {
+        let Some((write_state, _)) = &self.encryption else {
             let sent = self.tcp.try_write(slices)?;
             self.hub.counters.link_bytes_out.add(sent as u64);
             return Ok(sent);
         };
-        let sealing = &mut *sealing.lock();
-        self.flush(sealing)?;
-        let plain: Vec<&[u8]> = slices.iter().map(|slice| &**slice).collect();
-        sealing.seal.seal(&plain, &mut sealing.out);
-        Ok(plain.iter().map(|slice| slice.len()).sum())
+        let write_state = &mut *write_state.lock();
+        self.flush(write_state)?;
+        let plaintext: Vec<&[u8]> = slices.iter().map(|slice| &**slice).collect();
+        write_state.encryptor.encrypt(&plaintext, &mut write_state.out);
+        Ok(plaintext.iter().map(|slice| slice.len()).sum())
     }
 
     fn try_flush(&self) -> io::Result<()> {
-        self.records.as_ref().map_or(Ok(()), |(sealing, _)| self.flush(&mut sealing.lock()))
+        self.encryption.as_ref().map_or(Ok(()), |(write_state, _)| self.flush(&mut write_state.lock()))
     }
 
-    fn sent(&self) -> u64 {
-        self.records.as_ref().map_or(0, |(sealing, _)| sealing.lock().total)
+    fn bytes_sent(&self) -> u64 {
+        self.encryption.as_ref().map_or(0, |(write_state, _)| write_state.lock().total_sent)
     }
 
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<()> {
@@ -195,48 +195,48 @@ impl Stream for LinkStream {
 }
 
 /// Runs a link from the handshake to its end.
-pub async fn run(shell: Arc<Shell>, socket: Socket, met: Met, mut early: Vec<u8>, dialed_by_us: bool) {
-    let Met { peer: member, tls, is_plain, seal, mut open } = met;
+pub async fn run(driver: Arc<Driver>, socket: Socket, session: Session, mut early_data: Vec<u8>, outbound: bool) {
+    let Session { peer: member, tls, is_plaintext, encryptor, mut decryptor } = session;
     let _ = socket.get_ref().set_nodelay(true);
     let mut bytes = Vec::new();
-    let records = if is_plain {
-        std::mem::swap(&mut bytes, &mut early);
+    let encryption = if is_plaintext {
+        std::mem::swap(&mut bytes, &mut early_data);
         None
     } else {
-        if let Err(e) = open.open(&mut early, &mut bytes) {
+        if let Err(e) = decryptor.decrypt(&mut early_data, &mut bytes) {
             return log::debug!(server = member.name.as_str(); "a link ended: {e}");
         }
-        let sealing = Sealing { seal, total: 0, out: Vec::new(), sent: 0 };
-        Some((Mutex::new(sealing), Mutex::new(Opening { open, received: early })))
+        let write_state = WriteState { encryptor, total_sent: 0, out: Vec::new(), sent: 0 };
+        Some((Mutex::new(write_state), Mutex::new(ReadState { decryptor, received: early_data })))
     };
-    let stream = LinkStream { tcp: Tcp::new(socket, None), hub: shell.hub.clone(), records };
-    let number = shell.next_link();
-    let mut peer = Peer::new(number, member, Some(Box::new(stream)));
+    let stream = LinkStream { tcp: Tcp::new(socket, None), hub: driver.hub.clone(), encryption };
+    let link_id = driver.next_link_id();
+    let mut peer = Peer::new(link_id, member, Some(Box::new(stream)));
     peer.tls = tls;
     let peer = Arc::new(peer);
-    peer.heard_ms.store(shell.clock_ms(), Ordering::Relaxed);
-    shell.handshaken(&peer, dialed_by_us).await;
-    let mut reader = Reader { shell: shell.clone(), peer: peer.clone(), bytes };
-    let why = reader.run().await;
-    log::debug!(server = &*peer.name, link = number; "a link ended: {why}");
-    peer.end();
-    shell.link_lost(&peer).await;
+    peer.last_received_ms.store(driver.clock_ms(), Ordering::Relaxed);
+    driver.on_handshake(&peer, outbound).await;
+    let mut reader = LinkReader { driver: driver.clone(), peer: peer.clone(), bytes };
+    let reason = reader.run().await;
+    log::debug!(server = &*peer.name, link = link_id; "a link ended: {reason}");
+    peer.close();
+    driver.on_link_lost(&peer).await;
 }
 
-struct Reader {
-    shell: Arc<Shell>,
+struct LinkReader {
+    driver: Arc<Driver>,
     peer: Arc<Peer>,
     /// Bytes read but not handled yet.
     bytes: Vec<u8>,
 }
 
-impl Reader {
+impl LinkReader {
     /// Reads until the link ends, and returns why.
     async fn run(&mut self) -> String {
         let peer = self.peer.clone();
         loop {
-            if let Err(why) = self.handle().await {
-                return why;
+            if let Err(reason) = self.process_frames().await {
+                return reason;
             }
             let Some(stream) = peer.stream() else { return "the stream is gone".into() };
             poll_fn(|context| {
@@ -251,10 +251,10 @@ impl Reader {
                 log::warn!(server = &*peer.name; "the server reads too slowly; replacing the link");
                 return "the other server reads too slowly".into();
             }
-            self.bytes.reserve(if self.bytes.len() >= READ { LARGE_READ } else { READ });
+            self.bytes.reserve(if self.bytes.len() >= READ_SIZE { LARGE_READ_SIZE } else { READ_SIZE });
             match stream.try_read(&mut self.bytes) {
                 Ok(0) => return "closed by the other server".into(),
-                Ok(_) => peer.heard_ms.store(self.shell.clock_ms(), Ordering::Relaxed),
+                Ok(_) => peer.last_received_ms.store(self.driver.clock_ms(), Ordering::Relaxed),
                 Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
                 Err(e) => return e.to_string(),
             }
@@ -262,36 +262,36 @@ impl Reader {
     }
 
     /// Handles the complete frames read so far.
-    async fn handle(&mut self) -> Result<(), String> {
-        let (hub, peers) = (&self.shell.hub, &self.shell.servers.peers);
-        let mut used = 0;
+    async fn process_frames(&mut self) -> Result<(), String> {
+        let (hub, peers) = (&self.driver.hub, &self.driver.servers.peers);
+        let mut consumed = 0;
         loop {
-            let mut batch = Batch::new(Now::read());
-            let (start, mut adopted) = (used, false);
-            while used - start < HANDLED_AT_ONCE && !batch.is_long() && !adopted {
-                let next = frame::read(&self.bytes[used..]).map_err(|e| e.to_string())?;
+            let mut turn = TurnContext::new(Now::read());
+            let (start, mut adopted) = (consumed, false);
+            while consumed - start < MAX_BYTES_PER_TURN && !turn.should_yield() && !adopted {
+                let next = frame::decode(&self.bytes[consumed..]).map_err(|e| e.to_string())?;
                 let Some((frame, length)) = next else { break };
-                used += length;
+                consumed += length;
                 match frame {
                     Frame::Adopt => adopted = true,
-                    frame => peers.hear(hub, &self.peer, frame, &mut batch),
+                    frame => peers.handle_frame(hub, &self.peer, frame, &mut turn),
                 }
             }
-            let was_long = batch.is_long();
-            self.shell.writer.finish(batch).await;
-            if was_long {
+            let should_yield = turn.should_yield();
+            self.driver.writer.finish_turn(turn).await;
+            if should_yield {
                 rt::yield_now().await;
             }
             if adopted {
-                self.shell.adopted(&self.peer).await;
+                self.driver.on_adopted(&self.peer).await;
             }
-            if used == start {
+            if consumed == start {
                 break;
             }
         }
-        go_on(&self.shell, &self.peer);
-        self.bytes.drain(..used);
-        if self.bytes.is_empty() && self.bytes.capacity() > LARGE_READ {
+        spawn_backlog_task(&self.driver, &self.peer);
+        self.bytes.drain(..consumed);
+        if self.bytes.is_empty() && self.bytes.capacity() > LARGE_READ_SIZE {
             self.bytes = Vec::new();
         }
         Ok(())
@@ -299,28 +299,28 @@ impl Reader {
 }
 
 /// Starts a task for what a server could not be told at once, unless there is one.
-pub fn go_on(shell: &Arc<Shell>, peer: &Arc<Peer>) {
-    let has_more = peer.snapshot.lock().is_some();
-    let answers = &mut *peer.answers.lock();
-    if (has_more || answers.is_waiting()) && !std::mem::replace(&mut answers.has_task, true) {
-        rt::spawn(tell_the_rest(shell.clone(), peer.clone()));
+pub fn spawn_backlog_task(driver: &Arc<Driver>, peer: &Arc<Peer>) {
+    let has_snapshot = peer.snapshot.lock().is_some();
+    let responses = &mut *peer.responses.lock();
+    if (has_snapshot || responses.has_pending()) && !std::mem::replace(&mut responses.has_task, true) {
+        rt::spawn(send_backlog(driver.clone(), peer.clone()));
     }
 }
 
-async fn tell_the_rest(shell: Arc<Shell>, peer: Arc<Peer>) {
+async fn send_backlog(driver: Arc<Driver>, peer: Arc<Peer>) {
     loop {
-        let mut batch = Batch::new(Now::read());
-        let has_more = shell.servers.peers.go_on(&shell.hub, &peer, &mut batch);
-        shell.writer.finish(batch).await;
+        let mut turn = TurnContext::new(Now::read());
+        let has_more = driver.servers.peers.send_backlog(&driver.hub, &peer, &mut turn);
+        driver.writer.finish_turn(turn).await;
         if !has_more {
             // What came in the meantime has a task of its own.
-            peer.answers.lock().has_task = false;
-            return go_on(&shell, &peer);
+            peer.responses.lock().has_task = false;
+            return spawn_backlog_task(&driver, &peer);
         }
-        if answers::is_full(&peer) {
-            rt::sleep(CROWDED).await;
+        if answers::is_congested(&peer) {
+            rt::sleep(CONGESTION_BACKOFF).await;
         }
-        rt::turn_of_long_work().await;
+        rt::acquire_time_slice().await;
     }
 }
 
@@ -338,15 +338,15 @@ async fn write_all(socket: &Socket, mut bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Reads one handshake message; the bytes after it stay in `received`.
-async fn read_message(socket: &Socket, received: &mut Vec<u8>) -> Result<Vec<u8>, handshake::Failure> {
-    let mut room = [0; 1024];
+async fn read_message(socket: &Socket, received: &mut Vec<u8>) -> Result<Vec<u8>, handshake::HandshakeError> {
+    let mut buffer = [0; 1024];
     loop {
         if let Some(message) = handshake::take_message(received)? {
             return Ok(message);
         }
-        match socket.get_ref().read(&mut room) {
+        match socket.get_ref().read(&mut buffer) {
             Ok(0) => return Err(io::Error::from(ErrorKind::UnexpectedEof).into()),
-            Ok(n) => received.extend_from_slice(&room[..n]),
+            Ok(n) => received.extend_from_slice(&buffer[..n]),
             Err(e) if e.kind() == ErrorKind::WouldBlock => socket.readable().await?,
             Err(e) if e.kind() == ErrorKind::Interrupted => {}
             Err(e) => return Err(e.into()),

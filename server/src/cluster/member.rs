@@ -42,7 +42,7 @@ pub fn origin(name: &str, id: Uuid) -> String {
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Load {
     /// The number of the report within the run.
-    pub at: u32,
+    pub seq: u32,
     /// Connected clients.
     pub clients: u32,
     /// The most clients that it accepts.

@@ -1,7 +1,7 @@
 //! A server that this one has a link to: its outbox, and copies of its subscriptions and services. Created by
-//! [`super::link`]; a new link makes a new peer.
+//! [`super::link_id`]; a new link makes a new peer.
 
-use super::answers::Answers;
+use super::answers::ResponseQueue;
 use super::frame;
 use super::member::Member;
 use super::snapshot::Snapshot;
@@ -9,11 +9,11 @@ use super::tables::Table;
 use crate::services::{Offer, RemoteRequest, RemoteServer};
 use futures::task::AtomicWaker;
 use hubbub_hub::outbox::Outbox;
-use hubbub_hub::{Client, Remote, Run, Share, Stream, Wanted};
+use hubbub_hub::{Client, Remote, MessageBatch, Interest, Stream, Audience};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::fingerprint::Fingerprint;
-use hubbub_shared::limits::MAX_LINK_QUEUE;
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::limits::MAX_LINK_QUEUE_BYTES;
+use hubbub_shared::refusal::ProtocolError;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet};
 use std::net::{Shutdown, SocketAddr};
@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// Set in the key of every peer, so that keys of peers and clients never collide.
-const PEER: u64 = 1 << 63;
+const PEER_KEY_BIT: u64 = 1 << 63;
 
 /// A server with a link to this one.
 pub struct Peer {
@@ -40,7 +40,7 @@ pub struct Peer {
     /// Frames to send to it.
     pub outbox: Outbox,
     /// Whether it is about to stop, and everything that it had to send has arrived.
-    pub has_said_all: AtomicBool,
+    pub leaving_received: AtomicBool,
     /// Wakes the link's task.
     pub task: AtomicWaker,
     /// The round-trip time in microseconds; `u32::MAX` until it is known.
@@ -49,35 +49,35 @@ pub struct Peer {
     /// microseconds of this server's clock.
     pub unconfirmed: Mutex<BTreeMap<u64, (Arc<Client>, u64)>>,
     /// When something last arrived from it, in milliseconds of this server's clock.
-    pub heard_ms: AtomicU64,
+    pub last_received_ms: AtomicU64,
     /// Copies of its tables.
-    pub copies: Mutex<Copies>,
+    pub replicas: Mutex<Replicas>,
     /// Whether the link is in use. Held while a frame from the link is handled, so that nothing is added
     /// after the link's end has been cleaned up.
-    pub in_use: Mutex<bool>,
+    pub is_active: Mutex<bool>,
     /// What it must still be told after the link began.
     pub snapshot: Mutex<Option<Snapshot>>,
     /// The lists that it waits for.
-    pub answers: Mutex<Answers>,
+    pub responses: Mutex<ResponseQueue>,
     stream: Option<Box<dyn Stream>>,
 }
 
 /// The tables of another server, as received over this link.
 #[derive(Default)]
-pub struct Copies {
+pub struct Replicas {
     /// Its subscriptions.
-    pub interest: Table<Share>,
+    pub interest: Table<Interest>,
     /// Its services.
     pub services: Table<Offer>,
     /// The rows received so far, while a snapshot arrives.
-    pub snapshot: Option<HashSet<(Kind, String)>>,
+    pub snapshot: Option<HashSet<(TableKind, String)>>,
     /// Whether a complete snapshot has arrived.
-    pub is_whole: bool,
+    pub is_complete: bool,
 }
 
 /// Which table a row belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Kind {
+pub enum TableKind {
     /// Subscriptions.
     Interest,
     /// Services.
@@ -86,30 +86,30 @@ pub enum Kind {
 
 impl Peer {
     /// A peer after a successful handshake. Without a stream, nothing is ever written (for tests).
-    pub fn new(link: u64, member: Member, stream: Option<Box<dyn Stream>>) -> Peer {
+    pub fn new(link_id: u64, member: Member, stream: Option<Box<dyn Stream>>) -> Peer {
         Peer {
-            key: PEER | link,
+            key: PEER_KEY_BIT | link_id,
             name: member.name.as_str().into(),
             origin: member.origin().into(),
             member,
             tls: None,
             nats_addr: OnceLock::new(),
-            outbox: Outbox::of_server(MAX_LINK_QUEUE),
-            has_said_all: AtomicBool::new(false),
+            outbox: Outbox::for_peer(MAX_LINK_QUEUE_BYTES),
+            leaving_received: AtomicBool::new(false),
             task: AtomicWaker::new(),
             rtt_us: AtomicU32::new(u32::MAX),
             unconfirmed: Mutex::default(),
-            heard_ms: AtomicU64::new(0),
-            copies: Mutex::default(),
-            in_use: Mutex::new(false),
+            last_received_ms: AtomicU64::new(0),
+            replicas: Mutex::default(),
+            is_active: Mutex::new(false),
             snapshot: Mutex::default(),
-            answers: Mutex::default(),
+            responses: Mutex::default(),
             stream,
         }
     }
 
     /// Shuts the link down in both directions. Its task cleans up.
-    pub fn end(&self) {
+    pub fn close(&self) {
         self.outbox.fail();
         self.task.wake();
         if let Some(stream) = &self.stream {
@@ -121,24 +121,24 @@ impl Peer {
     /// messages until then.
     pub fn confirm(&self, sent_us: u64) -> Vec<Arc<Client>> {
         let mut unconfirmed = self.unconfirmed.lock();
-        let known = unconfirmed.extract_if(.., |_, (_, since)| *since <= sent_us);
-        known.map(|(_, (client, _))| client).collect()
+        let acknowledged = unconfirmed.extract_if(.., |_, (_, since)| *since <= sent_us);
+        acknowledged.map(|(_, (client, _))| client).collect()
     }
 
     /// Whether both servers know each other's subscriptions. Each sends them before its first heartbeat.
     pub fn is_confirmed(&self) -> bool {
-        self.distance() != u32::MAX
+        self.rtt_us() != u32::MAX
     }
 
     /// The link's number.
-    pub fn link(&self) -> u64 {
-        self.key & !PEER
+    pub fn link_id(&self) -> u64 {
+        self.key & !PEER_KEY_BIT
     }
 }
 
-impl Copies {
+impl Replicas {
     /// Notes a row of the snapshot that arrives.
-    pub fn saw(&mut self, kind: Kind, key: &str) {
+    pub fn record_snapshot_key(&mut self, kind: TableKind, key: &str) {
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.insert((kind, key.to_owned()));
         }
@@ -146,13 +146,13 @@ impl Copies {
 
     /// Removes and returns the patterns and services that were not in the snapshot.
     pub fn end_snapshot(&mut self) -> (Vec<String>, Vec<String>) {
-        let Some(told) = self.snapshot.take() else { return Default::default() };
-        self.is_whole = true;
-        let missing = |kind: Kind, keys: Vec<String>| -> Vec<String> {
-            keys.into_iter().filter(|key| !told.contains(&(kind, key.clone()))).collect()
+        let Some(received) = self.snapshot.take() else { return Default::default() };
+        self.is_complete = true;
+        let missing = |kind: TableKind, keys: Vec<String>| -> Vec<String> {
+            keys.into_iter().filter(|key| !received.contains(&(kind, key.clone()))).collect()
         };
-        let patterns = missing(Kind::Interest, self.interest.keys().cloned().collect());
-        let services = missing(Kind::Services, self.services.keys().cloned().collect());
+        let patterns = missing(TableKind::Interest, self.interest.keys().cloned().collect());
+        let services = missing(TableKind::Services, self.services.keys().cloned().collect());
         patterns.iter().for_each(|key| drop(self.interest.set(key, None)));
         services.iter().for_each(|key| drop(self.services.set(key, None)));
         (patterns, services)
@@ -180,22 +180,22 @@ impl Remote for Peer {
         self.task.wake();
     }
 
-    fn push_run(&self, run: &Run<'_>, wanted: Wanted<'_>, out: &mut Vec<u8>) {
-        frame::push_run(run, wanted, out);
+    fn encode_batch(&self, batch: &MessageBatch<'_>, audience: Audience<'_>, out: &mut Vec<u8>) {
+        frame::encode_batch(batch, audience, out);
     }
 }
 
 impl RemoteServer for Peer {
-    fn distance(&self) -> u32 {
+    fn rtt_us(&self) -> u32 {
         self.rtt_us.load(Ordering::Relaxed)
     }
 
     fn push_request(&self, request: &RemoteRequest<'_>, out: &mut Vec<u8>) {
-        frame::push_request(request, out);
+        frame::encode_request(request, out);
     }
 
-    fn push_reply(&self, id: u64, result: Result<Payload<'_>, &Refusal>, out: &mut Vec<u8>) {
-        frame::push_respond(id, result, out);
+    fn push_reply(&self, id: u64, result: Result<Payload<'_>, &ProtocolError>, out: &mut Vec<u8>) {
+        frame::encode_response(id, result, out);
     }
 }
 

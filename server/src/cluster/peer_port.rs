@@ -2,7 +2,7 @@
 //! port if the default is taken. Also finds the address at which others reach a socket that is bound to all
 //! addresses. Called at the start; never sends or accepts anything.
 
-use crate::config::Choice;
+use crate::config::MaybeDefault;
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
@@ -11,11 +11,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 /// guess: ten times the largest expected cluster.
 const BACKLOG: i32 = 128;
 /// Ports to try when the default is taken. A guess: far more servers than a machine has cores.
-const MOST_TRIES: u16 = 64;
+const MAX_PORT_ATTEMPTS: u16 = 64;
 /// Distance between default ports: clients use the odd ones, peers the even ones. Protocol.
-const STEP: u16 = 2;
+const PORT_STEP: u16 = 2;
 /// Free TCP ports to try until one is free for UDP as well. Either is rarely taken.
-const MOST_PAIRS: usize = 64;
+const MAX_EPHEMERAL_ATTEMPTS: usize = 64;
 
 /// The bound sockets of the peer port, both non-blocking.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub struct PeerPort {
 impl PeerPort {
     /// Binds both sockets. Port 0 picks a number that is free for both.
     pub fn bind(addr: SocketAddr) -> io::Result<PeerPort> {
-        let mut tries = if addr.port() == 0 { MOST_PAIRS } else { 1 };
+        let mut tries = if addr.port() == 0 { MAX_EPHEMERAL_ATTEMPTS } else { 1 };
         loop {
             let tcp = bind(addr, Type::STREAM, Protocol::TCP)?;
             tcp.listen(BACKLOG)?;
@@ -62,20 +62,20 @@ fn bind(addr: SocketAddr, kind: Type, protocol: Protocol) -> io::Result<Socket> 
 /// Binds an explicit address exactly, and a default one there or at the next free port. Also returns the
 /// taken ports that were skipped.
 pub fn bind_choice<T>(
-    choice: &Choice<SocketAddr>,
+    choice: &MaybeDefault<SocketAddr>,
     bind: impl Fn(SocketAddr) -> io::Result<T>,
 ) -> io::Result<(T, Vec<u16>)> {
-    let mut taken = Vec::new();
+    let mut in_use = Vec::new();
     let mut addr = choice.value;
     loop {
         match bind(addr) {
-            Ok(bound) => return Ok((bound, taken)),
+            Ok(bound) => return Ok((bound, in_use)),
             Err(error) if error.kind() != io::ErrorKind::AddrInUse || !choice.is_default => {
                 return Err(error)
             }
             Err(error) => {
-                taken.push(addr.port());
-                let next = addr.port().checked_add(STEP).filter(|_| taken.len() < MOST_TRIES.into());
+                in_use.push(addr.port());
+                let next = addr.port().checked_add(PORT_STEP).filter(|_| in_use.len() < MAX_PORT_ATTEMPTS.into());
                 addr.set_port(next.ok_or(error)?);
             }
         }
@@ -84,15 +84,15 @@ pub fn bind_choice<T>(
 
 /// A placeholder for an unknown address on another machine: one that is reserved for documentation (RFC 5737).
 /// Nothing is sent there.
-pub const ANYWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
+pub const ROUTE_PROBE_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
 /// The address at which others reach a bound socket. If it is bound to all addresses, this is the source
 /// address that the system would use `towards` them; without `towards` or a route there, it is loopback.
-pub fn advertised(bound: SocketAddr, towards: Option<SocketAddr>) -> SocketAddr {
+pub fn advertised(bound: SocketAddr, destination: Option<SocketAddr>) -> SocketAddr {
     if !bound.ip().is_unspecified() {
         return bound;
     }
-    let local = towards.and_then(|towards| source_towards(bound.ip(), towards).ok());
+    let local = destination.and_then(|destination| source_ip_for(bound.ip(), destination).ok());
     match local.filter(|ip| !ip.is_unspecified()) {
         Some(ip) => SocketAddr::new(ip, bound.port()),
         None => on_loopback(bound),
@@ -110,14 +110,14 @@ pub fn on_loopback(addr: SocketAddr) -> SocketAddr {
 }
 
 /// Connecting a UDP socket picks its source address without sending anything.
-fn source_towards(any: IpAddr, towards: SocketAddr) -> io::Result<IpAddr> {
+fn source_ip_for(unspecified: IpAddr, destination: SocketAddr) -> io::Result<IpAddr> {
     // A socket on all IPv6 addresses also accepts IPv4.
-    let any = match towards {
+    let unspecified = match destination {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        SocketAddr::V6(_) => any,
+        SocketAddr::V6(_) => unspecified,
     };
-    let socket = UdpSocket::bind(SocketAddr::new(any, 0))?;
-    socket.connect(towards)?;
+    let socket = UdpSocket::bind(SocketAddr::new(unspecified, 0))?;
+    socket.connect(destination)?;
     Ok(socket.local_addr()?.ip().to_canonical())
 }
 
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn tcp_and_udp_share_a_port_number() {
+    fn tcp_and_udp_share_port_number() {
         let port = PeerPort::bind(addr("127.0.0.1:0")).unwrap();
         assert_ne!(port.addr.port(), 0);
         assert_eq!(port.tcp.local_addr().unwrap(), port.addr);
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_taken_by_either_protocol_is_taken() {
+    fn bind_fails_if_either_protocol_is_in_use() {
         let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
         let error = PeerPort::bind(udp.local_addr().unwrap()).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
@@ -151,29 +151,29 @@ mod tests {
     }
 
     #[test]
-    fn only_a_default_moves_to_another_port() {
-        let free = |taken: &'static [u16]| {
-            move |addr: SocketAddr| match taken.contains(&addr.port()) {
+    fn only_default_port_falls_back() {
+        let fake_bind = |in_use: &'static [u16]| {
+            move |addr: SocketAddr| match in_use.contains(&addr.port()) {
                 true => Err(io::ErrorKind::AddrInUse.into()),
                 false => Ok(addr.port()),
             }
         };
-        let choice = |is_default| Choice { value: addr("127.0.0.1:7411"), is_default };
-        assert_eq!(bind_choice(&choice(true), free(&[])).unwrap(), (7411, vec![]));
-        assert_eq!(bind_choice(&choice(true), free(&[7411, 7413])).unwrap(), (7415, vec![7411, 7413]));
-        let given = bind_choice(&choice(false), free(&[7411])).unwrap_err();
-        assert_eq!(given.kind(), io::ErrorKind::AddrInUse);
+        let choice = |is_default| MaybeDefault { value: addr("127.0.0.1:7411"), is_default };
+        assert_eq!(bind_choice(&choice(true), fake_bind(&[])).unwrap(), (7411, vec![]));
+        assert_eq!(bind_choice(&choice(true), fake_bind(&[7411, 7413])).unwrap(), (7415, vec![7411, 7413]));
+        let explicit = bind_choice(&choice(false), fake_bind(&[7411])).unwrap_err();
+        assert_eq!(explicit.kind(), io::ErrorKind::AddrInUse);
 
         let tries = std::cell::Cell::new(0);
-        let never = |_| -> io::Result<()> {
+        let always_in_use = |_| -> io::Result<()> {
             tries.set(tries.get() + 1);
             Err(io::ErrorKind::AddrInUse.into())
         };
-        assert!(bind_choice(&choice(true), never).is_err());
-        assert_eq!(tries.get(), MOST_TRIES);
-        let other = |_| -> io::Result<()> { Err(io::ErrorKind::AddrNotAvailable.into()) };
+        assert!(bind_choice(&choice(true), always_in_use).is_err());
+        assert_eq!(tries.get(), MAX_PORT_ATTEMPTS);
+        let unavailable = |_| -> io::Result<()> { Err(io::ErrorKind::AddrNotAvailable.into()) };
         assert_eq!(
-            bind_choice(&choice(true), other).unwrap_err().kind(),
+            bind_choice(&choice(true), unavailable).unwrap_err().kind(),
             io::ErrorKind::AddrNotAvailable,
             "only taken ports are skipped"
         );
@@ -189,10 +189,10 @@ mod tests {
     }
 
     #[test]
-    fn loopback_reaches_a_socket_on_all_addresses() {
-        let on = |text: &str| on_loopback(addr(text)).to_string();
-        assert_eq!(on("0.0.0.0:7"), "127.0.0.1:7");
-        assert_eq!(on("[::]:7"), "[::1]:7");
-        assert_eq!(on("192.0.2.1:7"), "192.0.2.1:7");
+    fn on_loopback_replaces_only_unspecified_addresses() {
+        let loopback = |text: &str| on_loopback(addr(text)).to_string();
+        assert_eq!(loopback("0.0.0.0:7"), "127.0.0.1:7");
+        assert_eq!(loopback("[::]:7"), "[::1]:7");
+        assert_eq!(loopback("192.0.2.1:7"), "192.0.2.1:7");
     }
 }

@@ -3,22 +3,22 @@
 //! [`super::link`] call this. Synchronous, without I/O.
 
 use super::answers;
-use super::directory::{Change, Directory};
+use super::directory::{Change, ClientDirectory};
 use super::frame::{self, Control, Frame, Row, MAX_ROWS};
 use super::hints::{Hint, Hints};
-use super::peer::{Copies, Kind, Peer};
+use super::peer::{Replicas, TableKind, Peer};
 use super::snapshot::Snapshot;
-use super::tables::{ClientRow, Closed, Table};
-use crate::access::Access;
+use super::tables::{ClientRow, ClosedRow, Table};
+use crate::access::AccessControl;
 use crate::rt;
-use crate::services::{Offer, RemoteServer, Services, ASK_SERVER};
+use crate::services::{Offer, RemoteServer, Services, PEER_QUERY_SERVICE};
 use event_listener::Event;
-use hubbub_hub::block::{Block, Encoded};
-use hubbub_hub::once::Taken;
-use hubbub_hub::{seconds, Batch, Client, Hub, Now, Published, Remote, Run, Share, Stamp, SysEvent, Wanted};
-use hubbub_shared::encoding::Out;
-use hubbub_shared::limits::MAX_LINK_QUEUE;
-use hubbub_shared::names::{channel_str, client_str, Pattern};
+use hubbub_hub::block::{Block, EncodedBlock};
+use hubbub_hub::once::PublishReceipt;
+use hubbub_hub::{seconds, TurnContext, Client, Hub, Now, PublishOutcome, Remote, MessageBatch, Interest, Timestamp, SysEvent, Audience};
+use hubbub_shared::encoding::Outgoing;
+use hubbub_shared::limits::MAX_LINK_QUEUE_BYTES;
+use hubbub_shared::names::{validate_channel_name, validate_client_name, Pattern};
 use hubbub_shared::reply::ClientInfo;
 use parking_lot::{Mutex, RwLock};
 use serde::de::DeserializeOwned;
@@ -33,25 +33,25 @@ use uuid::Uuid;
 
 /// The most clients that get a notice about a possible gap. A guess: any others have to notice it by the
 /// sequence numbers.
-const MAX_TOLD_OF_GAP: usize = 10_000;
+const MAX_GAP_NOTICES: usize = 10_000;
 
 /// The work of telling or hearing one row, in the batch's unit. A guess at two microseconds.
-const ROW: usize = 512;
+const ROW_COST: usize = 512;
 
 /// The linked servers.
 pub struct Peers {
     services: Arc<Services>,
-    access: Arc<Access>,
+    access: Arc<AccessControl>,
     started: Now,
     /// Changes only while `told` is locked.
-    any: AtomicBool,
+    has_links: AtomicBool,
     list: RwLock<Vec<Arc<Peer>>>,
     /// This server's tables as sent. Locked while sending, so that all peers get the same changes in the same
     /// order.
-    told: Mutex<Own>,
-    directory: Mutex<Directory>,
+    local_tables: Mutex<LocalTables>,
+    directory: Mutex<ClientDirectory>,
     /// Servers whose link was lost. They come back or are declared gone.
-    cut_off: Mutex<HashSet<Uuid>>,
+    interrupted: Mutex<HashSet<Uuid>>,
     /// Notified when a server has been linked, and when others have come or gone.
     pub changed: Event,
     /// The hints of this server and of linked ones.
@@ -62,28 +62,28 @@ pub struct Peers {
 }
 
 /// Receives a [`Control::Protocol`]: the origin of its sender, and its body.
-type ProtocolHandler = Box<dyn Fn(&Arc<str>, &str, &mut Batch) + Send + Sync>;
+type ProtocolHandler = Box<dyn Fn(&Arc<str>, &str, &mut TurnContext) + Send + Sync>;
 
 /// This server's tables as the others know them. Kept from the first link until the last one ends.
 #[derive(Default)]
-struct Own {
-    interest: Table<Share>,
+struct LocalTables {
+    interest: Table<Interest>,
     services: Table<Offer>,
     clients: Table<ClientRow>,
 }
 
 impl Peers {
     /// Starts without any links.
-    pub fn new(services: Arc<Services>, access: Arc<Access>, started: Now) -> Peers {
+    pub fn new(services: Arc<Services>, access: Arc<AccessControl>, started: Now) -> Peers {
         Peers {
             services,
             access,
             started,
-            any: AtomicBool::new(false),
+            has_links: AtomicBool::new(false),
             list: RwLock::default(),
-            told: Mutex::default(),
+            local_tables: Mutex::default(),
             directory: Mutex::default(),
-            cut_off: Mutex::default(),
+            interrupted: Mutex::default(),
             changed: Event::new(),
             hints: Arc::default(),
             nats_addr: OnceLock::new(),
@@ -98,8 +98,8 @@ impl Peers {
 
     /// Whether any server is linked.
     #[inline]
-    pub fn any(&self) -> bool {
-        self.any.load(Ordering::Acquire)
+    pub fn has_links(&self) -> bool {
+        self.has_links.load(Ordering::Acquire)
     }
 
     /// All linked servers.
@@ -108,7 +108,7 @@ impl Peers {
     }
 
     /// The peer for a server, if it is linked.
-    pub fn of(&self, server: Uuid) -> Option<Arc<Peer>> {
+    pub fn get(&self, server: Uuid) -> Option<Arc<Peer>> {
         self.list.read().iter().find(|peer| peer.member.id == server).cloned()
     }
 
@@ -119,251 +119,251 @@ impl Peers {
 
     /// Returns whether the server with this origin is linked.
     pub fn is_linked(&self, origin: &str) -> bool {
-        self.any() && self.list.read().iter().any(|peer| *peer.origin == *origin)
+        self.has_links() && self.list.read().iter().any(|peer| *peer.origin == *origin)
     }
 
     /// Registers the handler of a topic's messages. It gets the sender's origin, and must not block.
     pub fn on_protocol_message<T: DeserializeOwned>(
         &self,
         topic: &'static str,
-        handle: impl Fn(&Arc<str>, T, &mut Batch) + Send + Sync + 'static,
+        handle: impl Fn(&Arc<str>, T, &mut TurnContext) + Send + Sync + 'static,
     ) {
-        let handler: ProtocolHandler = Box::new(move |from, body, batch| {
+        let handler: ProtocolHandler = Box::new(move |from, body, turn| {
             if let Ok(message) = serde_json::from_str(body) {
-                handle(from, message, batch);
+                handle(from, message, turn);
             }
         });
         self.protocol_handlers.write().insert(topic, handler);
     }
 
     /// Sends a message to a topic's handler on the server with the origin `to`. Does nothing unless that is linked.
-    pub fn send_protocol_message(&self, to: &str, topic: &str, message: &impl Serialize, batch: &mut Batch) {
+    pub fn send_protocol_message(&self, to: &str, topic: &str, message: &impl Serialize, turn: &mut TurnContext) {
         let Some(peer) = self.all().into_iter().find(|peer| *peer.origin == *to) else { return };
         let body = serde_json::to_string(message).expect("protocol messages serialize to JSON");
-        send(&peer, &Control::Protocol(topic.to_owned(), body), batch);
+        send(&peer, &Control::Protocol(topic.to_owned(), body), turn);
     }
 
     /// The directory of clients on other servers.
-    pub fn directory(&self) -> parking_lot::MutexGuard<'_, Directory> {
+    pub fn directory(&self) -> parking_lot::MutexGuard<'_, ClientDirectory> {
         self.directory.lock()
     }
 
     /// Starts using a link: begins to send its server a snapshot. Until it has that, the subscribers here may miss
     /// messages.
-    pub fn joined(&self, hub: &Hub, peer: &Arc<Peer>, batch: &mut Batch) {
-        *peer.in_use.lock() = true;
-        self.cut_off.lock().remove(&peer.member.id);
-        peer.outbox.set_max(MAX_LINK_QUEUE.max(2 * hub.limits.max_frame.max(hub.limits.max_packet)));
+    pub fn activate(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
+        *peer.is_active.lock() = true;
+        self.interrupted.lock().remove(&peer.member.id);
+        peer.outbox.set_max(MAX_LINK_QUEUE_BYTES.max(2 * hub.limits.max_frame.max(hub.limits.max_packet)));
         {
-            let _own = self.told.lock();
-            if !self.any.swap(true, Ordering::AcqRel) {
-                hub.channels.interest.keep();
-                self.services.keep_log();
+            let _tables = self.local_tables.lock();
+            if !self.has_links.swap(true, Ordering::AcqRel) {
+                hub.channels.interest.enable();
+                self.services.start_change_tracking();
             }
             self.list.write().push(peer.clone());
         }
-        let now_us = self.clock_us(batch.now);
+        let now_us = self.clock_us(turn.now);
         // Those who subscribe from now on wait for the new server.
-        *peer.unconfirmed.lock() = subscribers(hub).map(|client| (client.key, (client, now_us))).collect();
+        *peer.unconfirmed.lock() = local_subscribers(hub).map(|client| (client.key, (client, now_us))).collect();
         if let Some(addr) = self.nats_addr.get() {
-            send(peer, &Control::NatsAddr(*addr), batch);
+            send(peer, &Control::NatsAddr(*addr), turn);
         }
-        self.begin_snapshot(hub, peer, batch);
+        self.begin_snapshot(hub, peer, turn);
     }
 
-    fn begin_snapshot(&self, hub: &Hub, peer: &Arc<Peer>, batch: &mut Batch) {
-        send(peer, &Control::SnapshotBegin, batch);
+    fn begin_snapshot(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
+        send(peer, &Control::SnapshotBegin, turn);
         *peer.snapshot.lock() = Some(Snapshot::default());
-        self.go_on(hub, peer, batch);
+        self.send_backlog(hub, peer, turn);
     }
 
     /// Goes on with the snapshot and the lists that a server waits for. Returns whether there is more to do.
-    pub fn go_on(&self, hub: &Hub, peer: &Arc<Peer>, batch: &mut Batch) -> bool {
+    pub fn send_backlog(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) -> bool {
         while peer.snapshot.lock().is_some() {
-            if batch.is_long() || answers::is_full(peer) {
+            if turn.should_yield() || answers::is_congested(peer) {
                 return peer.outbox.is_open();
             }
-            self.send_part(hub, peer, batch);
+            self.send_snapshot_chunk(hub, peer, turn);
         }
-        answers::go_on(hub, &self.services, peer, batch)
+        answers::send_pending(hub, &self.services, peer, turn)
     }
 
-    fn send_part(&self, hub: &Hub, peer: &Arc<Peer>, batch: &mut Batch) {
-        let mut own = self.told.lock();
+    fn send_snapshot_chunk(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
+        let mut tables = self.local_tables.lock();
         let mut snapshot = peer.snapshot.lock();
-        let Some(rows) = snapshot.as_mut().and_then(|snapshot| snapshot.next(hub, &self.services)) else {
-            send(peer, &Control::SnapshotEnd, batch);
-            send(peer, &own.heartbeat(hub, self.clock_us(batch.now), batch.now), batch);
-            let heartbeat = snapshot.take().and_then(|snapshot| snapshot.heartbeat);
-            return heartbeat.into_iter().for_each(|sent_us| acknowledge(hub, peer, sent_us, batch));
+        let Some(rows) = snapshot.as_mut().and_then(|snapshot| snapshot.next_chunk(hub, &self.services)) else {
+            send(peer, &Control::SnapshotEnd, turn);
+            send(peer, &tables.heartbeat(hub, self.clock_us(turn.now), turn.now), turn);
+            let heartbeat = snapshot.take().and_then(|snapshot| snapshot.pending_heartbeat);
+            return heartbeat.into_iter().for_each(|sent_us| acknowledge(hub, peer, sent_us, turn));
         };
-        batch.worked(ROW * rows.len().max(1));
+        turn.consume_budget(ROW_COST * rows.len().max(1));
         // Nobody knows the new ones yet.
-        let (new, known): (Vec<Row>, Vec<Row>) = rows.into_iter().partition(|row| own.note(row));
-        self.tell(&new, batch);
-        if !known.is_empty() {
-            send(peer, &Control::Rows(known), batch);
+        let (new, existing): (Vec<Row>, Vec<Row>) = rows.into_iter().partition(|row| tables.apply(row));
+        self.broadcast_rows(&new, turn);
+        if !existing.is_empty() {
+            send(peer, &Control::Rows(existing), turn);
         }
     }
 
     /// These servers did not confirm a new subscription in time. The client gets a notice when they know it.
-    pub fn unconfirmed(&self, servers: &[String], client: &Arc<Client>, now: Now) {
+    pub fn mark_unconfirmed(&self, servers: &[String], client: &Arc<Client>, now: Now) {
         for peer in self.list.read().iter().filter(|peer| servers.iter().any(|name| **name == *peer.name)) {
             peer.unconfirmed.lock().insert(client.key, (client.clone(), self.clock_us(now)));
         }
     }
 
     /// Stops using a link: sends nothing more over it, and fails the requests that wait for its answers.
-    pub fn parted(&self, hub: &Hub, peer: &Arc<Peer>, batch: &mut Batch) {
-        *peer.in_use.lock() = false;
-        if !peer.has_said_all.load(Ordering::Relaxed) {
-            self.cut_off.lock().insert(peer.member.id);
+    pub fn deactivate(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
+        *peer.is_active.lock() = false;
+        if !peer.leaving_received.load(Ordering::Relaxed) {
+            self.interrupted.lock().insert(peer.member.id);
         }
         {
-            let mut own = self.told.lock();
+            let mut tables = self.local_tables.lock();
             let mut list = self.list.write();
             list.retain(|p| p.key != peer.key);
-            self.any.store(!list.is_empty(), Ordering::Release);
+            self.has_links.store(!list.is_empty(), Ordering::Release);
             if list.is_empty() {
                 // Nobody would drain these logs from now on.
-                hub.channels.interest.stop();
-                self.services.stop_log();
+                hub.channels.interest.disable();
+                self.services.stop_change_tracking();
                 // There may be a million rows.
-                rt::free(std::mem::take(&mut *own));
+                rt::drop_in_background(std::mem::take(&mut *tables));
             }
         }
-        let Copies { interest, services, .. } = std::mem::take(&mut *peer.copies.lock());
+        let Replicas { interest, services, .. } = std::mem::take(&mut *peer.replicas.lock());
         self.withdraw(hub, peer, interest.keys(), services.keys());
-        self.services.server_lost(peer.key, hub, batch);
+        self.services.on_peer_lost(peer.key, hub, turn);
         self.changed.notify(usize::MAX);
     }
 
     /// Whether a server that has stopped may have had something left to send.
-    pub fn was_cut_off(&self, id: Uuid) -> bool {
-        let has_said_all = |peer: Arc<Peer>| peer.has_said_all.load(Ordering::Relaxed);
-        self.cut_off.lock().remove(&id) || self.of(id).is_some_and(|peer| !has_said_all(peer))
+    pub fn take_interrupted(&self, id: Uuid) -> bool {
+        let left_cleanly = |peer: Arc<Peer>| peer.leaving_received.load(Ordering::Relaxed);
+        self.interrupted.lock().remove(&id) || self.get(id).is_some_and(|peer| !left_cleanly(peer))
     }
 
     /// Closes the clients of a server that is gone, once each.
-    pub fn server_gone(&self, hub: &Hub, id: Uuid, name: &str, reason: &str, batch: &mut Batch) {
-        let lost = self.directory.lock().lost(id);
-        for (client_id, row) in lost {
-            announce_closed(hub, name, &client_id, &row, None, reason, batch);
+    pub fn remove_server(&self, hub: &Hub, id: Uuid, name: &str, reason: &str, turn: &mut TurnContext) {
+        let removed = self.directory.lock().remove_server(id);
+        for (client_id, row) in removed {
+            announce_closed(hub, name, &client_id, &row, None, reason, turn);
         }
     }
 
     /// Sends what has changed since the last call. Called at the end of every batch.
-    pub fn tell_changes(&self, hub: &Hub, batch: &mut Batch) {
-        let mut own = self.told.lock();
-        if !self.any() {
+    pub fn replicate_changes(&self, hub: &Hub, turn: &mut TurnContext) {
+        let mut tables = self.local_tables.lock();
+        if !self.has_links() {
             return;
         }
         let mut rows = Vec::new();
         for pattern in hub.channels.interest.take() {
-            let share = shared(hub, &pattern);
-            if own.interest.set(pattern.as_str(), share.clone()).0 {
-                rows.push(Row::Interest(pattern.to_string(), share));
+            let interest = local_interest(hub, &pattern);
+            if tables.interest.set(pattern.as_str(), interest.clone()).0 {
+                rows.push(Row::Interest(pattern.to_string(), interest));
             }
         }
-        for name in self.services.take_log() {
-            let offer = self.services.offer_of(&name);
-            if own.services.set(&name, offer.clone()).0 {
+        for name in self.services.take_changes() {
+            let offer = self.services.local_offer(&name);
+            if tables.services.set(&name, offer.clone()).0 {
                 rows.push(Row::Service(name.to_string(), offer));
             }
         }
-        self.tell(&rows, batch);
+        self.broadcast_rows(&rows, turn);
     }
 
     /// A client connected, changed its name or logged in.
-    pub fn client_is(&self, client: &Client, batch: &mut Batch) {
-        if self.any() {
-            let (id, row) = (client.id.to_string(), row(client));
-            let mut own = self.told.lock();
+    pub fn replicate_client(&self, client: &Client, turn: &mut TurnContext) {
+        if self.has_links() {
+            let (id, row) = (client.id.to_string(), client_row(client));
+            let mut tables = self.local_tables.lock();
             // Skips a client that is gone by now: its end may already have been sent.
-            if !client.is_gone() && own.clients.set(&id, Some(row.clone())).0 {
-                self.tell(&[Row::Client(id, row)], batch);
+            if !client.is_closed() && tables.clients.set(&id, Some(row.clone())).0 {
+                self.broadcast_rows(&[Row::Client(id, row)], turn);
             }
         }
     }
 
     /// A client disconnected.
-    pub fn client_closed(&self, info: &ClientInfo, reason: &str, batch: &mut Batch) {
-        if self.any() {
-            let mut own = self.told.lock();
-            own.clients.set(&info.client_id, None);
-            let closed = Closed {
+    pub fn replicate_client_close(&self, info: &ClientInfo, reason: &str, turn: &mut TurnContext) {
+        if self.has_links() {
+            let mut tables = self.local_tables.lock();
+            tables.clients.set(&info.client_id, None);
+            let closed = ClosedRow {
                 reason: reason.to_owned(),
                 duration_s: info.duration_s,
                 messages_in: info.messages_in.unwrap_or_default(),
                 messages_out: info.messages_out.unwrap_or_default(),
             };
-            self.tell(&[Row::Closed(info.client_id.clone(), closed)], batch);
+            self.broadcast_rows(&[Row::Closed(info.client_id.clone(), closed)], turn);
         }
     }
 
     /// Sends a durable run to all peers, even those without subscribers: each needs all runs to know that it has missed none.
-    pub fn send_committed(&self, run: &Run<'_>, batch: &mut Batch) {
-        if self.any() {
+    pub fn send_committed(&self, batch: &MessageBatch<'_>, turn: &mut TurnContext) {
+        if self.has_links() {
             let mut bytes = Vec::new();
-            frame::push_run(run, Wanted { plain: true, groups: &[] }, &mut bytes);
-            let block = Encoded::new(Block::from(bytes));
-            self.list.read().iter().for_each(|peer| queue(peer, &block, batch));
+            frame::encode_batch(batch, Audience { ungrouped: true, groups: &[] }, &mut bytes);
+            let block = EncodedBlock::new(Block::from(bytes));
+            self.list.read().iter().for_each(|peer| enqueue(peer, &block, turn));
         }
     }
 
     /// Forwards hints to all peers.
-    pub fn send_hints(&self, hints: Vec<Hint>, batch: &mut Batch) {
-        if self.any() {
-            self.send_all(&Control::Changed(hints), batch);
+    pub fn send_hints(&self, hints: Vec<Hint>, turn: &mut TurnContext) {
+        if self.has_links() {
+            self.broadcast(&Control::Changed(hints), turn);
         }
     }
 
     /// Announces to all peers that the links are about to end.
-    pub fn tell_leaving(&self, batch: &mut Batch) {
-        self.send_all(&Control::Leaving, batch);
+    pub fn send_leaving(&self, turn: &mut TurnContext) {
+        self.broadcast(&Control::Leaving, turn);
     }
 
     /// Sends a heartbeat to all peers, with the digests of the tables sent so far.
-    pub fn send_heartbeat(&self, hub: &Hub, sent_us: u64, batch: &mut Batch) {
-        let heartbeat = encoded(&self.told.lock().heartbeat(hub, sent_us, batch.now));
+    pub fn send_heartbeat(&self, hub: &Hub, sent_us: u64, turn: &mut TurnContext) {
+        let heartbeat = encode(&self.local_tables.lock().heartbeat(hub, sent_us, turn.now));
         let peers = self.all();
         // The tables are not complete while a snapshot is under way.
-        let told = peers.iter().filter(|peer| peer.snapshot.lock().is_none());
-        told.for_each(|peer| queue(peer, &heartbeat, batch));
+        let synced = peers.iter().filter(|peer| peer.snapshot.lock().is_none());
+        synced.for_each(|peer| enqueue(peer, &heartbeat, turn));
     }
 
-    fn tell(&self, rows: &[Row], batch: &mut Batch) {
+    fn broadcast_rows(&self, rows: &[Row], turn: &mut TurnContext) {
         for rows in rows.chunks(MAX_ROWS) {
-            self.send_all(&Control::Rows(rows.to_vec()), batch);
+            self.broadcast(&Control::Rows(rows.to_vec()), turn);
         }
     }
 
-    fn send_all(&self, what: &Control, batch: &mut Batch) {
-        let block = encoded(what);
-        self.list.read().iter().for_each(|peer| queue(peer, &block, batch));
+    fn broadcast(&self, control: &Control, turn: &mut TurnContext) {
+        let block = encode(control);
+        self.list.read().iter().for_each(|peer| enqueue(peer, &block, turn));
     }
 
     /// Handles a frame from a linked server. Ignores frames that are read after the link ended: by then the
     /// server may be gone with its clients closed, or another link may be in use.
-    pub fn hear(&self, hub: &Hub, peer: &Arc<Peer>, frame: Frame<'_>, batch: &mut Batch) {
-        let in_use = peer.in_use.lock();
-        if !*in_use {
+    pub fn handle_frame(&self, hub: &Hub, peer: &Arc<Peer>, frame: Frame<'_>, turn: &mut TurnContext) {
+        let is_active = peer.is_active.lock();
+        if !*is_active {
             return;
         }
         match frame {
             Frame::Adopt => {}
-            Frame::Run(run) => deliver(hub, peer, &run, batch),
-            Frame::Request(request) if request.service == ASK_SERVER => {
-                answers::answer(hub, &self.services, &self.access, peer, &request, batch)
+            Frame::Messages(batch) => deliver(hub, peer, &batch, turn),
+            Frame::Request(request) if request.service == PEER_QUERY_SERVICE => {
+                answers::handle_request(hub, &self.services, &self.access, peer, &request, turn)
             }
             Frame::Request(request) => {
                 let server: Arc<dyn RemoteServer> = peer.clone();
-                self.services.request_of_server(hub, &server, &request, batch);
+                self.services.on_peer_request(hub, &server, &request, turn);
             }
-            Frame::Respond { id, result } => self.services.reply_of_server(hub, peer.key, id, result, batch),
+            Frame::Response { id, result } => self.services.on_peer_reply(hub, peer.key, id, result, turn),
             Frame::Control(Control::Rows(rows)) => {
-                batch.worked(ROW * rows.len());
-                rows.into_iter().for_each(|row| self.hear_row(hub, peer, row, batch));
+                turn.consume_budget(ROW_COST * rows.len());
+                rows.into_iter().for_each(|row| self.apply_row(hub, peer, row, turn));
             }
             Frame::Control(Control::Changed(hints)) => {
                 hints.iter().for_each(|hint| self.hints.notify_local(hint))
@@ -373,83 +373,83 @@ impl Peers {
                 self.changed.notify(usize::MAX);
             }
             Frame::Control(Control::Protocol(topic, body)) => {
-                batch.worked(ROW + body.len());
+                turn.consume_budget(ROW_COST + body.len());
                 if let Some(handle) = self.protocol_handlers.read().get(&*topic) {
-                    handle(&peer.origin, &body, batch);
+                    handle(&peer.origin, &body, turn);
                 }
             }
             Frame::Control(Control::SnapshotBegin) => {
-                peer.copies.lock().snapshot = Some(HashSet::new());
+                peer.replicas.lock().snapshot = Some(HashSet::new());
                 self.directory.lock().begin_snapshot(peer.member.id);
             }
-            Frame::Control(Control::SnapshotEnd) => self.end_snapshot(hub, peer, batch),
+            Frame::Control(Control::SnapshotEnd) => self.end_snapshot(hub, peer, turn),
             Frame::Control(Control::Heartbeat { digests, sent_us, id_clock }) => {
                 hub.channels.history.observe(id_clock);
                 match &mut *peer.snapshot.lock() {
-                    Some(snapshot) => snapshot.heartbeat = Some(sent_us),
-                    None => acknowledge(hub, peer, sent_us, batch),
+                    Some(snapshot) => snapshot.pending_heartbeat = Some(sent_us),
+                    None => acknowledge(hub, peer, sent_us, turn),
                 }
-                let mut copies = peer.copies.lock();
-                let known = [
-                    copies.interest.digest(),
-                    copies.services.digest(),
+                let mut replicas = peer.replicas.lock();
+                let replica_digests = [
+                    replicas.interest.digest(),
+                    replicas.services.digest(),
                     self.directory.lock().digest(peer.member.id),
                 ];
-                if copies.is_whole && copies.snapshot.is_none() && known != digests {
-                    // Ask once; `is_whole` is set again when the next snapshot has arrived.
-                    copies.is_whole = false;
-                    drop(copies);
+                if replicas.is_complete && replicas.snapshot.is_none() && replica_digests != digests {
+                    // Ask once; `is_complete` is set again when the next snapshot has arrived.
+                    replicas.is_complete = false;
+                    drop(replicas);
                     log::warn!(server = &*peer.name; "the copies of its tables differ; requested a snapshot");
-                    send(peer, &Control::Resync, batch);
+                    send(peer, &Control::Resync, turn);
                 }
             }
             Frame::Control(Control::HeartbeatAck { sent_us, is_new }) => {
-                let took = self.clock_us(batch.now).saturating_sub(sent_us);
-                let took = u32::try_from(took).unwrap_or(u32::MAX);
-                if peer.rtt_us.swap(took, Ordering::Relaxed) == u32::MAX {
+                let rtt_us = self.clock_us(turn.now).saturating_sub(sent_us);
+                let rtt_us = u32::try_from(rtt_us).unwrap_or(u32::MAX);
+                if peer.rtt_us.swap(rtt_us, Ordering::Relaxed) == u32::MAX {
                     self.changed.notify(usize::MAX);
                 }
                 let confirmed = peer.confirm(sent_us);
                 if !is_new {
-                    tell_gap(hub, &peer.name, "it was out of reach", confirmed, batch);
+                    notify_gap(hub, &peer.name, "it was out of reach", confirmed, turn);
                 }
             }
-            Frame::Control(Control::Resync) => self.begin_snapshot(hub, peer, batch),
+            Frame::Control(Control::Resync) => self.begin_snapshot(hub, peer, turn),
             Frame::Control(Control::Leaving) => {
                 log::info!(server = &*peer.name; "about to stop");
-                peer.has_said_all.store(true, Ordering::Relaxed);
-                tell_gap(hub, &peer.name, "it stops", peer.confirm(u64::MAX), batch);
+                peer.leaving_received.store(true, Ordering::Relaxed);
+                notify_gap(hub, &peer.name, "it stops", peer.confirm(u64::MAX), turn);
             }
         }
     }
 
-    fn hear_row(&self, hub: &Hub, peer: &Arc<Peer>, row: Row, batch: &mut Batch) {
+    fn apply_row(&self, hub: &Hub, peer: &Arc<Peer>, row: Row, turn: &mut TurnContext) {
         match row {
-            Row::Interest(pattern, share) => {
+            Row::Interest(pattern, interest) => {
                 let Ok(parsed) = Pattern::parse(&pattern) else { return };
-                let share = share.map(known_groups).filter(|share| !share.is_empty());
+                let interest = interest.map(retain_valid_groups).filter(|interest| !interest.is_empty());
                 {
-                    let mut copies = peer.copies.lock();
-                    copies.saw(Kind::Interest, &pattern);
-                    copies.interest.set(&pattern, share.clone());
+                    let mut replicas = peer.replicas.lock();
+                    replicas.record_snapshot_key(TableKind::Interest, &pattern);
+                    replicas.interest.set(&pattern, interest.clone());
                 }
                 let remote: Arc<dyn Remote> = peer.clone();
-                hub.channels.set_remote(&parsed, &remote, share);
+                hub.channels.set_remote(&parsed, &remote, interest);
             }
             Row::Service(name, offer) => {
-                if channel_str(&name).is_err() {
+                if validate_channel_name(&name).is_err() {
                     return;
                 }
                 {
-                    let mut copies = peer.copies.lock();
-                    copies.saw(Kind::Services, &name);
-                    copies.services.set(&name, offer.clone());
+                    let mut replicas = peer.replicas.lock();
+                    replicas.record_snapshot_key(TableKind::Services, &name);
+                    replicas.services.set(&name, offer.clone());
                 }
                 let server: Arc<dyn RemoteServer> = peer.clone();
                 self.services.set_remote(&name, &server, offer);
             }
             Row::Client(id, row) => {
-                if client_str(&row.name).is_err() {
+                if validate_client_name(&row.name).is_err() {
                     return;
                 }
                 let change = self.directory.lock().set(peer.member.id, &peer.name, &id, row);
@@ -459,29 +459,29 @@ impl Peers {
                 match &change {
                     Change::Opened(ClientRow { name, ip, port, .. }) => {
                         let opened = SysEvent::ClientOpened { client_id, name, ip: *ip, port: *port, server };
-                        hub.announce_of(server, &opened, batch);
+                        hub.announce_for(server, &opened, turn);
                     }
-                    Change::Named(old, row) => {
-                        let named = SysEvent::ClientNamed { client_id, old, name: &row.name };
-                        hub.announce_of(server, &named, batch);
+                    Change::Renamed(old, row) => {
+                        let renamed = SysEvent::ClientNamed { client_id, old, name: &row.name };
+                        hub.announce_for(server, &renamed, turn);
                     }
                 }
             }
             Row::Closed(id, closed) => {
-                let row = self.directory.lock().close(peer.member.id, &id);
+                let row = self.directory.lock().remove_client(peer.member.id, &id);
                 if let Some(row) = row {
-                    announce_closed(hub, &peer.name, &id, &row, Some(&closed), &closed.reason, batch);
+                    announce_closed(hub, &peer.name, &id, &row, Some(&closed), &closed.reason, turn);
                 }
             }
         }
     }
 
-    fn end_snapshot(&self, hub: &Hub, peer: &Arc<Peer>, batch: &mut Batch) {
-        let (patterns, services) = peer.copies.lock().end_snapshot();
+    fn end_snapshot(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
+        let (patterns, services) = peer.replicas.lock().end_snapshot();
         self.withdraw(hub, peer, patterns.iter(), services.iter());
-        let gone = self.directory.lock().end_snapshot(peer.member.id);
-        for (id, row) in gone {
-            announce_closed(hub, &peer.name, &id, &row, None, "server was out of reach", batch);
+        let removed = self.directory.lock().end_snapshot(peer.member.id);
+        for (id, row) in removed {
+            announce_closed(hub, &peer.name, &id, &row, None, "server was out of reach", turn);
         }
     }
 
@@ -501,16 +501,16 @@ impl Peers {
     }
 }
 
-impl Own {
+impl LocalTables {
     fn heartbeat(&self, hub: &Hub, sent_us: u64, now: Now) -> Control {
         let digests = [self.interest.digest(), self.services.digest(), self.clients.digest()];
-        Control::Heartbeat { digests, sent_us, id_clock: hub.channels.history.next_id(now.unix_ms, 1).place }
+        Control::Heartbeat { digests, sent_us, id_clock: hub.channels.history.next_id(now.unix_ms, 1).hlc }
     }
 
     /// Notes a row that is about to be told. Returns whether it is new.
-    fn note(&mut self, row: &Row) -> bool {
+    fn apply(&mut self, row: &Row) -> bool {
         match row {
-            Row::Interest(pattern, share) => self.interest.set(pattern, share.clone()).0,
+            Row::Interest(pattern, interest) => self.interest.set(pattern, interest.clone()).0,
             Row::Service(name, offer) => self.services.set(name, offer.clone()).0,
             Row::Client(id, row) => self.clients.set(id, Some(row.clone())).0,
             Row::Closed(..) => false,
@@ -519,60 +519,60 @@ impl Own {
 }
 
 /// Tells a server that everything sent before its heartbeat has arrived.
-fn acknowledge(hub: &Hub, peer: &Arc<Peer>, sent_us: u64, batch: &mut Batch) {
+fn acknowledge(hub: &Hub, peer: &Arc<Peer>, sent_us: u64, turn: &mut TurnContext) {
     let is_new = hub.counters.clients_total.get() == 0;
-    send(peer, &Control::HeartbeatAck { sent_us, is_new }, batch);
+    send(peer, &Control::HeartbeatAck { sent_us, is_new }, turn);
 }
 
 /// The clients here that have subscriptions.
-pub fn subscribers(hub: &Hub) -> impl Iterator<Item = Arc<Client>> {
+pub fn local_subscribers(hub: &Hub) -> impl Iterator<Item = Arc<Client>> {
     let subscribed = hub.clients.all().into_iter().filter(|client| client.subscription_count() > 0);
-    subscribed.take(MAX_TOLD_OF_GAP)
+    subscribed.take(MAX_GAP_NOTICES)
 }
 
 /// Notifies clients that messages from a server may be missing, and why.
-pub fn tell_gap(
+pub fn notify_gap(
     hub: &Hub,
     server: &str,
-    why: &str,
+    reason: &str,
     clients: impl IntoIterator<Item = Arc<Client>>,
-    batch: &mut Batch,
+    turn: &mut TurnContext,
 ) {
-    let notice = format!("messages from {server} may be missing: {why}");
+    let notice = format!("messages from {server} may be missing: {reason}");
     for client in clients {
-        hub.tell(&client, &Out::Notice("gap", &notice), 0, batch);
+        hub.send(&client, &Outgoing::Notice("gap", &notice), 0, turn);
     }
 }
 
 /// Queues a control frame for one server.
-fn send(peer: &Arc<Peer>, what: &Control, batch: &mut Batch) {
-    queue(peer, &encoded(what), batch);
+fn send(peer: &Arc<Peer>, control: &Control, turn: &mut TurnContext) {
+    enqueue(peer, &encode(control), turn);
 }
 
 /// Queues a frame for one server.
-pub fn queue(peer: &Arc<Peer>, frame: &Encoded, batch: &mut Batch) {
+pub fn enqueue(peer: &Arc<Peer>, frame: &EncodedBlock, turn: &mut TurnContext) {
     let remote: Arc<dyn Remote> = peer.clone();
-    batch.send(&remote, frame);
+    turn.send_to_peer(&remote, frame);
 }
 
-fn encoded(what: &Control) -> Encoded {
+fn encode(control: &Control) -> EncodedBlock {
     let mut bytes = Vec::new();
-    frame::push_control(what, &mut bytes);
-    Encoded::new(Block::from(bytes))
+    frame::encode_control(control, &mut bytes);
+    EncodedBlock::new(Block::from(bytes))
 }
 
-fn shared(hub: &Hub, pattern: &Pattern) -> Option<Share> {
-    Some(hub.channels.share(pattern)).filter(|share| !share.is_empty())
+fn local_interest(hub: &Hub, pattern: &Pattern) -> Option<Interest> {
+    Some(hub.channels.interest(pattern)).filter(|interest| !interest.is_empty())
 }
 
 /// Drops invalid group names: no client can be in such a group.
-fn known_groups(mut share: Share) -> Share {
-    share.groups.retain(|name, members| client_str(name).is_ok() && *members > 0);
-    share
+fn retain_valid_groups(mut interest: Interest) -> Interest {
+    interest.groups.retain(|name, members| validate_client_name(name).is_ok() && *members > 0);
+    interest
 }
 
 /// The row of a client here.
-pub fn row(client: &Client) -> ClientRow {
+pub fn client_row(client: &Client) -> ClientRow {
     ClientRow {
         name: client.name().to_string(),
         ip: client.ip(),
@@ -584,60 +584,60 @@ pub fn row(client: &Client) -> ClientRow {
 
 /// Delivers messages that another server accepted to the subscribers here. Never forwards them. Those with a key that
 /// is known are left out: their publisher has repeated them at another server, because it had no answer.
-fn deliver(hub: &Hub, peer: &Arc<Peer>, run: &frame::Run<'_>, batch: &mut Batch) {
-    if run.once.is_empty() {
-        deliver_part(hub, peer, run, 0..run.items.len(), batch);
+fn deliver(hub: &Hub, peer: &Arc<Peer>, batch: &frame::RemoteBatch<'_>, turn: &mut TurnContext) {
+    if batch.keys.is_empty() {
+        deliver_range(hub, peer, batch, 0..batch.items.len(), turn);
         return;
     }
-    let mut once = hub.once.lock();
-    for part in once.parts(run.channel, &run.once, run.items.len(), batch.now.instant) {
-        if part.taken.is_some() {
+    let mut dedup = hub.dedup.lock();
+    for segment in dedup.partition(batch.channel, &batch.keys, batch.items.len(), turn.now.instant) {
+        if segment.receipt.is_some() {
             continue;
         }
-        let receivers = deliver_part(hub, peer, run, part.messages.clone(), batch);
-        let first_seq = run.first_seq + part.messages.start as u64;
-        let taken = Taken {
+        let receivers = deliver_range(hub, peer, batch, segment.messages.clone(), turn);
+        let first_seq = batch.first_seq + segment.messages.start as u64;
+        let receipt = PublishReceipt {
             origin: Some(peer.origin.clone()),
-            published: Published { first_seq, first_id: run.first_id.after(part.messages.start), receivers },
+            published: PublishOutcome { first_seq, first_id: batch.first_id.after(segment.messages.start), receivers },
         };
-        let keys: Vec<_> = run.once.iter().filter_map(|keys| keys.within(&part.messages)).collect();
-        once.note(run.channel, &keys, &taken, batch.now.instant);
+        let keys: Vec<_> = batch.keys.iter().filter_map(|keys| keys.slice(&segment.messages)).collect();
+        dedup.record(batch.channel, &keys, &receipt, turn.now.instant);
     }
 }
 
 /// Delivers a part of a run. Returns to how many clients.
-fn deliver_part(
+fn deliver_range(
     hub: &Hub,
     peer: &Arc<Peer>,
-    run: &frame::Run<'_>,
-    part: Range<usize>,
-    batch: &mut Batch,
+    batch: &frame::RemoteBatch<'_>,
+    range: Range<usize>,
+    turn: &mut TurnContext,
 ) -> u64 {
-    let at = Stamp::of(run.at_ms);
-    let common = hub.channels.tail.origin().filter(|_| run.first_id.position().is_some());
-    let arrived = Run {
-        channel: run.channel,
-        origin: common.unwrap_or(&peer.origin),
-        from: run.from,
+    let at = Timestamp::from_unix_ms(batch.at_ms);
+    let durable_origin = hub.channels.tail.origin().filter(|_| batch.first_id.position().is_some());
+    let messages = MessageBatch {
+        channel: batch.channel,
+        origin: durable_origin.unwrap_or(&peer.origin),
+        from: batch.from,
         at: &at,
-        first_seq: run.first_seq + part.start as u64,
-        first_id: run.first_id.after(part.start),
-        items: &run.items[part],
-        once: &[],
-        previous: run.previous,
+        first_seq: batch.first_seq + range.start as u64,
+        first_id: batch.first_id.after(range.start),
+        items: &batch.items[range],
+        idempotency_keys: &[],
+        previous_position: batch.previous_position,
     };
-    let wanted = Wanted { plain: run.plain, groups: &run.groups };
-    let delivered = hub.channels.deliver(&arrived, wanted, batch);
+    let audience = Audience { ungrouped: batch.ungrouped, groups: &batch.groups };
+    let delivered = hub.channels.deliver(&messages, audience, turn);
     if let Some(hook) = hub.publish_hook.get() {
-        hook.forwarded(&arrived, wanted, batch);
+        hook.on_forwarded(&messages, audience, turn);
     }
     match delivered {
         Ok(receivers) => {
-            batch.messages_out += receivers * arrived.items.len() as u64;
+            turn.messages_out += receivers * messages.items.len() as u64;
             receivers
         }
-        Err(refusal) => {
-            log::debug!(server = &*peer.name; "cannot deliver a message from it: {refusal}");
+        Err(error) => {
+            log::debug!(server = &*peer.name; "cannot deliver a message from it: {error}");
             0
         }
     }
@@ -648,22 +648,22 @@ fn announce_closed(
     server: &str,
     id: &str,
     row: &ClientRow,
-    closed: Option<&Closed>,
+    closed: Option<&ClosedRow>,
     reason: &str,
-    batch: &mut Batch,
+    turn: &mut TurnContext,
 ) {
     let Ok(client_id) = Uuid::parse_str(id) else { return };
-    let since = Duration::from_millis(batch.now.unix_ms.saturating_sub(row.since_ms).max(0) as u64);
+    let duration = Duration::from_millis(turn.now.unix_ms.saturating_sub(row.since_ms).max(0) as u64);
     let event = SysEvent::ClientClosed {
         client_id,
         name: &row.name,
         ip: row.ip,
         port: row.port,
         server,
-        duration_s: closed.map_or_else(|| seconds(since), |closed| closed.duration_s),
+        duration_s: closed.map_or_else(|| seconds(duration), |closed| closed.duration_s),
         reason,
         messages_in: closed.map(|closed| closed.messages_in),
         messages_out: closed.map(|closed| closed.messages_out),
     };
-    hub.announce_of(server, &event, batch);
+    hub.announce_for(server, &event, turn);
 }

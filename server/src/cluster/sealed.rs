@@ -15,22 +15,22 @@ use uuid::Uuid;
 /// The first byte of every sealed message.
 pub const VERSION: u8 = 1;
 /// What sealing adds: version, nonce and tag.
-pub const SEALING: usize = 1 + 24 + 16;
+pub const SEAL_OVERHEAD: usize = 1 + 24 + 16;
 /// What precedes the data in a packet: run id, seconds and sequence number.
-pub const PACKET_HEAD: usize = 16 + 4 + 8;
+pub const PACKET_HEADER_LEN: usize = 16 + 4 + 8;
 /// Separates gossip packets from other messages that the same key seals.
 const PACKET_AAD: &[u8] = b"hubbub gossip packet";
 /// How far the clock of an unknown run may differ from ours: what NTP and a slow network leave between two
 /// machines, with room.
-pub const FRESH_MS: i64 = 60_000;
+pub const MAX_CLOCK_SKEW_MS: i64 = 60_000;
 /// The most runs whose packets are remembered: four times the largest cluster that gossip is tuned for.
-pub const MAX_RUNS: usize = 4096;
+pub const MAX_SENDERS: usize = 4096;
 /// How far out of order a packet may arrive: a minute of the busiest gossip.
-const WINDOW: u64 = 1024;
+const WINDOW_SIZE: u64 = 1024;
 
 /// Why a packet was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum PacketError {
     /// Shorter than any valid packet.
     #[error("the packet is too short")]
     TooShort,
@@ -39,10 +39,10 @@ pub enum Refused {
     TooLong,
     /// From another version of the protocol.
     #[error("the packet uses another version of the protocol: upgrade the older server")]
-    OtherVersion,
+    VersionMismatch,
     /// None of our keys opens it.
     #[error("the packet has another secret or cluster name, or was altered on the way")]
-    Forged,
+    Unauthenticated,
     /// Its sender is not registered in the database of this server.
     #[error("the sender is not registered in this database")]
     Unregistered,
@@ -51,7 +51,7 @@ pub enum Refused {
     Replayed,
     /// The first packet of a run, with a time too far from ours.
     #[error("the packet's time is too far from ours: compare the clocks of the two servers")]
-    Stale,
+    ClockSkew,
     /// From another machine, although this server has no secret.
     #[error("the packet is from another machine, which requires a cluster secret")]
     NotLoopback,
@@ -60,10 +60,10 @@ pub enum Refused {
     Malformed,
     /// One of our own packets.
     #[error("the packet is one of our own")]
-    Ourselves,
+    FromSelf,
     /// It names new members, and there is no room for them.
     #[error("the cluster has too many members")]
-    Full,
+    TooManyMembers,
     /// We have left the cluster.
     #[error("this server has left the cluster")]
     Left,
@@ -71,15 +71,15 @@ pub enum Refused {
 
 #[derive(Clone)]
 struct Key {
-    derive: Hkdf<Sha256>,
+    hkdf: Hkdf<Sha256>,
     cipher: XChaCha20Poly1305,
 }
 
 impl Key {
     fn new(cluster: &str, secret: &str) -> Key {
-        let derive = Hkdf::<Sha256>::new(Some(b"hubbub cluster secret"), secret.as_bytes());
-        let key = expand(&derive, &[b"hubbub message", b"\0", cluster.as_bytes()]);
-        Key { derive, cipher: XChaCha20Poly1305::new(&key.into()) }
+        let hkdf = Hkdf::<Sha256>::new(Some(b"hubbub cluster secret"), secret.as_bytes());
+        let key = expand(&hkdf, &[b"hubbub message", b"\0", cluster.as_bytes()]);
+        Key { hkdf, cipher: XChaCha20Poly1305::new(&key.into()) }
     }
 }
 
@@ -90,7 +90,7 @@ pub struct KeyRing {
     keys: Arc<RwLock<Vec<Key>>>,
     /// The run ids whose packets are accepted. `None` accepts all.
     admitted: Arc<RwLock<Option<HashSet<Uuid>>>>,
-    secret: bool,
+    has_secret: bool,
 }
 
 impl fmt::Debug for KeyRing {
@@ -103,13 +103,13 @@ impl fmt::Debug for KeyRing {
 impl KeyRing {
     /// Derives one key from each secret. Without secrets, uses one key that everybody knows.
     pub fn new(cluster: &str, secrets: &[String]) -> KeyRing {
-        let secret = secrets.iter().any(|s| !s.is_empty());
-        let mut given: Vec<&str> = secrets.iter().map(String::as_str).filter(|s| !s.is_empty()).collect();
-        if !secret {
-            given.push("");
+        let has_secret = secrets.iter().any(|s| !s.is_empty());
+        let mut effective: Vec<&str> = secrets.iter().map(String::as_str).filter(|s| !s.is_empty()).collect();
+        if !has_secret {
+            effective.push("");
         }
-        let keys = Arc::new(RwLock::new(given.into_iter().map(|secret| Key::new(cluster, secret)).collect()));
-        KeyRing { cluster: cluster.to_owned(), keys, admitted: Arc::default(), secret }
+        let keys = Arc::new(RwLock::new(effective.into_iter().map(|secret| Key::new(cluster, secret)).collect()));
+        KeyRing { cluster: cluster.to_owned(), keys, admitted: Arc::default(), has_secret }
     }
 
     /// Replaces the secrets, unless there are no new ones, and the set of run ids that are admitted.
@@ -121,24 +121,24 @@ impl KeyRing {
     }
 
     /// Returns whether a run may be a member of the cluster.
-    pub fn admits(&self, run: Uuid) -> bool {
-        self.admitted.read().as_ref().is_none_or(|admitted| admitted.contains(&run))
+    pub fn admits(&self, run_id: Uuid) -> bool {
+        self.admitted.read().as_ref().is_none_or(|admitted| admitted.contains(&run_id))
     }
 
     /// Whether the keys come from a secret, so that outsiders do not have them.
-    pub fn is_secret(&self) -> bool {
-        self.secret
+    pub fn has_secret(&self) -> bool {
+        self.has_secret
     }
 
     /// Derives another key from each secret, for one purpose. Use the first one to initiate.
     pub fn derive<'a>(&'a self, purpose: &'a [u8]) -> impl Iterator<Item = [u8; 32]> + 'a {
-        let derive = |key: &Key| expand(&key.derive, &[purpose, b"\0", self.cluster.as_bytes()]);
+        let derive = |key: &Key| expand(&key.hkdf, &[purpose, b"\0", self.cluster.as_bytes()]);
         self.keys.read().iter().map(derive).collect::<Vec<_>>().into_iter()
     }
 
     /// Seals a message with the first key. Never reuse a nonce. `aad` names the purpose.
-    pub fn seal_message(&self, nonce: [u8; 24], aad: &[u8], plain: &[u8]) -> Vec<u8> {
-        let sealed = self.keys.read()[0].cipher.encrypt(&XNonce::from(nonce), Payload { msg: plain, aad });
+    pub fn seal_message(&self, nonce: [u8; 24], aad: &[u8], plaintext: &[u8]) -> Vec<u8> {
+        let sealed = self.keys.read()[0].cipher.encrypt(&XNonce::from(nonce), Payload { msg: plaintext, aad });
         let sealed = sealed.expect("a message is shorter than 256 GiB");
         let mut out = Vec::with_capacity(1 + nonce.len() + sealed.len());
         out.push(VERSION);
@@ -159,85 +159,85 @@ impl KeyRing {
     }
 
     /// Seals a gossip packet.
-    pub fn seal_packet(&self, nonce: [u8; 24], head: PacketHead, data: &[u8]) -> Vec<u8> {
-        let mut plain = Vec::with_capacity(PACKET_HEAD + data.len());
-        plain.extend_from_slice(head.run.as_bytes());
-        plain.extend_from_slice(&head.seconds.to_be_bytes());
-        plain.extend_from_slice(&head.sequence.to_be_bytes());
-        plain.extend_from_slice(data);
-        self.seal_message(nonce, PACKET_AAD, &plain)
+    pub fn seal_packet(&self, nonce: [u8; 24], header: PacketHeader, data: &[u8]) -> Vec<u8> {
+        let mut plaintext = Vec::with_capacity(PACKET_HEADER_LEN + data.len());
+        plaintext.extend_from_slice(header.run_id.as_bytes());
+        plaintext.extend_from_slice(&header.seconds.to_be_bytes());
+        plaintext.extend_from_slice(&header.sequence.to_be_bytes());
+        plaintext.extend_from_slice(data);
+        self.seal_message(nonce, PACKET_AAD, &plaintext)
     }
 
-    /// Opens a gossip packet. [`Replays`] detects duplicates.
-    pub fn open_packet(&self, packet: &[u8]) -> Result<(PacketHead, Vec<u8>), Refused> {
+    /// Opens a gossip packet. [`ReplayFilter`] detects duplicates.
+    pub fn open_packet(&self, packet: &[u8]) -> Result<(PacketHeader, Vec<u8>), PacketError> {
         if packet.first().is_some_and(|version| *version != VERSION) {
-            return Err(Refused::OtherVersion);
+            return Err(PacketError::VersionMismatch);
         }
-        if packet.len() < SEALING + PACKET_HEAD {
-            return Err(Refused::TooShort);
+        if packet.len() < SEAL_OVERHEAD + PACKET_HEADER_LEN {
+            return Err(PacketError::TooShort);
         }
-        let mut plain = self.open_message(PACKET_AAD, packet).ok_or(Refused::Forged)?;
-        let head = PacketHead::parse(&plain).ok_or(Refused::TooShort)?;
-        if !self.admits(head.run) {
-            return Err(Refused::Unregistered);
+        let mut plaintext = self.open_message(PACKET_AAD, packet).ok_or(PacketError::Unauthenticated)?;
+        let header = PacketHeader::parse(&plaintext).ok_or(PacketError::TooShort)?;
+        if !self.admits(header.run_id) {
+            return Err(PacketError::Unregistered);
         }
-        plain.drain(..PACKET_HEAD);
-        Ok((head, plain))
+        plaintext.drain(..PACKET_HEADER_LEN);
+        Ok((header, plaintext))
     }
 }
 
-fn expand(from: &Hkdf<Sha256>, info: &[&[u8]]) -> [u8; 32] {
+fn expand(hkdf: &Hkdf<Sha256>, info: &[&[u8]]) -> [u8; 32] {
     let mut key = [0; 32];
-    from.expand_multi_info(info, &mut key).expect("32 bytes are within HKDF's limit of 255 hashes");
+    hkdf.expand_multi_info(info, &mut key).expect("32 bytes are within HKDF's limit of 255 hashes");
     key
 }
 
 /// Identifies a gossip packet and its sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PacketHead {
+pub struct PacketHeader {
     /// The sender's run id.
-    pub run: Uuid,
+    pub run_id: Uuid,
     /// The sender's wall clock, in seconds since the timestamp in its run id.
     pub seconds: u32,
     /// The packet's number within the run.
     pub sequence: u64,
 }
 
-impl PacketHead {
-    fn parse(plain: &[u8]) -> Option<PacketHead> {
-        let (run, rest) = plain.split_first_chunk::<16>()?;
+impl PacketHeader {
+    fn parse(plaintext: &[u8]) -> Option<PacketHeader> {
+        let (run_id, rest) = plaintext.split_first_chunk::<16>()?;
         let (seconds, rest) = rest.split_first_chunk::<4>()?;
         let (sequence, _) = rest.split_first_chunk::<8>()?;
         let (seconds, sequence) = (u32::from_be_bytes(*seconds), u64::from_be_bytes(*sequence));
-        Some(PacketHead { run: Uuid::from_bytes(*run), seconds, sequence })
+        Some(PacketHeader { run_id: Uuid::from_bytes(*run_id), seconds, sequence })
     }
 }
 
 /// The start of a run in milliseconds since 1970, from its uuid; `None` unless it is a v7 uuid.
-pub fn started_ms(run: Uuid) -> Option<i64> {
-    let first = (run.as_u128() >> 80) as i64; // 48 bits
-    (run.get_version_num() == 7).then_some(first)
+pub fn started_ms(run_id: Uuid) -> Option<i64> {
+    let timestamp = (run_id.as_u128() >> 80) as i64; // 48 bits
+    (run_id.get_version_num() == 7).then_some(timestamp)
 }
 
-struct Window {
+struct ReplayWindow {
     highest: u64,
-    seen: [u64; WINDOW as usize / 64],
-    heard: u64,
+    seen: [u64; WINDOW_SIZE as usize / 64],
+    last_used: u64,
 }
 
-impl Window {
-    fn set(&mut self, sequence: u64, to: bool) -> bool {
-        let bit = sequence % WINDOW;
+impl ReplayWindow {
+    fn set(&mut self, sequence: u64, value: bool) -> bool {
+        let bit = sequence % WINDOW_SIZE;
         let (word, mask) = (&mut self.seen[bit as usize / 64], 1 << (bit % 64));
-        let was = *word & mask != 0;
-        *word = if to { *word | mask } else { *word & !mask };
-        was
+        let was_set = *word & mask != 0;
+        *word = if value { *word | mask } else { *word & !mask };
+        was_set
     }
 
     fn admit(&mut self, sequence: u64) -> bool {
         if sequence > self.highest {
-            if sequence - self.highest >= WINDOW {
-                self.seen = [0; WINDOW as usize / 64];
+            if sequence - self.highest >= WINDOW_SIZE {
+                self.seen = [0; WINDOW_SIZE as usize / 64];
             } else {
                 (self.highest + 1..sequence).for_each(|between| {
                     self.set(between, false);
@@ -247,39 +247,39 @@ impl Window {
             self.set(sequence, true);
             return true;
         }
-        self.highest - sequence < WINDOW && !self.set(sequence, true)
+        self.highest - sequence < WINDOW_SIZE && !self.set(sequence, true)
     }
 }
 
 /// The packets seen from each run, to refuse duplicates. The clock of an unknown run must be close to ours;
 /// afterwards only the sequence number counts, so a clock that jumps does no harm.
 #[derive(Default)]
-pub struct Replays {
-    runs: BTreeMap<Uuid, Window>,
-    heard: u64,
+pub struct ReplayFilter {
+    windows: BTreeMap<Uuid, ReplayWindow>,
+    clock: u64,
 }
 
-impl Replays {
+impl ReplayFilter {
     /// Accepts a packet once.
-    pub fn admit(&mut self, head: PacketHead, unix_ms: i64) -> Result<(), Refused> {
-        self.heard += 1;
-        if let Some(window) = self.runs.get_mut(&head.run) {
-            window.heard = self.heard;
-            return if window.admit(head.sequence) { Ok(()) } else { Err(Refused::Replayed) };
+    pub fn admit(&mut self, header: PacketHeader, unix_ms: i64) -> Result<(), PacketError> {
+        self.clock += 1;
+        if let Some(window) = self.windows.get_mut(&header.run_id) {
+            window.last_used = self.clock;
+            return if window.admit(header.sequence) { Ok(()) } else { Err(PacketError::Replayed) };
         }
-        let started = started_ms(head.run).ok_or(Refused::Stale)?;
-        let theirs = started.saturating_add(i64::from(head.seconds) * 1000);
-        if theirs.abs_diff(unix_ms) > FRESH_MS as u64 {
-            return Err(Refused::Stale);
+        let started = started_ms(header.run_id).ok_or(PacketError::ClockSkew)?;
+        let sent_ms = started.saturating_add(i64::from(header.seconds) * 1000);
+        if sent_ms.abs_diff(unix_ms) > MAX_CLOCK_SKEW_MS as u64 {
+            return Err(PacketError::ClockSkew);
         }
-        if self.runs.len() >= MAX_RUNS {
-            let longest_unheard = self.runs.iter().min_by_key(|(_, w)| w.heard).map(|(run, _)| *run);
-            longest_unheard.map(|run| self.runs.remove(&run));
+        if self.windows.len() >= MAX_SENDERS {
+            let least_recent = self.windows.iter().min_by_key(|(_, w)| w.last_used).map(|(run_id, _)| *run_id);
+            least_recent.map(|run_id| self.windows.remove(&run_id));
         }
         let mut window =
-            Window { highest: head.sequence, seen: [0; WINDOW as usize / 64], heard: self.heard };
-        window.set(head.sequence, true);
-        self.runs.insert(head.run, window);
+            ReplayWindow { highest: header.sequence, seen: [0; WINDOW_SIZE as usize / 64], last_used: self.clock };
+        window.set(header.sequence, true);
+        self.windows.insert(header.run_id, window);
         Ok(())
     }
 }
@@ -296,21 +296,21 @@ mod tests {
         KeyRing::new("lab", &secrets.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>())
     }
 
-    fn run(n: u64) -> Uuid {
+    fn run_id(n: u64) -> Uuid {
         let mut tail = [0; 10];
         tail[2..].copy_from_slice(&n.to_be_bytes());
         uuid::Builder::from_unix_timestamp_millis(NOW as u64, &tail).into_uuid()
     }
 
-    fn head(sequence: u64) -> PacketHead {
-        PacketHead { run: run(1), seconds: 3, sequence }
+    fn header(sequence: u64) -> PacketHeader {
+        PacketHeader { run_id: run_id(1), seconds: 3, sequence }
     }
 
     #[test]
-    fn every_key_opens_and_the_first_seals() {
+    fn first_key_encrypts_and_any_key_decrypts() {
         let (old, both, new) = (ring(&["old"]), ring(&["new", "old"]), ring(&["new"]));
         let sealed = old.seal_message([1; 24], b"link", b"hello");
-        assert_eq!(sealed.len(), 5 + SEALING);
+        assert_eq!(sealed.len(), 5 + SEAL_OVERHEAD);
         assert_eq!(both.open_message(b"link", &sealed), Some(b"hello".to_vec()));
         assert_eq!(new.open_message(b"link", &sealed), None);
         let newer = both.seal_message([2; 24], b"link", b"x");
@@ -319,20 +319,20 @@ mod tests {
     }
 
     #[test]
-    fn keys_for_another_purpose_cluster_or_secret_do_not_open() {
+    fn wrong_purpose_cluster_or_secret_fails_decryption() {
         let keys = ring(&["s"]);
-        let packet = keys.seal_packet([1; 24], head(1), b"data");
-        assert_eq!(keys.open_packet(&packet), Ok((head(1), b"data".to_vec())));
+        let packet = keys.seal_packet([1; 24], header(1), b"data");
+        assert_eq!(keys.open_packet(&packet), Ok((header(1), b"data".to_vec())));
         assert_eq!(keys.open_message(b"link", &packet), None);
-        assert_eq!(ring(&["t"]).open_packet(&packet), Err(Refused::Forged));
-        assert_eq!(KeyRing::new("other", &["s".to_owned()]).open_packet(&packet), Err(Refused::Forged));
-        assert_eq!(keys.open_packet(&packet[..60]), Err(Refused::TooShort));
-        assert_eq!(keys.open_packet(b"\x02more"), Err(Refused::OtherVersion));
-        assert_eq!(keys.open_packet(b""), Err(Refused::TooShort));
+        assert_eq!(ring(&["t"]).open_packet(&packet), Err(PacketError::Unauthenticated));
+        assert_eq!(KeyRing::new("other", &["s".to_owned()]).open_packet(&packet), Err(PacketError::Unauthenticated));
+        assert_eq!(keys.open_packet(&packet[..60]), Err(PacketError::TooShort));
+        assert_eq!(keys.open_packet(b"\x02more"), Err(PacketError::VersionMismatch));
+        assert_eq!(keys.open_packet(b""), Err(PacketError::TooShort));
     }
 
     #[test]
-    fn keys_differ_by_purpose_and_are_never_shown() {
+    fn derived_keys_are_distinct_and_hidden_from_debug() {
         let keys = ring(&["swordfish"]);
         let other = KeyRing::new("other", &["swordfish".to_owned()]);
         let both = ring(&["x", "swordfish"]);
@@ -340,52 +340,52 @@ mod tests {
             keys.derive(b"a").chain(keys.derive(b"b")).chain(other.derive(b"a")).chain(both.derive(b"a"));
         assert_eq!(all.collect::<BTreeSet<_>>().len(), 4, "only one of five has the same secret and purpose");
         assert_eq!(format!("{keys:?}"), r#"KeyRing { cluster: "lab", keys: 1, .. }"#);
-        assert!(keys.is_secret());
-        assert!(!ring(&[]).is_secret() && !ring(&[""]).is_secret());
+        assert!(keys.has_secret());
+        assert!(!ring(&[]).has_secret() && !ring(&[""]).has_secret());
         assert_eq!(ring(&[]).derive(b"a").count(), 1);
     }
 
     #[test]
-    fn an_unknown_run_must_have_a_similar_clock() {
-        let mut replays = Replays::default();
-        assert_eq!(replays.admit(head(1), NOW + 3_000 + FRESH_MS + 1), Err(Refused::Stale));
-        assert_eq!(replays.admit(head(1), NOW + 3_000 - FRESH_MS), Ok(()));
+    fn first_packet_requires_synchronized_clock() {
+        let mut filter = ReplayFilter::default();
+        assert_eq!(filter.admit(header(1), NOW + 3_000 + MAX_CLOCK_SKEW_MS + 1), Err(PacketError::ClockSkew));
+        assert_eq!(filter.admit(header(1), NOW + 3_000 - MAX_CLOCK_SKEW_MS), Ok(()));
         // From here on the clocks may jump.
-        assert_eq!(replays.admit(head(2), NOW + 86_400_000), Ok(()));
-        assert_eq!(replays.admit(PacketHead { run: Uuid::nil(), ..head(1) }, 0), Err(Refused::Stale));
+        assert_eq!(filter.admit(header(2), NOW + 86_400_000), Ok(()));
+        assert_eq!(filter.admit(PacketHeader { run_id: Uuid::nil(), ..header(1) }, 0), Err(PacketError::ClockSkew));
     }
 
     #[test]
-    fn the_longest_silent_run_is_forgotten_first() {
-        let mut replays = Replays::default();
-        for n in 0..MAX_RUNS as u64 + 10 {
-            assert_eq!(replays.admit(PacketHead { run: run(n), ..head(7) }, NOW), Ok(()));
-            let again = replays.admit(PacketHead { run: run(0), ..head(8 + n) }, NOW);
-            assert_eq!(again, Ok(()), "the active run stays");
+    fn least_recently_used_window_is_evicted() {
+        let mut filter = ReplayFilter::default();
+        for n in 0..MAX_SENDERS as u64 + 10 {
+            assert_eq!(filter.admit(PacketHeader { run_id: run_id(n), ..header(7) }, NOW), Ok(()));
+            let result = filter.admit(PacketHeader { run_id: run_id(0), ..header(8 + n) }, NOW);
+            assert_eq!(result, Ok(()), "the active run stays");
         }
-        assert_eq!(replays.runs.len(), MAX_RUNS);
-        let again = |replays: &mut Replays, n| replays.admit(PacketHead { run: run(n), ..head(7) }, NOW);
-        assert_eq!(again(&mut replays, MAX_RUNS as u64 + 9), Err(Refused::Replayed));
-        assert_eq!(again(&mut replays, 1), Ok(()), "forgotten, and with a similar clock");
+        assert_eq!(filter.windows.len(), MAX_SENDERS);
+        let replay = |filter: &mut ReplayFilter, n| filter.admit(PacketHeader { run_id: run_id(n), ..header(7) }, NOW);
+        assert_eq!(replay(&mut filter, MAX_SENDERS as u64 + 9), Err(PacketError::Replayed));
+        assert_eq!(replay(&mut filter, 1), Ok(()), "forgotten, and with a similar clock");
     }
 
     proptest! {
         #[test]
-        fn the_window_admits_what_a_set_would(steps in prop::collection::vec(0u64..3000, 1..400)) {
-            let (mut replays, mut seen) = (Replays::default(), BTreeSet::new());
+        fn window_matches_set_model(steps in prop::collection::vec(0u64..3000, 1..400)) {
+            let (mut filter, mut seen) = (ReplayFilter::default(), BTreeSet::new());
             for sequence in steps {
                 let highest = seen.last().copied().unwrap_or(0);
-                let new = !seen.contains(&sequence) && (seen.is_empty() || sequence + WINDOW > highest);
-                prop_assert_eq!(replays.admit(head(sequence), NOW).is_ok(), new);
+                let new = !seen.contains(&sequence) && (seen.is_empty() || sequence + WINDOW_SIZE > highest);
+                prop_assert_eq!(filter.admit(header(sequence), NOW).is_ok(), new);
                 seen.insert(sequence);
             }
         }
 
         #[test]
-        fn a_changed_packet_never_opens(at in 0usize..96, bit in 0u8..8, cut in 0usize..96) {
+        fn tampered_packet_is_rejected(at in 0usize..96, bit in 0u8..8, length in 0usize..96) {
             let keys = ring(&["s"]);
-            let mut packet = keys.seal_packet([9; 24], head(1), &[7; 27]);
-            prop_assert!(keys.open_packet(&packet[..cut]).is_err());
+            let mut packet = keys.seal_packet([9; 24], header(1), &[7; 27]);
+            prop_assert!(keys.open_packet(&packet[..length]).is_err());
             packet[at] ^= 1 << bit;
             prop_assert!(keys.open_packet(&packet).is_err());
         }

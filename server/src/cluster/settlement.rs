@@ -1,19 +1,19 @@
 //! Decides which links to keep: servers dial each other, and one link per pair carries traffic. Pure:
-//! [`super::node`] reports what happened and when, and carries out what [`Settlement::poll`] returns. Owns
-//! neither sockets nor members; the membership says which peers to link with ([`Settlement::wanted`]).
+//! [`super::node`] reports what happened and when, and carries out what [`LinkArbiter::poll`] returns. Owns
+//! neither sockets nor members; the membership says which peers to link with ([`LinkArbiter::add_peer`]).
 //!
 //! Of two servers, **the one with the lower run id decides**. It dials at once and adopts a link as soon as
 //! the handshake is done, with the first frame that it sends on the link. The other server uses a link only
 //! after it has read that frame, and then closes any others. It also dials, once it has had no link for
-//! [`PATIENCE`], because its network may reach where the other's does not, and [`AFTER_LOSS`] after losing a
+//! [`FALLBACK_DIAL_DELAY`], because its network may reach where the other's does not, and [`REDIAL_DELAY`] after losing a
 //! link, because a dial shows whether the peer's process is alive.
 //!
-//! What the caller must do: end each [`Action::Dial`] with `handshaken` or `dial_failed` within a few
+//! What the caller must do: end each [`Action::Dial`] with `handshaken` or `on_dial_failed` within a few
 //! seconds; report a link as `lost` at both ends when the peer misses a few heartbeats; and add an unknown
 //! peer to the membership before `handshaken`, so that it is wanted. A link closed by [`Action::Close`] needs
 //! no `lost`.
 
-use super::handshake::Code;
+use super::handshake::RejectCode;
 use super::Member;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -22,49 +22,49 @@ use uuid::Uuid;
 
 /// How long the higher id waits for the lower one's link before it dials itself: several round trips around
 /// the world, and less than people are willing to wait.
-pub const PATIENCE: Duration = Duration::from_secs(3);
+pub const FALLBACK_DIAL_DELAY: Duration = Duration::from_secs(3);
 /// How long the higher id waits after losing a link. A live peer dials at once; if its process is dead, a
 /// dial shows it. A few round trips.
-pub const AFTER_LOSS: Duration = Duration::from_millis(500);
+pub const REDIAL_DELAY: Duration = Duration::from_millis(500);
 /// If the peer dials, a link adopted more recently than this stays: both dialed at the same time. Less than
-/// [`PATIENCE`], after which the peer dials because it has lost the link.
-pub const YOUNG: Duration = Duration::from_secs(2);
+/// [`FALLBACK_DIAL_DELAY`], after which the peer dials because it has lost the link.
+pub const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_secs(2);
 /// How long a link may wait for adoption. The frame follows the handshake, so it takes one round trip.
-pub const ADOPTION: Duration = Duration::from_secs(5);
+pub const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// After a link that lasted this long, the peer counts as healthy and is dialed again at once.
-pub const LASTING: Duration = Duration::from_secs(10);
+pub const STABLE_LINK_AGE: Duration = Duration::from_secs(10);
 /// The pause after the first failure. It doubles with each further one.
-pub const FIRST_PAUSE: Duration = Duration::from_millis(100);
+pub const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 /// The longest pause, and the pause after a refusal that people have to resolve.
-pub const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+pub const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// The most links with one peer that may wait for adoption. A peer opens one at a time, and the next only
 /// after losing it; one more closes the oldest.
-pub const MAX_WAITING: usize = 4;
+pub const MAX_PENDING_LINKS: usize = 4;
 
 /// Why a dial failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Failure {
+pub enum DialError {
     /// Nothing listens there (ECONNREFUSED).
     ConnectionRefused,
     /// The peer completed the handshake and refused the link.
-    TurnedAway(Code, String),
+    Rejected(RejectCode, String),
     /// Anything else: no route, a timeout, a failed handshake.
     Unreachable,
 }
 
 /// Why a link is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Why {
+pub enum LinkCloseReason {
     /// The peer is not a member.
-    Unwanted,
+    NotMember,
     /// Another link is already in use.
-    Spare,
+    Redundant,
     /// A newer link replaced it.
     Replaced,
     /// The peer did not adopt it in time.
     NotAdopted,
     /// The peer adopted a link, but the decision is ours.
-    OutOfTurn,
+    UnexpectedAdopt,
 }
 
 /// What the caller has to do, in order.
@@ -77,13 +77,13 @@ pub enum Action {
         /// Where it accepts links.
         addr: SocketAddr,
     },
-    /// Send the frame that adopts a link. [`Action::Use`] follows.
+    /// Send the frame that adopts a link. [`Action::Activate`] follows.
     Adopt {
         /// The link.
         link: u64,
     },
     /// Start using a link. No other link with the peer is in use at this point.
-    Use {
+    Activate {
         /// The link.
         link: u64,
         /// Its run id.
@@ -94,7 +94,7 @@ pub enum Action {
         /// The link.
         link: u64,
         /// Why.
-        why: Why,
+        reason: LinkCloseReason,
     },
     /// The link in use with a peer was lost. Also precedes the use of a replacement, because messages in
     /// transit on the old link may be lost.
@@ -103,7 +103,7 @@ pub enum Action {
         peer: Uuid,
     },
     /// The peer's process is dead: nothing, or another run, answers at its address. Sent once per loss.
-    Gone {
+    Dead {
         /// The peer's run id.
         peer: Uuid,
     },
@@ -117,7 +117,7 @@ pub enum Action {
         /// The peer's run id.
         peer: Uuid,
         /// The reason.
-        code: Code,
+        code: RejectCode,
         /// The reason, for people.
         message: String,
     },
@@ -125,97 +125,97 @@ pub enum Action {
 
 /// When to dial a peer next.
 #[derive(Debug, Clone, Copy)]
-enum Next {
+enum NextDial {
     At(Instant),
     /// After a partly random pause that is still to be drawn, but not before `floor`.
-    Draw {
+    Backoff {
         since: Instant,
-        pause: Duration,
-        floor: Instant,
+        backoff: Duration,
+        earliest: Instant,
     },
 }
 
 #[derive(Debug)]
-struct Peer {
+struct PeerState {
     addr: SocketAddr,
     /// False if the entry is kept only until a dial in progress ends.
-    is_wanted: bool,
+    is_member: bool,
     is_dialing: bool,
     /// The link in use, and its start.
-    used: Option<(u64, Instant)>,
+    active: Option<(u64, Instant)>,
     /// Links that the peer has to adopt, and their start. Oldest first.
-    waiting: Vec<(u64, Instant)>,
+    pending: Vec<(u64, Instant)>,
     /// The earliest time at which the higher id dials.
-    dial_from: Instant,
-    next: Next,
+    dial_not_before: Instant,
+    next_dial: NextDial,
     /// Failures since the last lasting link.
     failures: u32,
-    told_gone: bool,
-    told_suspect: bool,
-    told_conflict: Option<(Code, String)>,
+    reported_dead: bool,
+    reported_suspect: bool,
+    reported_conflict: Option<(RejectCode, String)>,
 }
 
 /// The state of all links. See the module's documentation.
 #[derive(Debug)]
-pub struct Settlement {
+pub struct LinkArbiter {
     me: Uuid,
-    peers: BTreeMap<Uuid, Peer>,
+    peers: BTreeMap<Uuid, PeerState>,
     /// Open links and their peers.
     links: BTreeMap<u64, Uuid>,
     actions: VecDeque<Action>,
 }
 
-impl Settlement {
+impl LinkArbiter {
     /// Starts without links.
     pub fn new(me: Uuid) -> Self {
-        Settlement { me, peers: BTreeMap::new(), links: BTreeMap::new(), actions: VecDeque::new() }
+        LinkArbiter { me, peers: BTreeMap::new(), links: BTreeMap::new(), actions: VecDeque::new() }
     }
 
     /// Whether we adopt the links with `peer`.
-    fn decides(&self, peer: Uuid) -> bool {
+    fn is_decider(&self, peer: Uuid) -> bool {
         self.me < peer
     }
 
     /// A member joined or changed its address.
-    pub fn wanted(&mut self, now: Instant, member: &Member) {
+    pub fn add_peer(&mut self, now: Instant, member: &Member) {
         let id = member.id;
         if id == self.me {
             return;
         }
-        let first = if self.decides(id) { now } else { now + PATIENCE };
-        let fresh = |is_dialing| Peer {
+        let first_dial = if self.is_decider(id) { now } else { now + FALLBACK_DIAL_DELAY };
+        let new_state = |is_dialing| PeerState {
             addr: member.peer_addr,
-            is_wanted: true,
+            is_member: true,
             is_dialing,
-            used: None,
-            waiting: Vec::new(),
-            dial_from: now + PATIENCE,
-            next: Next::At(first),
+            active: None,
+            pending: Vec::new(),
+            dial_not_before: now + FALLBACK_DIAL_DELAY,
+            next_dial: NextDial::At(first_dial),
             failures: 0,
-            told_gone: false,
-            told_suspect: false,
-            told_conflict: None,
+            reported_dead: false,
+            reported_suspect: false,
+            reported_conflict: None,
         };
-        let peer = self.peers.entry(id).or_insert_with(|| fresh(false));
-        if peer.is_wanted {
+        let peer = self.peers.entry(id).or_insert_with(|| new_state(false));
+        if peer.is_member {
             peer.addr = member.peer_addr;
         } else {
-            *peer = fresh(peer.is_dialing);
+            *peer = new_state(peer.is_dialing);
         }
-        self.consider(now, id);
+        self.dial_if_due(now, id);
     }
 
     /// A member is gone. Closes its links and stops dialing it.
-    pub fn unwanted(&mut self, _now: Instant, id: Uuid) {
+    pub fn remove_peer(&mut self, _now: Instant, id: Uuid) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
-        peer.is_wanted = false;
-        if let Some((link, _)) = peer.used.take() {
+        peer.is_member = false;
+        if let Some((link, _)) = peer.active.take() {
             self.links.remove(&link);
-            self.actions.extend([Action::Lost { peer: id }, Action::Close { link, why: Why::Unwanted }]);
+            self.actions.extend([Action::Lost { peer: id }, Action::Close { link, reason: LinkCloseReason::NotMember }]);
         }
-        for (link, _) in std::mem::take(&mut peer.waiting) {
+        for (link, _) in std::mem::take(&mut peer.pending) {
             self.links.remove(&link);
-            self.actions.push_back(Action::Close { link, why: Why::Unwanted });
+            self.actions.push_back(Action::Close { link, reason: LinkCloseReason::NotMember });
         }
         if !peer.is_dialing {
             self.peers.remove(&id);
@@ -223,99 +223,99 @@ impl Settlement {
     }
 
     /// A handshake succeeded. `link` is a number that no other link of this run has.
-    pub fn handshaken(&mut self, now: Instant, link: u64, id: Uuid, dialed_by_us: bool) {
+    pub fn on_handshake(&mut self, now: Instant, link: u64, id: Uuid, outbound: bool) {
         if self.links.contains_key(&link) {
             return;
         }
-        let decides = self.decides(id);
-        let Some(peer) = self.peers.get_mut(&id).filter(|peer| peer.is_wanted) else {
-            self.actions.push_back(Action::Close { link, why: Why::Unwanted });
-            if dialed_by_us {
+        let is_decider = self.is_decider(id);
+        let Some(peer) = self.peers.get_mut(&id).filter(|peer| peer.is_member) else {
+            self.actions.push_back(Action::Close { link, reason: LinkCloseReason::NotMember });
+            if outbound {
                 self.peers.remove(&id);
             }
             return;
         };
-        peer.is_dialing &= !dialed_by_us;
-        if decides {
-            match peer.used {
+        peer.is_dialing &= !outbound;
+        if is_decider {
+            match peer.active {
                 // We dial only without a link, so the one in use came later, from a peer that missed our
                 // dial. If the peer dialed, it has lost the old link, unless that is so young that the two
                 // dials crossed.
-                Some((_, since)) if dialed_by_us || now.saturating_duration_since(since) < YOUNG => {
-                    self.actions.push_back(Action::Close { link, why: Why::Spare });
+                Some((_, since)) if outbound || now.saturating_duration_since(since) < SIMULTANEOUS_DIAL_WINDOW => {
+                    self.actions.push_back(Action::Close { link, reason: LinkCloseReason::Redundant });
                 }
                 _ => {
                     self.links.insert(link, id);
-                    self.take_up(now, link, id);
+                    self.activate(now, link, id);
                 }
             }
         } else {
-            peer.waiting.push((link, now));
+            peer.pending.push((link, now));
             self.links.insert(link, id);
-            if peer.waiting.len() > MAX_WAITING {
-                let (oldest, _) = peer.waiting.remove(0);
+            if peer.pending.len() > MAX_PENDING_LINKS {
+                let (oldest, _) = peer.pending.remove(0);
                 self.links.remove(&oldest);
-                self.actions.push_back(Action::Close { link: oldest, why: Why::NotAdopted });
+                self.actions.push_back(Action::Close { link: oldest, reason: LinkCloseReason::NotAdopted });
             }
         }
     }
 
     /// The peer adopted a link.
-    pub fn adopted(&mut self, now: Instant, link: u64) {
+    pub fn on_adopted(&mut self, now: Instant, link: u64) {
         let Some(&id) = self.links.get(&link) else { return };
-        if self.decides(id) {
-            self.lost(now, link);
-            self.actions.push_back(Action::Close { link, why: Why::OutOfTurn });
-        } else if self.peers.get(&id).is_some_and(|peer| peer.used.is_none_or(|(used, _)| used != link)) {
-            self.take_up(now, link, id);
+        if self.is_decider(id) {
+            self.on_link_lost(now, link);
+            self.actions.push_back(Action::Close { link, reason: LinkCloseReason::UnexpectedAdopt });
+        } else if self.peers.get(&id).is_some_and(|peer| peer.active.is_none_or(|(active, _)| active != link)) {
+            self.activate(now, link, id);
         }
     }
 
     /// Uses a link with a peer and closes the others.
-    fn take_up(&mut self, now: Instant, link: u64, id: Uuid) {
-        let decides = self.decides(id);
+    fn activate(&mut self, now: Instant, link: u64, id: Uuid) {
+        let is_decider = self.is_decider(id);
         let Some(peer) = self.peers.get_mut(&id) else { return };
-        let old = peer.used.replace((link, now));
+        let old = peer.active.replace((link, now));
         if old.is_some() {
             self.actions.push_back(Action::Lost { peer: id });
         }
-        let others = old.into_iter().chain(std::mem::take(&mut peer.waiting));
+        let others = old.into_iter().chain(std::mem::take(&mut peer.pending));
         for (other, _) in others.filter(|(other, _)| *other != link) {
             self.links.remove(&other);
-            self.actions.push_back(Action::Close { link: other, why: Why::Replaced });
+            self.actions.push_back(Action::Close { link: other, reason: LinkCloseReason::Replaced });
         }
-        (peer.told_gone, peer.told_suspect, peer.told_conflict) = (false, false, None);
-        if decides {
+        (peer.reported_dead, peer.reported_suspect, peer.reported_conflict) = (false, false, None);
+        if is_decider {
             self.actions.push_back(Action::Adopt { link });
         }
-        self.actions.push_back(Action::Use { link, peer: id });
+        self.actions.push_back(Action::Activate { link, peer: id });
     }
 
     /// A dial failed.
-    pub fn dial_failed(&mut self, now: Instant, id: Uuid, failure: Failure) {
-        let floor = self.floor(now, id);
+    pub fn on_dial_failed(&mut self, now: Instant, id: Uuid, error: DialError) {
+        let earliest = self.earliest_dial(now, id);
         let Some(peer) = self.peers.get_mut(&id) else { return };
         peer.is_dialing = false;
-        if !peer.is_wanted {
+        if !peer.is_member {
             self.peers.remove(&id);
             return;
         }
-        peer.fail(now, floor);
+        peer.back_off(now, earliest);
         // If another link came up meanwhile, there is nothing to report.
-        if peer.used.is_some() || !peer.waiting.is_empty() {
+        if peer.active.is_some() || !peer.pending.is_empty() {
             return;
         }
-        match failure {
-            Failure::ConnectionRefused | Failure::TurnedAway(Code::NotMe, _) => {
-                if !std::mem::replace(&mut peer.told_gone, true) {
-                    self.actions.push_back(Action::Gone { peer: id });
+        match error {
+            DialError::ConnectionRefused | DialError::Rejected(RejectCode::WrongRunId, _) => {
+                if !std::mem::replace(&mut peer.reported_dead, true) {
+                    self.actions.push_back(Action::Dead { peer: id });
                 }
             }
-            Failure::Unreachable | Failure::TurnedAway(Code::Draining, _) => self.suspect(id),
-            Failure::TurnedAway(code, message) => {
-                peer.next = Next::At(now + LONGEST_PAUSE);
-                let told = peer.told_conflict.replace((code, message.clone()));
-                if told.is_none_or(|(was, text)| was != code || text != message) {
+            DialError::Unreachable | DialError::Rejected(RejectCode::Draining, _) => self.report_suspect(id),
+            DialError::Rejected(code, message) => {
+                peer.next_dial = NextDial::At(now + MAX_BACKOFF);
+                let previous = peer.reported_conflict.replace((code, message.clone()));
+                if previous.is_none_or(|(old_code, old_message)| old_code != code || old_message != message) {
                     self.actions.push_back(Action::Conflict { peer: id, code, message });
                 }
             }
@@ -323,42 +323,42 @@ impl Settlement {
     }
 
     /// A link broke, or the peer closed it.
-    pub fn lost(&mut self, now: Instant, link: u64) {
+    pub fn on_link_lost(&mut self, now: Instant, link: u64) {
         let Some(id) = self.links.remove(&link) else { return };
-        let patience = if self.decides(id) { Duration::ZERO } else { AFTER_LOSS };
-        let floor = self.floor(now, id);
+        let delay = if self.is_decider(id) { Duration::ZERO } else { REDIAL_DELAY };
+        let earliest = self.earliest_dial(now, id);
         let Some(peer) = self.peers.get_mut(&id) else { return };
-        match peer.used.take_if(|(used, _)| *used == link) {
+        match peer.active.take_if(|(active, _)| *active == link) {
             Some((_, since)) => {
-                peer.dial_from = now + patience;
-                if now.saturating_duration_since(since) >= LASTING {
+                peer.dial_not_before = now + delay;
+                if now.saturating_duration_since(since) >= STABLE_LINK_AGE {
                     peer.failures = 0;
-                    peer.next = Next::At(now + patience);
+                    peer.next_dial = NextDial::At(now + delay);
                 } else {
-                    peer.fail(now, now + patience);
+                    peer.back_off(now, now + delay);
                 }
                 self.actions.push_back(Action::Lost { peer: id });
-                self.suspect(id);
+                self.report_suspect(id);
             }
             None => {
-                peer.waiting.retain(|(waiting, _)| *waiting != link);
-                peer.fail(now, floor);
+                peer.pending.retain(|(pending, _)| *pending != link);
+                peer.back_off(now, earliest);
             }
         }
-        self.consider(now, id);
+        self.dial_if_due(now, id);
     }
 
     /// The earliest time at which we may dial the peer.
-    fn floor(&self, now: Instant, id: Uuid) -> Instant {
+    fn earliest_dial(&self, now: Instant, id: Uuid) -> Instant {
         match self.peers.get(&id) {
-            Some(peer) if !self.decides(id) => peer.dial_from,
+            Some(peer) if !self.is_decider(id) => peer.dial_not_before,
             _ => now,
         }
     }
 
-    fn suspect(&mut self, id: Uuid) {
+    fn report_suspect(&mut self, id: Uuid) {
         if let Some(peer) = self.peers.get_mut(&id) {
-            if !std::mem::replace(&mut peer.told_suspect, true) {
+            if !std::mem::replace(&mut peer.reported_suspect, true) {
                 self.actions.push_back(Action::Suspect { peer: id });
             }
         }
@@ -366,17 +366,17 @@ impl Settlement {
 
     /// Whether a link with the peer is in use.
     pub fn is_linked(&self, id: Uuid) -> bool {
-        self.peers.get(&id).is_some_and(|peer| peer.used.is_some())
+        self.peers.get(&id).is_some_and(|peer| peer.active.is_some())
     }
 
-    /// When to call [`Settlement::on_time`]. May be in the past: then call it at once.
+    /// When to call [`LinkArbiter::handle_timeout`]. May be in the past: then call it at once.
     pub fn deadline(&self) -> Option<Instant> {
-        self.peers.values().filter_map(Peer::deadline).min()
+        self.peers.values().filter_map(PeerState::deadline).min()
     }
 
     /// Handles expired timers. `chance` (0 to 1) spreads the pauses, so that servers that failed together do
     /// not retry together.
-    pub fn on_time(&mut self, now: Instant, chance: f64) {
+    pub fn handle_timeout(&mut self, now: Instant, jitter: f64) {
         let due: Vec<Uuid> = self
             .peers
             .iter()
@@ -384,25 +384,25 @@ impl Settlement {
             .map(|(id, _)| *id)
             .collect();
         for id in due {
-            let floor = self.floor(now, id);
+            let earliest = self.earliest_dial(now, id);
             let Some(peer) = self.peers.get_mut(&id) else { continue };
-            let stale = peer.waiting.iter().take_while(|(_, since)| *since + ADOPTION <= now).count();
-            for (link, _) in peer.waiting.drain(..stale) {
+            let stale = peer.pending.iter().take_while(|(_, since)| *since + ADOPTION_TIMEOUT <= now).count();
+            for (link, _) in peer.pending.drain(..stale) {
                 self.links.remove(&link);
-                self.actions.push_back(Action::Close { link, why: Why::NotAdopted });
+                self.actions.push_back(Action::Close { link, reason: LinkCloseReason::NotAdopted });
             }
             if stale > 0 {
-                peer.fail(now, floor);
+                peer.back_off(now, earliest);
             }
-            peer.draw(id, chance);
-            self.consider(now, id);
+            peer.apply_jitter(id, jitter);
+            self.dial_if_due(now, id);
         }
     }
 
     /// Dials a peer if it is due.
-    fn consider(&mut self, now: Instant, id: Uuid) {
+    fn dial_if_due(&mut self, now: Instant, id: Uuid) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
-        if peer.is_to_dial() && matches!(peer.next, Next::At(at) if at <= now) {
+        if peer.needs_dial() && matches!(peer.next_dial, NextDial::At(at) if at <= now) {
             peer.is_dialing = true;
             self.actions.push_back(Action::Dial { peer: id, addr: peer.addr });
         }
@@ -414,35 +414,35 @@ impl Settlement {
     }
 }
 
-impl Peer {
-    fn is_to_dial(&self) -> bool {
-        self.is_wanted && !self.is_dialing && self.used.is_none() && self.waiting.is_empty()
+impl PeerState {
+    fn needs_dial(&self) -> bool {
+        self.is_member && !self.is_dialing && self.active.is_none() && self.pending.is_empty()
     }
 
     /// Counts a failure and pauses before the next dial.
-    fn fail(&mut self, now: Instant, floor: Instant) {
-        let pause = FIRST_PAUSE.saturating_mul(1 << self.failures.min(16)).min(LONGEST_PAUSE);
+    fn back_off(&mut self, now: Instant, earliest: Instant) {
+        let backoff = INITIAL_BACKOFF.saturating_mul(1 << self.failures.min(16)).min(MAX_BACKOFF);
         self.failures = self.failures.saturating_add(1);
-        self.next = Next::Draw { since: now, pause, floor };
+        self.next_dial = NextDial::Backoff { since: now, backoff, earliest };
     }
 
     /// Half of the pause is fixed and half is random. Mixes in the peer's id, so that peers that failed
     /// together get different pauses.
-    fn draw(&mut self, id: Uuid, chance: f64) {
-        if let Next::Draw { since, pause, floor } = self.next {
-            let own = (id.as_u128() % 1009) as f64 / 1009.0;
-            let part = (chance + own).rem_euclid(1.0);
-            let part = if part.is_finite() { part } else { 0.5 };
-            self.next = Next::At(floor.max(since + pause.mul_f64(0.5 + part / 2.0)));
+    fn apply_jitter(&mut self, id: Uuid, jitter: f64) {
+        if let NextDial::Backoff { since, backoff, earliest } = self.next_dial {
+            let offset = (id.as_u128() % 1009) as f64 / 1009.0;
+            let fraction = (jitter + offset).rem_euclid(1.0);
+            let fraction = if fraction.is_finite() { fraction } else { 0.5 };
+            self.next_dial = NextDial::At(earliest.max(since + backoff.mul_f64(0.5 + fraction / 2.0)));
         }
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let dial = self.is_to_dial().then_some(match self.next {
-            Next::At(at) => at,
-            Next::Draw { since, .. } => since,
+        let dial = self.needs_dial().then_some(match self.next_dial {
+            NextDial::At(at) => at,
+            NextDial::Backoff { since, .. } => since,
         });
-        let adoption = self.waiting.first().map(|(_, since)| *since + ADOPTION);
+        let adoption = self.pending.first().map(|(_, since)| *since + ADOPTION_TIMEOUT);
         dial.into_iter().chain(adoption).min()
     }
 }

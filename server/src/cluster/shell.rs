@@ -6,23 +6,23 @@ mod health;
 mod tasks;
 
 use super::frame;
-use super::handshake::Code;
+use super::handshake::RejectCode;
 use super::link;
 use super::member::{Load, Member};
 use super::membership::{self, Settings};
 use super::node::{Effect, Node};
 use super::peer::Peer;
-use super::peers::{queue, subscribers, tell_gap};
-use super::sealed::{KeyRing, Refused};
-use super::server_manager::Seen;
-use super::settlement::Failure;
+use super::peers::{enqueue, local_subscribers, notify_gap};
+use super::sealed::{KeyRing, PacketError};
+use super::server_manager::MemberStatus;
+use super::settlement::DialError;
 use super::ServerManager;
-use crate::net::writer::{Turn, Writer};
-use crate::rt::{self, Acceptor, Packets};
+use crate::net::writer::{PendingFlush, Writer};
+use crate::rt::{self, Acceptor, DatagramSocket};
 use event_listener::Event;
-use hubbub_hub::block::{Block, Encoded};
-use hubbub_hub::outbox::Push;
-use hubbub_hub::{Batch, Hub, Now, Remote, SysEvent};
+use hubbub_hub::block::{Block, EncodedBlock};
+use hubbub_hub::outbox::PushResult;
+use hubbub_hub::{TurnContext, Hub, Now, Remote, SysEvent};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
@@ -36,15 +36,15 @@ use uuid::Uuid;
 const MAX_PACKET: usize = 1_400;
 /// The longest pause between attempts to reach a server that is down. A guess: the longest that an operator
 /// waits after restarting it.
-const MAX_SEEK: Duration = Duration::from_secs(10);
-const FIRST_SEEK: Duration = Duration::from_millis(250);
+const MAX_JOIN_BACKOFF: Duration = Duration::from_secs(10);
+const INITIAL_JOIN_BACKOFF: Duration = Duration::from_millis(250);
 /// Attempts at an address to join before the log warns that nobody answers: about two seconds.
-const SEEKS_BEFORE_WARNING: u32 = 4;
+const JOIN_ATTEMPTS_BEFORE_WARNING: u32 = 4;
 /// Pause between warnings about packets that cannot be opened, so that no sender can fill the log.
-const BETWEEN_WARNINGS: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What a server needs to join a cluster.
-pub struct Setup {
+pub struct DriverConfig {
     /// This server.
     pub me: Member,
     /// The cluster's name.
@@ -58,7 +58,7 @@ pub struct Setup {
 }
 
 /// This server's connection to the cluster.
-pub struct Shell {
+pub struct Driver {
     /// The hub that links serve.
     pub hub: Arc<Hub>,
     /// What this server knows about the others.
@@ -70,99 +70,99 @@ pub struct Shell {
     /// The cluster's name.
     pub cluster: String,
     /// Notified when a server with the secret is not admitted. It may have registered since the last poll.
-    pub(crate) unregistered: Event,
+    pub(crate) unregistered_peer: Event,
     /// Notified after the admitted servers were read from the database.
-    pub(crate) registry_read: Event,
+    pub(crate) registry_refreshed: Event,
     node: Mutex<Node>,
-    udp: Packets,
+    udp: DatagramSocket,
     links: Mutex<BTreeMap<u64, Arc<Peer>>>,
-    last_link: AtomicU64,
+    last_link_id: AtomicU64,
     leaving: AtomicBool,
-    warned: Mutex<Option<Instant>>,
+    last_warning: Mutex<Option<Instant>>,
     /// Notified when the node's deadline may have moved forward.
-    sooner: Event,
+    deadline_changed: Event,
     /// Notified when a link has ended.
-    unlinked: Event,
-    conflict: Mutex<Option<String>>,
+    link_closed: Event,
+    fatal_conflict: Mutex<Option<String>>,
     /// Notified when this server has to stop because its name is taken.
-    conflicted: Event,
+    conflict_detected: Event,
 }
 
-impl Shell {
+impl Driver {
     /// Joins the cluster.
     pub fn start(
         writer: &Arc<Writer>,
         servers: &Arc<ServerManager>,
-        setup: Setup,
+        config: DriverConfig,
         now: Now,
-    ) -> io::Result<Arc<Shell>> {
-        let Setup { me, cluster, keys, tcp, udp } = setup;
+    ) -> io::Result<Arc<Driver>> {
+        let DriverConfig { me, cluster, keys, tcp, udp } = config;
         let settings = Settings { seed: None, keys: keys.clone(), max_packet: MAX_PACKET };
-        let shell = Arc::new(Shell {
+        let driver = Arc::new(Driver {
             hub: writer.hub.clone(),
             servers: servers.clone(),
             writer: writer.clone(),
             keys,
             cluster,
             node: Mutex::new(Node::new(me, settings, now)),
-            udp: Packets::new(udp)?,
+            udp: DatagramSocket::new(udp)?,
             links: Mutex::default(),
-            last_link: AtomicU64::new(0),
+            last_link_id: AtomicU64::new(0),
             leaving: AtomicBool::new(false),
-            warned: Mutex::default(),
-            unregistered: Event::new(),
-            registry_read: Event::new(),
-            sooner: Event::new(),
-            unlinked: Event::new(),
-            conflict: Mutex::default(),
-            conflicted: Event::new(),
+            last_warning: Mutex::default(),
+            unregistered_peer: Event::new(),
+            registry_refreshed: Event::new(),
+            deadline_changed: Event::new(),
+            link_closed: Event::new(),
+            fatal_conflict: Mutex::default(),
+            conflict_detected: Event::new(),
         });
         // Report the load at once: a server with unknown load gets no clients, and one that does not know its
         // own limit would redirect all of them.
-        let load = health::load(&shell, 0, now);
+        let load = health::measure_load(&driver, 0, now);
         servers.set_load(load);
-        shell.with_node(|node, now| node.set_load(now, load));
-        rt::spawn(tasks::accept(shell.clone(), Acceptor::new(tcp)?));
-        rt::spawn(tasks::receive(shell.clone()));
-        rt::spawn(tasks::keep_time(shell.clone()));
-        rt::spawn(health::send_heartbeats(shell.clone()));
-        Ok(shell)
+        driver.with_node(|node, now| node.set_load(now, load));
+        rt::spawn(tasks::accept_links(driver.clone(), Acceptor::new(tcp)?));
+        rt::spawn(tasks::receive_gossip(driver.clone()));
+        rt::spawn(tasks::run_timers(driver.clone()));
+        rt::spawn(health::send_heartbeats(driver.clone()));
+        Ok(driver)
     }
 
     /// Keeps looking for a server at a host and port. Resolves the name again each time.
-    pub fn seek(self: &Arc<Self>, host_and_port: String) {
-        let shell = self.clone();
+    pub fn join(self: &Arc<Self>, host_and_port: String) {
+        let driver = self.clone();
         rt::spawn(async move {
-            let (mut pause, mut looked) = (FIRST_SEEK, 0_u32);
+            let (mut backoff, mut attempts) = (INITIAL_JOIN_BACKOFF, 0_u32);
             loop {
-                looked = looked.saturating_add(1);
-                if looked == SEEKS_BEFORE_WARNING + 1 && shell.is_alone() {
+                attempts = attempts.saturating_add(1);
+                if attempts == JOIN_ATTEMPTS_BEFORE_WARNING + 1 && driver.is_alone() {
                     log::warn!(
-                        join = host_and_port.as_str(), cluster = shell.cluster.as_str();
+                        join = host_and_port.as_str(), cluster = driver.cluster.as_str();
                         "no server of this cluster has answered there yet: is one running with the same --cluster, \
                          and with the same database (--store) or, with --store memory, the same secret? Still trying"
                     );
                 }
                 match rt::resolve(host_and_port.clone()).await {
-                    Ok(addrs) => addrs.into_iter().for_each(|addr| shell.look_at(addr)),
+                    Ok(addrs) => addrs.into_iter().for_each(|addr| driver.add_seed(addr)),
                     Err(e) => {
                         log::warn!(join = host_and_port.as_str(), error:% = e; "cannot resolve")
                     }
                 }
-                rt::sleep(pause.mul_f64(0.75 + fastrand::f64() / 2.0)).await;
-                pause = (pause * 2).min(MAX_SEEK);
+                rt::sleep(backoff.mul_f64(0.75 + fastrand::f64() / 2.0)).await;
+                backoff = (backoff * 2).min(MAX_JOIN_BACKOFF);
             }
         });
     }
 
     /// Tries an address where a server may be.
-    pub fn look_at(self: &Arc<Self>, addr: SocketAddr) {
-        self.with_node(|node, now| node.seek(now, addr));
+    pub fn add_seed(self: &Arc<Self>, addr: SocketAddr) {
+        self.with_node(|node, now| node.add_seed(now, addr));
     }
 
     fn is_alone(&self) -> bool {
         let node = self.node.lock();
-        let is_alone = !node.members().any(|known| known.state.is_there());
+        let is_alone = !node.members().any(|entry| entry.state.is_live());
         is_alone
     }
 
@@ -177,14 +177,14 @@ impl Shell {
     }
 
     /// A new link number.
-    pub fn next_link(&self) -> u64 {
-        self.last_link.fetch_add(1, Ordering::Relaxed) + 1
+    pub fn next_link_id(&self) -> u64 {
+        self.last_link_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     /// Whether a server that completed the handshake may have a link.
-    pub fn admit(self: &Arc<Self>, member: &Member) -> Result<(), (Code, String)> {
+    pub fn admit(self: &Arc<Self>, member: &Member) -> Result<(), (RejectCode, String)> {
         if self.leaving.load(Ordering::Acquire) {
-            return Err((Code::Draining, format!("{} is about to stop", self.hub.name)));
+            return Err((RejectCode::Draining, format!("{} is about to stop", self.hub.name)));
         }
         let mut admitted = Ok(());
         self.with_node(|node, now| admitted = node.admit(now, member));
@@ -192,82 +192,82 @@ impl Shell {
     }
 
     /// Waits until a server is admitted. It is not if it uses another database, such as a restored copy of this one.
-    pub async fn wait_until_admitted(&self, run: Uuid) {
+    pub async fn wait_until_admitted(&self, run_id: Uuid) {
         loop {
-            let read = self.registry_read.listen();
-            if self.keys.admits(run) {
+            let refreshed = self.registry_refreshed.listen();
+            if self.keys.admits(run_id) {
                 return;
             }
-            self.unregistered.notify(1);
-            read.await;
+            self.unregistered_peer.notify(1);
+            refreshed.await;
         }
     }
 
     /// A dial failed.
-    pub fn dial_failed(self: &Arc<Self>, peer: Uuid, failure: Failure) {
-        self.with_node(|node, now| node.dial_failed(now, peer, failure));
+    pub fn on_dial_failed(self: &Arc<Self>, peer: Uuid, error: DialError) {
+        self.with_node(|node, now| node.on_dial_failed(now, peer, error));
     }
 
     /// A handshake succeeded.
-    pub async fn handshaken(self: &Arc<Self>, peer: &Arc<Peer>, dialed_by_us: bool) {
-        self.links.lock().insert(peer.link(), peer.clone());
+    pub async fn on_handshake(self: &Arc<Self>, peer: &Arc<Peer>, outbound: bool) {
+        self.links.lock().insert(peer.link_id(), peer.clone());
         if self.leaving.load(Ordering::Acquire) {
-            return peer.end();
+            return peer.close();
         }
         let member = &peer.member;
-        let turn = self.turn_of_node(|node, now| node.handshaken(now, peer.link(), member, dialed_by_us));
-        turn.written(&self.writer).await;
+        let writes = self.drive_node(|node, now| node.on_handshake(now, peer.link_id(), member, outbound));
+        writes.wait(&self.writer).await;
     }
 
     /// The other end adopted a link.
-    pub async fn adopted(self: &Arc<Self>, peer: &Arc<Peer>) {
-        self.turn_of_node(|node, now| node.adopted(now, peer.link())).written(&self.writer).await;
+    pub async fn on_adopted(self: &Arc<Self>, peer: &Arc<Peer>) {
+        self.drive_node(|node, now| node.on_adopted(now, peer.link_id())).wait(&self.writer).await;
     }
 
     /// A link has ended.
-    pub async fn link_lost(self: &Arc<Self>, peer: &Arc<Peer>) {
-        self.links.lock().remove(&peer.link());
-        self.turn_of_node(|node, now| node.lost(now, peer.link())).written(&self.writer).await;
-        self.unlinked.notify(usize::MAX);
+    pub async fn on_link_lost(self: &Arc<Self>, peer: &Arc<Peer>) {
+        self.links.lock().remove(&peer.link_id());
+        self.drive_node(|node, now| node.on_link_lost(now, peer.link_id())).wait(&self.writer).await;
+        self.link_closed.notify(usize::MAX);
     }
 
     /// Waits until this server has to stop because its name is taken, and returns the message.
-    pub async fn conflict(&self) -> String {
+    pub async fn wait_for_conflict(&self) -> String {
         loop {
-            let told = self.conflicted.listen();
-            if let Some(message) = self.conflict.lock().clone() {
+            let detected = self.conflict_detected.listen();
+            if let Some(message) = self.fatal_conflict.lock().clone() {
                 return message;
             }
-            told.await;
+            detected.await;
         }
     }
 
     /// Announces to the others that this server is about to stop, so that they redirect no more clients to
     /// it.
     pub fn drain(self: &Arc<Self>) {
-        let load = Load { draining: true, ..health::load(self, 0, Now::read()) };
+        let load = Load { draining: true, ..health::measure_load(self, 0, Now::read()) };
         self.with_node(|node, now| node.set_load(now, load));
     }
 
     /// Leaves the cluster after everything queued on the links has been sent and read.
     pub async fn leave(self: &Arc<Self>, deadline: Instant) {
         self.leaving.store(true, Ordering::Release);
-        let mut batch = Batch::new(Now::read());
-        self.servers.peers.tell_leaving(&mut batch);
-        self.writer.finish(batch).await;
+        let mut turn = TurnContext::new(Now::read());
+        self.servers.peers.send_leaving(&mut turn);
+        self.writer.finish_turn(turn).await;
         let links: Vec<_> = self.links.lock().values().cloned().collect();
         for peer in links {
-            if peer.outbox.close(false, |_| {}) == Push::Flush {
+            if peer.outbox.close(false, |_| {}) == PushResult::Flush {
                 let remote: Arc<dyn Remote> = peer;
                 self.writer.flush(&remote);
             }
         }
         loop {
-            let unlinked = self.unlinked.listen();
+            let link_closed = self.link_closed.listen();
             if self.links.lock().is_empty() {
                 break;
             }
-            if rt::before(deadline, unlinked).await.is_none() {
+            if rt::timeout_at(deadline, link_closed).await.is_none() {
                 log::warn!(left = self.links.lock().len(); "timed out before all links had ended");
                 break;
             }
@@ -276,59 +276,59 @@ impl Shell {
     }
 
     /// Calls the node and carries out its effects.
-    fn with_node(self: &Arc<Self>, handle: impl FnOnce(&mut Node, Now)) {
+    fn with_node(self: &Arc<Self>, f: impl FnOnce(&mut Node, Now)) {
         // Nobody waits for the writes.
-        let _ = self.turn_of_node(handle);
+        let _ = self.drive_node(f);
     }
 
     /// Like [`Self::with_node`], for callers that wait until the resulting frames are written.
-    fn turn_of_node(self: &Arc<Self>, handle: impl FnOnce(&mut Node, Now)) -> Turn {
+    fn drive_node(self: &Arc<Self>, f: impl FnOnce(&mut Node, Now)) -> PendingFlush {
         let now = Now::read();
-        let mut batch = Batch::new(now);
+        let mut turn = TurnContext::new(now);
         let mut node = self.node.lock();
-        let before = node.deadline();
-        handle(&mut node, now);
-        let mut changed = false;
+        let old_deadline = node.deadline();
+        f(&mut node, now);
+        let mut members_changed = false;
         while let Some(effect) = node.poll() {
-            changed |= matches!(effect, Effect::Up(_) | Effect::Down { .. });
-            self.perform(effect, &mut batch);
+            members_changed |= matches!(effect, Effect::MemberUp(_) | Effect::MemberDown { .. });
+            self.apply(effect, &mut turn);
         }
-        self.servers.set_gossip(node.traffic());
-        if changed {
-            self.servers.see(seen(&node, now));
+        self.servers.set_gossip_traffic(node.traffic());
+        if members_changed {
+            self.servers.set_members(member_statuses(&node, now));
         }
-        if node.deadline().is_some_and(|deadline| before.is_none_or(|before| deadline < before)) {
-            self.sooner.notify(1);
+        if node.deadline().is_some_and(|deadline| old_deadline.is_none_or(|old_deadline| deadline < old_deadline)) {
+            self.deadline_changed.notify(1);
         }
         drop(node);
-        self.writer.hand_over(batch)
+        self.writer.submit(turn)
     }
 
     /// Logs a refused packet. Most are noise from outside; warns only if a server may be misconfigured.
-    fn refused(&self, from: SocketAddr, why: &Refused, now: Now) {
-        let warning = match why {
-            Refused::Stale => "refused a server: its clock and this one differ by more than a minute",
-            Refused::Forged => {
+    fn log_rejected_packet(&self, from: SocketAddr, error: &PacketError, now: Now) {
+        let warning = match error {
+            PacketError::ClockSkew => "refused a server: its clock and this one differ by more than a minute",
+            PacketError::Unauthenticated => {
                 "a packet cannot be opened: its sender has another --cluster name, database or secret, or is not a server"
             }
-            Refused::Unregistered => {
-                self.unregistered.notify(1);
-                return log::debug!(from:% = from, why:% = why; "refused a packet");
+            PacketError::Unregistered => {
+                self.unregistered_peer.notify(1);
+                return log::debug!(from:% = from, why:% = error; "refused a packet");
             }
-            _ => return log::debug!(from:% = from, why:% = why; "refused a packet"),
+            _ => return log::debug!(from:% = from, why:% = error; "refused a packet"),
         };
-        let mut warned = self.warned.lock();
-        if warned.is_none_or(|last| now.instant.saturating_duration_since(last) >= BETWEEN_WARNINGS) {
-            *warned = Some(now.instant);
-            let further = BETWEEN_WARNINGS.as_secs();
-            log::warn!(from:% = from; "{warning}; logging more of them at level debug for {further} s");
+        let mut last_warning = self.last_warning.lock();
+        if last_warning.is_none_or(|last| now.instant.saturating_duration_since(last) >= WARNING_INTERVAL) {
+            *last_warning = Some(now.instant);
+            let interval_s = WARNING_INTERVAL.as_secs();
+            log::warn!(from:% = from; "{warning}; logging more of them at level debug for {interval_s} s");
         } else {
-            log::debug!(from:% = from, why:% = why; "refused a packet");
+            log::debug!(from:% = from, why:% = error; "refused a packet");
         }
     }
 
     /// Carries out one effect. The node stays locked, so that effects happen in order.
-    fn perform(self: &Arc<Self>, effect: Effect, batch: &mut Batch) {
+    fn apply(self: &Arc<Self>, effect: Effect, turn: &mut TurnContext) {
         let (hub, peers) = (&self.hub, &self.servers.peers);
         match effect {
             Effect::Send { to, packet } => {
@@ -342,55 +342,55 @@ impl Shell {
             Effect::Dial { peer, addr } => rt::spawn(link::dial(self.clone(), peer, addr)),
             Effect::Adopt { link } => {
                 let mut bytes = Vec::new();
-                frame::push_adopt(&mut bytes);
+                frame::encode_adopt(&mut bytes);
                 if let Some(peer) = self.link(link) {
-                    queue(&peer, &Encoded::new(Block::from(bytes)), batch);
+                    enqueue(&peer, &EncodedBlock::new(Block::from(bytes)), turn);
                 }
             }
-            Effect::Use { link } => {
+            Effect::Activate { link } => {
                 let Some(peer) = self.link(link) else { return };
                 log::info!(server = &*peer.name, addr:% = peer.member.peer_addr; "linked");
-                peers.joined(hub, &peer, batch);
-                link::go_on(self, &peer);
+                peers.activate(hub, &peer, turn);
+                link::spawn_backlog_task(self, &peer);
             }
-            Effect::Close { link, why } => {
+            Effect::Close { link, reason } => {
                 let Some(peer) = self.link(link) else { return };
-                log::debug!(server = &*peer.name, link, why:? = why; "closing a link");
-                peer.end();
+                log::debug!(server = &*peer.name, link, why:? = reason; "closing a link");
+                peer.close();
             }
-            Effect::Parted { peer: id } => {
-                let Some(peer) = peers.of(id) else { return };
+            Effect::LinkLost { peer: id } => {
+                let Some(peer) = peers.get(id) else { return };
                 log::info!(server = &*peer.name; "lost the link");
-                peers.parted(hub, &peer, batch);
+                peers.deactivate(hub, &peer, turn);
             }
-            Effect::Up(member) => {
+            Effect::MemberUp(member) => {
                 let (name, origin) = (member.name.as_str(), member.origin());
                 log::info!(server = name, addr:% = member.peer_addr, pid = member.pid; "a server joined");
-                hub.announce_of(name, &SysEvent::ServerJoined { name, origin: &origin }, batch);
+                hub.announce_for(name, &SysEvent::ServerJoined { name, origin: &origin }, turn);
             }
-            Effect::Down { member, left } => {
+            Effect::MemberDown { member, left } => {
                 let (name, origin) = (member.name.as_str(), member.origin());
-                let was_cut_off = peers.was_cut_off(member.id);
+                let was_interrupted = peers.take_interrupted(member.id);
                 let (event, reason) = if left {
                     log::info!(server = name; "a server left");
-                    if was_cut_off {
-                        tell_gap(hub, name, "it stopped while it was out of reach", subscribers(hub), batch);
+                    if was_interrupted {
+                        notify_gap(hub, name, "it stopped while it was out of reach", local_subscribers(hub), turn);
                     }
                     (SysEvent::ServerLeft { name, origin: &origin }, "server-left")
                 } else {
                     log::warn!(server = name; "a server is down");
-                    tell_gap(hub, name, "it is down", subscribers(hub), batch);
+                    notify_gap(hub, name, "it is down", local_subscribers(hub), turn);
                     (SysEvent::ServerDown { name, origin: &origin }, "server-lost")
                 };
-                peers.server_gone(hub, member.id, name, reason, batch);
-                hub.announce_of(name, &event, batch);
+                peers.remove_server(hub, member.id, name, reason, turn);
+                hub.announce_for(name, &event, turn);
             }
             Effect::Rejoined => log::warn!("the others had declared this server dead; it has rejoined"),
             Effect::Conflict { message, fatal } => {
                 log::error!("{message}");
                 if fatal {
-                    *self.conflict.lock() = Some(message);
-                    self.conflicted.notify(usize::MAX);
+                    *self.fatal_conflict.lock() = Some(message);
+                    self.conflict_detected.notify(usize::MAX);
                 }
             }
         }
@@ -401,12 +401,12 @@ impl Shell {
     }
 }
 
-fn seen(node: &Node, now: Now) -> Vec<Seen> {
-    let seen = |known: membership::Known<'_>| Seen {
-        member: known.member.clone(),
-        state: known.state,
-        load: known.load,
-        told: now,
+fn member_statuses(node: &Node, now: Now) -> Vec<MemberStatus> {
+    let status = |entry: membership::MemberRef<'_>| MemberStatus {
+        member: entry.member.clone(),
+        state: entry.state,
+        load: entry.load,
+        updated: now,
     };
-    node.members().map(seen).collect()
+    node.members().map(status).collect()
 }

@@ -3,15 +3,15 @@
 //! [`super::peers`] sends the parts.
 
 use super::frame::Row;
-use super::peers::row;
+use super::peers::client_row;
 use crate::services::Services;
-use hubbub_hub::{is_servers_own, Client, Hub};
+use hubbub_hub::{is_server_local, Client, Hub};
 use hubbub_shared::names::Pattern;
 use std::ops::Bound;
 use std::sync::Arc;
 
 /// Rows of a part. A guess at half a millisecond.
-const PART: usize = 250;
+const CHUNK_ROWS: usize = 250;
 
 /// Up to this many patterns are sorted: simulations must be able to repeat a run. More would take long.
 const MAX_SORTED: usize = 1_000;
@@ -21,7 +21,7 @@ pub struct Snapshot {
     stage: Stage,
     /// The last heartbeat of the other server. It is acknowledged at the end: only then does that server know the
     /// subscriptions here.
-    pub heartbeat: Option<u64>,
+    pub pending_heartbeat: Option<u64>,
 }
 
 enum Stage {
@@ -35,27 +35,27 @@ enum Stage {
 
 impl Default for Snapshot {
     fn default() -> Snapshot {
-        Snapshot { stage: Stage::Channels("".into()), heartbeat: None }
+        Snapshot { stage: Stage::Channels("".into()), pending_heartbeat: None }
     }
 }
 
 impl Snapshot {
     /// The next part; `None` at the end. A part may be empty.
-    pub fn next(&mut self, hub: &Hub, services: &Services) -> Option<Vec<Row>> {
+    pub fn next_chunk(&mut self, hub: &Hub, services: &Services) -> Option<Vec<Row>> {
         let mut rows = Vec::new();
-        let next = match &mut self.stage {
+        let next_stage = match &mut self.stage {
             Stage::Channels(last) => {
-                let part = hub.channels.after(Bound::Excluded(&**last), PART);
-                for channel in &part {
-                    let share = channel.share();
-                    if !share.is_empty() && !is_servers_own(&channel.name) {
-                        rows.push(Row::Interest(channel.name.to_string(), Some(share)));
+                let chunk = hub.channels.list_from(Bound::Excluded(&**last), CHUNK_ROWS);
+                for channel in &chunk {
+                    let interest = channel.interest();
+                    if !interest.is_empty() && !is_server_local(&channel.name) {
+                        rows.push(Row::Interest(channel.name.to_string(), Some(interest)));
                     }
                 }
-                match part.last() {
+                match chunk.last() {
                     Some(channel) => Stage::Channels(channel.name.clone()),
                     None => {
-                        let mut patterns = hub.channels.matcher.all();
+                        let mut patterns = hub.channels.matcher.patterns();
                         if patterns.len() <= MAX_SORTED {
                             patterns.sort_unstable();
                         }
@@ -64,10 +64,10 @@ impl Snapshot {
                 }
             }
             Stage::Patterns(patterns) => {
-                for pattern in patterns.by_ref().take(PART) {
-                    let share = hub.channels.share(&pattern);
-                    if !share.is_empty() && !is_servers_own(pattern.as_str()) {
-                        rows.push(Row::Interest(pattern.to_string(), Some(share)));
+                for pattern in patterns.by_ref().take(CHUNK_ROWS) {
+                    let interest = hub.channels.interest(&pattern);
+                    if !interest.is_empty() && !is_server_local(pattern.as_str()) {
+                        rows.push(Row::Interest(pattern.to_string(), Some(interest)));
                     }
                 }
                 if patterns.len() > 0 {
@@ -76,24 +76,24 @@ impl Snapshot {
                 Stage::Services("".into())
             }
             Stage::Services(last) => {
-                let part = services.offers_after(last, PART);
-                let next = part.last().map(|(name, _)| Stage::Services(name.clone()));
-                let offered = part.into_iter().filter_map(|(name, offer)| Some((name, offer?)));
+                let chunk = services.offers_after(last, CHUNK_ROWS);
+                let next_stage = chunk.last().map(|(name, _)| Stage::Services(name.clone()));
+                let offered = chunk.into_iter().filter_map(|(name, offer)| Some((name, offer?)));
                 rows.extend(offered.map(|(name, offer)| Row::Service(name.to_string(), Some(offer))));
-                next.unwrap_or_else(|| Stage::Clients(hub.clients.all().into_iter()))
+                next_stage.unwrap_or_else(|| Stage::Clients(hub.clients.all().into_iter()))
             }
             Stage::Clients(clients) => {
-                let part: Vec<_> = clients.by_ref().take(PART).collect();
-                if part.is_empty() {
+                let chunk: Vec<_> = clients.by_ref().take(CHUNK_ROWS).collect();
+                if chunk.is_empty() {
                     return None;
                 }
                 // The end of one that has gone may already have been told.
-                let there = part.iter().filter(|client| !client.is_gone());
-                rows.extend(there.map(|client| Row::Client(client.id.to_string(), row(client))));
+                let connected = chunk.iter().filter(|client| !client.is_closed());
+                rows.extend(connected.map(|client| Row::Client(client.id.to_string(), client_row(client))));
                 return Some(rows);
             }
         };
-        self.stage = next;
+        self.stage = next_stage;
         Some(rows)
     }
 }

@@ -3,7 +3,7 @@
 //! changes. Pure.
 
 use crate::services::Offer;
-use hubbub_hub::{Owner, Share};
+use hubbub_hub::{Owner, Interest};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
@@ -32,7 +32,7 @@ impl ClientRow {
 
 /// How a client's connection ended.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Closed {
+pub struct ClosedRow {
     /// The reason.
     pub reason: String,
     /// How long it was connected.
@@ -44,33 +44,33 @@ pub struct Closed {
 }
 
 /// A row of a table.
-pub trait Row: PartialEq {
+pub trait TableRow: PartialEq {
     /// Hashes the fields that owner and copy must agree on. Must not differ between servers or releases.
-    fn digest(&self, into: &mut Fnv);
+    fn digest(&self, hasher: &mut Fnv);
 }
 
-impl Row for Share {
-    fn digest(&self, into: &mut Fnv) {
-        into.number(u64::from(self.plain));
+impl TableRow for Interest {
+    fn digest(&self, hasher: &mut Fnv) {
+        hasher.write_u64(u64::from(self.ungrouped));
         for (group, members) in &self.groups {
-            into.text(group);
-            into.number(u64::from(*members));
+            hasher.write_str(group);
+            hasher.write_u64(u64::from(*members));
         }
     }
 }
 
-impl Row for Offer {
-    fn digest(&self, into: &mut Fnv) {
-        into.text(&self.about);
-        into.number(u64::from(self.providers));
+impl TableRow for Offer {
+    fn digest(&self, hasher: &mut Fnv) {
+        hasher.write_str(&self.about);
+        hasher.write_u64(u64::from(self.providers));
     }
 }
 
-impl Row for ClientRow {
-    fn digest(&self, into: &mut Fnv) {
-        into.text(&self.name);
-        into.number(self.since_ms as u64);
-        self.account.iter().for_each(|account| into.text(account));
+impl TableRow for ClientRow {
+    fn digest(&self, hasher: &mut Fnv) {
+        hasher.write_str(&self.name);
+        hasher.write_u64(self.since_ms as u64);
+        self.account.iter().for_each(|account| hasher.write_str(account));
     }
 }
 
@@ -83,25 +83,25 @@ impl Fnv {
         Fnv(0xcbf2_9ce4_8422_2325)
     }
 
-    fn bytes(&mut self, bytes: &[u8]) {
-        for byte in bytes {
+    fn write(&mut self, data: &[u8]) {
+        for byte in data {
             self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         }
     }
 
-    fn text(&mut self, text: &str) {
-        self.bytes(text.as_bytes());
-        self.bytes(&[0xff]);
+    fn write_str(&mut self, value: &str) {
+        self.write(value.as_bytes());
+        self.write(&[0xff]);
     }
 
-    fn number(&mut self, number: u64) {
-        self.bytes(&number.to_be_bytes());
+    fn write_u64(&mut self, value: u64) {
+        self.write(&value.to_be_bytes());
     }
 }
 
-fn digest_of(key: &str, row: &impl Row) -> u64 {
+fn digest_of(key: &str, row: &impl TableRow) -> u64 {
     let mut hash = Fnv::new();
-    hash.text(key);
+    hash.write_str(key);
     row.digest(&mut hash);
     hash.0
 }
@@ -119,7 +119,7 @@ impl<R> Default for Table<R> {
     }
 }
 
-impl<R: Row> Table<R> {
+impl<R: TableRow> Table<R> {
     /// Sets or removes a row. Returns whether that changed anything, and the previous row.
     pub fn set(&mut self, key: &str, row: Option<R>) -> (bool, Option<R>) {
         if self.rows.get(key) == row.as_ref() {
@@ -161,17 +161,17 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn share(plain: u32) -> Share {
-        Share { plain, ..Share::default() }
+    fn interest(ungrouped: u32) -> Interest {
+        Interest { ungrouped, ..Interest::default() }
     }
 
     #[test]
-    fn setting_an_equal_row_changes_nothing() {
+    fn setting_equal_row_changes_nothing() {
         let mut table = Table::default();
-        assert_eq!(table.set("a", Some(share(1))), (true, None));
-        assert_eq!(table.set("a", Some(share(1))), (false, None));
-        assert_eq!(table.set("a", Some(share(2))), (true, Some(share(1))));
-        assert_eq!(table.set("a", None), (true, Some(share(2))));
+        assert_eq!(table.set("a", Some(interest(1))), (true, None));
+        assert_eq!(table.set("a", Some(interest(1))), (false, None));
+        assert_eq!(table.set("a", Some(interest(2))), (true, Some(interest(1))));
+        assert_eq!(table.set("a", None), (true, Some(interest(2))));
         assert_eq!(table.set("a", None), (false, None));
         assert_eq!((table.digest(), table.rows.len()), (0, 0));
     }
@@ -181,18 +181,18 @@ mod tests {
         #[test]
         fn equal_tables_have_equal_digests(changes in prop::collection::vec((0u8..6, 0u32..3), 0..40)) {
             let mut table = Table::default();
-            for (key, plain) in changes {
-                table.set(&key.to_string(), (plain > 0).then(|| share(plain)));
+            for (key, ungrouped) in changes {
+                table.set(&key.to_string(), (ungrouped > 0).then(|| interest(ungrouped)));
             }
-            let mut again = Table::default();
+            let mut rebuilt = Table::default();
             for (key, row) in table.sorted().into_iter().rev() {
-                again.set(key, Some(row.clone()));
+                rebuilt.set(key, Some(row.clone()));
             }
-            prop_assert_eq!(table.digest(), again.digest());
+            prop_assert_eq!(table.digest(), rebuilt.digest());
             if !table.rows.is_empty() {
                 let key = table.keys().next().cloned().unwrap_or_default();
-                again.set(&key, None);
-                prop_assert_ne!(table.digest(), again.digest());
+                rebuilt.set(&key, None);
+                prop_assert_ne!(table.digest(), rebuilt.digest());
             }
         }
     }

@@ -2,10 +2,10 @@
 //! variable, key in the configuration file, and help text. The parent module decides what the values mean.
 
 use clap::{Arg, ArgAction, Command};
-use hubbub_shared::encoding::text::wrapped;
+use hubbub_shared::encoding::text::wrap_words;
 
 /// One option, for all sources.
-pub struct Opt {
+pub struct OptionSpec {
     /// The flag without its dashes; also the key in the file.
     pub name: &'static str,
     /// The placeholder for the value in `--help`.
@@ -14,211 +14,229 @@ pub struct Opt {
     pub about: &'static str,
     /// The default, as shown in `--help`.
     pub default: &'static str,
-    /// Whether `status` and `shutdown` also accept it, because it helps to find the running hub.
-    pub finds: bool,
-    /// Whether it may be repeated, or be an array in the file. The values are joined by commas, as in the
-    /// environment variable.
+    /// Whether the option selects a server, and so also applies to `status`, `shutdown` and `backup`.
+    pub is_selector: bool,
+    /// Whether the flag may be repeated, and the file may hold an array. The values are joined with
+    /// commas, as in the environment variable.
     pub many: bool,
+    /// Whether the option exists for the legacy protocols. Legacy options come last in [`OPTIONS`], have
+    /// their own heading, and are omitted from the short help.
+    pub is_legacy: bool,
 }
 
-impl Opt {
+impl OptionSpec {
     /// The environment variable.
-    pub fn variable(&self) -> String {
-        variable(self.name)
+    pub fn env_var(&self) -> String {
+        env_var(self.name)
     }
 }
 
 /// The environment variable for a flag.
-pub fn variable(name: &str) -> String {
+pub fn env_var(name: &str) -> String {
     format!("HUBBUB_{}", name.to_ascii_uppercase().replace('-', "_"))
 }
 
 /// Current names of renamed options, with their old names, which still work.
 pub const FORMER_NAMES: &[(&str, &str)] = &[("legacy", "door"), ("legacy", "doors")];
 
-/// The flag and variable for the path of the configuration file. Not a key in that file.
+/// The option that names the configuration file. It cannot be set in the file itself.
 pub const CONFIG: &str = "config";
 
+/// The heading of the legacy options in `--help` and in the example configuration.
+const LEGACY_HEADING: &str = "Legacy options";
+
+/// Defines [`OPTIONS`] from rows of the form `name placeholder [default] (tags) help;`.
 macro_rules! options {
-    (@has $wanted:ident) => { false };
-    (@has finds finds $($word:ident)*) => { true };
-    (@has many many $($word:ident)*) => { true };
-    (@has $wanted:ident $other:ident $($word:ident)*) => { options!(@has $wanted $($word)*) };
-    ($($name:literal $value:literal [$default:literal] $(($($word:ident)+))? $about:literal;)*) => {
-        /// Every option, in the order of `--help`.
-        pub const OPTIONS: &[Opt] = &[$(Opt {
+    (@has $tag:ident) => { false };
+    (@has selector selector $($rest:ident)*) => { true };
+    (@has many many $($rest:ident)*) => { true };
+    (@has legacy legacy $($rest:ident)*) => { true };
+    (@has $tag:ident $other:ident $($rest:ident)*) => { options!(@has $tag $($rest)*) };
+    ($($name:literal $value:literal [$default:literal] $(($($tag:ident)+))? $about:literal;)*) => {
+        /// All options, in the order of `--help`.
+        pub const OPTIONS: &[OptionSpec] = &[$(OptionSpec {
             name: $name,
             value: $value,
             about: $about,
             default: $default,
-            finds: options!(@has finds $($($word)+)?),
-            many: options!(@has many $($($word)+)?),
+            is_selector: options!(@has selector $($($tag)+)?),
+            many: options!(@has many $($($tag)+)?),
+            is_legacy: options!(@has legacy $($($tag)+)?),
         }),*];
     };
 }
 
 options! {
     "listen" "ADDR" ["127.0.0.1:7411"]
-        "Where clients connect: an IP address and a port; port 0 takes a free one. If the default is taken, \
-         the next free one of 7413, 7415 and so on";
+        "IP address and port to listen on for clients; port 0 picks a free port. If the default port \
+         is in use, the server tries 7413, 7415 and so on";
     "peer-listen" "ADDR" ["127.0.0.1:7412"]
-        "Where other servers connect, over TCP and UDP. When the default is taken, the next free one of \
-         7414, 7416 and so on; with --lan, or --join for another machine, the default listens on all \
-         addresses";
-    "name" "NAME" ["the host's name"] (finds)
-        "This server's name, 1 to 32 of A-Z a-z 0-9 _ - . [ ] { } ^ |. If the default is taken, a \
-         number is added";
-    "cluster" "NAME" ["hubbub"] (finds)
-        "The cluster that this server belongs to. It ignores servers of other clusters";
+        "Address to listen on for other servers, over TCP and UDP. If the default port is in use, the \
+         server tries 7414, 7416 and so on. With --lan or a remote --join, the default is to listen \
+         on all interfaces";
+    "name" "NAME" ["the host name"] (selector)
+        "Server name: 1 to 32 characters from A-Z a-z 0-9 _ - . [ ] { } ^ |. If the default name is \
+         in use, a number is appended";
+    "cluster" "NAME" ["hubbub"] (selector)
+        "Name of the cluster to join. Servers of other clusters are ignored";
     "join" "ADDR" ["none"] (many)
-        "A server of the cluster on another machine, HOST or HOST:PORT; separate several by commas, or \
-         repeat the option. Needed only with --store memory";
+        "Address of a cluster member on another machine, as HOST or HOST:PORT. Repeat the option or \
+         separate addresses with commas. Only needed with --store memory";
     "cluster-secret-file" "PATH" ["none"]
-        "With --store memory, the file with the cluster's secrets, one per line, readable only by its user. The first encrypts \
-         what servers send each other; any of them decrypts it";
+        "File of cluster secrets for --store memory, one per line and readable only by its owner. \
+         The first secret encrypts traffic between servers; all are accepted for decryption";
     "cluster-secret" "TEXT" ["none"]
-        "The cluster's secret itself. All users of this machine can see flags, so a file is safer";
+        "Cluster secret. Prefer --cluster-secret-file, because flags are visible to all local users";
     "lan" "BOOL" ["false"]
-        "Find the cluster's servers on the local network by multicast";
-    "run-dir" "PATH" ["$XDG_RUNTIME_DIR/hubbub, or hubbub-run-UID in the temporary directory"] (finds)
-        "The folder where one user's servers on this machine find each other";
-    "legacy" "NAME[=ADDR]" ["none"] (many)
-        "A listener for clients of an older system (blob, fleet or points), at its usual address or \
-         another; all means every system. Separate several by commas, or repeat the option";
-    "allow-shutdown" "BOOL" ["false"]
-        "Let any client on this machine shut the server down over the persistent protocol, as the old \
-         server did";
+        "Discover cluster members on the local network by multicast";
+    "run-dir" "PATH" ["$XDG_RUNTIME_DIR/hubbub, or hubbub-run-UID in the temporary directory"] (selector)
+        "Runtime directory through which a user's servers on this machine discover each other";
     "until-stdin-ends" "BOOL" ["false"]
-        "Stop when standard input ends: for a program that starts its own server and must not leave it \
-         running, however the program ends";
+        "Stop when standard input is closed, so that a server started by another program does not \
+         outlive it";
     "insecure" "BOOL" ["false"]
         "Accept clients from other machines without authentication. For trusted networks only";
     "http" "ADDR" ["none"] (many)
-        "A further port for browsers and other HTTP clients, such as 0.0.0.0:80; the client port speaks HTTP too";
+        "Additional HTTP listener, such as 0.0.0.0:80. The client port also accepts HTTP";
     "mqtt" "ADDR" ["none"] (many)
-        "A further port for MQTT clients, such as 127.0.0.1:1883; the client port speaks MQTT too";
+        "Additional MQTT listener, such as 127.0.0.1:1883. The client port also accepts MQTT";
     "nats" "ADDR" ["none"] (many)
-        "A port for NATS clients, such as 127.0.0.1:4222";
+        "NATS listener, such as 127.0.0.1:4222";
     "base-url" "URL" ["none"]
-        "The address at which browsers and phones reach this server, such as https://hub.example.org";
+        "Public URL of this server, such as https://hub.example.org";
     "allow-origin" "URL" ["none"] (many)
-        "Web pages of other servers that may use the hub without a login, such as https://status.example.org; * \
-         means all";
+        "Origins whose web pages may use the hub without logging in, such as \
+         https://status.example.org; * allows all";
     "trusted-proxy" "NETWORK" ["127.0.0.1/32,::1/128"] (many)
-        "Reverse proxies whose X-Forwarded-For header gives a client's address: an address, a network such as 10.0.0.0/24, or none";
+        "Reverse proxies whose X-Forwarded-For header is trusted: an IP address, a network such as \
+         10.0.0.0/24, or none";
     "files" "BYTES" ["1GiB"]
-        "The room for files that are sent with messages, in the database. A user's oldest go first; 0 takes none";
+        "Total size of attachments in the database. A user's oldest attachments are evicted first; 0 \
+         disables attachments";
     "tls" "WORDS" ["none"] (many)
-        "self-signed makes a certificate and keeps it in the data folder; required refuses unencrypted clients from \
-         other machines; nats-first makes NATS clients begin with the TLS handshake. Separate several by commas";
+        "Comma-separated TLS settings: self-signed generates a certificate in the data directory; \
+         required rejects unencrypted clients from other machines; nats-first expects NATS clients \
+         to begin with the TLS handshake";
     "tls-cert" "FILE" ["none"]
-        "The certificate for clients that connect over TLS, in PEM form, with those of its authorities. Read again \
-         when it changes";
+        "TLS certificate chain in PEM format. Reloaded when the file changes";
     "tls-key" "FILE" ["none"]
-        "The private key of that certificate, in PEM form, if it is not in the same file";
+        "TLS private key in PEM format, if it is not in the certificate file";
     "tls-client-ca" "FILE" ["none"]
-        "The authorities whose certificates clients may show to prove who they are, in PEM form";
+        "CA certificates for authenticating clients by certificate, in PEM format";
     "threads" "N" ["1"]
-        "Threads that serve clients. One is fastest for most loads; more help only if there are idle cores";
-    "workers" "N" ["the machine's cores less one, at least 1"]
-        "Low-priority threads for heavy requests, in addition to those that serve clients. More than \
-         there are cores gain nothing; with few, heavy requests wait for each other";
-    "data-dir" "PATH" ["$XDG_DATA_HOME/hubbub, or ~/.local/share/hubbub"] (finds)
-        "The folder for this server's data, such as the operator token. Every server needs its own: with \
-         --name, or if another server is running, the default is the subfolder NAME";
-    "pid-file" "PATH" ["hubbubd.pid in the data folder"] (finds)
-        "The file with the server's process id, locked while the server runs";
+        "Number of threads that serve clients. One is fastest for most workloads; more only help if \
+         cores are idle";
+    "workers" "N" ["the number of cores minus one, at least 1"]
+        "Number of additional low-priority threads for CPU-intensive requests. Using more threads \
+         than cores has no benefit";
+    "data-dir" "PATH" ["$XDG_DATA_HOME/hubbub, or ~/.local/share/hubbub"] (selector)
+        "Directory for this server's data, such as the operator token. Each server needs its own: \
+         with --name, or if another server is running, the default is the subdirectory NAME";
+    "pid-file" "PATH" ["hubbubd.pid in the data directory"] (selector)
+        "File to write the process ID to. It is locked while the server runs";
     "ready-file" "PATH" ["none"]
-        "A file that is created when the server is ready, with its addresses as JSON";
+        "File to create when the server is ready. It contains the server's addresses as JSON";
     "log-level" "LEVEL" ["info"]
-        "What is logged: off, error, warn, info, debug or trace, each includes those before it";
-    "log-format" "FORMAT" ["text on a terminal and in systemd's journal, else json"]
-        "The format of log lines on standard output: text or json";
-    "max-memory" "BYTES" ["a quarter of the machine's"]
-        "The memory that the server may use. When little of it is left, unused channels and histories are \
-         dropped, and clients that already hold much are refused more";
-    "max-clients" "N" ["the limit of file descriptors less 64"]
-        "The most clients at once. Further ones get an error and are closed";
+        "Log level: off, error, warn, info, debug or trace";
+    "log-format" "FORMAT" ["text for a terminal or the systemd journal, otherwise json"]
+        "Format of the log on standard output: text or json";
+    "max-memory" "BYTES" ["a quarter of the system's memory"]
+        "Memory limit. Near the limit, the server evicts unused channels and cached history, and \
+         denies more memory to the clients that use the most";
+    "max-clients" "N" ["the open file limit minus 64"]
+        "Maximum number of connected clients. Further clients receive an error and are disconnected";
     "max-line" "BYTES" ["64KiB"]
-        "The longest text line from a client. A client that sends a longer one is disconnected. Large lines cost memory for each sender";
+        "Maximum length of a text line. Clients that exceed it are disconnected. A higher limit lets \
+         each client use more memory";
     "max-frame" "BYTES" ["1MiB"]
-        "The longest JSON line or frame from a client. A client that sends a longer one is disconnected";
+        "Maximum size of a JSON line or frame. Clients that exceed it are disconnected";
     "max-packet" "BYTES" ["4MiB"]
-        "The longest MQTT packet from a client. A client that sends a longer one is disconnected. If max-frame is \
-         changed, that is the default";
+        "Maximum size of an MQTT packet. Clients that exceed it are disconnected. Defaults to \
+         --max-frame if that option is changed";
     "max-queue" "BYTES" ["8MiB"]
-        "The most bytes queued for one client. Beyond that, it is closed as a slow consumer. When \
-         memory is short, it is less";
+        "Maximum output queued for one client before it is disconnected as a slow consumer. The \
+         limit shrinks when memory is low";
     "stall-timeout" "DURATION" ["10s"]
-        "How long a client may read nothing from its queue before it is closed as a slow consumer";
+        "How long a client may leave queued output unread before it is disconnected as a slow consumer";
     "idle-timeout" "DURATION" ["60s"]
-        "How long a new client may stay silent before its first command, or stay connected without any rights";
-    "persistent-timeout" "DURATION" ["60s"]
-        "How long a client of the persistent protocol may stay silent before it is closed. Must be longer \
-         than the interval of its pings";
+        "How long a client may stay connected before its first command, or without any permissions";
     "max-subscriptions" "N" ["10000"]
-        "The most subscriptions of one client. Further ones are refused";
+        "Maximum number of subscriptions per client";
     "user-connections" "N" ["0"]
-        "The most connections of one user: an account, or an address from which nobody has logged in; 0 is a fair share of max-clients";
+        "Maximum number of connections per user (an account or an anonymous IP address); 0 means a \
+         fair share of --max-clients";
     "user-messages" "N" ["0"]
-        "The most messages that one user may send in a second. Five seconds' worth may come at once; 0 is no limit";
+        "Maximum messages per second per user, with bursts of five seconds' worth; 0 means unlimited";
     "user-bytes" "BYTES" ["0"]
-        "The same for the bytes of these messages, with their headers and files";
+        "Maximum bytes per second per user, including headers and attachments, with bursts of five \
+         seconds' worth; 0 means unlimited";
     "max-channels" "N" ["1048576"]
-        "The most channels. Beyond that, unused ones are deleted, those without messages for longest first";
+        "Maximum number of channels. At the limit, unused channels are evicted, longest idle first";
     "max-job-bytes" "BYTES" ["1GiB"]
-        "The jobs of one account's groups, which share this equally. Beyond it, the oldest become dead letters. Admins are exempt";
+        "Maximum size of an account's queued jobs, divided equally among its consumer groups. Above \
+         the limit, the oldest jobs become dead letters. Admins are exempt";
     "database" "BOOL" ["true"]
-        "Deprecated: false means --store memory";
+        "Deprecated: use --store memory instead of --database=false";
     "store" "URL" ["hubbub.db"]
-        "The database: hubbub.db, the SQLite file in --data-dir, which the servers of one machine share; a PostgreSQL \
-         address such as postgres://hubbub@db.example.org/hubbub, for several machines; or memory, which a restart \
-         erases. All users of this machine can see flags, so a password belongs in the file or the environment";
+        "Database: hubbub.db for an SQLite file in --data-dir, shared by the servers on one machine; \
+         a URL such as postgres://hubbub@db.example.org/hubbub for several machines; or memory, \
+         which is lost on restart. Flags are visible to all local users, so put a URL with a \
+         password in the configuration file or the environment";
     "keep" "CHANNEL=TIME" ["none"] (many)
-        "Channels whose messages are committed to disk before they are acknowledged, and for how long they are kept, \
-         such as alerts.>=30d or audit=forever/1GiB";
+        "Durable channels and their retention, such as alerts.>=30d or audit=forever/1GiB. Their \
+         messages are committed to disk before they are acknowledged";
     "history-messages" "N" ["10000"]
-        "Messages kept in the history of each non-durable channel; 0 keeps none";
+        "Maximum number of messages in the history of each non-durable channel; 0 disables history";
     "history-bytes" "BYTES" ["4MiB"]
-        "Bytes kept in the history of each non-durable channel; 0 keeps none";
+        "Maximum size of the history of each non-durable channel; 0 disables history";
     "history-age" "TIME" ["30days"]
-        "How long a non-durable channel keeps a message";
+        "Maximum age of messages in the history of non-durable channels";
     "history-disk-bytes" "BYTES" ["1GiB"]
-        "The disk budget of all non-durable channels together. Beyond it, the largest ones lose their oldest messages";
+        "Total disk space for non-durable channels. Above the limit, the oldest messages of the \
+         largest channels are deleted";
     "history-total-bytes" "BYTES" ["256MiB, at most an eighth of --max-memory"]
-        "Memory for the history of all channels together. Beyond it, busy channels lose messages that are not saved yet";
-    "max-factor-bits" "N" ["64"]
-        "The most bits of a number to factor. If too low, legitimate requests are refused";
-    "max-fibonacci" "N" ["1000000"]
-        "The largest index of a Fibonacci number. Large ones keep a worker busy (ten million: several \
-         seconds) and have long answers; if too low, legitimate requests are refused";
+        "Total memory for the history cache. Above the limit, busy channels lose messages that have \
+         not been saved yet";
     "drain-deadline" "DURATION" ["5s"]
-        "How long a stopping server waits until its clients have received everything queued for them";
+        "How long a stopping server waits for clients to receive their queued output";
     "peer-timeout" "DURATION" ["1s"]
-        "How long a command waits for the answers of other servers; a new subscription waits a quarter of it. Raise it \
-         if a round trip between servers can take longer than 250 ms";
+        "How long a command waits for responses from other servers; a new subscription waits a \
+         quarter of this time. Increase it if a round trip between servers can exceed 250 ms";
+
+    "legacy" "NAME[=ADDR]" ["none"] (many legacy)
+        "Listen for a legacy protocol (blob, fleet, points or all), at its default address or at \
+         ADDR. Repeat the option or separate protocols with commas";
+    "allow-shutdown" "BOOL" ["false"] (legacy)
+        "Allow any local client to shut down the server through the persistent protocol";
+    "persistent-timeout" "DURATION" ["60s"] (legacy)
+        "Idle timeout for clients of the persistent protocol. Must be longer than their ping interval";
+    "max-factor-bits" "N" ["64"] (legacy)
+        "Maximum size, in bits, of a number that the factor service accepts";
+    "max-fibonacci" "N" ["1000000"] (legacy)
+        "Maximum index that the fibonacci service accepts. Large indexes produce long replies, and \
+         ten million occupies a worker for several seconds";
 }
 
-const ABOUT: &str = "The Hubbub server: clients publish and subscribe to channels over one port. Without a \
-                     command, it runs until it is stopped";
+const ABOUT: &str = "The Hubbub publish/subscribe server. Without a command, runs the server until it \
+                     is stopped";
 
-const SOURCES: &str = "\
-Every option can be set in three ways; the first one present wins:
+const AFTER_LONG_HELP: &str = "\
+Every option can be set in three ways, in order of precedence:
   a flag                    --max-queue 16MiB
-  an environment variable   HUBBUB_MAX_QUEUE=16MiB (an empty one is ignored)
-  a key in the TOML file    max-queue = \"16MiB\" (the file of --config PATH or HUBBUB_CONFIG)
+  an environment variable   HUBBUB_MAX_QUEUE=16MiB (ignored if empty)
+  a key in a TOML file      max-queue = \"16MiB\" (select the file with --config or HUBBUB_CONFIG)
 Examples of BYTES: 65536, 64KiB (65,536), 64kB (64,000). Examples of DURATION: 10s, 500ms, 1h 30m.
 
 Examples:
-  hubbubd                                        serve on 127.0.0.1:7411
-  hubbubd --listen 127.0.0.1:0 --ready-file up   take a free port and write it to the file `up`
-  hubbubd --name beta                            another server on this machine
-  hubbubd --config /etc/hubbub.toml check        print every value and where it comes from
-  hubbubd status --json                          print the state of the running hub
-  hubbubd backup copy.db                         copy the database while the hub runs
-  hubbubd shutdown                               stop it and wait until it has ended
+  hubbubd                                        listen on 127.0.0.1:7411
+  hubbubd --listen 127.0.0.1:0 --ready-file up   pick a free port and write it to the file `up`
+  hubbubd --name beta                            start another server on this machine
+  hubbubd --config /etc/hubbub.toml check        print every setting and its source
+  hubbubd status --json                          print the status of the running server
+  hubbubd backup copy.db                         back up the database while the server runs
+  hubbubd shutdown                               stop the server and wait for it to exit
 
-Exit codes: 0 stopped on request, 1 failed, 2 wrong usage or configuration.";
+Exit codes: 0 stopped on request, 1 failed, 2 invalid usage or configuration.";
 
 /// The id of the flag `--database` of `check`. The server's option of that name can stand before `check`.
 pub const CHECK_DATABASE: &str = "check-database";
@@ -228,7 +246,7 @@ pub fn command() -> Command {
     Command::new("hubbubd")
         .version(env!("CARGO_PKG_VERSION"))
         .about(ABOUT)
-        .after_long_help(SOURCES)
+        .after_long_help(AFTER_LONG_HELP)
         .after_help("`hubbubd --help` shows more: environment variables, the configuration file, and examples.")
         .args(args(|_| true))
         .subcommand(
@@ -258,19 +276,20 @@ pub fn command() -> Command {
                         .value_parser(clap::value_parser!(std::path::PathBuf))
                         .help("The copy, which must not exist yet"),
                 )
-                .args(args(|option| option.finds)),
+                .args(args(|option| option.is_selector)),
         )
         .subcommand(
             Command::new("migrate")
                 .about("Merge the databases of stopped servers, or copy a hub to PostgreSQL or back")
                 .after_help(
-                    "Stop all servers first, with `hubbubd shutdown --all`. Give it the --config, or the --cluster or \
-                     --data-dir, of the hub. A password may be in PGPASSWORD. Sources are kept, and an interrupted run can be repeated.\n\n\
+                    "Stop all servers first with `hubbubd shutdown --all`. Select the hub with --config, \
+                     --cluster or --data-dir. The PostgreSQL password can be set in PGPASSWORD. Source \
+                     databases are preserved, and an interrupted migration can be run again.\n\n\
                      Examples:\n  \
                      hubbubd migrate\n  \
                      hubbubd migrate --data-dir /srv/alpha /srv/beta /srv/gamma\n  \
                      hubbubd migrate --to postgres://hubbub@db.example.org/hubbub\n\n\
-                     Exit codes: 0 it is complete, 2 it is not.",
+                     Exit codes: 0 success, 2 failure.",
                 )
                 .arg(
                     Arg::new("directory")
@@ -302,7 +321,7 @@ pub fn command() -> Command {
                 .about("Show whether a hub is running, and its state; if several are, the state of each")
                 .after_help("Exit codes: 0 running, 1 not running, 2 wrong usage, 3 running but not answering.")
                 .arg(flag("json", "Print JSON"))
-                .args(args(|option| option.finds)),
+                .args(args(|option| option.is_selector)),
         )
         .subcommand(
             Command::new("shutdown")
@@ -317,11 +336,11 @@ pub fn command() -> Command {
                     Arg::new("timeout")
                         .long("timeout")
                         .value_name("DURATION")
-                        .value_parser(|text: &str| super::values::duration_text(text))
+                        .value_parser(|text: &str| super::values::unbounded_duration(text))
                         .default_value("15s")
                         .help("How long to wait until a server has ended"),
                 )
-                .args(args(|option| option.finds)),
+                .args(args(|option| option.is_selector)),
         )
         .subcommand(
             Command::new("config")
@@ -348,13 +367,13 @@ pub fn command() -> Command {
         )
 }
 
-fn args(wanted: impl Fn(&Opt) -> bool) -> Vec<Arg> {
+fn args(include: impl Fn(&OptionSpec) -> bool) -> Vec<Arg> {
     let file = Arg::new(CONFIG)
         .long(CONFIG)
         .value_name("PATH")
         .help("A TOML file with any of these options")
-        .long_help(format!("A TOML file with any of these options\n[env: {}]", variable(CONFIG)));
-    let options = OPTIONS.iter().filter(|option| wanted(option)).map(|option| {
+        .long_help(format!("A TOML file with any of these options\n[env: {}]", env_var(CONFIG)));
+    let options = OPTIONS.iter().filter(|option| include(option)).map(|option| {
         let arg = Arg::new(option.name)
             .long(option.name)
             .value_name(option.value)
@@ -363,10 +382,14 @@ fn args(wanted: impl Fn(&Opt) -> bool) -> Vec<Arg> {
                 "{}\n[default: {}] [env: {}]",
                 option.about,
                 option.default,
-                option.variable()
+                option.env_var()
             ));
         let former = FORMER_NAMES.iter().filter(|(name, _)| *name == option.name);
-        let arg = arg.aliases(former.map(|(_, former)| *former));
+        let mut arg = arg.aliases(former.map(|(_, former)| *former));
+        if option.is_legacy {
+            arg = arg.help_heading(LEGACY_HEADING).hide_short_help(true);
+        }
+
         if option.value == "BOOL" {
             arg.num_args(0..=1).require_equals(true).default_missing_value("true")
         } else if option.many {
@@ -381,12 +404,17 @@ fn args(wanted: impl Fn(&Opt) -> bool) -> Vec<Arg> {
 
 /// A configuration file with every option and its default, commented out.
 pub fn example() -> String {
-    let mut file = String::from("# The configuration of hubbubd. Remove the # before an option to set it.\n");
-    for option in OPTIONS {
-        let about = wrapped(option.about, 98).join("\n# ");
+    let mut file = String::from("# hubbubd configuration. Uncomment an option to set it.\n");
+    let first_legacy = OPTIONS.iter().position(|option| option.is_legacy);
+    for (index, option) in OPTIONS.iter().enumerate() {
+        if Some(index) == first_legacy {
+            file += &format!("\n# --- {LEGACY_HEADING} ---\n");
+        }
+
+        let about = wrap_words(option.about, 98).join("\n# ");
         // Some defaults are described, not written.
-        let is_value = option.default != "none" && !option.default.contains(' ');
-        let value = if is_value { option.default } else { option.value };
+        let is_literal = option.default != "none" && !option.default.contains(' ');
+        let value = if is_literal { option.default } else { option.value };
         let is_bare = value.parse::<u64>().is_ok() || value.parse::<bool>().is_ok();
         let value = if is_bare { value.to_owned() } else { format!("{value:?}") };
         file += &format!("\n# {about}.\n#{} = {value}\n", option.name);
@@ -403,17 +431,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_well_formed() {
+    fn command_line_is_well_formed() {
         command().debug_assert();
     }
 
     #[test]
-    fn the_example_has_every_option_and_is_valid() {
+    fn example_lists_every_option_as_valid_toml() {
         let file = example();
         for option in OPTIONS {
-            let (start, at) =
-                (format!("\n#{} = ", option.name), file.find(&format!("\n#{} = ", option.name)));
-            let line = file[at.expect(option.name) + start.len()..].lines().next().unwrap_or_default();
+            let prefix = format!("\n#{} = ", option.name);
+            let start = file.find(&prefix).expect(option.name) + prefix.len();
+            let line = file[start..].lines().next().unwrap_or_default();
             assert!(format!("x = {line}").parse::<toml::Table>().is_ok(), "{line}");
         }
         assert!(file.parse::<toml::Table>().is_ok_and(|table| table.is_empty()));
@@ -423,9 +451,29 @@ mod tests {
     fn help_lists_every_flag_variable_and_default() {
         let help = command().render_long_help().to_string();
         for option in OPTIONS {
-            for part in [format!("--{}", option.name), option.variable(), option.default.to_owned()] {
+            for part in [format!("--{}", option.name), option.env_var(), option.default.to_owned()] {
                 assert!(help.contains(&part), "{part} is missing in:\n{help}");
             }
+        }
+    }
+
+    #[test]
+    fn legacy_options_come_last_and_are_hidden_from_short_help() {
+        assert!(OPTIONS.is_sorted_by_key(|option| option.is_legacy));
+
+        let short = command().render_help().to_string();
+        let long = command().render_long_help().to_string();
+        let file = example();
+        let (_, legacy_help) = long.split_once(LEGACY_HEADING).expect("heading in --help");
+        let (_, legacy_keys) = file.split_once(LEGACY_HEADING).expect("heading in the example");
+        assert!(!short.contains(LEGACY_HEADING), "{short}");
+
+        for option in OPTIONS {
+            let name = option.name;
+            let env = format!("{}]", option.env_var());
+            assert_eq!(legacy_help.contains(&env), option.is_legacy, "{name}");
+            assert_eq!(legacy_keys.contains(&format!("\n#{name} = ")), option.is_legacy, "{name}");
+            assert_eq!(short.contains(&format!("--{name}")), !option.is_legacy, "{name}");
         }
     }
 }

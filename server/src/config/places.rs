@@ -4,7 +4,7 @@
 
 use super::cluster::DEFAULT_CLUSTER;
 use super::sources;
-use super::{show_path, values, Choice, Stage, Surroundings, Wrong};
+use super::{format_path, values, MaybeDefault, Resolver, HostInfo, ConfigErrors};
 use clap::ArgMatches;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::run;
@@ -16,7 +16,7 @@ pub const PID_FILE: &str = "hubbubd.pid";
 /// Where to look for a hub: all that `status`, `shutdown` and the commands for the database need. They work even if other options of
 /// the server are wrong.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Finding {
+pub struct ServerSelector {
     /// The configured pid file, or the one in the configured or default data folder.
     pub pid_file: PathBuf,
     /// The configured or default data folder.
@@ -30,29 +30,29 @@ pub struct Finding {
     /// The configured cluster.
     pub cluster: Option<String>,
     /// The run folder.
-    pub run_dir: Choice<PathBuf>,
+    pub run_dir: MaybeDefault<PathBuf>,
 }
 
-/// The result of [`Stage::places`].
-pub(super) struct Places {
-    pub name: Choice<String>,
-    pub data_dir: Choice<PathBuf>,
+/// The result of [`Resolver::paths`].
+pub(super) struct Paths {
+    pub name: MaybeDefault<String>,
+    pub data_dir: MaybeDefault<PathBuf>,
     /// The configured pid file.
     pub pid_file: Option<PathBuf>,
 }
 
 /// Reads the options that say where the running hub is.
-pub fn find(matches: &ArgMatches, around: &Surroundings) -> Result<Finding, Wrong> {
-    let raw = sources::gather(matches, &around.environment).map_err(Wrong)?;
-    let mut stage = Stage::new(raw);
-    let Places { name, data_dir, pid_file } = stage.places(around);
-    let run_dir = stage.run_dir(around);
-    let cluster = stage.cluster_name();
-    if !stage.errors.is_empty() {
-        return Err(Wrong(stage.errors));
+pub fn load_selector(matches: &ArgMatches, host: &HostInfo) -> Result<ServerSelector, ConfigErrors> {
+    let raw = sources::collect(matches, &host.environment).map_err(ConfigErrors)?;
+    let mut resolver = Resolver::new(raw);
+    let Paths { name, data_dir, pid_file } = resolver.paths(host);
+    let run_dir = resolver.run_dir(host);
+    let cluster = resolver.cluster_name();
+    if !resolver.errors.is_empty() {
+        return Err(ConfigErrors(resolver.errors));
     }
-    Ok(Finding {
-        database_dir: database_dir(&data_dir, &cluster.value, around),
+    Ok(ServerSelector {
+        database_dir: database_dir(&data_dir, &cluster.value, host),
         is_exact: pid_file.is_some() || !data_dir.is_default,
         pid_file: pid_file.unwrap_or_else(|| data_dir.value.join(PID_FILE)),
         data_dir: data_dir.value,
@@ -62,11 +62,11 @@ pub fn find(matches: &ArgMatches, around: &Surroundings) -> Result<Finding, Wron
     })
 }
 
-impl Stage {
-    pub(super) fn places(&mut self, around: &Surroundings) -> Places {
-        let name = self.choose("name", server_name(&around.host_name), values::name, String::clone);
-        let (base, temporary) = data_dir(around);
-        if temporary && !self.is_given("data-dir") {
+impl Resolver {
+    pub(super) fn paths(&mut self, host: &HostInfo) -> Paths {
+        let name = self.resolve_maybe_default("name", server_name(&host.host_name), values::name, String::clone);
+        let (base, is_temporary) = default_data_dir(host);
+        if is_temporary && !self.is_set("data-dir") {
             self.raw.warnings.push(format!(
                 "neither XDG_DATA_HOME nor HOME is set: the data folder is {}, which may be deleted \
                  when the machine restarts; choose another one with --data-dir",
@@ -76,40 +76,40 @@ impl Stage {
         }
         // A server with a configured name has its own folder, so it finds its data whichever server starts
         // first.
-        let own = if name.is_default { base } else { base.join(&name.value) };
-        let data_dir = self.choose("data-dir", own, values::path, |path| show_path(path));
+        let default_dir = if name.is_default { base } else { base.join(&name.value) };
+        let data_dir = self.resolve_maybe_default("data-dir", default_dir, values::path, |path| format_path(path));
         let in_data_dir = data_dir.value.join(PID_FILE);
-        let pid_file = self.choose("pid-file", in_data_dir, values::path, |path| show_path(path));
-        Places { name, data_dir, pid_file: (!pid_file.is_default).then_some(pid_file.value) }
+        let pid_file = self.resolve_maybe_default("pid-file", in_data_dir, values::path, |path| format_path(path));
+        Paths { name, data_dir, pid_file: (!pid_file.is_default).then_some(pid_file.value) }
     }
 
-    pub(super) fn run_dir(&mut self, around: &Surroundings) -> Choice<PathBuf> {
-        let own = run::default_dir(around.runtime_dir.as_deref(), &around.temp_dir, around.user);
-        self.choose("run-dir", own, values::path, |path| show_path(path))
+    pub(super) fn run_dir(&mut self, host: &HostInfo) -> MaybeDefault<PathBuf> {
+        let default_dir = run::default_runtime_dir(host.runtime_dir.as_deref(), &host.temp_dir, host.uid);
+        self.resolve_maybe_default("run-dir", default_dir, values::path, |path| format_path(path))
     }
 }
 
 /// Returns the default directory of a cluster's SQLite file, which depends only on the user and the cluster's name.
 pub(super) fn database_dir(
-    configured: &Choice<PathBuf>,
+    data_dir: &MaybeDefault<PathBuf>,
     cluster: &str,
-    around: &Surroundings,
+    host: &HostInfo,
 ) -> Option<PathBuf> {
-    let (base, _) = data_dir(around);
+    let (base, _) = default_data_dir(host);
     let cluster = cluster.to_ascii_lowercase();
     // No server name contains `@`.
     let directory = if cluster == DEFAULT_CLUSTER { base } else { base.join(format!("@{cluster}")) };
-    configured.is_default.then_some(directory)
+    data_dir.is_default.then_some(directory)
 }
 
 /// Turns a host name into a server name: replaces invalid characters by `-`, and drops the domain of a long
 /// name.
-fn server_name(host: &str) -> String {
-    let short = if host.len() > 32 { host.split('.').next().unwrap_or(host) } else { host };
-    let body: String =
+fn server_name(host_name: &str) -> String {
+    let short = if host_name.len() > 32 { host_name.split('.').next().unwrap_or(host_name) } else { host_name };
+    let sanitized: String =
         short.chars().map(|ch| if ClientName::parse(&format!("x{ch}")).is_ok() { ch } else { '-' }).collect();
-    let start = body.trim_start_matches(|ch: char| !ch.is_ascii_alphanumeric() && ch != '_');
-    let name: String = start.chars().take(32).collect();
+    let trimmed = sanitized.trim_start_matches(|ch: char| !ch.is_ascii_alphanumeric() && ch != '_');
+    let name: String = trimmed.chars().take(32).collect();
     let name = name.trim_end_matches(['-', '.']);
     if ClientName::parse(name).is_ok() {
         name.into()
@@ -120,15 +120,15 @@ fn server_name(host: &str) -> String {
 
 /// The default data folder, and whether it is only temporary. The XDG Base Directory Specification says to
 /// ignore relative paths.
-fn data_dir(around: &Surroundings) -> (PathBuf, bool) {
+fn default_data_dir(host: &HostInfo) -> (PathBuf, bool) {
     let absolute = |key: &str| {
-        let value = around.environment.iter().find(|(name, _)| name == key).map(|(_, value)| value);
+        let value = host.environment.iter().find(|(name, _)| name == key).map(|(_, value)| value);
         value.map(PathBuf::from).filter(|path| path.is_absolute())
     };
     match (absolute("XDG_DATA_HOME"), absolute("HOME")) {
         (Some(data), _) => (data.join("hubbub"), false),
         (None, Some(home)) => (home.join(".local/share/hubbub"), false),
-        (None, None) => (around.temp_dir.join(format!("hubbub-{}", around.user)), true),
+        (None, None) => (host.temp_dir.join(format!("hubbub-{}", host.uid)), true),
     }
 }
 
@@ -137,14 +137,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hosts_name_becomes_a_servers() {
+    fn server_name_is_derived_from_host_name() {
         assert_eq!(server_name("alpha"), "alpha");
         assert_eq!(server_name("büro pc"), "b-ro-pc");
         assert_eq!(server_name("-.a."), "a");
         assert_eq!(server_name(&format!("web.{}", "d".repeat(40))), "web");
         assert_eq!(server_name(&"n".repeat(40)), "n".repeat(32));
-        for nothing in ["", "---", "日本"] {
-            assert_eq!(server_name(nothing), "hubbub");
+        for unusable in ["", "---", "日本"] {
+            assert_eq!(server_name(unusable), "hubbub");
         }
     }
 }

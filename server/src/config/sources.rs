@@ -2,9 +2,9 @@
 //! source, and picks the first. Called by the parent module, which checks the values; this file knows only
 //! the names.
 
-use super::options::{variable, CONFIG, FORMER_NAMES, OPTIONS};
+use super::options::{env_var, CONFIG, FORMER_NAMES, OPTIONS};
 use clap::ArgMatches;
-use hubbub_shared::names::{nearest, quote};
+use hubbub_shared::names::{closest_match, quote};
 use hubbub_shared::settings::{parse, position, read};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -57,10 +57,10 @@ pub struct RawValue {
 
 impl RawValue {
     /// The place of an option's value, for errors.
-    pub fn place(&self, name: &str) -> String {
+    pub fn location(&self, name: &str) -> String {
         match &self.source {
             Source::Flag => format!("--{name}"),
-            Source::Environment => variable(name),
+            Source::Environment => env_var(name),
             file @ Source::File { .. } => format!("{file}: {name}"),
             Source::Default => format!("the default of --{name}"),
         }
@@ -69,7 +69,7 @@ impl RawValue {
 
 /// The raw values by option, and warnings.
 #[derive(Debug, Default)]
-pub struct Raw {
+pub struct RawConfig {
     /// One for each configured option.
     pub values: BTreeMap<&'static str, RawValue>,
     /// Warnings for the log.
@@ -78,8 +78,8 @@ pub struct Raw {
 
 /// Collects the values: flags win over the environment, which wins over the file. Returns all errors, one per
 /// line.
-pub fn gather(matches: &ArgMatches, environment: &[(OsString, OsString)]) -> Result<Raw, Vec<String>> {
-    let (mut raw, mut errors) = (Raw::default(), Vec::new());
+pub fn collect(matches: &ArgMatches, environment: &[(OsString, OsString)]) -> Result<RawConfig, Vec<String>> {
+    let (mut raw, mut errors) = (RawConfig::default(), Vec::new());
     let mut config = None;
     for name in OPTIONS.iter().map(|option| option.name).chain([CONFIG]) {
         let value = match from_flags(matches, name) {
@@ -95,14 +95,14 @@ pub fn gather(matches: &ArgMatches, environment: &[(OsString, OsString)]) -> Res
             None => {}
         }
     }
-    raw.warnings.extend(environment.iter().filter_map(|(key, _)| misspelt_variable(key.to_str()?)));
+    raw.warnings.extend(environment.iter().filter_map(|(key, _)| typo_warning(key.to_str()?)));
     if let Some(config) = config {
         let path = Path::new(&config.text);
         match read(path) {
-            Err(error) => errors.push(format!("{}: {error}", config.place(CONFIG))),
+            Err(error) => errors.push(format!("{}: {error}", config.location(CONFIG))),
             Ok(text) => {
-                let (values, mut wrong) = from_file(path, &text);
-                errors.append(&mut wrong);
+                let (values, mut file_errors) = from_file(path, &text);
+                errors.append(&mut file_errors);
                 for (name, value) in values {
                     raw.values.entry(name).or_insert(value);
                 }
@@ -118,17 +118,17 @@ pub fn gather(matches: &ArgMatches, environment: &[(OsString, OsString)]) -> Res
 
 /// Flags may stand before or after a subcommand; those after it win.
 fn from_flags(matches: &ArgMatches, name: &str) -> Option<String> {
-    let given = |matches: &ArgMatches| -> Option<String> {
+    let value_in = |matches: &ArgMatches| -> Option<String> {
         let values = matches.try_get_many::<String>(name).ok().flatten()?;
         Some(values.map(String::as_str).collect::<Vec<_>>().join(","))
     };
-    let behind = matches.subcommand().and_then(|(_, behind)| given(behind));
-    behind.or_else(|| given(matches))
+    let after_subcommand = matches.subcommand().and_then(|(_, submatches)| value_in(submatches));
+    after_subcommand.or_else(|| value_in(matches))
 }
 
 fn from_environment(environment: &[(OsString, OsString)], name: &str) -> Result<Option<RawValue>, String> {
-    let former = FORMER_NAMES.iter().filter(|(now, _)| *now == name).map(|(_, former)| *former);
-    let mut variables = std::iter::once(name).chain(former).map(variable);
+    let former = FORMER_NAMES.iter().filter(|(current, _)| *current == name).map(|(_, former)| *former);
+    let mut variables = std::iter::once(name).chain(former).map(env_var);
     let found = variables.find_map(|variable| {
         let (_, value) = environment.iter().find(|(key, value)| *key == *variable && !value.is_empty())?;
         Some((variable, value))
@@ -141,37 +141,37 @@ fn from_environment(environment: &[(OsString, OsString)], name: &str) -> Result<
 }
 
 /// Other programs may use variables with this prefix, so warns only about probable typos.
-fn misspelt_variable(key: &str) -> Option<String> {
+fn typo_warning(key: &str) -> Option<String> {
     let rest = key.strip_prefix(PREFIX)?;
     let former = || FORMER_NAMES.iter().map(|(_, former)| *former);
     let names = || OPTIONS.iter().map(|option| option.name).chain([CONFIG]).chain(former());
     let as_name = rest.to_ascii_lowercase().replace('_', "-");
     // These belong to the client. `HUBBUB_SERVER` names the hub that it connects to.
-    if names().any(|name| variable(name) == key)
+    if names().any(|name| env_var(name) == key)
         || ["server", "timeout", "json", "cert", "key", "fingerprint"].contains(&&*as_name)
     {
         return None;
     }
-    let meant = nearest(&as_name, names())?;
-    Some(format!("{key} is not read; is {} meant?", variable(meant)))
+    let suggestion = closest_match(&as_name, names())?;
+    Some(format!("{key} is not read; is {} meant?", env_var(suggestion)))
 }
 
 /// The options in a file, and its errors.
 fn from_file(path: &Path, text: &str) -> (BTreeMap<&'static str, RawValue>, Vec<String>) {
-    let at = |byte: usize| {
+    let source_at = |byte: usize| {
         let (line, column) = position(text, byte);
         Source::File { path: path.into(), line, column }
     };
     let (mut values, mut errors) = (BTreeMap::new(), Vec::new());
     let table = match parse(text) {
         Ok(table) => table,
-        Err((byte, why)) => return (values, vec![format!("{}: {why}", at(byte))]),
+        Err((byte, error)) => return (values, vec![format!("{}: {error}", source_at(byte))]),
     };
     for (key, value) in table.iter() {
         let former = FORMER_NAMES.iter().find(|(_, former)| **former == **key.get_ref());
-        let name = former.map_or(&**key.get_ref(), |(now, _)| now);
+        let name = former.map_or(&**key.get_ref(), |(current, _)| current);
         let Some(option) = OPTIONS.iter().find(|option| option.name == name) else {
-            errors.push(format!("{}: {}", at(key.span().start), unknown_key(key.get_ref(), value.get_ref())));
+            errors.push(format!("{}: {}", source_at(key.span().start), unknown_key(key.get_ref(), value.get_ref())));
             continue;
         };
         let text = match value.get_ref() {
@@ -187,16 +187,16 @@ fn from_file(path: &Path, text: &str) -> (BTreeMap<&'static str, RawValue>, Vec<
             },
             _ => None,
         };
-        let source = at(value.span().start);
+        let source = source_at(value.span().start);
         match text {
             Some(text) => drop(values.insert(option.name, RawValue { text, source })),
             None => {
-                let right = if option.many {
+                let expected = if option.many {
                     "a string, or an array of strings"
                 } else {
                     "a string, a whole number, true or false"
                 };
-                errors.push(format!("{source}: {}: {right}", option.name));
+                errors.push(format!("{source}: {}: {expected}", option.name));
             }
         }
     }
@@ -204,13 +204,13 @@ fn from_file(path: &Path, text: &str) -> (BTreeMap<&'static str, RawValue>, Vec<
 }
 
 fn unknown_key(key: &str, value: &DeValue<'_>) -> String {
-    let shown = quote(key);
-    match nearest(key, OPTIONS.iter().map(|option| option.name)) {
-        Some(meant) => format!("{shown} is not an option; is {meant} meant?"),
+    let quoted = quote(key);
+    match closest_match(key, OPTIONS.iter().map(|option| option.name)) {
+        Some(suggestion) => format!("{quoted} is not an option; is {suggestion} meant?"),
         None if matches!(value, DeValue::Table(_)) => {
-            format!("{shown} is not an option, and the file has no sections: write options as `key = value`")
+            format!("{quoted} is not an option, and the file has no sections: write options as `key = value`")
         }
-        None => format!("{shown} is not an option; `hubbubd --help` lists them"),
+        None => format!("{quoted} is not an option; `hubbubd --help` lists them"),
     }
 }
 
@@ -224,15 +224,15 @@ mod tests {
     }
 
     #[test]
-    fn a_file_yields_texts_with_their_places() {
+    fn file_values_carry_line_and_column() {
         let (values, errors) = file(
             "# a hub\nname = 'alpha'\n  max-queue = 8_388_608 # bytes\ninsecure=true\nmax-line = 0x10000\n",
         );
         assert!(errors.is_empty(), "{errors:?}");
-        let got: Vec<String> =
+        let actual: Vec<String> =
             values.iter().map(|(name, value)| format!("{name} {} {}", value.text, value.source)).collect();
         assert_eq!(
-            got,
+            actual,
             [
                 "insecure true hub.toml:4:10",
                 "max-line 65536 hub.toml:5:12",
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_in_a_file_have_line_and_column() {
+    fn file_errors_carry_line_and_column() {
         let cases = [
             ("ok = 1\n", "hub.toml:1:1: \"ok\" is not an option; `hubbubd --help` lists them"),
             ("\n  max_queue = 1\n", "hub.toml:2:3: \"max_queue\" is not an option; is max-queue meant?"),
@@ -268,12 +268,12 @@ mod tests {
 
     #[test]
     fn typos_in_variables_cause_warnings() {
-        let told = misspelt_variable("HUBBUB_MAX_QUEU").unwrap();
-        assert_eq!(told, "HUBBUB_MAX_QUEU is not read; is HUBBUB_MAX_QUEUE meant?");
+        let warning = typo_warning("HUBBUB_MAX_QUEU").unwrap();
+        assert_eq!(warning, "HUBBUB_MAX_QUEU is not read; is HUBBUB_MAX_QUEUE meant?");
         for key in
             ["HUBBUB_MAX_QUEUE", "HUBBUB_CONFIG", "HUBBUB_SERVER", "HUBBUB_COLOR_OF_SKY", "HOME", "HUBBUB"]
         {
-            assert_eq!(misspelt_variable(key), None, "{key}");
+            assert_eq!(typo_warning(key), None, "{key}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The options that select the database, and the combinations with cluster options that cannot work.
 
-use super::{beyond, values, Choice, ClusterConfig, Stage};
-use hubbub_store::Address;
+use super::{is_external, values, MaybeDefault, ClusterConfig, Resolver};
+use hubbub_store::PostgresUrl;
 use std::fmt;
 use std::net::SocketAddr;
 use std::str::FromStr;
@@ -12,7 +12,7 @@ pub enum StoreConfig {
     /// An SQLite file, shared by the servers of one machine.
     Sqlite,
     /// A PostgreSQL database, shared by the servers of any number of machines.
-    Postgres(Box<Address>),
+    Postgres(Box<PostgresUrl>),
     /// An SQLite database in memory, for a server that links with no other.
     Memory,
     /// No shared database: the servers link for live traffic only.
@@ -21,7 +21,7 @@ pub enum StoreConfig {
 
 impl StoreConfig {
     /// Returns the address, if this is PostgreSQL.
-    pub fn postgres(&self) -> Option<&Address> {
+    pub fn postgres(&self) -> Option<&PostgresUrl> {
         match self {
             StoreConfig::Postgres(address) => Some(address),
             _ => None,
@@ -36,7 +36,7 @@ impl FromStr for StoreConfig {
         match text.trim() {
             "hubbub.db" => Ok(StoreConfig::Sqlite),
             "memory" => Ok(StoreConfig::Memory),
-            url if Address::is_one(url) => url.parse().map(Box::new).map(StoreConfig::Postgres),
+            url if PostgresUrl::has_scheme(url) => url.parse().map(Box::new).map(StoreConfig::Postgres),
             _ => Err("it must be hubbub.db, memory or like postgres://USER@HOST/DATABASE; \
                       to move the SQLite file, set --data-dir"
                 .to_owned()),
@@ -54,21 +54,21 @@ impl fmt::Display for StoreConfig {
     }
 }
 
-impl Stage {
-    pub(super) fn store(&mut self, cluster: &ClusterConfig, peer_listen: &Choice<SocketAddr>) -> StoreConfig {
+impl Resolver {
+    pub(super) fn store(&mut self, cluster: &ClusterConfig, peer_listen: &MaybeDefault<SocketAddr>) -> StoreConfig {
         let mut default = StoreConfig::Sqlite;
-        if !self.take("database", true, values::yes_no, bool::to_string) {
+        if !self.resolve("database", true, values::boolean, bool::to_string) {
             self.raw.warnings.push("--database=false is deprecated: use --store memory".to_owned());
             default = StoreConfig::Memory;
         }
-        let store = self.take("store", default, str::parse, StoreConfig::to_string);
+        let store = self.resolve("store", default, str::parse, StoreConfig::to_string);
 
         // The options that involve other machines, with the reason.
         let mut remote = Vec::new();
-        if !peer_listen.is_default && beyond(peer_listen.value) {
+        if !peer_listen.is_default && is_external(peer_listen.value) {
             remote.push(("peer-listen", format!("{} can be reached from other machines", peer_listen.value)));
         }
-        if let Some(addr) = cluster.join.iter().find(|addr| addr.is_beyond()) {
+        if let Some(addr) = cluster.join.iter().find(|addr| addr.is_remote()) {
             remote.push(("join", format!("{addr} is on another machine")));
         }
         if cluster.lan {
@@ -87,9 +87,9 @@ impl Stage {
             ),
             _ => None,
         };
-        for (option, why) in &remote {
+        for (option, reason) in &remote {
             if let Some(problem) = problem {
-                self.refuse(option, format!("{why}, {problem}"));
+                self.reject(option, format!("{reason}, {problem}"));
             }
         }
 
@@ -103,9 +103,9 @@ impl Stage {
         if !has_secret && remote.is_empty() && cluster.join.is_empty() {
             return store;
         }
-        if self.is_given("keep") {
-            let why = "a cluster with --store memory has no durable channels: use --store postgres://…";
-            self.refuse("keep", why.to_owned());
+        if self.is_set("keep") {
+            let reason = "a cluster with --store memory has no durable channels: use --store postgres://…";
+            self.reject("keep", reason.to_owned());
         }
         StoreConfig::MemoryCluster
     }

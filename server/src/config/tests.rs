@@ -4,33 +4,33 @@
 use super::*;
 use std::fs;
 
-fn around(variables: &[(&str, &str)]) -> Surroundings {
-    Surroundings {
+fn host_info(variables: &[(&str, &str)]) -> HostInfo {
+    HostInfo {
         environment: variables.iter().map(|(key, value)| (key.into(), value.into())).collect(),
         host_name: "box.example".into(),
         temp_dir: "/tmp".into(),
         runtime_dir: None,
-        user: 1000,
-        for_people: false,
-        descriptors: Some(1024),
+        uid: 1000,
+        prefers_text_logs: false,
+        fd_limit: Some(1024),
         cores: 4,
         memory: 4 << 30,
     }
 }
 
-fn loaded(flags: &[&str], variables: &[(&str, &str)]) -> Result<Loaded, Vec<String>> {
-    let words = ["hubbubd"].into_iter().chain(flags.iter().copied());
-    let matches = command().try_get_matches_from(words).map_err(|error| vec![error.to_string()])?;
-    load(&matches, &around(variables)).map_err(|wrong| wrong.0)
+fn load_with(flags: &[&str], variables: &[(&str, &str)]) -> Result<LoadedConfig, Vec<String>> {
+    let args = ["hubbubd"].into_iter().chain(flags.iter().copied());
+    let matches = command().try_get_matches_from(args).map_err(|error| vec![error.to_string()])?;
+    load(&matches, &host_info(variables)).map_err(|errors| errors.0)
 }
 
-fn errors(flags: &[&str], variables: &[(&str, &str)]) -> Vec<String> {
-    loaded(flags, variables).map(|loaded| loaded.config).unwrap_err()
+fn load_errors(flags: &[&str], variables: &[(&str, &str)]) -> Vec<String> {
+    load_with(flags, variables).map(|loaded| loaded.config).unwrap_err()
 }
 
 #[test]
-fn the_defaults_are_the_protocols() {
-    let Loaded { config, settings, warnings, .. } = loaded(&[], &[("HOME", "/home/bob")]).unwrap();
+fn defaults_match_specification() {
+    let LoadedConfig { config, settings, warnings, .. } = load_with(&[], &[("HOME", "/home/bob")]).unwrap();
     assert_eq!(config.listen.value.to_string(), hubbub_shared::DEFAULT_CLIENT_ADDR);
     assert_eq!(config.peer_listen.value.to_string(), "127.0.0.1:7412");
     assert_eq!((config.name.value.as_str(), config.threads, config.insecure), ("box.example", 1, false));
@@ -54,30 +54,30 @@ fn the_defaults_are_the_protocols() {
 }
 
 #[test]
-fn every_option_is_read_and_its_documented_default_is_right() {
-    let settings = loaded(&[], &[("HOME", "/h")]).unwrap().settings;
-    let mut read: Vec<&str> = settings.iter().map(|setting| setting.name).collect();
-    let mut known: Vec<&str> = options::OPTIONS.iter().map(|option| option.name).collect();
-    read.sort_unstable();
-    known.sort_unstable();
-    assert_eq!(read, known);
+fn every_option_resolves_to_its_documented_default() {
+    let settings = load_with(&[], &[("HOME", "/h")]).unwrap().settings;
+    let mut resolved: Vec<&str> = settings.iter().map(|setting| setting.name).collect();
+    let mut defined: Vec<&str> = options::OPTIONS.iter().map(|option| option.name).collect();
+    resolved.sort_unstable();
+    defined.sort_unstable();
+    assert_eq!(resolved, defined);
     for option in options::OPTIONS {
         let value = &settings.iter().find(|setting| setting.name == option.name).unwrap().value;
-        let told = option.default;
+        let documented = option.default;
         // Defaults that depend on the machine are described in words.
-        let in_words =
+        let described =
             ["name", "run-dir", "workers", "data-dir", "pid-file", "log-format", "max-memory", "max-clients"];
-        let in_words = in_words.contains(&option.name) || told.ends_with("--max-memory");
-        let same = match (values::duration_text(told), values::duration_text(value)) {
-            (Ok(told), Ok(value)) => told == value,
-            _ => told == value,
+        let is_described = described.contains(&option.name) || documented.ends_with("--max-memory");
+        let is_equal = match (values::unbounded_duration(documented), values::unbounded_duration(value)) {
+            (Ok(documented), Ok(value)) => documented == value,
+            _ => documented == value,
         };
-        assert!(in_words || same, "{}: documented as {told}, but is {value}", option.name);
+        assert!(is_described || is_equal, "{}: documented as {documented}, but is {value}", option.name);
     }
 }
 
 #[test]
-fn every_source_is_read_and_precedence_is_kept() {
+fn flags_override_environment_which_overrides_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("hub.toml");
     fs::write(
@@ -92,8 +92,8 @@ fn every_source_is_read_and_precedence_is_kept() {
         ("HUBBUB_THREADS", "3"),
         ("HUBBUB_MAX_LINE", ""),
     ];
-    let Loaded { config, settings, .. } =
-        loaded(&["--name", "flag", "--insecure=false"], &variables).unwrap();
+    let LoadedConfig { config, settings, .. } =
+        load_with(&["--name", "flag", "--insecure=false"], &variables).unwrap();
     assert_eq!((config.name.value.as_str(), config.threads, config.insecure), ("flag", 3, false));
     assert_eq!((config.limits.max_queue, config.limits.idle_timeout_s), (2 << 20, 120));
     assert_eq!(config.limits.max_line, 64 << 10, "an empty variable counts as not given");
@@ -106,13 +106,13 @@ fn every_source_is_read_and_precedence_is_kept() {
     // A flag after a subcommand wins over one before it, and --config is a flag too.
     let absent = [("HUBBUB_CONFIG", "/absent.toml")];
     let config =
-        loaded(&["--name", "far", "check", "--name", "near", "--config", file], &absent).unwrap().config;
+        load_with(&["--name", "far", "check", "--name", "near", "--config", file], &absent).unwrap().config;
     assert_eq!((config.name.value.as_str(), config.threads, config.insecure), ("near", 2, true));
 }
 
 #[test]
 fn every_option_reports_errors_from_each_source() {
-    let wrong = [
+    let invalid = [
         ("listen", "nowhere"),
         ("peer-listen", "7412"),
         ("name", "two words"),
@@ -172,82 +172,82 @@ fn every_option_reports_errors_from_each_source() {
         ("drain-deadline", "2h"),
         ("peer-timeout", "0s"),
     ];
-    assert_eq!(wrong.len(), options::OPTIONS.len());
+    assert_eq!(invalid.len(), options::OPTIONS.len());
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("hub.toml");
-    for (name, value) in wrong {
-        let told = errors(&[&format!("--{name}={value}")], &[("HOME", "/h")]);
-        assert_eq!(told.len(), 1, "{told:?}");
+    for (name, value) in invalid {
+        let errors = load_errors(&[&format!("--{name}={value}")], &[("HOME", "/h")]);
+        assert_eq!(errors.len(), 1, "{errors:?}");
         // Secrets are never shown, not even invalid ones.
-        let shown = match name {
+        let expected = match name {
             "cluster-secret" => "a secret of 4 ".into(),
             "store" => "it must be hubbub.db, memory or like postgres://".into(),
             _ => format!("\"{value}\""),
         };
-        assert!(told[0].starts_with(&format!("--{name}: {shown}")), "{told:?}");
-        let because = told[0].split_once(": ").unwrap().1.to_owned();
+        assert!(errors[0].starts_with(&format!("--{name}: {expected}")), "{errors:?}");
+        let reason = errors[0].split_once(": ").unwrap().1.to_owned();
 
-        let variable = options::variable(name);
-        assert_eq!(errors(&[], &[("HOME", "/h"), (&variable, value)]), [format!("{variable}: {because}")]);
+        let variable = options::env_var(name);
+        assert_eq!(load_errors(&[], &[("HOME", "/h"), (&variable, value)]), [format!("{variable}: {reason}")]);
 
         fs::write(&file, format!("\n{name} = '{value}'\n")).unwrap();
-        let place = format!("{}:2:{}: {name}", file.display(), name.len() + 4);
-        assert_eq!(errors(&["--config", file.to_str().unwrap()], &[]), [format!("{place}: {because}")]);
+        let location = format!("{}:2:{}: {name}", file.display(), name.len() + 4);
+        assert_eq!(load_errors(&["--config", file.to_str().unwrap()], &[]), [format!("{location}: {reason}")]);
     }
-    let all: Vec<String> = wrong.iter().map(|(name, value)| format!("--{name}={value}")).collect();
+    let all: Vec<String> = invalid.iter().map(|(name, value)| format!("--{name}={value}")).collect();
     let all: Vec<&str> = all.iter().map(String::as_str).collect();
-    assert_eq!(errors(&all, &[]).len(), wrong.len(), "all are reported at once");
+    assert_eq!(load_errors(&all, &[]).len(), invalid.len(), "all are reported at once");
 }
 
 #[test]
-fn errors_of_the_command_line_itself() {
-    let told = &errors(&["--max-qeue", "1"], &[])[0];
-    assert!(told.contains("--max-queue"), "{told}");
-    assert!(errors(&["--name"], &[])[0].contains("--name"));
-    assert!(errors(&["serve"], &[])[0].contains("serve"));
-    assert!(errors(&["--config", "/absent.toml"], &[])[0]
+fn usage_errors_name_offending_argument() {
+    let error = &load_errors(&["--max-qeue", "1"], &[])[0];
+    assert!(error.contains("--max-queue"), "{error}");
+    assert!(load_errors(&["--name"], &[])[0].contains("--name"));
+    assert!(load_errors(&["serve"], &[])[0].contains("serve"));
+    assert!(load_errors(&["--config", "/absent.toml"], &[])[0]
         .starts_with("--config: cannot read /absent.toml: No such"));
-    let told = errors(&[], &[("HUBBUB_CONFIG", "/absent.toml")]);
-    assert!(told[0].starts_with("HUBBUB_CONFIG: cannot read"), "{told:?}");
+    let errors = load_errors(&[], &[("HUBBUB_CONFIG", "/absent.toml")]);
+    assert!(errors[0].starts_with("HUBBUB_CONFIG: cannot read"), "{errors:?}");
 }
 
 #[test]
-fn a_variable_that_is_not_utf8() {
+fn non_utf8_variable_is_rejected() {
     use std::os::unix::ffi::OsStringExt;
     let matches = command().try_get_matches_from(["hubbubd"]).unwrap();
-    let mut around = around(&[]);
-    around.environment.push(("HUBBUB_NAME".into(), OsString::from_vec(vec![0xff])));
-    assert_eq!(load(&matches, &around).unwrap_err().0, ["HUBBUB_NAME: the value is not UTF-8"]);
+    let mut host = host_info(&[]);
+    host.environment.push(("HUBBUB_NAME".into(), OsString::from_vec(vec![0xff])));
+    assert_eq!(load(&matches, &host).unwrap_err().0, ["HUBBUB_NAME: the value is not UTF-8"]);
 }
 
 #[test]
-fn only_insecure_serves_beyond_this_machine() {
-    for open in ["0.0.0.0:7411", "[::]:7411", "192.0.2.7:7411", "[::ffff:192.0.2.7]:1"] {
-        let told = errors(&["--listen", open], &[]);
-        assert!(told[0].starts_with(&format!("--listen: {open} can be reached")), "{told:?}");
-        assert!(told[0].contains("--insecure"), "{told:?}");
-        assert!(loaded(&["--listen", open, "--insecure"], &[]).unwrap().config.insecure);
+fn plaintext_external_listener_requires_insecure() {
+    for external in ["0.0.0.0:7411", "[::]:7411", "192.0.2.7:7411", "[::ffff:192.0.2.7]:1"] {
+        let errors = load_errors(&["--listen", external], &[]);
+        assert!(errors[0].starts_with(&format!("--listen: {external} can be reached")), "{errors:?}");
+        assert!(errors[0].contains("--insecure"), "{errors:?}");
+        assert!(load_with(&["--listen", external, "--insecure"], &[]).unwrap().config.insecure);
     }
-    for own in ["127.0.0.1:0", "127.8.8.8:1", "[::1]:0", "localhost:0", "[::ffff:127.0.0.1]:0"] {
-        assert!(!loaded(&["--listen", own], &[]).unwrap().config.insecure, "{own}");
+    for loopback in ["127.0.0.1:0", "127.8.8.8:1", "[::1]:0", "localhost:0", "[::ffff:127.0.0.1]:0"] {
+        assert!(!load_with(&["--listen", loopback], &[]).unwrap().config.insecure, "{loopback}");
     }
-    let told = errors(&[], &[("HUBBUB_LISTEN", "0.0.0.0:1")]);
-    assert!(told[0].starts_with("HUBBUB_LISTEN: "), "{told:?}");
+    let errors = load_errors(&[], &[("HUBBUB_LISTEN", "0.0.0.0:1")]);
+    assert!(errors[0].starts_with("HUBBUB_LISTEN: "), "{errors:?}");
 }
 
 #[test]
-fn the_data_folder() {
-    let dir = |variables: &[(&str, &str)]| loaded(&[], variables).unwrap().config.data_dir.value;
+fn data_dir_follows_xdg_and_server_name() {
+    let dir = |variables: &[(&str, &str)]| load_with(&[], variables).unwrap().config.data_dir.value;
     assert_eq!(dir(&[("HOME", "/h"), ("XDG_DATA_HOME", "/x")]), Path::new("/x/hubbub"));
     assert_eq!(dir(&[("HOME", "/h"), ("XDG_DATA_HOME", "relative")]), Path::new("/h/.local/share/hubbub"));
     // A configured name has its own folder.
     assert_eq!(dir(&[("HOME", "/h"), ("HUBBUB_NAME", "beta")]), Path::new("/h/.local/share/hubbub/beta"));
-    let Loaded { config, warnings, temporary_dir, .. } = loaded(&["--name", "beta"], &[]).unwrap();
+    let LoadedConfig { config, warnings, temporary_dir, .. } = load_with(&["--name", "beta"], &[]).unwrap();
     assert_eq!(config.data_dir.value, Path::new("/tmp/hubbub-1000/beta"));
     assert_eq!(temporary_dir.as_deref(), Some(Path::new("/tmp/hubbub-1000")));
     assert!(warnings[0].contains("--data-dir"), "{warnings:?}");
-    let words = ["--data-dir", "/d", "--name", "beta"];
-    let Loaded { config, warnings, temporary_dir, settings } = loaded(&words, &[]).unwrap();
+    let args = ["--data-dir", "/d", "--name", "beta"];
+    let LoadedConfig { config, warnings, temporary_dir, settings } = load_with(&args, &[]).unwrap();
     assert_eq!((config.data_dir.value.as_path(), config.data_dir.is_default), (Path::new("/d"), false));
     assert_eq!((temporary_dir, warnings.len()), (None, 0));
     let pid_file = settings.iter().find(|setting| setting.name == "pid-file").unwrap();
@@ -255,61 +255,61 @@ fn the_data_folder() {
 }
 
 #[test]
-fn a_running_hub_is_found_despite_other_errors() {
-    let found = |words: &[&str], variable: (&str, &str)| {
-        let words = ["hubbubd", "status"].iter().chain(words);
-        let matches = command().try_get_matches_from(words).unwrap();
-        find(&matches, &around(&[variable, ("HOME", "/h")])).unwrap()
+fn selector_loads_despite_other_invalid_options() {
+    let select = |args: &[&str], variable: (&str, &str)| {
+        let args = ["hubbubd", "status"].iter().chain(args);
+        let matches = command().try_get_matches_from(args).unwrap();
+        load_selector(&matches, &host_info(&[variable, ("HOME", "/h")])).unwrap()
     };
-    let by_folder = found(&["--data-dir", "/d"], ("HUBBUB_MAX_QUEUE", "8 parsecs"));
-    assert_eq!((by_folder.pid_file.as_path(), by_folder.is_exact), (Path::new("/d/hubbubd.pid"), true));
-    let by_file = found(&[], ("HUBBUB_PID_FILE", "/run/hub.pid"));
+    let by_dir = select(&["--data-dir", "/d"], ("HUBBUB_MAX_QUEUE", "8 parsecs"));
+    assert_eq!((by_dir.pid_file.as_path(), by_dir.is_exact), (Path::new("/d/hubbubd.pid"), true));
+    let by_file = select(&[], ("HUBBUB_PID_FILE", "/run/hub.pid"));
     assert_eq!((by_file.pid_file.as_path(), by_file.is_exact), (Path::new("/run/hub.pid"), true));
 
-    let by_name = found(&["--name", "beta", "--cluster", "blue"], ("HUBBUB_RUN_DIR", "/r"));
+    let by_name = select(&["--name", "beta", "--cluster", "blue"], ("HUBBUB_RUN_DIR", "/r"));
     assert_eq!(by_name.pid_file, Path::new("/h/.local/share/hubbub/beta/hubbubd.pid"));
     assert!(!by_name.is_exact && !by_name.run_dir.is_default);
     assert_eq!((by_name.name.as_deref(), by_name.cluster.as_deref()), (Some("beta"), Some("blue")));
-    let by_nothing = found(&[], ("HUBBUB_THREADS", "3"));
-    assert_eq!((by_nothing.name, by_nothing.cluster, by_nothing.is_exact), (None, None, false));
-    assert!(by_nothing.run_dir.is_default);
+    let by_default = select(&[], ("HUBBUB_THREADS", "3"));
+    assert_eq!((by_default.name, by_default.cluster, by_default.is_exact), (None, None, false));
+    assert!(by_default.run_dir.is_default);
 }
 
 #[test]
-fn the_run_folder() {
-    let mut around = around(&[("HOME", "/h")]);
-    around.runtime_dir = Some("/run/user/1000".into());
+fn runtime_dir_follows_xdg_unless_configured() {
+    let mut host = host_info(&[("HOME", "/h")]);
+    host.runtime_dir = Some("/run/user/1000".into());
     let matches = command().try_get_matches_from(["hubbubd"]).unwrap();
-    let run_dir = load(&matches, &around).unwrap().config.cluster.run_dir;
+    let run_dir = load(&matches, &host).unwrap().config.cluster.run_dir;
     assert_eq!(run_dir, Path::new("/run/user/1000/hubbub"));
-    assert_eq!(loaded(&["--run-dir", "r"], &[]).unwrap().config.cluster.run_dir, Path::new("r"));
+    assert_eq!(load_with(&["--run-dir", "r"], &[]).unwrap().config.cluster.run_dir, Path::new("r"));
 }
 
 #[test]
-fn servers_to_join_come_from_every_source() {
+fn join_addresses_load_from_every_source() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("hub.toml");
-    let secret = ("HUBBUB_STORE", "postgres://hubbub@db/hubbub");
-    let joined = |words: &[&str], variables: &[(&str, &str)]| {
-        let variables: Vec<_> = variables.iter().copied().chain([secret]).collect();
-        let join = loaded(words, &variables).unwrap().config.cluster.join;
+    let store = ("HUBBUB_STORE", "postgres://hubbub@db/hubbub");
+    let join_addrs = |args: &[&str], variables: &[(&str, &str)]| {
+        let variables: Vec<_> = variables.iter().copied().chain([store]).collect();
+        let join = load_with(args, &variables).unwrap().config.cluster.join;
         join.iter().map(JoinAddr::to_string).collect::<Vec<_>>()
     };
-    assert_eq!(joined(&["--join", "a", "--join=b:1,c"], &[]), ["a:7412", "b:1", "c:7412"]);
-    assert_eq!(joined(&["--join", "a", "check", "--join", "b"], &[]), ["b:7412"], "the later ones win");
-    assert_eq!(joined(&[], &[("HUBBUB_JOIN", "a, [::1]:1")]), ["a:7412", "[::1]:1"]);
+    assert_eq!(join_addrs(&["--join", "a", "--join=b:1,c"], &[]), ["a:7412", "b:1", "c:7412"]);
+    assert_eq!(join_addrs(&["--join", "a", "check", "--join", "b"], &[]), ["b:7412"], "the later ones win");
+    assert_eq!(join_addrs(&[], &[("HUBBUB_JOIN", "a, [::1]:1")]), ["a:7412", "[::1]:1"]);
     fs::write(&file, "join = 'a,b'\n").unwrap();
-    assert_eq!(joined(&["--config", file.to_str().unwrap()], &[]), ["a:7412", "b:7412"]);
+    assert_eq!(join_addrs(&["--config", file.to_str().unwrap()], &[]), ["a:7412", "b:7412"]);
     fs::write(&file, "join = ['a', 'b:1']\n").unwrap();
-    assert_eq!(joined(&["--config", file.to_str().unwrap()], &[]), ["a:7412", "b:1"]);
+    assert_eq!(join_addrs(&["--config", file.to_str().unwrap()], &[]), ["a:7412", "b:1"]);
     fs::write(&file, "join = ['a', 'b c']\n").unwrap();
-    let told = errors(&["--config", file.to_str().unwrap()], &[secret]);
-    assert!(told[0].contains("hub.toml:1:8: join: \"b c\": a host or"), "{told:?}");
+    let errors = load_errors(&["--config", file.to_str().unwrap()], &[store]);
+    assert!(errors[0].contains("hub.toml:1:8: join: \"b c\": a host or"), "{errors:?}");
 }
 
 #[test]
-fn connections_to_other_machines_need_postgres_or_a_secret() {
-    for (words, option) in [
+fn remote_peers_require_postgres_or_secret() {
+    for (args, option) in [
         (&["--peer-listen", "0.0.0.0:7412"][..], "peer-listen"),
         (&["--peer-listen", "[::]:0"], "peer-listen"),
         (&["--peer-listen", "192.0.2.7:1"], "peer-listen"),
@@ -317,89 +317,89 @@ fn connections_to_other_machines_need_postgres_or_a_secret() {
         (&["--join", "192.0.2.7"], "join"),
         (&["--lan"], "lan"),
     ] {
-        let told = errors(words, &[]);
-        assert_eq!(told.len(), 1, "{told:?}");
-        assert!(told[0].starts_with(&format!("--{option}: ")), "{told:?}");
-        assert!(told[0].contains("--cluster-secret-file"), "{told:?}");
+        let errors = load_errors(args, &[]);
+        assert_eq!(errors.len(), 1, "{errors:?}");
+        assert!(errors[0].starts_with(&format!("--{option}: ")), "{errors:?}");
+        assert!(errors[0].contains("--cluster-secret-file"), "{errors:?}");
         let (memory, secret) = (("HUBBUB_STORE", "memory"), ("HUBBUB_CLUSTER_SECRET", "0123456789abcdef"));
-        assert!(errors(words, &[secret])[0].contains("--store postgres://"));
-        assert!(errors(words, &[memory])[0].contains("without a secret"));
+        assert!(load_errors(args, &[secret])[0].contains("--store postgres://"));
+        assert!(load_errors(args, &[memory])[0].contains("without a secret"));
         for variables in [&[memory, secret][..], &[("HUBBUB_STORE", "postgres://hubbub@db/hubbub")]] {
-            let config = loaded(words, variables).unwrap().config;
-            assert!(beyond(config.peer_listen.value), "{words:?}: it is reachable");
+            let config = load_with(args, variables).unwrap().config;
+            assert!(is_external(config.peer_listen.value), "{args:?}: it is reachable");
         }
     }
-    for words in [&["--peer-listen", "[::1]:0"][..], &["--join", "localhost,127.0.0.1:1"]] {
-        let config = loaded(words, &[]).unwrap().config;
-        assert!(!beyond(config.peer_listen.value), "{words:?}");
+    for args in [&["--peer-listen", "[::1]:0"][..], &["--join", "localhost,127.0.0.1:1"]] {
+        let config = load_with(args, &[]).unwrap().config;
+        assert!(!is_external(config.peer_listen.value), "{args:?}");
     }
 }
 
 #[test]
-fn secrets_come_from_a_file_or_an_option_and_are_not_shown() {
+fn secrets_load_from_file_or_option_and_are_redacted() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("secrets");
     fs::write(&file, "0123456789abcdef\nfedcba9876543210\n").unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
     let path = file.to_str().unwrap();
-    let exposed = |words: &[&str]| {
-        let Loaded { config, settings, .. } = loaded(words, &[]).unwrap();
-        let shown: Vec<String> = settings.into_iter().map(|setting| setting.value).collect();
-        assert!(!shown.iter().any(|value| value.contains("abcdef")), "{shown:?}");
+    let exposed = |args: &[&str]| {
+        let LoadedConfig { config, settings, .. } = load_with(args, &[]).unwrap();
+        let values: Vec<String> = settings.into_iter().map(|setting| setting.value).collect();
+        assert!(!values.iter().any(|value| value.contains("abcdef")), "{values:?}");
         assert!(!format!("{config:?}").contains("abcdef"));
         config.cluster.secrets.iter().map(|secret| secret.expose().to_owned()).collect::<Vec<_>>()
     };
     assert_eq!(exposed(&["--cluster-secret-file", path]), ["0123456789abcdef", "fedcba9876543210"]);
     assert_eq!(exposed(&["--cluster-secret", " 0123456789abcdef"]), ["0123456789abcdef"]);
-    let settings = loaded(&["--cluster-secret", "0123456789abcdef"], &[]).unwrap().settings;
+    let settings = load_with(&["--cluster-secret", "0123456789abcdef"], &[]).unwrap().settings;
     assert!(settings.iter().any(|setting| setting.name == "cluster-secret" && setting.value == "(set)"));
 
-    let both = errors(&["--cluster-secret-file", path], &[("HUBBUB_CLUSTER_SECRET", "0123456789abcdef")]);
+    let both = load_errors(&["--cluster-secret-file", path], &[("HUBBUB_CLUSTER_SECRET", "0123456789abcdef")]);
     assert!(both[0].starts_with("HUBBUB_CLUSTER_SECRET: ") && both[0].contains("one of the two"), "{both:?}");
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
-    let told = errors(&["--cluster-secret-file", path], &[]);
-    assert!(told[0].starts_with("--cluster-secret-file: ") && told[0].contains("chmod 600"), "{told:?}");
+    let errors = load_errors(&["--cluster-secret-file", path], &[]);
+    assert!(errors[0].starts_with("--cluster-secret-file: ") && errors[0].contains("chmod 600"), "{errors:?}");
 }
 
 #[test]
 fn questionable_values_cause_warnings() {
-    let odd = |flags: &[&str], variables: &[(&str, &str)]| {
+    let warnings = |flags: &[&str], variables: &[(&str, &str)]| {
         let variables: Vec<_> = [("HOME", "/h")].into_iter().chain(variables.iter().copied()).collect();
-        loaded(flags, &variables).unwrap().warnings.join("\n")
+        load_with(flags, &variables).unwrap().warnings.join("\n")
     };
-    assert!(odd(&["--max-clients", "961"], &[]).contains("room for 960"));
-    assert!(odd(&["--max-queue", "64KiB"], &[]).contains("max-frame (1MiB)"));
-    assert!(odd(&[], &[("HUBBUB_LISTN", "x")]).contains("HUBBUB_LISTEN"));
-    let far = ["--join", "beta", "--peer-listen", "127.0.0.1:7412", "--cluster-secret", "0123456789abcdef"];
-    assert!(odd(&far, &[("HUBBUB_STORE", "memory")]).contains("0.0.0.0:7412 would be reachable"));
-    assert_eq!(odd(&["--max-clients", "960", "--max-queue", "1MiB"], &[]), "");
+    assert!(warnings(&["--max-clients", "961"], &[]).contains("room for 960"));
+    assert!(warnings(&["--max-queue", "64KiB"], &[]).contains("max-frame (1MiB)"));
+    assert!(warnings(&[], &[("HUBBUB_LISTN", "x")]).contains("HUBBUB_LISTEN"));
+    let remote = ["--join", "beta", "--peer-listen", "127.0.0.1:7412", "--cluster-secret", "0123456789abcdef"];
+    assert!(warnings(&remote, &[("HUBBUB_STORE", "memory")]).contains("0.0.0.0:7412 would be reachable"));
+    assert_eq!(warnings(&["--max-clients", "960", "--max-queue", "1MiB"], &[]), "");
 }
 
 #[test]
-fn clients_for_a_limit_of_descriptors() {
-    assert_eq!(clients_for(Some(256)), 192);
-    assert_eq!((clients_for(Some(64)), clients_for(Some(0))), (1, 1));
-    assert_eq!((clients_for(None), clients_for(Some(u64::MAX))), (MOST_CLIENTS, MOST_CLIENTS));
+fn max_clients_follows_fd_limit() {
+    assert_eq!(max_clients_for_fd_limit(Some(256)), 192);
+    assert_eq!((max_clients_for_fd_limit(Some(64)), max_clients_for_fd_limit(Some(0))), (1, 1));
+    assert_eq!((max_clients_for_fd_limit(None), max_clients_for_fd_limit(Some(u64::MAX))), (MAX_CLIENTS, MAX_CLIENTS));
 }
 
 #[test]
 fn tls_needs_exactly_one_certificate() {
-    let tls = |flags: &[&str]| loaded(flags, &[("HOME", "/h")]).map(|loaded| loaded.config.tls);
+    let tls = |flags: &[&str]| load_with(flags, &[("HOME", "/h")]).map(|loaded| loaded.config.tls);
     assert_eq!(tls(&[]), Ok(None));
-    let own = tls(&["--tls", "required,self-signed"]).unwrap().unwrap();
-    assert!(own.files.is_none() && own.is_required);
-    let given = tls(&["--tls-cert", "both.pem", "--tls-client-ca", "ca.pem"]).unwrap().unwrap();
-    let files = given.files.unwrap();
+    let self_signed = tls(&["--tls", "required,self-signed"]).unwrap().unwrap();
+    assert!(self_signed.files.is_none() && self_signed.is_required);
+    let from_files = tls(&["--tls-cert", "both.pem", "--tls-client-ca", "ca.pem"]).unwrap().unwrap();
+    let files = from_files.files.unwrap();
     assert_eq!((files.certificate, files.key), ("both.pem".into(), "both.pem".into()));
-    assert!(files.client_ca.is_some() && !given.is_required);
-    for (flags, told) in [
+    assert!(files.client_ca.is_some() && !from_files.is_required);
+    for (flags, expected) in [
         (&["--tls", "required"][..], "--tls: a certificate is missing"),
         (&["--tls-client-ca", "ca.pem"], "--tls-client-ca: a certificate is missing"),
         (&["--tls-key", "key.pem"], "--tls-key: its certificate is missing"),
         (&["--tls", "self-signed", "--tls-cert", "a.pem"], "--tls: self-signed makes a certificate"),
     ] {
-        let errors = errors(flags, &[("HOME", "/h")]);
-        assert!(errors.len() == 1 && errors[0].starts_with(told), "{errors:?}");
+        let errors = load_errors(flags, &[("HOME", "/h")]);
+        assert!(errors.len() == 1 && errors[0].starts_with(expected), "{errors:?}");
     }
 }

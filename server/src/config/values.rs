@@ -3,76 +3,76 @@
 
 use bytesize::ByteSize;
 use hubbub_shared::duration;
-use hubbub_shared::names::{nearest, quote, ClientName};
+use hubbub_shared::names::{closest_match, quote, ClientName};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// The result of a parser.
-pub type Parsed<T> = Result<T, String>;
+pub type ParseResult<T> = Result<T, String>;
 
 /// Parses a whole number within bounds.
-pub fn count(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> Parsed<usize> {
+pub fn count(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResult<usize> {
     move |text| {
-        let wrong = || format!("{}: a whole number from {} to {}", quote(text), bounds.start(), bounds.end());
-        text.trim().parse().ok().filter(|n| bounds.contains(n)).ok_or_else(wrong)
+        let invalid = || format!("{}: a whole number from {} to {}", quote(text), bounds.start(), bounds.end());
+        text.trim().parse().ok().filter(|n| bounds.contains(n)).ok_or_else(invalid)
     }
 }
 
 /// Parses a size in bytes within bounds: `65536`, `64KiB`, `64 kB`.
-pub fn bytes(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> Parsed<usize> {
+pub fn bytes(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResult<usize> {
     move |text| {
-        let right = || {
-            let (least, most) = (show_bytes(bounds.start()), show_bytes(bounds.end()));
+        let expected = || {
+            let (min, max) = (format_bytes(bounds.start()), format_bytes(bounds.end()));
             format!(
-                "a size from {least} to {most}, such as 65536, 64KiB (65,536 bytes) or 64kB (64,000 bytes)"
+                "a size from {min} to {max}, such as 65536, 64KiB (65,536 bytes) or 64kB (64,000 bytes)"
             )
         };
-        let size: ByteSize = text.trim().parse().map_err(|_| format!("{}: {}", quote(text), right()))?;
+        let size: ByteSize = text.trim().parse().map_err(|_| format!("{}: {}", quote(text), expected()))?;
         usize::try_from(size.as_u64())
             .ok()
             .filter(|n| bounds.contains(n))
-            .ok_or_else(|| format!("{} is out of bounds: {}", quote(text), right()))
+            .ok_or_else(|| format!("{} is out of bounds: {}", quote(text), expected()))
     }
 }
 
 /// Parses a duration within bounds: `10s`, `500ms`, `1h 30m`.
-pub fn duration(bounds: RangeInclusive<Duration>) -> impl Fn(&str) -> Parsed<Duration> {
+pub fn duration(bounds: RangeInclusive<Duration>) -> impl Fn(&str) -> ParseResult<Duration> {
     move |text| {
-        let time = duration_text(text)?;
+        let time = unbounded_duration(text)?;
         if bounds.contains(&time) {
             return Ok(time);
         }
-        let (least, most) = (show_duration(bounds.start()), show_duration(bounds.end()));
-        Err(format!("{} is out of bounds: a duration from {least} to {most}", quote(text)))
+        let (min, max) = (format_duration(bounds.start()), format_duration(bounds.end()));
+        Err(format!("{} is out of bounds: a duration from {min} to {max}", quote(text)))
     }
 }
 
 /// Parses a duration of whole seconds within bounds.
-pub fn seconds(bounds: RangeInclusive<u64>) -> impl Fn(&str) -> Parsed<u64> {
-    let within = duration(Duration::from_secs(*bounds.start())..=Duration::from_secs(*bounds.end()));
+pub fn seconds(bounds: RangeInclusive<u64>) -> impl Fn(&str) -> ParseResult<u64> {
+    let parse = duration(Duration::from_secs(*bounds.start())..=Duration::from_secs(*bounds.end()));
     move |text| {
-        let time = within(text)?;
-        let whole = (time.subsec_nanos() == 0).then_some(time.as_secs());
-        whole.ok_or_else(|| format!("{}: whole seconds, such as {}s", quote(text), time.as_secs() + 1))
+        let time = parse(text)?;
+        let seconds = (time.subsec_nanos() == 0).then_some(time.as_secs());
+        seconds.ok_or_else(|| format!("{}: whole seconds, such as {}s", quote(text), time.as_secs() + 1))
     }
 }
 
 /// Parses a duration without bounds.
-pub fn duration_text(text: &str) -> Parsed<Duration> {
+pub fn unbounded_duration(text: &str) -> ParseResult<Duration> {
     duration::parse(text.trim()).map_err(|_| {
-        let unit = match text.trim().parse::<u64>() {
+        let hint = match text.trim().parse::<u64>() {
             Ok(number) => format!("a duration needs a unit, such as {number}s or {number}ms"),
             Err(_) => "a duration such as 10s, 500ms or 1h 30m".to_owned(),
         };
-        format!("{}: {unit}", quote(text))
+        format!("{}: {hint}", quote(text))
     })
 }
 
 /// Parses an address to listen on. Does not resolve names, because they may have several addresses;
 /// `localhost` is the exception. `usual` is the port that errors suggest.
-pub fn listen(usual: u16) -> impl Fn(&str) -> Parsed<SocketAddr> {
+pub fn listen(example_port: u16) -> impl Fn(&str) -> ParseResult<SocketAddr> {
     move |text| {
         let text = text.trim();
         let local = text.strip_prefix("localhost:").and_then(|port| port.parse().ok());
@@ -82,8 +82,8 @@ pub fn listen(usual: u16) -> impl Fn(&str) -> Parsed<SocketAddr> {
             .ok_or_else(|| match text.parse::<u16>() {
                 Ok(port) => format!("{} has no address: 127.0.0.1:{port}?", quote(text)),
                 Err(_) => format!(
-                    "{}: an IP address and a port, such as 127.0.0.1:{usual}, [::1]:{usual} or \
-                     localhost:{usual}",
+                    "{}: an IP address and a port, such as 127.0.0.1:{example_port}, [::1]:{example_port} or \
+                     localhost:{example_port}",
                     quote(text)
                 ),
             })
@@ -91,12 +91,12 @@ pub fn listen(usual: u16) -> impl Fn(&str) -> Parsed<SocketAddr> {
 }
 
 /// Parses a server name, which follows the rules for client names.
-pub fn name(text: &str) -> Parsed<String> {
-    ClientName::parse(text).map(|name| name.to_string()).map_err(|refusal| refusal.message.into())
+pub fn name(text: &str) -> ParseResult<String> {
+    ClientName::parse(text).map(|name| name.to_string()).map_err(|error| error.message.into())
 }
 
 /// Parses a path. Does not expand `~`, which is left to the shell.
-pub fn path(text: &str) -> Parsed<PathBuf> {
+pub fn path(text: &str) -> ParseResult<PathBuf> {
     if text.starts_with("~/") {
         return Err(format!("{}: only a shell expands ~; write the whole path", quote(text)));
     }
@@ -107,7 +107,7 @@ pub fn path(text: &str) -> Parsed<PathBuf> {
 }
 
 /// Parses a boolean.
-pub fn yes_no(text: &str) -> Parsed<bool> {
+pub fn boolean(text: &str) -> ParseResult<bool> {
     match text.trim().to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" => Ok(false),
@@ -116,22 +116,22 @@ pub fn yes_no(text: &str) -> Parsed<bool> {
 }
 
 /// Parses one of several words.
-pub fn one_of<T: Copy>(words: &'static [(&'static str, T)]) -> impl Fn(&str) -> Parsed<T> {
+pub fn one_of<T: Copy>(words: &'static [(&'static str, T)]) -> impl Fn(&str) -> ParseResult<T> {
     move |text| {
-        let wanted = text.trim();
-        words.iter().find(|(word, _)| word.eq_ignore_ascii_case(wanted)).map(|(_, value)| *value).ok_or_else(
+        let input = text.trim();
+        words.iter().find(|(word, _)| word.eq_ignore_ascii_case(input)).map(|(_, value)| *value).ok_or_else(
             || {
-                let all: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
-                let meant = nearest(wanted, all.iter().copied());
-                let meant = meant.map(|word| format!("; is {word} meant?")).unwrap_or_default();
-                format!("{}: one of {}{meant}", quote(text), all.join(", "))
+                let choices: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
+                let suggestion = closest_match(input, choices.iter().copied());
+                let suggestion = suggestion.map(|word| format!("; is {word} meant?")).unwrap_or_default();
+                format!("{}: one of {}{suggestion}", quote(text), choices.join(", "))
             },
         )
     }
 }
 
 /// A size in the largest unit that represents it exactly.
-pub fn show_bytes(bytes: &usize) -> String {
+pub fn format_bytes(bytes: &usize) -> String {
     let units = [(1usize << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
     match units.iter().find(|(unit, _)| *bytes > 0 && bytes.is_multiple_of(*unit)) {
         Some((unit, name)) => format!("{}{name}", bytes / unit),
@@ -140,7 +140,7 @@ pub fn show_bytes(bytes: &usize) -> String {
 }
 
 /// A duration in a form that the option accepts.
-pub fn show_duration(time: &Duration) -> String {
+pub fn format_duration(time: &Duration) -> String {
     humantime::format_duration(*time).to_string()
 }
 
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes() {
+    fn parses_sizes() {
         let size = bytes(1..=1 << 40);
         for (text, value) in [
             ("8MiB", 8 << 20),
@@ -172,21 +172,21 @@ mod tests {
     }
 
     #[test]
-    fn durations() {
-        assert_eq!(duration_text("1h 30m"), Ok(Duration::from_secs(5400)));
-        assert!(duration_text("60").unwrap_err().contains("such as 60s"));
-        assert!(duration_text("soon").unwrap_err().contains("10s, 500ms"));
-        assert!(duration_text("-1s").is_err());
-        assert!(duration_text("99999999999999999999s").is_err());
-        let within = seconds(1..=60);
-        assert_eq!(within("1m"), Ok(60));
-        assert!(within("1500ms").unwrap_err().contains("whole seconds, such as 2s"));
-        assert!(within("61s").unwrap_err().contains("from 1s to 1m"));
-        assert!(within("0s").is_err());
+    fn parses_durations() {
+        assert_eq!(unbounded_duration("1h 30m"), Ok(Duration::from_secs(5400)));
+        assert!(unbounded_duration("60").unwrap_err().contains("such as 60s"));
+        assert!(unbounded_duration("soon").unwrap_err().contains("10s, 500ms"));
+        assert!(unbounded_duration("-1s").is_err());
+        assert!(unbounded_duration("99999999999999999999s").is_err());
+        let parse = seconds(1..=60);
+        assert_eq!(parse("1m"), Ok(60));
+        assert!(parse("1500ms").unwrap_err().contains("whole seconds, such as 2s"));
+        assert!(parse("61s").unwrap_err().contains("from 1s to 1m"));
+        assert!(parse("0s").is_err());
     }
 
     #[test]
-    fn addresses() {
+    fn parses_listen_addresses() {
         let listen = listen(7411);
         assert_eq!(listen("localhost:80").unwrap().to_string(), "127.0.0.1:80");
         assert_eq!(listen("[::1]:0").unwrap().to_string(), "[::1]:0");
@@ -197,27 +197,27 @@ mod tests {
     }
 
     #[test]
-    fn words_and_counts() {
+    fn parses_keywords_integers_booleans_paths_and_names() {
         let word = one_of(&[("text", 1), ("json", 2)]);
         assert_eq!(word("JSON"), Ok(2));
         assert_eq!(word("jsn").unwrap_err(), "\"jsn\": one of text, json; is json meant?");
         assert_eq!(word("xml").unwrap_err(), "\"xml\": one of text, json");
         assert_eq!(count(1..=9)("10").unwrap_err(), "\"10\": a whole number from 1 to 9");
         assert!(count(0..=9)("-1").is_err() && count(0..=9)("1.0").is_err() && count(0..=9)("").is_err());
-        assert_eq!((yes_no("On"), yes_no("0")), (Ok(true), Ok(false)));
-        assert!(yes_no("maybe").is_err());
+        assert_eq!((boolean("On"), boolean("0")), (Ok(true), Ok(false)));
+        assert!(boolean("maybe").is_err());
         assert!(path("~/hub").is_err() && path("").is_err() && path("a b").is_ok());
         assert!(name("my hub").unwrap_err().contains("1 to 32"));
     }
 
     #[test]
-    fn shown_values_can_be_parsed_again() {
+    fn formatted_values_round_trip() {
         for value in [1, 1000, 1024, 65_536, 8 << 20, 3 << 30, (1 << 20) + 1] {
-            assert_eq!(bytes(0..=usize::MAX)(&show_bytes(&value)), Ok(value));
+            assert_eq!(bytes(0..=usize::MAX)(&format_bytes(&value)), Ok(value));
         }
-        assert_eq!(show_bytes(&0), "0");
+        assert_eq!(format_bytes(&0), "0");
         assert_eq!(
-            duration_text(&show_duration(&Duration::from_millis(61_500))).unwrap().as_millis(),
+            unbounded_duration(&format_duration(&Duration::from_millis(61_500))).unwrap().as_millis(),
             61_500
         );
     }

@@ -1,15 +1,15 @@
 //! The options for HTTP: the address for the outside, and which web pages may use the hub. Called by the
 //! parent module; opens nothing.
 
-use super::values::{self, Parsed};
-use super::Stage;
+use super::values::{self, ParseResult};
+use super::Resolver;
 use hubbub_shared::names::quote;
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// How browsers and other HTTP clients reach the hub, besides its client port.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Web {
+pub struct WebConfig {
     /// The hub's address for the outside, without a slash at the end.
     pub base_url: Option<String>,
     /// Pages of these origins may use the hub; `*` means all.
@@ -17,10 +17,10 @@ pub struct Web {
     /// The peers whose `X-Forwarded-For` header is trusted.
     pub trusted_proxies: Vec<IpNet>,
     /// The bytes that files of messages may have together; 0 if there are none.
-    pub files: usize,
+    pub max_attachment_bytes: usize,
 }
 
-impl Web {
+impl WebConfig {
     /// Returns the host of the base URL: a name, or an IP address without brackets.
     pub fn host(&self) -> Option<&str> {
         let (_, authority) = self.base_url.as_deref()?.split_once("://")?;
@@ -39,45 +39,45 @@ impl Web {
     }
 }
 
-impl Stage {
-    pub(super) fn web(&mut self) -> Web {
-        let base_url = self.take(
+impl Resolver {
+    pub(super) fn web(&mut self) -> WebConfig {
+        let base_url = self.resolve(
             "base-url",
             None,
-            |text| origin(text).map(Some),
+            |text| parse_origin(text).map(Some),
             |url: &Option<String>| url.clone().unwrap_or_else(|| "none".into()),
         );
         let origins = |text: &str| {
-            list(text).map(|one| if one == "*" { Ok(one.to_owned()) } else { origin(one) }).collect()
+            split_list(text).map(|item| if item == "*" { Ok(item.to_owned()) } else { parse_origin(item) }).collect()
         };
-        let allow_origin = self.take("allow-origin", Vec::new(), origins, |all: &Vec<String>| show(all));
+        let allow_origin = self.resolve("allow-origin", Vec::new(), origins, |items: &Vec<String>| format_list(items));
         let loopback = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)].map(IpNet::from);
-        let networks = |text: &str| list(text).map(network).collect();
+        let networks = |text: &str| split_list(text).map(parse_network).collect();
         let trusted_proxies =
-            self.take("trusted-proxy", loopback.to_vec(), networks, |all: &Vec<IpNet>| show(all));
-        let files = self.take("files", 1 << 30, values::bytes(0..=1 << 50), values::show_bytes);
-        Web { base_url, allow_origin, trusted_proxies, files }
+            self.resolve("trusted-proxy", loopback.to_vec(), networks, |items: &Vec<IpNet>| format_list(items));
+        let max_attachment_bytes = self.resolve("files", 1 << 30, values::bytes(0..=1 << 50), values::format_bytes);
+        WebConfig { base_url, allow_origin, trusted_proxies, max_attachment_bytes }
     }
 }
 
-pub(super) fn show(list: &[impl ToString]) -> String {
+pub(super) fn format_list(list: &[impl ToString]) -> String {
     match list {
         [] => "none".to_owned(),
         list => list.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
     }
 }
 
-pub(super) fn list(text: &str) -> impl Iterator<Item = &str> {
-    text.split(',').map(str::trim).filter(|one| !one.is_empty() && *one != "none")
+pub(super) fn split_list(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').map(str::trim).filter(|item| !item.is_empty() && *item != "none")
 }
 
-fn network(text: &str) -> Parsed<IpNet> {
+fn parse_network(text: &str) -> ParseResult<IpNet> {
     let parsed = text.parse::<IpAddr>().map(IpNet::from).or_else(|_| text.parse());
     parsed.map_err(|_| format!("{}: an IP address, or a network such as 10.0.0.0/24", quote(text)))
 }
 
 /// An address without a path. Clients of ntfy take no other.
-fn origin(text: &str) -> Parsed<String> {
+fn parse_origin(text: &str) -> ParseResult<String> {
     let bare = text.trim().trim_end_matches('/');
     let host = bare.strip_prefix("https://").or_else(|| bare.strip_prefix("http://"));
     match host {
@@ -91,20 +91,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_host_has_no_port_and_no_brackets() {
+    fn host_omits_port_and_brackets() {
         for (url, host) in
             [("https://a.org:8443", "a.org"), ("http://[::1]", "::1"), ("http://[::1]:80", "::1")]
         {
-            assert_eq!(Web { base_url: Some(url.into()), ..Web::default() }.host(), Some(host));
+            assert_eq!(WebConfig { base_url: Some(url.into()), ..WebConfig::default() }.host(), Some(host));
         }
     }
 
     #[test]
-    fn an_origin_has_a_scheme_and_no_path() {
-        assert_eq!(origin("https://hub.example.org/"), Ok("https://hub.example.org".into()));
-        assert_eq!(origin("http://[::1]:7411"), Ok("http://[::1]:7411".into()));
-        for wrong in ["hub.example.org", "https://", "https://a/b", "ftp://a"] {
-            assert!(origin(wrong).expect_err(wrong).contains("https://hub.example.org"));
+    fn origin_requires_scheme_and_rejects_path() {
+        assert_eq!(parse_origin("https://hub.example.org/"), Ok("https://hub.example.org".into()));
+        assert_eq!(parse_origin("http://[::1]:7411"), Ok("http://[::1]:7411".into()));
+        for invalid in ["hub.example.org", "https://", "https://a/b", "ftp://a"] {
+            assert!(parse_origin(invalid).expect_err(invalid).contains("https://hub.example.org"));
         }
     }
 }

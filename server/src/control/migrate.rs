@@ -2,84 +2,84 @@
 //!
 //! All servers must be stopped. No source is deleted, nor a file that is replaced.
 
-use crate::config::Finding;
+use crate::config::ServerSelector;
 use crate::data_dir::{has_own_database, resolve, Flag, Location, Marker, SQLITE_FILE};
 use crate::{files, upgrade};
 use anyhow::{bail, Context};
 use hubbub_hub::Now;
 use hubbub_store::repository::{has_acl, peers};
-use hubbub_store::{Address, Copied, Database, Kind, Postgres, Sqlite, SqliteReader};
+use hubbub_store::{PostgresUrl, CopyStats, Database, ErrorKind, Postgres, Sqlite, SqliteReader};
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 /// The characters of the progress bar.
-const BAR: usize = 40;
+const PROGRESS_BAR_WIDTH: usize = 40;
 
 /// Merges the files in `sources` into the database that the options select. Without `sources` and `--data-dir`, these are
 /// the files in the default data directories. Returns the directory of the database.
-pub fn merge(wanted: &Finding, sources: &[PathBuf], out: &mut impl Write) -> anyhow::Result<PathBuf> {
-    let home = target(wanted)?;
-    if let Some(Location::Postgres(address)) = Marker::new(&home).location()? {
-        bail!("the data of {} is in {address} already", home.display());
+pub fn merge(selector: &ServerSelector, sources: &[PathBuf], out: &mut impl Write) -> anyhow::Result<PathBuf> {
+    let db_dir = target_dir(selector)?;
+    if let Some(Location::Postgres(address)) = Marker::new(&db_dir).location()? {
+        bail!("the data of {} is in {address} already", db_dir.display());
     }
     let mut sources = sources.to_vec();
-    if sources.is_empty() && wanted.database_dir.is_some() && home.exists() {
-        sources = upgrade::unmerged_directories(&home)?;
+    if sources.is_empty() && selector.database_dir.is_some() && db_dir.exists() {
+        sources = upgrade::unmerged_directories(&db_dir)?;
     }
-    if sources.is_empty() || has_own_database(&home)? {
+    if sources.is_empty() || has_own_database(&db_dir)? {
         // Opening it to write would create an empty one.
-        SqliteReader::open(&home)?;
+        SqliteReader::open(&db_dir)?;
     }
 
-    files::create_private_dir(&home)?;
-    let home = home.canonicalize()?;
+    files::create_private_dir(&db_dir)?;
+    let db_dir = db_dir.canonicalize()?;
     let mut locks = Vec::new();
     for source in &mut sources {
         SqliteReader::open(source)?;
         *source = source.canonicalize()?;
-        if *source != home {
-            locks.push(Sqlite::lock_stopped(source).map_err(explain)?);
+        if *source != db_dir {
+            locks.push(Sqlite::lock_exclusive(source).map_err(add_shutdown_hint)?);
         }
     }
-    sources.retain(|source| *source != home);
+    sources.retain(|source| *source != db_dir);
 
-    let mut database = open(&home)?;
-    Marker::new(&home).set_location(&Location::Own)?;
+    let mut database = open(&db_dir)?;
+    Marker::new(&db_dir).set_location(&Location::Own)?;
     for source in &sources {
         let is_new = database
             .merge(source)
             .with_context(|| format!("cannot merge the database in {}", source.display()))?;
         let verb = if is_new { "merged" } else { "had already merged" };
-        writeln!(out, "{verb} {} into {}", source.display(), home.join(SQLITE_FILE).display())?;
+        writeln!(out, "{verb} {} into {}", source.display(), db_dir.join(SQLITE_FILE).display())?;
     }
     // Only now, so that the deletions in each file apply to all others.
     upgrade::run(&mut database)?;
-    upgrade::import_files(&mut database, &home)?;
+    upgrade::import_files(&mut database, &db_dir)?;
     for source in &sources {
         upgrade::import_files(&mut database, source)?;
-        Marker::new(source).set_location(&Location::Shared(home.clone()))?;
+        Marker::new(source).set_location(&Location::Shared(db_dir.clone()))?;
     }
     if has_acl(&database)? {
-        Marker::new(&home).set(Flag::HasAcl)?;
+        Marker::new(&db_dir).set(Flag::HasAcl)?;
     }
     database.finish()?;
-    writeln!(out, "{} is up to date", home.join(SQLITE_FILE).display())?;
-    Ok(home)
+    writeln!(out, "{} is up to date", db_dir.join(SQLITE_FILE).display())?;
+    Ok(db_dir)
 }
 
 /// Copies the file in `home` to an empty PostgreSQL database.
 pub fn migrate_to(
-    wanted: &Finding,
-    home: &Path,
-    store: &Address,
+    selector: &ServerSelector,
+    db_dir: &Path,
+    store: &PostgresUrl,
     out: &mut impl Write,
 ) -> anyhow::Result<()> {
-    let file = open(home)?;
-    let copied = copy(&file, &mut open_postgres(wanted, store)?)?;
-    Marker::new(home)
+    let file = open(db_dir)?;
+    let copied = copy(&file, &mut open_postgres(selector, store)?)?;
+    Marker::new(db_dir)
         .set_location(&Location::Postgres(store.to_string()))
-        .with_context(|| format!("cannot write in {}", home.display()))?;
+        .with_context(|| format!("cannot write in {}", db_dir.display()))?;
     writeln!(out, "{copied} to {store}\nadd to the options of all servers: --store {store}")?;
     Ok(())
 }
@@ -90,76 +90,76 @@ pub fn migrate_to(
 /// # Errors
 /// Refuses to replace a file that the same hub has gone back to, because that is newer than the database.
 pub fn migrate_from(
-    wanted: &Finding,
-    store: &Address,
+    selector: &ServerSelector,
+    store: &PostgresUrl,
     directories: &[PathBuf],
     out: &mut impl Write,
 ) -> anyhow::Result<()> {
-    let home = target(wanted)?;
-    let others = other_directories(wanted, &home, store, directories)?;
-    let (path, new) = (home.join(SQLITE_FILE), home.join("hubbub.db.migrating"));
-    let old = path.exists().then(|| open(&home)).transpose()?;
-    let mut shared = open_postgres(wanted, store)?;
+    let db_dir = target_dir(selector)?;
+    let other_dirs = other_directories(selector, &db_dir, store, directories)?;
+    let (path, staging_dir) = (db_dir.join(SQLITE_FILE), db_dir.join("hubbub.db.migrating"));
+    let old = path.exists().then(|| open(&db_dir)).transpose()?;
+    let mut postgres = open_postgres(selector, store)?;
     let mut channels = 0;
-    shared.reader()?.channels(&mut |_| channels += 1)?;
+    postgres.reader()?.channels(&mut |_| channels += 1)?;
     if channels == 0 {
         bail!("no hub has kept anything in {store}: is this the right database?");
     }
-    if old.as_ref().is_some_and(|old| old.origin() == shared.origin()) && has_own_database(&home)? {
+    if old.as_ref().is_some_and(|old| old.origin() == postgres.origin()) && has_own_database(&db_dir)? {
         let file = path.display();
         // The file may also be stale, if the servers have returned to PostgreSQL. So none is linked unless it is named.
-        if others.is_empty() || directories.is_empty() {
+        if other_dirs.is_empty() || directories.is_empty() {
             bail!("this hub already uses {file}, which may be newer than {store}. To replace it anyway, move {file}* away");
         }
         writeln!(out, "copied nothing: this hub already uses {file}")?;
-        return link(&others, &home, out);
+        return link_directories(&other_dirs, &db_dir, out);
     }
-    if !shared.watch()?.incoming(1)?.is_empty() {
+    if !postgres.watch()?.incoming(1)?.is_empty() {
         bail!("messages of hubbub_publish wait in {store}: stop the applications, and run a server until hubbub.incoming is empty");
     }
-    upgrade::run(&mut shared)?;
+    upgrade::run(&mut postgres)?;
 
-    let cannot = || format!("cannot write in {}", home.display());
+    let write_context = || format!("cannot write in {}", db_dir.display());
     // It exists if the last attempt was interrupted.
-    let _ = fs::remove_dir_all(&new);
-    files::create_private_dir(&new).with_context(cannot)?;
-    let copied = copy(&shared, &mut open(&new)?)?;
+    let _ = fs::remove_dir_all(&staging_dir);
+    files::create_private_dir(&staging_dir).with_context(write_context)?;
+    let copied = copy(&postgres, &mut open(&staging_dir)?)?;
     if let Some(mut old) = old {
         old.finish()?;
         drop(old);
-        let aside = home.join(format!("hubbub.db.before-{}", Now::read().unix_ms));
-        fs::rename(&path, &aside).with_context(cannot)?;
-        writeln!(out, "the old file is now {}", aside.display())?;
+        let backup = db_dir.join(format!("hubbub.db.before-{}", Now::read().unix_ms));
+        fs::rename(&path, &backup).with_context(write_context)?;
+        writeln!(out, "the old file is now {}", backup.display())?;
     }
-    fs::rename(new.join(SQLITE_FILE), &path).with_context(cannot)?;
-    fs::remove_dir_all(&new).and_then(|()| File::open(&home)?.sync_all()).with_context(cannot)?;
+    fs::rename(staging_dir.join(SQLITE_FILE), &path).with_context(write_context)?;
+    fs::remove_dir_all(&staging_dir).and_then(|()| File::open(&db_dir)?.sync_all()).with_context(write_context)?;
 
-    Marker::new(&home).set_location(&Location::Own).with_context(cannot)?;
+    Marker::new(&db_dir).set_location(&Location::Own).with_context(write_context)?;
     writeln!(out, "{copied} to {}", path.display())?;
-    link(&others, &home, out)
+    link_directories(&other_dirs, &db_dir, out)
 }
 
 /// Returns the data directories besides `home` that belong to the PostgreSQL database.
 fn other_directories(
-    wanted: &Finding,
-    home: &Path,
-    store: &Address,
-    named: &[PathBuf],
+    selector: &ServerSelector,
+    db_dir: &Path,
+    store: &PostgresUrl,
+    explicit: &[PathBuf],
 ) -> anyhow::Result<Vec<PathBuf>> {
-    if let Some(missing) = named.iter().find(|directory| !Marker::new(directory).path().exists()) {
+    if let Some(missing) = explicit.iter().find(|directory| !Marker::new(directory).path().exists()) {
         bail!("{} is not the data directory of a server", missing.display());
     }
     let mut found = Vec::new();
-    for directory in named.iter().chain([&wanted.data_dir]) {
+    for directory in explicit.iter().chain([&selector.data_dir]) {
         if let Some(Location::Postgres(_)) = Marker::new(directory).location()? {
             found.push(directory.canonicalize()?);
         }
     }
 
     // Default directories may belong to any cluster, so their address must match. The servers may spell it differently.
-    let addresses = [Some(Location::Postgres(store.to_string())), Marker::new(home).location()?];
-    let base = if wanted.name.is_some() { wanted.data_dir.parent() } else { Some(&*wanted.data_dir) };
-    if let Some(base) = base.filter(|base| wanted.database_dir.is_some() && base.exists()) {
+    let addresses = [Some(Location::Postgres(store.to_string())), Marker::new(db_dir).location()?];
+    let base = if selector.name.is_some() { selector.data_dir.parent() } else { Some(&*selector.data_dir) };
+    if let Some(base) = base.filter(|base| selector.database_dir.is_some() && base.exists()) {
         for entry in fs::read_dir(base)? {
             let entry = entry?;
             // Those with `@` have the files of clusters.
@@ -172,18 +172,18 @@ fn other_directories(
         }
     }
 
-    let home = home.canonicalize().ok();
-    found.retain(|directory| Some(directory) != home.as_ref());
+    let db_dir = db_dir.canonicalize().ok();
+    found.retain(|directory| Some(directory) != db_dir.as_ref());
     found.sort();
     found.dedup();
     Ok(found)
 }
 
 /// Records in data directories that they use the file in `home`.
-fn link(directories: &[PathBuf], home: &Path, out: &mut impl Write) -> anyhow::Result<()> {
+fn link_directories(directories: &[PathBuf], db_dir: &Path, out: &mut impl Write) -> anyhow::Result<()> {
     for directory in directories {
         Marker::new(directory)
-            .set_location(&Location::Shared(home.canonicalize()?))
+            .set_location(&Location::Shared(db_dir.canonicalize()?))
             .with_context(|| format!("cannot write in {}", directory.display()))?;
         writeln!(out, "{} now uses that file", directory.display())?;
     }
@@ -191,17 +191,17 @@ fn link(directories: &[PathBuf], home: &Path, out: &mut impl Write) -> anyhow::R
 }
 
 /// Returns the directory of the SQLite file that a server with these options uses.
-fn target(wanted: &Finding) -> anyhow::Result<PathBuf> {
-    Ok(resolve(wanted.database_dir.as_ref().unwrap_or(&wanted.data_dir))?)
+fn target_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf> {
+    Ok(resolve(selector.database_dir.as_ref().unwrap_or(&selector.data_dir))?)
 }
 
 fn open(directory: &Path) -> anyhow::Result<Sqlite> {
-    drop(Sqlite::lock_stopped(directory).map_err(explain)?);
+    drop(Sqlite::lock_exclusive(directory).map_err(add_shutdown_hint)?);
     Ok(Sqlite::open(directory)?)
 }
 
-fn open_postgres(wanted: &Finding, store: &Address) -> anyhow::Result<Postgres> {
-    let name = wanted.name.as_deref().unwrap_or("hubbubd-migrate");
+fn open_postgres(selector: &ServerSelector, store: &PostgresUrl) -> anyhow::Result<Postgres> {
+    let name = selector.name.as_deref().unwrap_or("hubbubd-migrate");
     let database = Postgres::open(store.clone(), name).with_context(|| format!("cannot open {store}"))?;
     if let Some(peer) = peers::list(&mut *database.reader()?)?.first() {
         bail!("the server {} uses {store}; stop it first with `hubbubd shutdown --all`", peer.name);
@@ -209,33 +209,33 @@ fn open_postgres(wanted: &Finding, store: &Address) -> anyhow::Result<Postgres> 
     Ok(database)
 }
 
-fn explain(error: hubbub_store::Error) -> anyhow::Error {
+fn add_shutdown_hint(error: hubbub_store::Error) -> anyhow::Error {
     match error.kind {
-        Kind::InUse => anyhow::anyhow!("{error}; stop it first with `hubbubd shutdown --all`"),
+        ErrorKind::InUse => anyhow::anyhow!("{error}; stop it first with `hubbubd shutdown --all`"),
         _ => error.into(),
     }
 }
 
 /// Copies, and shows the progress on standard error: a bar on a terminal, and elsewhere a line for every tenth.
 fn copy(from: &dyn Database, to: &mut dyn Database) -> anyhow::Result<String> {
-    let (is_terminal, mut shown) = (io::stderr().is_terminal(), None);
+    let (is_terminal, mut last_step) = (io::stderr().is_terminal(), None);
     let copied = hubbub_store::copy(from, to, &mut |done, total| {
         let percent = (done * 100).checked_div(total).unwrap_or(100) as usize;
         let step = if is_terminal { percent } else { percent / 10 };
-        if shown.replace(step) != Some(step) {
-            let (bar, words) =
-                ("#".repeat(percent * BAR / 100), format!("{percent:3}%  {done} of {total} messages"));
-            let line = if is_terminal { format!("\r[{bar:BAR$}] {words}") } else { words + "\n" };
+        if last_step.replace(step) != Some(step) {
+            let (bar, label) =
+                ("#".repeat(percent * PROGRESS_BAR_WIDTH / 100), format!("{percent:3}%  {done} of {total} messages"));
+            let line = if is_terminal { format!("\r[{bar:PROGRESS_BAR_WIDTH$}] {label}") } else { label + "\n" };
             let _ = io::stderr().write_all(line.as_bytes());
         }
     });
-    if is_terminal && shown.is_some() {
+    if is_terminal && last_step.is_some() {
         let _ = writeln!(io::stderr());
     }
 
-    let Copied { channels, messages, tables } = match copied {
+    let CopyStats { channels, messages, tables } = match copied {
         // Nothing was copied, for example because the target is not empty.
-        Err(error) if shown.is_none() && error.kind == Kind::Other => return Err(error.into()),
+        Err(error) if last_step.is_none() && error.kind == ErrorKind::Other => return Err(error.into()),
         copied => copied.context("the copy is not complete, and may be repeated")?,
     };
     let rows = |name| tables.iter().find(|(table, _)| *table == name).map_or(0, |(_, rows)| *rows);

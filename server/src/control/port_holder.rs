@@ -7,27 +7,27 @@ use std::net::SocketAddr;
 
 /// The program that listens on an address or in its way. `None` if the system does not say, for example for
 /// other users' programs.
-pub fn port_holder(wanted: SocketAddr) -> Option<String> {
+pub fn port_holder(addr: SocketAddr) -> Option<String> {
     let listening =
-        |entry: &TcpNetEntry| entry.state == TcpState::Listen && clash(entry.local_address, wanted);
+        |entry: &TcpNetEntry| entry.state == TcpState::Listen && conflicts(entry.local_address, addr);
     let entries = tcp().into_iter().chain(tcp6()).flatten();
     let sockets: Vec<u64> = entries.filter(listening).map(|entry| entry.inode).collect();
-    let has_it = |process: &Process| {
+    let owns_socket = |process: &Process| {
         let files = process.fd().into_iter().flatten().flatten();
         files
             .into_iter()
             .any(|file| matches!(file.target, FDTarget::Socket(inode) if sockets.contains(&inode)))
     };
-    let process = all_processes().ok()?.flatten().filter(|_| !sockets.is_empty()).find(has_it)?;
+    let process = all_processes().ok()?.flatten().filter(|_| !sockets.is_empty()).find(owns_socket)?;
     if process.pid.unsigned_abs() == std::process::id() {
         return Some("another listener of this server".to_owned());
     }
     let name = process.stat().ok()?.comm;
-    Some(format!("{} (pid {})", hubbub_shared::encoding::escape::shown(&name), process.pid))
+    Some(format!("{} (pid {})", hubbub_shared::encoding::escape::escape_text(&name), process.pid))
 }
 
 /// Whether two sockets cannot both listen.
-fn clash(one: SocketAddr, other: SocketAddr) -> bool {
+fn conflicts(one: SocketAddr, other: SocketAddr) -> bool {
     let (a, b) = (one.ip().to_canonical(), other.ip().to_canonical());
     one.port() == other.port() && (a == b || a.is_unspecified() || b.is_unspecified())
 }
@@ -38,18 +38,18 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn the_listening_program_is_named() {
-        let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let addr = taken.local_addr().expect("bound");
-        let told = port_holder(addr).expect("this very process");
-        assert!(told.starts_with("another listener of this server"), "{told}");
+    fn identifies_listening_process() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let addr = listener.local_addr().expect("bound");
+        let holder = port_holder(addr).expect("this very process");
+        assert!(holder.starts_with("another listener of this server"), "{holder}");
         assert_eq!(port_holder(hubbub_testkit::port::reserve()), None);
     }
 
     #[test]
-    fn a_socket_on_all_addresses_conflicts_with_each() {
-        let clashes = |a: &str, b: &str| clash(a.parse().expect(a), b.parse().expect(b));
-        assert!(clashes("0.0.0.0:7", "127.0.0.1:7") && clashes("127.0.0.1:7", "[::]:7"));
-        assert!(!clashes("127.0.0.1:7", "127.0.0.2:7") && !clashes("127.0.0.1:7", "127.0.0.1:8"));
+    fn wildcard_address_conflicts_with_every_address() {
+        let conflict = |a: &str, b: &str| conflicts(a.parse().expect(a), b.parse().expect(b));
+        assert!(conflict("0.0.0.0:7", "127.0.0.1:7") && conflict("127.0.0.1:7", "[::]:7"));
+        assert!(!conflict("127.0.0.1:7", "127.0.0.2:7") && !conflict("127.0.0.1:7", "127.0.0.1:8"));
     }
 }

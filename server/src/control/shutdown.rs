@@ -1,8 +1,8 @@
 //! `hubbubd shutdown`: signals the running hub and waits until it has ended. Called by `main`.
 
-use super::find::{self, which, Target};
-use super::pid_file::{self, Found, Holder};
-use crate::config::{Finding, DEFAULT_CLUSTER};
+use super::find::{self, ambiguity_message, Target};
+use super::pid_file::{self, PidFileState, Holder};
+use crate::config::{ServerSelector, DEFAULT_CLUSTER};
 use anyhow::{bail, Context};
 use hubbub_shared::run::RunFile;
 use rustix::process::{geteuid, kill_process, Pid, Signal};
@@ -13,46 +13,46 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Exit code: the hub has ended.
-const GONE: u8 = 0;
+const EXIT_STOPPED: u8 = 0;
 /// Exit code: no hub was running.
-const NONE_RAN: u8 = 1;
+const EXIT_NOT_RUNNING: u8 = 1;
 /// Exit code: it was still running at the time limit.
-const STILL_THERE: u8 = 4;
+const EXIT_STILL_RUNNING: u8 = 4;
 /// How often to update the progress line on a terminal.
-const PROGRESS: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Stops the server that matches the options, or with `all` every server of its cluster on this machine, one after the
 /// other. Waits up to `limit` for each, and returns the exit code.
 ///
 /// # Errors
 /// Stops nothing if several servers match, or with `all`, several clusters.
-pub fn shutdown(wanted: &Finding, all: bool, limit: Duration, out: &mut impl Write) -> anyhow::Result<u8> {
-    let running = find::running(wanted)?;
-    let pid_file = match find::find(wanted)? {
+pub fn shutdown(selector: &ServerSelector, all: bool, timeout: Duration, out: &mut impl Write) -> anyhow::Result<u8> {
+    let running = find::running_servers(selector)?;
+    let pid_file = match find::find(selector)? {
         Target::PidFile(pid_file) => pid_file,
-        Target::Several(found) if !all => bail!(which(&found, wanted)),
-        Target::Several(found) if found.iter().all(|run| is_in(run, &found[0].cluster)) => {
-            found[0].pid_file.clone()
+        Target::Several(servers) if !all => bail!(ambiguity_message(&servers, selector)),
+        Target::Several(servers) if servers.iter().all(|server| in_cluster(server, &servers[0].cluster)) => {
+            servers[0].pid_file.clone()
         }
         Target::Several(_) => bail!("servers of several clusters are running; choose one with --cluster"),
     };
     let absolute = std::path::absolute(&pid_file)?;
-    let found = running.iter().find(|run| run.pid_file == absolute);
-    if let (Some(run), Some(cluster), false) = (found, &wanted.cluster, wanted.is_exact) {
+    let selected = running.iter().find(|server| server.pid_file == absolute);
+    if let (Some(server), Some(cluster), false) = (selected, &selector.cluster, selector.is_exact) {
         // The default pid file belongs to the first server of any cluster.
-        if !is_in(run, cluster) {
+        if !in_cluster(server, cluster) {
             writeln!(out, "no server of the cluster {cluster} is running")?;
-            return Ok(NONE_RAN);
+            return Ok(EXIT_NOT_RUNNING);
         }
     }
 
-    let mut code = shutdown_by(&pid_file, limit, out)?;
-    let cluster = match found {
-        Some(run) => &run.cluster,
+    let mut code = stop_server(&pid_file, timeout, out)?;
+    let cluster = match selected {
+        Some(server) => &server.cluster,
         // The named server has already stopped, but others of its cluster may still use its database.
-        None if all && code == NONE_RAN => match &wanted.cluster {
+        None if all && code == EXIT_NOT_RUNNING => match &selector.cluster {
             Some(cluster) => cluster,
-            None if !wanted.is_exact && wanted.name.is_none() => DEFAULT_CLUSTER,
+            None if !selector.is_exact && selector.name.is_none() => DEFAULT_CLUSTER,
             None => {
                 writeln!(out, "to stop the other servers of its cluster, name that with --cluster")?;
                 return Ok(code);
@@ -60,16 +60,16 @@ pub fn shutdown(wanted: &Finding, all: bool, limit: Duration, out: &mut impl Wri
         },
         None => return Ok(code),
     };
-    let others = running.iter().filter(|run| is_in(run, cluster) && run.pid_file != absolute);
+    let others = running.iter().filter(|server| in_cluster(server, cluster) && server.pid_file != absolute);
     if all {
-        for run in others {
-            let stopped = shutdown_by(&run.pid_file, limit, out)?;
-            if code == NONE_RAN || stopped == STILL_THERE {
+        for server in others {
+            let stopped = stop_server(&server.pid_file, timeout, out)?;
+            if code == EXIT_NOT_RUNNING || stopped == EXIT_STILL_RUNNING {
                 code = stopped;
             }
         }
     } else {
-        let names: Vec<_> = others.map(|run| run.serving.name.as_str()).collect();
+        let names: Vec<_> = others.map(|server| server.ready.name.as_str()).collect();
         if !names.is_empty() {
             writeln!(
                 out,
@@ -81,17 +81,17 @@ pub fn shutdown(wanted: &Finding, all: bool, limit: Duration, out: &mut impl Wri
     Ok(code)
 }
 
-fn is_in(run: &RunFile, cluster: &str) -> bool {
-    run.cluster.eq_ignore_ascii_case(cluster)
+fn in_cluster(server: &RunFile, cluster: &str) -> bool {
+    server.cluster.eq_ignore_ascii_case(cluster)
 }
 
 /// Sends SIGTERM to the hub behind a pid file and waits for its end.
-fn shutdown_by(pid_file: &Path, limit: Duration, out: &mut impl Write) -> anyhow::Result<u8> {
-    let holder = match pid_file::look(pid_file)? {
-        Found::Running(holder) => holder,
-        Found::Nobody { .. } => {
+fn stop_server(pid_file: &Path, timeout: Duration, out: &mut impl Write) -> anyhow::Result<u8> {
+    let holder = match pid_file::probe(pid_file)? {
+        PidFileState::Running(holder) => holder,
+        PidFileState::NotRunning { .. } => {
             writeln!(out, "no hub runs with the pid file {}", pid_file.display())?;
-            return Ok(NONE_RAN);
+            return Ok(EXIT_NOT_RUNNING);
         }
     };
     let pid = holder.pid;
@@ -99,21 +99,21 @@ fn shutdown_by(pid_file: &Path, limit: Duration, out: &mut impl Write) -> anyhow
 
     let started = Instant::now();
     let on_terminal = std::io::stderr().is_terminal();
-    let gone = holder.wait_gone(limit, PROGRESS, || {
+    let exited = holder.wait_for_exit(timeout, PROGRESS_INTERVAL, || {
         if on_terminal {
             eprint!("\rhubbubd (pid {pid}) is ending… {} s", started.elapsed().as_secs());
         }
     })?;
-    if on_terminal && started.elapsed() >= PROGRESS {
+    if on_terminal && started.elapsed() >= PROGRESS_INTERVAL {
         eprintln!();
     }
-    if gone {
+    if exited {
         writeln!(out, "hubbubd (pid {pid}) has ended")?;
-        return Ok(GONE);
+        return Ok(EXIT_STOPPED);
     }
-    let limit = humantime::format_duration(limit);
-    writeln!(out, "hubbubd (pid {pid}) is still there after {limit}; `kill -KILL {pid}` ends it by force")?;
-    Ok(STILL_THERE)
+    let timeout = humantime::format_duration(timeout);
+    writeln!(out, "hubbubd (pid {pid}) is still there after {timeout}; `kill -KILL {pid}` ends it by force")?;
+    Ok(EXIT_STILL_RUNNING)
 }
 
 fn signal(holder: &Holder, pid_file: &Path) -> anyhow::Result<()> {
@@ -143,50 +143,50 @@ mod tests {
     use std::process::{Child, Command, Stdio};
 
     /// A process that locks its own pid file, as a hub does, and ends on request.
-    fn holder(pid_file: &Path, before: &str) -> Child {
+    fn spawn_holder(pid_file: &Path, setup: &str) -> Child {
         // The shell's builtin `read` waits without a child process, which would inherit the lock.
-        let script = format!("{before} exec 9>{}; flock 9; echo $$ >&9; read line", pid_file.display());
+        let script = format!("{setup} exec 9>{}; flock 9; echo $$ >&9; read line", pid_file.display());
         let child = Command::new("bash").args(["-c", &script]).stdin(Stdio::piped()).spawn().unwrap();
         let deadline = Instant::now() + Duration::from_secs(10);
-        while !matches!(pid_file::look(pid_file), Ok(Found::Running(_))) {
+        while !matches!(pid_file::probe(pid_file), Ok(PidFileState::Running(_))) {
             assert!(Instant::now() < deadline, "the holder did not start");
             std::thread::sleep(Duration::from_millis(5));
         }
         child
     }
 
-    fn told(pid_file: &Path, limit: Duration) -> (u8, String) {
+    fn run_shutdown(pid_file: &Path, timeout: Duration) -> (u8, String) {
         let mut out = Vec::new();
-        let code = shutdown_by(pid_file, limit, &mut out).unwrap();
+        let code = stop_server(pid_file, timeout, &mut out).unwrap();
         (code, String::from_utf8(out).unwrap())
     }
 
     #[test]
     fn another_users_pid_file_is_not_trusted() {
-        let (root, own, stranger) = (0, 1000, 1001);
-        assert!(is_trusted(root, own, Some(own)) && is_trusted(own, own, None));
-        assert!(is_trusted(own, root, Some(own)), "root may end a user's hub");
-        assert!(!is_trusted(stranger, own, Some(own)) && !is_trusted(stranger, root, Some(own)));
-        assert!(!is_trusted(stranger, own, None));
+        let (root, user, other) = (0, 1000, 1001);
+        assert!(is_trusted(root, user, Some(user)) && is_trusted(user, user, None));
+        assert!(is_trusted(user, root, Some(user)), "root may end a user's hub");
+        assert!(!is_trusted(other, user, Some(user)) && !is_trusted(other, root, Some(user)));
+        assert!(!is_trusted(other, user, None));
     }
 
     #[test]
-    fn exit_codes_of_shutdown() {
+    fn exit_code_reflects_outcome() {
         let dir = tempfile::tempdir().unwrap();
         let pid_file = dir.path().join("hubbubd.pid");
-        assert_eq!(told(&pid_file, Duration::from_secs(1)).0, NONE_RAN);
+        assert_eq!(run_shutdown(&pid_file, Duration::from_secs(1)).0, EXIT_NOT_RUNNING);
 
-        let mut child = holder(&pid_file, "");
-        let (code, text) = told(&pid_file, Duration::from_secs(10));
-        assert_eq!((code, text), (GONE, format!("hubbubd (pid {}) has ended\n", child.id())));
+        let mut child = spawn_holder(&pid_file, "");
+        let (code, text) = run_shutdown(&pid_file, Duration::from_secs(10));
+        assert_eq!((code, text), (EXIT_STOPPED, format!("hubbubd (pid {}) has ended\n", child.id())));
         child.wait().unwrap();
 
-        let mut child = holder(&pid_file, "trap '' TERM;");
-        let (code, text) = told(&pid_file, Duration::from_millis(50));
-        assert_eq!(code, STILL_THERE);
+        let mut child = spawn_holder(&pid_file, "trap '' TERM;");
+        let (code, text) = run_shutdown(&pid_file, Duration::from_millis(50));
+        assert_eq!(code, EXIT_STILL_RUNNING);
         assert!(text.contains("still there after 50ms"), "{text}");
         child.kill().unwrap();
         child.wait().unwrap();
-        assert_eq!(told(&pid_file, Duration::from_secs(1)).0, NONE_RAN, "a stale file is not signalled");
+        assert_eq!(run_shutdown(&pid_file, Duration::from_secs(1)).0, EXIT_NOT_RUNNING, "a stale file is not signalled");
     }
 }

@@ -1,14 +1,14 @@
 //! `hubbubd status`: finds the running hub and asks it for its state. Called by `main`; changes nothing.
 
 use super::find::{self, Target};
-use super::pid_file::{self, Found};
-use super::Serving;
+use super::pid_file::{self, PidFileState};
+use super::ReadyInfo;
 use crate::certificates;
 use crate::cluster::peer_port::on_loopback;
-use crate::config::Finding;
+use crate::config::ServerSelector;
 use anyhow::{anyhow, bail};
-use hubbub_shared::encoding::escape::shown;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::StatsReply;
 use hubbub_shared::run::TOKEN_FILE;
 use serde::{Deserialize, Serialize};
@@ -19,16 +19,16 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Exit code: it is running and answers.
-const RUNNING: u8 = 0;
+const EXIT_RUNNING: u8 = 0;
 /// Exit code: no hub is running.
-const NOT_RUNNING: u8 = 1;
+const EXIT_NOT_RUNNING: u8 = 1;
 /// Exit code: it is running but does not answer.
-const NO_ANSWER: u8 = 3;
+const EXIT_NOT_RESPONDING: u8 = 3;
 /// How long the hub may take to answer. A healthy one takes a millisecond; two seconds is also how long a
 /// person will wait.
-const PATIENCE: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most bytes to read while looking for the answer. Some hundred are expected, including the greeting.
-const MAX_ANSWER: u64 = 64 << 10;
+const MAX_RESPONSE_BYTES: u64 = 64 << 10;
 
 /// The output of `--json`.
 #[derive(Default, Serialize)]
@@ -39,7 +39,7 @@ struct Report {
     #[serde(skip_serializing_if = "Option::is_none")]
     pid: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    serving: Option<Serving>,
+    serving: Option<ReadyInfo>,
     #[serde(skip_serializing_if = "Option::is_none")]
     stats: Option<StatsReply>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -54,14 +54,14 @@ struct Reports<'a> {
 }
 
 /// Prints the state of all hubs that match the options, and returns the exit code.
-pub fn status(wanted: &Finding, json: bool, out: &mut impl Write) -> anyhow::Result<u8> {
-    match find::find(wanted)? {
-        Target::PidFile(pid_file) => status_of(&pid_file, json, out),
+pub fn status(selector: &ServerSelector, json: bool, out: &mut impl Write) -> anyhow::Result<u8> {
+    match find::find(selector)? {
+        Target::PidFile(pid_file) => print_status(&pid_file, json, out),
         Target::Several(running) => {
-            let told = running.iter().map(|run| report(&run.pid_file)).collect::<Result<Vec<_>, _>>()?;
+            let told = running.iter().map(|run| query_status(&run.pid_file)).collect::<Result<Vec<_>, _>>()?;
             // Skip hubs that have ended just now.
-            let told: Vec<Told> = told.into_iter().filter(|told| told.code != NOT_RUNNING).collect();
-            let code = told.iter().map(|told| told.code).max().unwrap_or(NOT_RUNNING);
+            let told: Vec<ServerStatus> = told.into_iter().filter(|told| told.code != EXIT_NOT_RUNNING).collect();
+            let code = told.iter().map(|told| told.code).max().unwrap_or(EXIT_NOT_RUNNING);
             if json {
                 let servers: Vec<&Report> = told.iter().map(|told| &told.report).collect();
                 print_json(out, &Reports { running: !servers.is_empty(), servers })?;
@@ -75,8 +75,8 @@ pub fn status(wanted: &Finding, json: bool, out: &mut impl Write) -> anyhow::Res
 }
 
 /// Prints the state of the hub behind a pid file.
-fn status_of(pid_file: &Path, json: bool, out: &mut impl Write) -> anyhow::Result<u8> {
-    let Told { report, text, code } = report(pid_file)?;
+fn print_status(pid_file: &Path, json: bool, out: &mut impl Write) -> anyhow::Result<u8> {
+    let ServerStatus { report, text, code } = query_status(pid_file)?;
     if json {
         print_json(out, &report)?;
     } else {
@@ -91,46 +91,46 @@ fn print_json(out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
 }
 
 /// A hub's state, for programs and for people.
-struct Told {
+struct ServerStatus {
     report: Report,
     text: String,
     code: u8,
 }
 
-fn report(pid_file: &Path) -> io::Result<Told> {
-    let holder = match pid_file::look(pid_file)? {
-        Found::Running(holder) => holder,
-        Found::Nobody { stale } => {
+fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
+    let holder = match pid_file::probe(pid_file)? {
+        PidFileState::Running(holder) => holder,
+        PidFileState::NotRunning { stale } => {
             let stale_pid_file = stale.then(|| pid_file.to_owned());
             let report = Report { stale_pid_file, ..Report::default() };
-            let left = if stale { "; the file is left from a run that crashed" } else { "" };
-            let text = format!("no hub runs with the pid file {}{left}\n", pid_file.display());
-            return Ok(Told { report, text, code: NOT_RUNNING });
+            let note = if stale { "; the file is left from a run that crashed" } else { "" };
+            let text = format!("no hub runs with the pid file {}{note}\n", pid_file.display());
+            return Ok(ServerStatus { report, text, code: EXIT_NOT_RUNNING });
         }
     };
-    let answer = match &holder.serving {
+    let response = match &holder.ready_info {
         None => Err(anyhow!("it does not serve yet")),
-        Some(serving) => {
+        Some(info) => {
             // It lies beside the pid file, unless that was put elsewhere. Users who may not read it see less.
             let token = std::fs::read_to_string(pid_file.with_file_name(TOKEN_FILE)).ok();
-            ask(serving.client_addr, token.as_deref().map(str::trim))
+            request_stats(info.client_addr, token.as_deref().map(str::trim))
         }
     };
     let mut text = format!("pid       {}\n", holder.pid);
-    if let Some(serving) = &holder.serving {
-        text += &format!("name      {}\naddress   {}\n", shown(&serving.name), serving.client_addr);
-        if let Some(peer_addr) = serving.peer_addr {
+    if let Some(info) = &holder.ready_info {
+        text += &format!("name      {}\naddress   {}\n", escape_text(&info.name), info.client_addr);
+        if let Some(peer_addr) = info.peer_addr {
             text += &format!("peers     {peer_addr}\n");
         }
-        if let Some(database) = &serving.database {
-            text += &format!("database  {}\n", shown(database));
+        if let Some(database) = &info.database {
+            text += &format!("database  {}\n", escape_text(database));
         }
         // If this user may not read it, the log has the fingerprint too.
-        if let Some(Ok(fingerprint)) = serving.tls.as_deref().map(certificates::fingerprint) {
+        if let Some(Ok(fingerprint)) = info.tls.as_deref().map(certificates::fingerprint) {
             text += &format!("tls       {fingerprint}\n");
         }
     }
-    match &answer {
+    match &response {
         Ok(None) => text += "counters  only for clients that encrypt and log in\n",
         Ok(Some(stats)) => {
             let uptime = Duration::from_secs(stats.uptime_s.clamp(0.0, u32::MAX.into()) as u64);
@@ -145,8 +145,8 @@ fn report(pid_file: &Path) -> io::Result<Told> {
         }
         Err(error) => text += &format!("problem   {error:#}\n"),
     }
-    let code = if answer.is_ok() { RUNNING } else { NO_ANSWER };
-    let (stats, problem) = match answer {
+    let code = if response.is_ok() { EXIT_RUNNING } else { EXIT_NOT_RESPONDING };
+    let (stats, problem) = match response {
         Ok(stats) => (stats, None),
         Err(error) => (None, Some(format!("{error:#}"))),
     };
@@ -154,66 +154,66 @@ fn report(pid_file: &Path) -> io::Result<Told> {
         running: true,
         stale_pid_file: None,
         pid: Some(holder.pid),
-        serving: holder.serving,
+        serving: holder.ready_info,
         stats,
         problem,
     };
-    Ok(Told { report, text, code })
+    Ok(ServerStatus { report, text, code })
 }
 
 /// Sends one `stats` command to the client port, as any client would. On a hub with accounts, that needs a login. `None` if the
 /// hub answers, but not to this user.
-fn ask(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option<StatsReply>> {
+fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option<StatsReply>> {
     /// The one reply that we need, among everything else that a client receives.
     #[derive(Deserialize)]
-    struct Answer {
+    struct Reply {
         re: Option<u64>,
         ok: Option<StatsReply>,
-        error: Option<Refused>,
+        error: Option<ReplyError>,
     }
     #[derive(Deserialize)]
-    struct Refused {
+    struct ReplyError {
         code: String,
         message: String,
     }
 
-    let deadline = Instant::now() + PATIENCE;
-    let failed = |error: io::Error| match error.kind() {
+    let deadline = Instant::now() + RESPONSE_TIMEOUT;
+    let no_response = |error: io::Error| match error.kind() {
         // A socket timeout has one of two error kinds, depending on the system.
         ErrorKind::WouldBlock | ErrorKind::TimedOut => {
-            anyhow!("{addr} does not answer within {} s", PATIENCE.as_secs())
+            anyhow!("{addr} does not answer within {} s", RESPONSE_TIMEOUT.as_secs())
         }
         _ => anyhow!("{addr} does not answer: {error}"),
     };
-    let mut stream = TcpStream::connect_timeout(&on_loopback(addr), PATIENCE).map_err(failed)?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&on_loopback(addr), RESPONSE_TIMEOUT).map_err(no_response)?;
+    stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
     let login = token.map(|token| format!("{}\n", json!({ "op": "login", "token": token })));
-    let asked = login.unwrap_or_default() + "{\"op\":\"stats\",\"id\":1}\n";
-    stream.write_all(asked.as_bytes()).map_err(failed)?;
-    let mut lines = BufReader::new(Patient { stream: &stream, deadline }.take(MAX_ANSWER));
+    let request = login.unwrap_or_default() + "{\"op\":\"stats\",\"id\":1}\n";
+    stream.write_all(request.as_bytes()).map_err(no_response)?;
+    let mut lines = BufReader::new(DeadlineReader { stream: &stream, deadline }.take(MAX_RESPONSE_BYTES));
     let mut line = String::new();
     loop {
         line.clear();
-        if lines.read_line(&mut line).map_err(failed)? == 0 {
+        if lines.read_line(&mut line).map_err(no_response)? == 0 {
             bail!("{addr} closed the connection without an answer");
         }
-        match serde_json::from_str::<Answer>(&line) {
-            Ok(Answer { re: Some(1), ok: Some(stats), .. }) => return Ok(Some(stats)),
-            Ok(Answer { re: Some(1), error: Some(refused), .. })
-                if refused.code == Code::NotAllowed.as_str() =>
+        match serde_json::from_str::<Reply>(&line) {
+            Ok(Reply { re: Some(1), ok: Some(stats), .. }) => return Ok(Some(stats)),
+            Ok(Reply { re: Some(1), error: Some(error), .. })
+                if error.code == Code::NotAllowed.as_str() =>
             {
                 return Ok(None)
             }
-            Ok(Answer { re: Some(1), error: Some(refused), .. }) => {
-                bail!("it refuses: {}", shown(&refused.message))
+            Ok(Reply { re: Some(1), error: Some(error), .. }) => {
+                bail!("it refuses: {}", escape_text(&error.message))
             }
             // A greeting or a notice, unless the hub is full.
             _ => {
-                if let Some(refusal) = Refusal::of_closing_line(line.as_bytes()) {
-                    if refusal.code == Code::NotAllowed {
+                if let Some(error) = ProtocolError::from_closing_line(line.as_bytes()) {
+                    if error.code == Code::NotAllowed {
                         return Ok(None);
                     }
-                    bail!("{addr} refuses: {}", shown(&refusal.message));
+                    bail!("{addr} refuses: {}", escape_text(&error.message));
                 }
             }
         }
@@ -221,18 +221,18 @@ fn ask(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option<StatsRepl
 }
 
 /// A stream with one deadline for all reads together, so that a slow trickle of bytes does not extend it.
-struct Patient<'a> {
+struct DeadlineReader<'a> {
     stream: &'a TcpStream,
     deadline: Instant,
 }
 
-impl Read for Patient<'_> {
+impl Read for DeadlineReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let left = self.deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() {
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
             return Err(ErrorKind::TimedOut.into());
         }
-        self.stream.set_read_timeout(Some(left))?;
+        self.stream.set_read_timeout(Some(remaining))?;
         self.stream.read(buffer)
     }
 }
@@ -245,31 +245,31 @@ mod tests {
     use std::net::TcpListener;
     use std::thread;
 
-    fn told(pid_file: &Path, json: bool) -> (u8, String) {
+    fn run_status(pid_file: &Path, json: bool) -> (u8, String) {
         let mut out = Vec::new();
-        let code = status_of(pid_file, json, &mut out).unwrap();
+        let code = print_status(pid_file, json, &mut out).unwrap();
         (code, String::from_utf8(out).unwrap())
     }
 
     /// A locked pid file that points at a listener, which answers one connection with `script`.
-    fn hub(dir: &Path, script: &'static str) -> (PidFile, thread::JoinHandle<String>) {
+    fn fake_server(dir: &Path, script: &'static str) -> (PidFile, thread::JoinHandle<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let held = PidFile::acquire(&dir.join("hubbubd.pid")).unwrap();
-        held.write(&Serving { client_addr: listener.local_addr().unwrap(), ..example() }).unwrap();
-        let served = thread::spawn(move || {
+        let guard = PidFile::acquire(&dir.join("hubbubd.pid")).unwrap();
+        guard.write_ready_info(&ReadyInfo { client_addr: listener.local_addr().unwrap(), ..example() }).unwrap();
+        let server = thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
-            let mut asked = String::new();
-            BufReader::new(&stream).read_line(&mut asked).unwrap();
+            let mut request = String::new();
+            BufReader::new(&stream).read_line(&mut request).unwrap();
             stream.write_all(script.as_bytes()).unwrap();
             // If the script does not answer, stay silent until the other side gives up.
             let _ = stream.read(&mut [0]);
-            asked
+            request
         });
-        (held, served)
+        (guard, server)
     }
 
     #[test]
-    fn a_hub_that_answers() {
+    fn reports_statistics_of_running_server() {
         let dir = tempfile::tempdir().unwrap();
         let script = "* welcome\n{\"event\":\"notice\",\"code\":\"welcome\",\"message\":\"hi\"}\n\
             {\"re\":1,\"ok\":{\"server\":\"alpha\",\"version\":\"0.1.0\",\"pid\":9,\"uptime_s\":3723.9,\
@@ -277,26 +277,26 @@ mod tests {
             \"patterns\":1,\"messages_in\":70,\"messages_out\":210,\"bytes_in\":1,\"bytes_out\":2,\
             \"slow_consumers\":0,\"refusals\":0,\"services\":2,\"requests_open\":0,\"requests_total\":0,\
             \"history_bytes\":0}}\n";
-        let (held, served) = hub(dir.path(), script);
+        let (guard, server) = fake_server(dir.path(), script);
         let pid_file = dir.path().join("hubbubd.pid");
-        let (code, text) = told(&pid_file, false);
-        assert_eq!(code, RUNNING);
+        let (code, text) = run_status(&pid_file, false);
+        assert_eq!(code, EXIT_RUNNING);
         for line in ["uptime    1h 2m 3s", "clients   3", "channels  4", "messages  70 in, 210 out"] {
             assert!(text.lines().any(|l| l == line), "{text}");
         }
         assert!(text.starts_with(&format!("pid       {}\nname      alpha\n", std::process::id())), "{text}");
-        assert_eq!(served.join().unwrap(), "{\"op\":\"stats\",\"id\":1}\n");
+        assert_eq!(server.join().unwrap(), "{\"op\":\"stats\",\"id\":1}\n");
 
-        drop(held);
-        let (_held, _served) = hub(dir.path(), script);
-        let (code, json) = told(&pid_file, true);
+        drop(guard);
+        let (_guard, _server) = fake_server(dir.path(), script);
+        let (code, json) = run_status(&pid_file, true);
         let report: serde_json::Value = serde_json::from_str(&json).unwrap();
         assert_eq!((code, &report["running"], &report["stats"]["clients"]), (0, &true.into(), &3.into()));
         assert_eq!(report["serving"]["name"], "alpha");
     }
 
     #[test]
-    fn a_hub_that_refuses_closes_or_stays_silent() {
+    fn reports_rejecting_or_unresponsive_server() {
         let cases = [
             (
                 "{\"re\":1,\"error\":{\"code\":\"draining\",\"message\":\"this server ends\"}}\n",
@@ -306,29 +306,29 @@ mod tests {
         ];
         for (script, problem) in cases {
             let dir = tempfile::tempdir().unwrap();
-            let (_held, served) = hub(dir.path(), script);
-            let (code, text) = told(&dir.path().join("hubbubd.pid"), false);
-            assert_eq!(code, NO_ANSWER);
+            let (_guard, server) = fake_server(dir.path(), script);
+            let (code, text) = run_status(&dir.path().join("hubbubd.pid"), false);
+            assert_eq!(code, EXIT_NOT_RESPONDING);
             assert!(text.contains(problem), "{text}");
-            served.join().unwrap();
+            server.join().unwrap();
         }
         let dir = tempfile::tempdir().unwrap();
-        let held = PidFile::acquire(&dir.path().join("hubbubd.pid")).unwrap();
-        let (code, text) = told(&dir.path().join("hubbubd.pid"), false);
-        assert_eq!((code, text.contains("does not serve yet")), (NO_ANSWER, true));
+        let guard = PidFile::acquire(&dir.path().join("hubbubd.pid")).unwrap();
+        let (code, text) = run_status(&dir.path().join("hubbubd.pid"), false);
+        assert_eq!((code, text.contains("does not serve yet")), (EXIT_NOT_RESPONDING, true));
         let closed = hubbub_testkit::port::reserve();
-        held.write(&Serving { client_addr: closed, ..example() }).unwrap();
-        assert_eq!(told(&dir.path().join("hubbubd.pid"), true).0, NO_ANSWER);
+        guard.write_ready_info(&ReadyInfo { client_addr: closed, ..example() }).unwrap();
+        assert_eq!(run_status(&dir.path().join("hubbubd.pid"), true).0, EXIT_NOT_RESPONDING);
     }
 
     #[test]
-    fn no_hub() {
+    fn reports_missing_or_stale_pid_file() {
         let dir = tempfile::tempdir().unwrap();
         let pid_file = dir.path().join("hubbubd.pid");
-        assert_eq!(told(&pid_file, true), (NOT_RUNNING, "{\"running\":false}\n".into()));
+        assert_eq!(run_status(&pid_file, true), (EXIT_NOT_RUNNING, "{\"running\":false}\n".into()));
         std::fs::write(&pid_file, "1\n").unwrap();
-        let (code, text) = told(&pid_file, false);
-        assert_eq!(code, NOT_RUNNING);
+        let (code, text) = run_status(&pid_file, false);
+        assert_eq!(code, EXIT_NOT_RUNNING);
         assert!(text.contains("left from a run that crashed"), "{text}");
     }
 }

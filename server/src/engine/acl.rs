@@ -1,9 +1,9 @@
 //! Commits changes to access control, and keeps this server's cache in step with the database.
 
 use super::poller::SYNC_TIMEOUT;
-use super::{Barrier, Engine, Hint, Refresh};
+use super::{Barrier, Engine, Hint, RefreshTrigger};
 use crate::access::records::Changes;
-use crate::access::Access;
+use crate::access::AccessControl;
 use crate::cluster::ServerManager;
 use crate::net::writer::Writer;
 use crate::rt;
@@ -11,7 +11,7 @@ use crate::store::acl;
 use futures::channel::oneshot;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::Now;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -20,18 +20,18 @@ use std::time::{Duration, Instant};
 /// How long a change waits for the earlier changes of this server. A guess: the database is down after that.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A server stores the use of a token once in this time, in milliseconds.
-const USE_INTERVAL_MS: i64 = 60_000;
+const TOKEN_USE_INTERVAL_MS: i64 = 60_000;
 
-/// Connects a server's [`Access`] with the database.
+/// Connects a server's [`AccessControl`] with the database.
 pub struct AclSync {
     cluster: Arc<ServerManager>,
     /// Held while the cache is updated, and from the start of a change until the cache has it. True while reads fail.
-    update: rt::Mutex<bool>,
+    update_lock: rt::Mutex<bool>,
     /// The changes that wait until connected clients are re-authorized.
-    awaiting_enforcement: Mutex<Vec<oneshot::Sender<()>>>,
+    enforcement_waiters: Mutex<Vec<oneshot::Sender<()>>>,
     /// Makes the linked servers update their caches and re-authorize their clients.
     barrier: OnceLock<Arc<Barrier>>,
-    uses: Mutex<TokenUses>,
+    token_uses: Mutex<TokenUses>,
 }
 
 /// The times at which tokens were used on this server, in milliseconds since the Unix epoch.
@@ -46,10 +46,10 @@ impl AclSync {
     pub fn new(cluster: Arc<ServerManager>) -> AclSync {
         AclSync {
             cluster,
-            update: rt::Mutex::new(false),
-            awaiting_enforcement: Mutex::default(),
+            update_lock: rt::Mutex::new(false),
+            enforcement_waiters: Mutex::default(),
             barrier: OnceLock::new(),
-            uses: Mutex::default(),
+            token_uses: Mutex::default(),
         }
     }
 
@@ -64,12 +64,12 @@ impl AclSync {
     pub async fn commit(
         &self,
         engine: &Engine,
-        mut plan: impl FnMut(&Access) -> Result<Changes, Refusal> + Send + 'static,
-        committed: impl FnOnce(&Changes),
-    ) -> Result<(), Refusal> {
+        mut plan: impl FnMut(&AccessControl) -> Result<Changes, ProtocolError> + Send + 'static,
+        on_commit: impl FnOnce(&Changes),
+    ) -> Result<(), ProtocolError> {
         let busy =
-            || Refusal::new(Code::Storage, "the database does not accept changes right now; try again later");
-        let guard = rt::before(Instant::now() + QUEUE_TIMEOUT, self.update.lock()).await.ok_or_else(busy)?;
+            || ProtocolError::new(Code::Storage, "the database does not accept changes right now; try again later");
+        let guard = rt::timeout_at(Instant::now() + QUEUE_TIMEOUT, self.update_lock.lock()).await.ok_or_else(busy)?;
 
         let access = self.cluster.access.clone();
         let transaction = engine.store.transact_acl(
@@ -77,9 +77,9 @@ impl AclSync {
                 acl::lock(sql, &access)?;
                 let mut changes = match plan(&access) {
                     Ok(changes) => changes,
-                    Err(refusal) => return Ok(Err(refusal)),
+                    Err(error) => return Ok(Err(error)),
                 };
-                let cache = access.records();
+                let cache = access.cache();
                 cache.revoke_orphans(&mut changes);
                 let version = acl::write(sql, &cache, &changes)?;
                 Ok(Ok((version, acl::notify_admins(sql, &cache, &changes)?, changes)))
@@ -87,13 +87,13 @@ impl AclSync {
             |output| output.as_ref().is_ok_and(|(.., changes)| changes.has_acl() || changes.revokes_token()),
         );
         let (version, notified, changes) = transaction.await??;
-        committed(&changes);
+        on_commit(&changes);
         self.cluster.access.apply(version, changes);
         drop(guard);
         notified.into_iter().for_each(|admin| engine.hints.announce(Hint::Inbox(admin)));
 
         let barrier = self.barrier.get().expect("a server with an engine has started it");
-        futures::join!(barrier.wait(self.cluster.peer_timeout.min(SYNC_TIMEOUT)), self.enforced_here());
+        futures::join!(barrier.wait(self.cluster.peer_timeout.min(SYNC_TIMEOUT)), self.await_local_enforcement());
         Ok(())
     }
 
@@ -101,8 +101,8 @@ impl AclSync {
     ///
     /// # Errors
     /// `storage`.
-    pub async fn refresh(&self, engine: &Engine) -> Result<(), Refusal> {
-        let mut is_failing = self.update.lock().await;
+    pub async fn refresh(&self, engine: &Engine) -> Result<(), ProtocolError> {
+        let mut is_failing = self.update_lock.lock().await;
         let access = self.cluster.access.clone();
         let refreshed = engine.store.query(Tenant::default().id, move |sql| Ok(acl::refresh(sql, &access)));
         let error = refreshed.await?.err();
@@ -110,25 +110,25 @@ impl AclSync {
             log::warn!("cannot read accounts and rules, so the cached ones stay in force: {error}");
         }
         *is_failing = error.is_some();
-        error.map_or(Ok(()), |_| Err(Refusal::new(Code::Storage, "cannot read accounts and rules")))
+        error.map_or(Ok(()), |_| Err(ProtocolError::new(Code::Storage, "cannot read accounts and rules")))
     }
 
     /// Starts to apply the changes of other servers: at once if they are linked, and otherwise by polling. Call it before
     /// the first link and the first [`AclSync::commit`].
     pub fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) {
         let (this, engine) = (self.clone(), engine.clone());
-        let refresh = move |why| this.clone().follow(engine.clone(), why);
+        let refresh = move |trigger| this.clone().handle_refresh(engine.clone(), trigger);
         self.barrier.get_or_init(|| Barrier::for_cache("acl", &self.cluster, writer, refresh));
     }
 
     /// Takes the changes that wait for re-authorization. Dropping the result lets them continue.
-    pub fn take_awaiting(&self) -> Vec<oneshot::Sender<()>> {
-        std::mem::take(&mut self.awaiting_enforcement.lock())
+    pub fn take_enforcement_waiters(&self) -> Vec<oneshot::Sender<()>> {
+        std::mem::take(&mut self.enforcement_waiters.lock())
     }
 
     /// Records that a token was used, unless its previous use was recent.
-    pub fn note_use(&self, id: &str, now_ms: i64) {
-        let mut uses = self.uses.lock();
+    pub fn record_token_use(&self, id: &str, now_ms: i64) {
+        let mut uses = self.token_uses.lock();
         if !uses.recent.contains_key(id) {
             uses.recent.insert(id.to_owned(), now_ms);
             uses.unsaved.push((id.to_owned(), now_ms));
@@ -136,9 +136,9 @@ impl AclSync {
     }
 
     /// Queues the unsaved uses of tokens for the database writer. They are lost if that fails.
-    pub fn save_uses(&self, engine: &Engine) {
-        let (mut uses, now_ms) = (self.uses.lock(), Now::read().unix_ms);
-        uses.recent.retain(|_, at_ms| (now_ms - *at_ms).abs() < USE_INTERVAL_MS);
+    pub fn save_token_uses(&self, engine: &Engine) {
+        let (mut uses, now_ms) = (self.token_uses.lock(), Now::read().unix_ms);
+        uses.recent.retain(|_, at_ms| (now_ms - *at_ms).abs() < TOKEN_USE_INTERVAL_MS);
         let unsaved = std::mem::take(&mut uses.unsaved);
         if !unsaved.is_empty() {
             drop(engine.store.transact_relaxed(move |sql| acl::save_token_uses(sql, &unsaved)));
@@ -147,29 +147,29 @@ impl AclSync {
 
     /// Returns when the tokens of one account or of all were last used, by id. While the database is unavailable, only the
     /// recent uses on this server are known.
-    pub async fn uses(&self, engine: &Engine, tenant: u64, account: Option<String>) -> HashMap<String, i64> {
+    pub async fn last_used(&self, engine: &Engine, tenant: u64, account: Option<String>) -> HashMap<String, i64> {
         let stored = engine.store.query(tenant, move |sql| acl::token_uses(sql, account.as_deref()));
-        let stored = rt::before(Instant::now() + SYNC_TIMEOUT, stored).await;
+        let stored = rt::timeout_at(Instant::now() + SYNC_TIMEOUT, stored).await;
         let mut uses = stored.and_then(Result::ok).unwrap_or_default();
-        for (id, at_ms) in &self.uses.lock().recent {
+        for (id, at_ms) in &self.token_uses.lock().recent {
             let latest = uses.entry(id.clone()).or_default();
             *latest = (*latest).max(*at_ms);
         }
         uses
     }
 
-    async fn enforced_here(&self) {
+    async fn await_local_enforcement(&self) {
         let (sender, receiver) = oneshot::channel();
-        self.awaiting_enforcement.lock().push(sender);
+        self.enforcement_waiters.lock().push(sender);
         self.cluster.access.changed.notify(usize::MAX);
         let _ = receiver.await;
     }
 
-    async fn follow(self: Arc<Self>, engine: Engine, why: Refresh) -> Result<(), Refusal> {
+    async fn handle_refresh(self: Arc<Self>, engine: Engine, trigger: RefreshTrigger) -> Result<(), ProtocolError> {
         self.refresh(&engine).await?;
-        match why {
-            Refresh::Hint => self.enforced_here().await,
-            Refresh::Poll => self.save_uses(&engine),
+        match trigger {
+            RefreshTrigger::Hint => self.await_local_enforcement().await,
+            RefreshTrigger::Poll => self.save_token_uses(&engine),
         }
         Ok(())
     }

@@ -6,8 +6,8 @@ use crate::store::Store;
 use bytes::Bytes;
 use hubbub_hub::quota::{self, Tenant};
 use hubbub_hub::{ClockMonitor, Now};
-use hubbub_shared::limits::MAX_INCOMPLETE_UPLOADS;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::limits::MAX_INCOMPLETE_UPLOAD_BYTES;
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_store::repository::attachment::{self, NewAttachment};
 use hubbub_store::{repository, Error, Sql, Transaction};
 use parking_lot::Mutex;
@@ -15,7 +15,7 @@ use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub use hubbub_store::repository::attachment::{Stored, CHUNK};
+pub use hubbub_store::repository::attachment::{StoredAttachment, CHUNK_BYTES};
 
 /// How long an attachment is stored unless it is evicted, in milliseconds.
 pub const RETENTION_MS: i64 = 7 * 86_400_000;
@@ -32,9 +32,9 @@ pub struct Attachments {
     pub budget: usize,
     store: Arc<Store>,
     /// Held while a chunk is written or purged, so that concurrent uploads do not make one group commit long.
-    writing: futures::lock::Mutex<()>,
+    write_lock: futures::lock::Mutex<()>,
     /// The bytes that the incomplete uploads of this server have written, by the id of their tenant.
-    incomplete: Mutex<HashMap<u64, usize>>,
+    in_flight_bytes: Mutex<HashMap<u64, usize>>,
 }
 
 /// An attachment that is being written. Dropping it deletes it; after a crash, it expires.
@@ -45,7 +45,7 @@ pub struct Upload {
     name: String,
     tenant: Tenant,
     id: i64,
-    /// The bytes that count in [`Attachments::incomplete`].
+    /// The bytes that count in [`Attachments::in_flight_bytes`].
     written: usize,
     is_complete: bool,
 }
@@ -56,19 +56,19 @@ impl Attachments {
         Attachments {
             budget,
             store: engine.store.clone(),
-            writing: futures::lock::Mutex::new(()),
-            incomplete: Mutex::default(),
+            write_lock: futures::lock::Mutex::new(()),
+            in_flight_bytes: Mutex::default(),
         }
     }
 
     /// Fails with `too-large` if an attachment of `size` bytes would exceed the tenant's quota, even after evictions.
-    pub async fn check_quota(&self, tenant: Tenant, size: usize) -> Result<(), Refusal> {
+    pub async fn check_quota(&self, tenant: Tenant, size: usize) -> Result<(), ProtocolError> {
         let budget = self.budget;
         let fits = self.store.query(tenant.id, move |sql| {
-            let used = attachment::total_usage(sql)?;
-            Ok(Usage::read(sql, tenant, used, budget)?.can_make_room(size))
+            let total_bytes = attachment::total_usage(sql)?;
+            Ok(Usage::read(sql, tenant, total_bytes, budget)?.fits_after_eviction(size))
         });
-        fits.await?.then_some(()).ok_or_else(over_quota)
+        fits.await?.then_some(()).ok_or_else(over_quota_error)
     }
 
     /// Begins an attachment with a unique name.
@@ -78,7 +78,7 @@ impl Attachments {
         filename: Option<String>,
         channel: Option<String>,
         tenant: Tenant,
-    ) -> Result<Upload, Refusal> {
+    ) -> Result<Upload, ProtocolError> {
         // It exists first, so that the row is deleted even if this future is dropped.
         let mut upload = Upload {
             attachments: self.clone(),
@@ -89,7 +89,7 @@ impl Attachments {
             is_complete: false,
         };
         let create = self.store.transact_relaxed(move |sql| {
-            let new = NewAttachment {
+            let attachment_row = NewAttachment {
                 name: &name,
                 filename: filename.as_deref(),
                 channel: channel.as_deref(),
@@ -98,7 +98,7 @@ impl Attachments {
                 size: 0,
                 charged: 0,
             };
-            Ok((attachment::create(sql, new)?, attachment::needs_purge(sql)?))
+            Ok((attachment::create(sql, attachment_row)?, attachment::needs_purge(sql)?))
         });
         let (id, needs_purge) = create.await?;
         upload.id = id;
@@ -122,20 +122,20 @@ impl Attachments {
     }
 
     /// Looks an attachment up for the tenant with this id.
-    pub async fn find(&self, name: String, tenant: u64) -> Result<Option<Stored>, Refusal> {
+    pub async fn find(&self, name: String, tenant: u64) -> Result<Option<StoredAttachment>, ProtocolError> {
         self.store.query(tenant, move |sql| attachment::find(sql, &name, RETENTION_MS)).await
     }
 
     /// Reads from `offset` to the end of its chunk for the tenant with this id. Returns `None` if there is no such byte.
-    pub async fn read(&self, id: i64, offset: usize, tenant: u64) -> Result<Option<Bytes>, Refusal> {
-        let skipped = offset % CHUNK;
+    pub async fn read(&self, id: i64, offset: usize, tenant: u64) -> Result<Option<Bytes>, ProtocolError> {
+        let skipped = offset % CHUNK_BYTES;
         let chunk =
             self.store.query(tenant, move |sql| attachment::read_chunk(sql, id, offset - skipped)).await?;
         Ok(chunk.filter(|chunk| skipped < chunk.len()).map(|chunk| Bytes::from(chunk).slice(skipped..)))
     }
 
     /// Removes expired, orphaned and deleted attachments for as long as the server runs. Writes only if there are any.
-    pub async fn clean_up(&self) {
+    pub async fn run_cleanup(&self) {
         let mut clock = None;
         loop {
             let read = self.store.query(Tenant::default().id, |sql| {
@@ -158,14 +158,14 @@ impl Attachments {
         }
     }
 
-    async fn remove(&self, ids: Vec<i64>) -> Result<(), Refusal> {
+    async fn remove(&self, ids: Vec<i64>) -> Result<(), ProtocolError> {
         self.store.transact_relaxed(move |sql| attachment::delete(sql, &ids)).await?;
         self.purge().await
     }
 
-    async fn purge(&self) -> Result<(), Refusal> {
+    async fn purge(&self) -> Result<(), ProtocolError> {
         loop {
-            let _turn = self.writing.lock().await;
+            let _guard = self.write_lock.lock().await;
             if !self.store.transact_relaxed(|sql| attachment::purge(sql)).await? {
                 return Ok(());
             }
@@ -174,52 +174,52 @@ impl Attachments {
 }
 
 impl Upload {
-    /// Appends exactly [`CHUNK`] bytes.
+    /// Appends exactly [`CHUNK_BYTES`] bytes.
     ///
     /// # Errors
     /// `too-large` if the attachment exceeds the tenant's quota, and `too-many` if the incomplete uploads do.
-    pub async fn write(&mut self, chunk: Bytes) -> Result<(), Refusal> {
-        debug_assert_eq!(chunk.len(), CHUNK);
+    pub async fn write(&mut self, chunk: Bytes) -> Result<(), ProtocolError> {
+        debug_assert_eq!(chunk.len(), CHUNK_BYTES);
         let Upload { id, tenant, written: offset, .. } = *self;
         self.reserve(chunk.len())?;
 
-        let Attachments { budget, ref store, ref writing, .. } = *self.attachments;
-        let _turn = writing.lock().await;
+        let Attachments { budget, ref store, ref write_lock, .. } = *self.attachments;
+        let _guard = write_lock.lock().await;
         let write = store.transact_relaxed(move |sql| {
-            if !Usage::lock(sql, tenant, budget)?.can_make_room(offset + chunk.len()) {
-                return Ok(Err(over_quota()));
+            if !Usage::lock(sql, tenant, budget)?.fits_after_eviction(offset + chunk.len()) {
+                return Ok(Err(over_quota_error()));
             }
             attachment::touch(sql, id)?;
-            Ok(attachment::write_chunk(sql, id, offset, &chunk)?.then_some(()).ok_or_else(deleted))
+            Ok(attachment::write_chunk(sql, id, offset, &chunk)?.then_some(()).ok_or_else(upload_deleted_error))
         });
         write.await?
     }
 
-    /// Appends the last bytes, at most [`CHUNK`], and makes the attachment visible. It evicts the tenant's oldest attachments if
+    /// Appends the last bytes, at most [`CHUNK_BYTES`], and makes the attachment visible. It evicts the tenant's oldest attachments if
     /// necessary. Returns when it expires, in milliseconds since the Unix epoch.
     ///
     /// # Errors
     /// `too-large` if it exceeds the tenant's quota.
-    pub async fn finish(mut self, last: Bytes) -> Result<i64, Refusal> {
+    pub async fn finish(mut self, last_chunk: Bytes) -> Result<i64, ProtocolError> {
         let Upload { id, tenant, written: offset, .. } = self;
-        let Attachments { budget, ref store, ref writing, .. } = *self.attachments;
-        let size = offset + last.len();
-        if !last.is_empty() {
-            let _turn = writing.lock().await;
+        let Attachments { budget, ref store, ref write_lock, .. } = *self.attachments;
+        let size = offset + last_chunk.len();
+        if !last_chunk.is_empty() {
+            let _guard = write_lock.lock().await;
             // The usage is locked before any attachment, as in a deletion.
             let write = move |sql: &mut dyn Transaction| {
                 attachment::lock_usage(sql)?;
-                attachment::write_chunk(sql, id, offset, &last)
+                attachment::write_chunk(sql, id, offset, &last_chunk)
             };
-            store.transact_relaxed(write).await?.then_some(()).ok_or_else(deleted)?;
+            store.transact_relaxed(write).await?.then_some(()).ok_or_else(upload_deleted_error)?;
         }
 
         // This fsync also covers the chunks, which precede it in the log.
         let complete = store.transact(move |sql| {
             let usage = Usage::lock(sql, tenant, budget)?;
-            let Some(victims) = victims(sql, usage, size)? else { return Ok(Err(over_quota())) };
+            let Some(victims) = select_victims(sql, usage, size)? else { return Ok(Err(over_quota_error())) };
             let Some(created_ms) = attachment::complete(sql, id, size, usage.charge(size))? else {
-                return Ok(Err(deleted()));
+                return Ok(Err(upload_deleted_error()));
             };
             attachment::delete(sql, &victims)?;
             Ok(Ok((created_ms, !victims.is_empty())))
@@ -233,23 +233,23 @@ impl Upload {
         Ok(created_ms + RETENTION_MS)
     }
 
-    /// Takes `bytes` of the tenant's share of [`MAX_INCOMPLETE_UPLOADS`].
-    fn reserve(&mut self, bytes: usize) -> Result<(), Refusal> {
-        let Attachments { budget, incomplete, .. } = &*self.attachments;
-        let (mut incomplete, capacity) = (incomplete.lock(), MAX_INCOMPLETE_UPLOADS.min(*budget));
-        let used: usize = incomplete.values().sum();
-        let wanted = incomplete.get(&self.tenant.id).unwrap_or(&0) + bytes;
+    /// Takes `bytes` of the tenant's share of [`MAX_INCOMPLETE_UPLOAD_BYTES`].
+    fn reserve(&mut self, bytes: usize) -> Result<(), ProtocolError> {
+        let Attachments { budget, in_flight_bytes, .. } = &*self.attachments;
+        let (mut in_flight_bytes, capacity) = (in_flight_bytes.lock(), MAX_INCOMPLETE_UPLOAD_BYTES.min(*budget));
+        let used: usize = in_flight_bytes.values().sum();
+        let tenant_total = in_flight_bytes.get(&self.tenant.id).unwrap_or(&0) + bytes;
         // What the tenant holds is left out, so that one file can have all of its quota.
-        let of_others = used + bytes - wanted;
-        if used + bytes > capacity || !self.tenant.may_hold(wanted, of_others, capacity) {
+        let other_tenants = used + bytes - tenant_total;
+        if used + bytes > capacity || !self.tenant.may_hold(tenant_total, other_tenants, capacity) {
             // An upload that is too large by itself would fail again.
             return Err(if used == self.written {
-                over_quota()
+                over_quota_error()
             } else {
                 quota::exceeded("concurrent uploads")
             });
         }
-        incomplete.insert(self.tenant.id, wanted);
+        in_flight_bytes.insert(self.tenant.id, tenant_total);
         self.written += bytes;
         Ok(())
     }
@@ -257,10 +257,10 @@ impl Upload {
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        if let Entry::Occupied(mut held) = self.attachments.incomplete.lock().entry(self.tenant.id) {
-            *held.get_mut() -= self.written;
-            if *held.get() == 0 {
-                held.remove();
+        if let Entry::Occupied(mut entry) = self.attachments.in_flight_bytes.lock().entry(self.tenant.id) {
+            *entry.get_mut() -= self.written;
+            if *entry.get() == 0 {
+                entry.remove();
             }
         }
         if !self.is_complete {
@@ -269,12 +269,12 @@ impl Drop for Upload {
     }
 }
 
-fn over_quota() -> Refusal {
-    Refusal::new(Code::TooLarge, "this file exceeds your storage quota; send a smaller one")
+fn over_quota_error() -> ProtocolError {
+    ProtocolError::new(Code::TooLarge, "this file exceeds your storage quota; send a smaller one")
 }
 
-fn deleted() -> Refusal {
-    Refusal::new(
+fn upload_deleted_error() -> ProtocolError {
+    ProtocolError::new(
         Code::Storage,
         "the file was deleted during its upload, or has arrived too slowly; send it again",
     )
@@ -289,20 +289,20 @@ pub fn owner(tenant: Tenant) -> String {
 #[derive(Clone, Copy)]
 struct Usage {
     tenant: Tenant,
-    held: usize,
-    used: usize,
+    tenant_bytes: usize,
+    total_bytes: usize,
     budget: usize,
 }
 
 impl Usage {
-    fn read(sql: &mut dyn Sql, tenant: Tenant, used: usize, budget: usize) -> Result<Usage, Error> {
-        Ok(Usage { tenant, held: attachment::usage(sql, &owner(tenant))?, used, budget })
+    fn read(sql: &mut dyn Sql, tenant: Tenant, total_bytes: usize, budget: usize) -> Result<Usage, Error> {
+        Ok(Usage { tenant, tenant_bytes: attachment::usage(sql, &owner(tenant))?, total_bytes, budget })
     }
 
     /// Reads it, and locks it until the transaction ends.
     fn lock(sql: &mut dyn Sql, tenant: Tenant, budget: usize) -> Result<Usage, Error> {
-        let used = attachment::lock_usage(sql)?;
-        Usage::read(sql, tenant, used, budget)
+        let total_bytes = attachment::lock_usage(sql)?;
+        Usage::read(sql, tenant, total_bytes, budget)
     }
 
     /// Returns the bytes that an attachment of this size is charged.
@@ -312,21 +312,21 @@ impl Usage {
 
     /// Returns whether an attachment fits once so many bytes are evicted.
     fn fits(self, size: usize, freed: usize) -> bool {
-        let (bytes, used) = (self.charge(size), self.used.saturating_sub(freed));
+        let (bytes, used) = (self.charge(size), self.total_bytes.saturating_sub(freed));
         used + bytes <= self.budget
-            && self.tenant.may_hold(self.held.saturating_sub(freed) + bytes, used, self.budget)
+            && self.tenant.may_hold(self.tenant_bytes.saturating_sub(freed) + bytes, used, self.budget)
     }
 
     /// Returns whether an attachment fits once everything is evicted that the tenant may evict.
-    fn can_make_room(self, size: usize) -> bool {
-        self.fits(size, if self.tenant.is_limited() { self.held } else { self.used })
+    fn fits_after_eviction(self, size: usize) -> bool {
+        self.fits(size, if self.tenant.is_limited() { self.tenant_bytes } else { self.total_bytes })
     }
 }
 
 /// Selects the oldest attachments of a tenant whose eviction makes room for one of `size` bytes. Only unlimited tenants go on to
 /// those of others. Returns `None` if that would not be enough.
-fn victims(sql: &mut dyn Sql, usage: Usage, size: usize) -> Result<Option<Vec<i64>>, Error> {
-    if !usage.can_make_room(size) {
+fn select_victims(sql: &mut dyn Sql, usage: Usage, size: usize) -> Result<Option<Vec<i64>>, Error> {
+    if !usage.fits_after_eviction(size) {
         return Ok(None);
     }
 

@@ -3,32 +3,32 @@
 //! Each page is committed with a compare-and-swap of its cursor, so any server can resume a copy, and none repeats a page.
 
 use super::group_job::{Failure, GroupJob};
-use super::{Engine, Entry, Seek};
+use super::{Engine, HistoryEntry, Seek};
 use crate::cluster::hints::Hint;
 use hubbub_hub::groups::ConsumerGroup;
 use hubbub_hub::Now;
 use hubbub_shared::names::Pattern;
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::refusal::ProtocolError;
 use hubbub_store::repository::groups::{self, Backfill};
 use std::sync::Arc;
 
 /// Messages per transaction. A guess at a few milliseconds.
-const PAGE: usize = 1_000;
+const PAGE_SIZE: usize = 1_000;
 
 impl Engine {
     /// Copies the next page of a backfill.
-    pub async fn advance_backfill(&self, backfill: Backfill, tenant: u64) -> Result<(), Refusal> {
+    pub async fn advance_backfill(&self, backfill: Backfill, tenant: u64) -> Result<(), ProtocolError> {
         let Backfill { queue, after, until, server, .. } = backfill;
         let pattern = Pattern::parse(&backfill.pattern)?;
-        let (entries, next) = self.read(pattern, Seek::after_place(after), PAGE, tenant).await?;
+        let (entries, next) = self.read(pattern, Seek::after_hlc(after), PAGE_SIZE, tenant).await?;
         let next = match next {
-            Some(Seek::After(cursor)) if cursor.id.place < until => Some(cursor.id.place),
+            Some(Seek::After(cursor)) if cursor.id.hlc < until => Some(cursor.id.hlc),
             _ => None,
         };
 
         let (mut jobs, now_ms) = (Vec::new(), Now::read().unix_ms);
-        for Entry { channel, envelope, message } in entries {
-            if envelope.id.place <= until && server.is_none_or(|only| only == envelope.id.server) {
+        for HistoryEntry { channel, envelope, message } in entries {
+            if envelope.id.hlc <= until && server.is_none_or(|required| required == envelope.id.server) {
                 let mut job = GroupJob::encode(&channel, &envelope, message.item());
                 // History precedes the jobs that were published after the group was created.
                 job.due_ms = Some(envelope.at_ms.min(now_ms));
@@ -49,21 +49,21 @@ impl Engine {
 
     /// Enqueues the dead letters of a group that were not retried before, and returns their number. They also remain in
     /// the history of `$dead.GROUP`.
-    pub async fn retry_dead_letters(&self, group: Arc<ConsumerGroup>, tenant: u64) -> Result<usize, Refusal> {
+    pub async fn retry_dead_letters(&self, group: Arc<ConsumerGroup>, tenant: u64) -> Result<usize, ProtocolError> {
         let (id, channel) = (group.id, Pattern::parse(&format!("$dead.{}", group.key.1))?);
         // Jobs that fail again in the meantime must not prolong the loop.
         let (newest, _) = self.read(channel.clone(), Seek::NEWEST, 1, tenant).await?;
-        let (until, mut retried) = (newest.first().map_or(0, |letter| letter.envelope.id.place), 0);
+        let (until, mut retried) = (newest.first().map_or(0, |letter| letter.envelope.id.hlc), 0);
 
-        while let Some(after) = self.store.query(tenant, move |sql| groups::retried_place(sql, id)).await? {
-            let (mut letters, _) = self.read(channel.clone(), Seek::after_place(after), PAGE, tenant).await?;
-            letters.retain(|letter| letter.envelope.id.place <= until);
-            let Some(last) = letters.last().map(|letter| letter.envelope.id.place) else { break };
+        while let Some(after) = self.store.query(tenant, move |sql| groups::retried_hlc(sql, id)).await? {
+            let (mut letters, _) = self.read(channel.clone(), Seek::after_hlc(after), PAGE_SIZE, tenant).await?;
+            letters.retain(|letter| letter.envelope.id.hlc <= until);
+            let Some(last) = letters.last().map(|letter| letter.envelope.id.hlc) else { break };
             let jobs: Vec<_> =
-                letters.into_iter().filter_map(|letter| revive(letter, &group.key.0)).collect();
+                letters.into_iter().filter_map(|letter| dead_letter_to_job(letter, &group.key.0)).collect();
 
             let write = self.store.transact(move |sql| {
-                if !groups::advance_retried_place(sql, id, after, last)? {
+                if !groups::advance_retried_hlc(sql, id, after, last)? {
                     return Ok(0);
                 }
                 GroupJob::enqueue(sql, &[id], &jobs).map(|()| jobs.len())
@@ -77,7 +77,7 @@ impl Engine {
 
 /// Converts a dead letter back to a job. Returns `None` if its channel is outside of `pattern`: groups with the same name
 /// share one channel of dead letters.
-fn revive(Entry { envelope, mut message, .. }: Entry, pattern: &Pattern) -> Option<GroupJob> {
+fn dead_letter_to_job(HistoryEntry { envelope, mut message, .. }: HistoryEntry, pattern: &Pattern) -> Option<GroupJob> {
     let (channel, headers) =
         Failure::remove_headers(&message.headers).filter(|(channel, _)| pattern.matches(channel))?;
     message.headers = headers;

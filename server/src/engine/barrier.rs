@@ -5,7 +5,7 @@ use crate::net::writer::Writer;
 use crate::rt;
 use futures::channel::oneshot;
 use futures::future::{join_all, select, Either, FutureExt};
-use hubbub_hub::{Batch, Now};
+use hubbub_hub::{TurnContext, Now};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -36,7 +36,7 @@ impl Barrier {
 }
 
 #[derive(Serialize, Deserialize)]
-enum Signal<T> {
+enum RpcMessage<T> {
     Request(u64, T),
     Reply(u64, bool),
 }
@@ -46,8 +46,8 @@ pub struct Rpc {
     topic: &'static str,
     cluster: Arc<ServerManager>,
     writer: Arc<Writer>,
-    next: AtomicU64,
-    waiting: Mutex<HashMap<u64, oneshot::Sender<bool>>>,
+    next_id: AtomicU64,
+    pending: Mutex<HashMap<u64, oneshot::Sender<bool>>>,
 }
 
 impl Rpc {
@@ -56,23 +56,23 @@ impl Rpc {
         topic: &'static str,
         cluster: &Arc<ServerManager>,
         writer: &Arc<Writer>,
-        serve: impl Fn(T, &mut Batch) -> F + Send + Sync + 'static,
+        handler: impl Fn(T, &mut TurnContext) -> F + Send + Sync + 'static,
     ) -> Arc<Rpc> {
         let rpc = Arc::new(Rpc {
             topic,
             cluster: cluster.clone(),
             writer: writer.clone(),
-            next: AtomicU64::new(0),
-            waiting: Mutex::default(),
+            next_id: AtomicU64::new(0),
+            pending: Mutex::default(),
         });
         let this = rpc.clone();
-        cluster.peers.on_protocol_message(topic, move |from, signal, batch| match signal {
-            Signal::Request(id, request) => {
-                let (this, from, reply) = (this.clone(), from.clone(), serve(request, batch));
-                rt::spawn(async move { this.send(&from, &Signal::<()>::Reply(id, reply.await)) });
+        cluster.peers.on_protocol_message(topic, move |from, message, turn| match message {
+            RpcMessage::Request(id, request) => {
+                let (this, from, reply) = (this.clone(), from.clone(), handler(request, turn));
+                rt::spawn(async move { this.send(&from, &RpcMessage::<()>::Reply(id, reply.await)) });
             }
-            Signal::Reply(id, is_ok) => {
-                if let Some(reply) = this.waiting.lock().remove(&id) {
+            RpcMessage::Reply(id, is_ok) => {
+                if let Some(reply) = this.pending.lock().remove(&id) {
                     let _ = reply.send(is_ok);
                 }
             }
@@ -88,10 +88,10 @@ impl Rpc {
         request: impl Serialize,
         timeout: Duration,
     ) -> impl Future<Output = bool> + Send + 'static {
-        let (id, deadline) = (self.next.fetch_add(1, Ordering::Relaxed), Instant::now() + timeout);
+        let (id, deadline) = (self.next_id.fetch_add(1, Ordering::Relaxed), Instant::now() + timeout);
         let (sender, reply) = oneshot::channel();
-        self.waiting.lock().insert(id, sender);
-        self.send(&to, &Signal::Request(id, request));
+        self.pending.lock().insert(id, sender);
+        self.send(&to, &RpcMessage::Request(id, request));
         self.clone().await_reply(id, to, reply, deadline)
     }
 
@@ -108,19 +108,19 @@ impl Rpc {
             if !peers.is_linked(&from) {
                 break;
             }
-            match rt::before(deadline, select(&mut reply, changed)).await {
+            match rt::timeout_at(deadline, select(&mut reply, changed)).await {
                 Some(Either::Left((is_ok, _))) => return is_ok == Ok(true),
                 Some(Either::Right(_)) => {}
                 None => break,
             }
         }
-        self.waiting.lock().remove(&id);
+        self.pending.lock().remove(&id);
         false
     }
 
-    fn send(&self, to: &str, signal: &Signal<impl Serialize>) {
-        let mut batch = Batch::new(Now::read());
-        self.cluster.peers.send_protocol_message(to, self.topic, signal, &mut batch);
-        let _ = self.writer.hand_over(batch);
+    fn send(&self, to: &str, message: &RpcMessage<impl Serialize>) {
+        let mut turn = TurnContext::new(Now::read());
+        self.cluster.peers.send_protocol_message(to, self.topic, message, &mut turn);
+        let _ = self.writer.submit(turn);
     }
 }

@@ -5,10 +5,10 @@ use super::{Barrier, Engine, Hint};
 use crate::cluster::ServerManager;
 use crate::net::writer::Writer;
 use crate::rt;
-use crate::store::{as_retention, stored_rules};
+use crate::store::{from_stored_retention, stored_rules};
 use hubbub_hub::quota::{Quotas, Resource, Tenant};
 use hubbub_hub::{Hub, Now, Topic};
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::refusal::ProtocolError;
 use hubbub_store::repository::channels::{self, Metadata, StoredChannel};
 use hubbub_store::repository::FeedCursor;
 use hubbub_store::{Error, Reader, Sql};
@@ -54,15 +54,15 @@ impl ChannelSync {
         engine: Engine,
         tenant: u64,
         name: String,
-        plan: impl Fn(&mut dyn Sql, &StoredChannel) -> Result<Result<ChannelChange, Refusal>, Error>
+        plan: impl Fn(&mut dyn Sql, &StoredChannel) -> Result<Result<ChannelChange, ProtocolError>, Error>
             + Send
             + Sync
             + 'static,
-    ) -> Result<StoredChannel, Refusal> {
+    ) -> Result<StoredChannel, ProtocolError> {
         let channel = name.clone();
         let plan = Arc::new(move |sql: &mut dyn Sql| {
-            let before = channels::get(sql, &channel)?;
-            Ok(plan(sql, &before)?.map(|change| (before, change)))
+            let previous = channels::get(sql, &channel)?;
+            Ok(plan(sql, &previous)?.map(|change| (previous, change)))
         });
         // A dry run, so that a refused command takes no lock. On PostgreSQL, locking a channel creates its row.
         let dry_run = plan.clone();
@@ -73,40 +73,40 @@ impl ChannelSync {
             sql.flush_channel(&name)?;
             let planned = plan(sql)?;
             match &planned {
-                Ok((before, ChannelChange::Put(new))) if *new != before.metadata => {
-                    channels::put(sql, &before.name, new)?;
+                Ok((previous, ChannelChange::Put(new))) if *new != previous.metadata => {
+                    channels::put(sql, &previous.name, new)?;
                 }
-                Ok((before, ChannelChange::Delete)) => channels::delete(sql, &before.name)?,
+                Ok((previous, ChannelChange::Delete)) => channels::delete(sql, &previous.name)?,
                 _ => {}
             }
             Ok(planned)
         });
-        let (before, change) = transaction.await??;
+        let (previous, change) = transaction.await??;
         let affects_messages = match change {
-            ChannelChange::Put(new) => new.retention != before.metadata.retention,
+            ChannelChange::Put(new) => new.retention != previous.metadata.retention,
             ChannelChange::Delete => {
                 engine.hints.announce(Hint::Retained);
                 true
             }
         };
         if affects_messages {
-            engine.store.clean_soon();
+            engine.store.request_cleanup();
         }
 
         let deadline = Instant::now() + SYNC_TIMEOUT;
         let barrier = self.barrier.get().expect("a server with an engine has started it");
         futures::join!(self.refresh(&engine), barrier.wait(SYNC_TIMEOUT)).0?;
-        if affects_messages && !self.cluster.everyone().missing.is_empty() {
+        if affects_messages && !self.cluster.all_targets().missing.is_empty() {
             rt::sleep(deadline.saturating_duration_since(Instant::now())).await;
         }
-        Ok(before)
+        Ok(previous)
     }
 
     /// Updates the cache from the database. The future fails with `storage`.
     pub fn refresh(
         self: &Arc<Self>,
         engine: &Engine,
-    ) -> impl Future<Output = Result<(), Refusal>> + Send + 'static {
+    ) -> impl Future<Output = Result<(), ProtocolError>> + Send + 'static {
         let this = self.clone();
         engine.store.query(Tenant::default().id, move |sql| this.update(sql))
     }
@@ -157,7 +157,7 @@ impl ChannelSync {
         let metadata = hubbub_hub::Metadata {
             is_permanent: metadata.is_permanent,
             topic: metadata.topic.map(|channels::Topic { text, by, at_ms }| Topic { text, by, at_ms }),
-            retention: metadata.retention.map(as_retention),
+            retention: metadata.retention.map(from_stored_retention),
             lease: self.quotas.record_shared(tenant, Resource::Channels, &name),
         };
         self.hub.channels.set_metadata(&name, metadata, deleted_version, Now::read());

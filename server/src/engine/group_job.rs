@@ -2,7 +2,7 @@
 
 use hubbub_shared::message::{Headers, Item};
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::names::{is_dead, respell};
+use hubbub_shared::names::{is_dead_letter_channel, migrate_spelling};
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::queue::{NewJob, QueueId};
 use hubbub_store::{Error, Record, Transaction};
@@ -38,60 +38,60 @@ pub struct Failure {
     pub attempts: u32,
 }
 
-/// The headers that a dead letter gets. A publisher's header of such a name moves aside with [`DISPLACED`].
+/// The headers that a dead letter gets. A publisher's header of such a name moves aside with [`ORIGINAL_PREFIX`].
 const FAILURE_HEADERS: [&str; 3] = ["attempts", "channel", "reason"];
-const DISPLACED: &str = "original-";
+const ORIGINAL_PREFIX: &str = "original-";
 
 impl Failure {
     /// Returns the headers of the dead letter of a job from `channel`.
-    pub fn add_headers(&self, channel: &str, job: &Headers<'_>) -> Headers<'static> {
-        let mut letter = Headers::default();
-        job.for_each(|name, value| {
-            let prefix = if is_reserved(name) { DISPLACED } else { "" };
-            letter.append(&format!("{prefix}{name}"), &value);
+    pub fn add_headers(&self, channel: &str, job_headers: &Headers<'_>) -> Headers<'static> {
+        let mut dead_letter_headers = Headers::default();
+        job_headers.for_each(|name, value| {
+            let prefix = if is_reserved(name) { ORIGINAL_PREFIX } else { "" };
+            dead_letter_headers.append(&format!("{prefix}{name}"), &value);
         });
         for (name, value) in
             FAILURE_HEADERS.into_iter().zip([&self.attempts.to_string(), channel, &self.reason])
         {
-            letter.append(name, value);
+            dead_letter_headers.append(name, value);
         }
-        letter
+        dead_letter_headers
     }
 
     /// Returns whether a job from `channel` has passed through this group's dead letters before.
     ///
     /// Each dead letter displaces the header `channel` of the previous one, so these form its path. That ends at the first
     /// ordinary channel: the headers beyond it are the publisher's.
-    pub fn is_cycle(&self, channel: &str, job: &Headers<'_>) -> bool {
-        let earlier = (0..).map_while(|depth| job.get(&format!("{}channel", DISPLACED.repeat(depth))));
+    pub fn is_cycle(&self, channel: &str, job_headers: &Headers<'_>) -> bool {
+        let earlier = (0..).map_while(|depth| job_headers.get(&format!("{}channel", ORIGINAL_PREFIX.repeat(depth))));
         let mut path =
-            std::iter::once(Cow::from(channel)).chain(earlier).take_while(|channel| is_dead(channel));
+            std::iter::once(Cow::from(channel)).chain(earlier).take_while(|channel| is_dead_letter_channel(channel));
         path.any(|channel| channel.strip_prefix("$dead.") == Some(self.group.as_str()))
     }
 
     /// Reverses [`Failure::add_headers`], and returns the job's channel and headers.
-    pub fn remove_headers(letter: &Headers<'_>) -> Option<(String, Headers<'static>)> {
-        let mut job = Headers::default();
-        letter.for_each(|name, value| {
+    pub fn remove_headers(dead_letter_headers: &Headers<'_>) -> Option<(String, Headers<'static>)> {
+        let mut job_headers = Headers::default();
+        dead_letter_headers.for_each(|name, value| {
             if !is_reserved(name) {
-                job.append(name, &value);
-            } else if let Some(name) = name.strip_prefix(DISPLACED) {
-                job.append(name, &value);
+                job_headers.append(name, &value);
+            } else if let Some(name) = name.strip_prefix(ORIGINAL_PREFIX) {
+                job_headers.append(name, &value);
             }
         });
-        Some((respell(&letter.get("channel")?).into_owned(), job))
+        Some((migrate_spelling(&dead_letter_headers.get("channel")?).into_owned(), job_headers))
     }
 }
 
 fn is_reserved(header: &str) -> bool {
-    FAILURE_HEADERS.contains(&header.trim_start_matches(DISPLACED))
+    FAILURE_HEADERS.contains(&header.trim_start_matches(ORIGINAL_PREFIX))
 }
 
 impl Envelope {
     /// Returns that of a stored message. `server` completes its id, unless the record names another server.
     pub fn new(record: &Record<'_>, server: u16) -> Envelope {
         Envelope {
-            id: MessageId { place: record.place, server: record.server.unwrap_or(server) },
+            id: MessageId { hlc: record.hlc, server: record.server.unwrap_or(server) },
             origin: record.origin.to_owned(),
             seq: record.seq,
             at_ms: record.at_ms,
@@ -122,7 +122,7 @@ impl GroupJob {
     /// Encodes a message.
     pub fn encode(channel: &str, envelope: &Envelope, item: Item<'_>) -> GroupJob {
         // It may come from the history of an earlier version.
-        let item = Item { reply: item.reply.as_deref().map(respell), ..item };
+        let item = Item { reply: item.reply.as_deref().map(migrate_spelling), ..item };
         GroupJob {
             key: envelope.id.to_string(),
             channel: channel.to_owned(),
@@ -139,10 +139,10 @@ impl GroupJob {
         groups: &[QueueId],
         jobs: &[GroupJob],
     ) -> Result<(), Error> {
-        transaction.enqueue_for_groups(groups, &jobs.iter().map(GroupJob::row).collect::<Vec<_>>())
+        transaction.enqueue_for_groups(groups, &jobs.iter().map(GroupJob::to_row).collect::<Vec<_>>())
     }
 
-    fn row(&self) -> NewJob<'_> {
+    fn to_row(&self) -> NewJob<'_> {
         NewJob {
             key: Some(&self.key),
             owner: None,

@@ -5,9 +5,9 @@ use hubbub_shared::cursor::Cursor;
 use hubbub_shared::message::Message;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::Pattern;
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::refusal::ProtocolError;
 use hubbub_store::repository::history::{self, Query};
-use hubbub_store::{Error, Range, Reader};
+use hubbub_store::{Error, HlcRange, Reader};
 
 /// The bytes at which a page ends. A guess at a few milliseconds.
 const PAGE_BYTES: usize = 2 << 20;
@@ -25,15 +25,15 @@ impl Seek {
     /// Backwards from the newest message.
     pub const NEWEST: Seek = Seek::Before(MessageId::durable(u64::MAX));
 
-    /// Forwards from the first message after a [`MessageId::place`].
-    pub fn after_place(place: u64) -> Seek {
-        Seek::After(Cursor { id: MessageId { place, server: u16::MAX }, position: Some(place) })
+    /// Forwards from the first message after a [`MessageId::hlc`].
+    pub fn after_hlc(hlc: u64) -> Seek {
+        Seek::After(Cursor { id: MessageId { hlc, server: u16::MAX }, position: Some(hlc) })
     }
 }
 
 /// A message in the history.
 #[derive(Debug)]
-pub struct Entry {
+pub struct HistoryEntry {
     /// Its channel.
     pub channel: String,
     /// Its id, time and publisher.
@@ -43,7 +43,7 @@ pub struct Entry {
 }
 
 /// Entries, and where the next page starts if there is one. A page may be empty without being the last.
-pub type Page = (Vec<Entry>, Option<Seek>);
+pub type Page = (Vec<HistoryEntry>, Option<Seek>);
 
 impl Engine {
     /// Reads about `limit` messages of the channels that match `filter`, for the tenant with this id.
@@ -58,9 +58,9 @@ impl Engine {
         seek: Seek,
         limit: usize,
         tenant: u64,
-    ) -> Result<Page, Refusal> {
-        if filter.is_wild() && matches!(seek, Seek::Before(_)) {
-            return Err(Refusal::bad_argument("only a single channel can be read backwards"));
+    ) -> Result<Page, ProtocolError> {
+        if filter.has_wildcards() && matches!(seek, Seek::Before(_)) {
+            return Err(ProtocolError::bad_argument("only a single channel can be read backwards"));
         }
 
         let server = self.store.server;
@@ -76,54 +76,54 @@ fn read_after(
     reader: &mut dyn Reader,
     filter: &Pattern,
     cursor: Cursor,
-    most: usize,
+    limit: usize,
     server: u16,
 ) -> Result<Page, Error> {
     // Several servers may have used the cursor's place.
-    let after = cursor.id.place.saturating_sub(u64::from(cursor.id.server < u16::MAX));
+    let after = cursor.id.hlc.saturating_sub(u64::from(cursor.id.server < u16::MAX));
     let (position, name) = (cursor.position.unwrap_or(after), [filter.as_str()]);
-    let (names, accept) = ((!filter.is_wild()).then_some(&name[..]), &|name: &str| filter.matches(name));
+    let (names, accept) = ((!filter.has_wildcards()).then_some(&name[..]), &|name: &str| filter.matches(name));
     // Read first: a durable message that is committed later may still sort before the end of the page.
     let head = history::last_position(reader)?;
-    let query = Query { after: Some(after), position, names, accept, most, bytes: PAGE_BYTES };
+    let query = Query { after: Some(after), position, names, accept, max_messages: limit, max_bytes: PAGE_BYTES };
     let page = history::read(reader, &query)?;
 
-    let new: Vec<_> = entries(&page, server).filter(|entry| cursor.precedes(entry.envelope.id)).collect();
-    let position = new.iter().filter_map(|entry| entry.envelope.id.position()).fold(position, u64::max);
-    let next = page.resume_after().map(|place| Cursor {
-        id: cursor.id.max(MessageId { place, server: u16::MAX }),
-        position: Some(position.max(place.min(head))),
+    let unseen: Vec<_> = entries(&page, server).filter(|entry| cursor.precedes(entry.envelope.id)).collect();
+    let position = unseen.iter().filter_map(|entry| entry.envelope.id.position()).fold(position, u64::max);
+    let next = page.resume_after().map(|hlc| Cursor {
+        id: cursor.id.max(MessageId { hlc, server: u16::MAX }),
+        position: Some(position.max(hlc.min(head))),
     });
-    Ok((new, next.map(Seek::After)))
+    Ok((unseen, next.map(Seek::After)))
 }
 
 fn read_before(
     reader: &mut dyn Reader,
     channel: &str,
     id: MessageId,
-    most: usize,
+    limit: usize,
     server: u16,
 ) -> Result<Page, Error> {
-    let before = id.place.saturating_add(u64::from(id.server > 0));
-    let mut page = history::newest(reader, channel, Range { after: 0, before }, most, PAGE_BYTES)?;
-    let oldest = page.iter().next().map(|(_, record)| record.place).filter(|_| page.has_more());
-    if let Some(place) = oldest {
+    let before = id.hlc.saturating_add(u64::from(id.server > 0));
+    let mut page = history::newest(reader, channel, HlcRange { after: 0, before }, limit, PAGE_BYTES)?;
+    let oldest = page.iter().next().map(|(_, record)| record.hlc).filter(|_| page.has_more());
+    if let Some(hlc) = oldest {
         // The limit may have come between the messages of several servers at that place.
         page = history::newest(
             reader,
             channel,
-            Range { after: place.saturating_sub(1), before },
+            HlcRange { after: hlc.saturating_sub(1), before },
             usize::MAX,
             usize::MAX,
         )?;
     }
 
     let older = entries(&page, server).rev().filter(|entry| entry.envelope.id < id);
-    Ok((older.collect(), oldest.map(|place| Seek::Before(MessageId { place, server: 0 }))))
+    Ok((older.collect(), oldest.map(|hlc| Seek::Before(MessageId { hlc, server: 0 }))))
 }
 
-fn entries(page: &hubbub_store::Page, server: u16) -> impl DoubleEndedIterator<Item = Entry> + '_ {
-    page.iter().map(move |(channel, record)| Entry {
+fn entries(page: &hubbub_store::Page, server: u16) -> impl DoubleEndedIterator<Item = HistoryEntry> + '_ {
+    page.iter().map(move |(channel, record)| HistoryEntry {
         channel: channel.to_owned(),
         envelope: Envelope::new(&record, server),
         message: record.item().to_message(),

@@ -2,18 +2,18 @@
 //!
 //! The protocol has no acknowledgement for direct messages, so TCP stands in for it: a client that closes its socket
 //! before it has read everything resets the connection. A message is deleted once it was written, and the connection has
-//! lasted for [`CONFIRMATION`] or ended without a reset. Until then it is leased, so no other connection receives it.
+//! lasted for [`CONFIRMATION_DELAY`] or ended without a reset. Until then it is leased, so no other connection receives it.
 
-use super::{Claimed, Engine, POLL_INTERVAL};
+use super::{ClaimOutcome, Engine, POLL_INTERVAL};
 use crate::cluster::hints::Hint;
 use crate::net::writer::Writer;
 use crate::rt;
 use event_listener::Event;
 use futures::future::{select, Either};
-use hubbub_hub::{AccountId, Batch, Client, Now, Stamp};
-use hubbub_shared::encoding::Direct;
-use hubbub_shared::names::fold;
-use hubbub_shared::refusal::Refusal;
+use hubbub_hub::{AccountId, TurnContext, Client, Now, Timestamp};
+use hubbub_shared::encoding::DirectRef;
+use hubbub_shared::names::fold_case;
+use hubbub_shared::refusal::ProtocolError;
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::inbox::{self, Envelope};
 use hubbub_store::repository::queue::{self, Claim, Job, Lease};
@@ -24,17 +24,17 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 /// How long a connection must outlast the write of a message. A guess: a client that works has read it by then.
-const CONFIRMATION: Duration = Duration::from_secs(5);
+const CONFIRMATION_DELAY: Duration = Duration::from_secs(5);
 /// How long after a write the reset of a closed connection may arrive. A guess at a slow round trip.
-const ROUND_TRIP: Duration = Duration::from_millis(500);
+const RESET_GRACE: Duration = Duration::from_millis(500);
 /// How long messages stay hidden if their server crashes. It covers a renewal and a confirmation, with time to spare.
-const LEASE: Duration = Duration::from_secs(15);
+const LEASE_DURATION: Duration = Duration::from_secs(15);
 /// How often a connection with unconfirmed messages is checked. A guess.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The pause after the database has failed. A guess.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 /// The most messages of one claim. A guess at a millisecond of encoding.
-const BATCH: usize = 100;
+const MAX_CLAIM: usize = 100;
 
 /// The connections whose inboxes have not been found empty since they logged in.
 #[derive(Default)]
@@ -42,8 +42,8 @@ pub struct Inboxes {
     /// The connections of each account that has a delivery task, or is about to get one, in the order of their logins.
     readers: Mutex<HashMap<AccountId, Readers>>,
     /// The accounts that need a task.
-    new: Mutex<Vec<AccountId>>,
-    added: Event,
+    new_accounts: Mutex<Vec<AccountId>>,
+    account_added: Event,
 }
 
 #[derive(Default)]
@@ -57,12 +57,12 @@ impl Inboxes {
     /// Schedules the delivery of the offline messages of a client's account, if the client receives direct messages.
     pub fn deliver_to(&self, client: &Arc<Client>) {
         let principal = client.principal();
-        let Some(account) = principal.account().filter(|_| client.takes_direct()) else { return };
+        let Some(account) = principal.account().filter(|_| client.accepts_direct()) else { return };
 
         let mut readers = self.readers.lock();
         let readers = readers.entry(account.clone()).or_insert_with(|| {
-            self.new.lock().push(account.clone());
-            self.added.notify(1);
+            self.new_accounts.lock().push(account.clone());
+            self.account_added.notify(1);
             Readers::default()
         });
         let reader = Arc::downgrade(client);
@@ -75,16 +75,16 @@ impl Inboxes {
     pub async fn run(self: Arc<Self>, engine: Engine, writer: Arc<Writer>) {
         let hints = engine.hints.subscribe(|hint| matches!(hint, Hint::Inbox(_)));
         loop {
-            let added = self.added.listen();
-            for account in std::mem::take(&mut *self.new.lock()) {
+            let account_added = self.account_added.listen();
+            for account in std::mem::take(&mut *self.new_accounts.lock()) {
                 rt::spawn(self.clone().drain(account, engine.clone(), writer.clone()));
             }
 
             // The recipient may have logged in while its message was being committed.
-            if let Either::Left((hints, _)) = select(pin!(hints.next()), added).await {
+            if let Either::Left((hints, _)) = select(pin!(hints.next()), account_added).await {
                 for hint in hints {
                     let Hint::Inbox(name) = hint else { continue };
-                    if let Some(client) = writer.hub.clients.find(&name).iter().find(|it| it.takes_direct()) {
+                    if let Some(client) = writer.hub.clients.find(&name).iter().find(|client| client.accepts_direct()) {
                         self.deliver_to(client);
                     }
                 }
@@ -97,15 +97,15 @@ impl Inboxes {
         let mut is_empty = false;
         while let Some(client) = self.next_reader(&account, is_empty) {
             let claimed = claim(&engine, &account, &client).await;
-            is_empty = matches!(claimed, Ok(Claimed::Empty));
+            is_empty = matches!(claimed, Ok(ClaimOutcome::Empty));
             let pause = match claimed {
-                Ok(Claimed::Empty) => continue,
-                Ok(Claimed::Jobs(jobs)) => {
+                Ok(ClaimOutcome::Empty) => continue,
+                Ok(ClaimOutcome::Jobs(jobs)) => {
                     send(&engine, &writer, &account, client, jobs).await;
                     continue;
                 }
                 // The connection that has leased them may still fail.
-                Ok(Claimed::NotDue(_)) => POLL_INTERVAL,
+                Ok(ClaimOutcome::NotDue(_)) => POLL_INTERVAL,
                 Err(_) => RETRY_DELAY,
             };
             drop(client);
@@ -116,50 +116,50 @@ impl Inboxes {
     /// Returns the account's latest connection, or ends its task.
     fn next_reader(&self, account: &AccountId, is_empty: bool) -> Option<Arc<Client>> {
         let clients = {
-            let mut all = self.readers.lock();
-            let readers = all.get_mut(account)?;
+            let mut accounts = self.readers.lock();
+            let readers = accounts.get_mut(account)?;
             if !std::mem::take(&mut readers.is_stale) && is_empty {
-                all.remove(account);
+                accounts.remove(account);
                 return None;
             }
             readers.clients.clone()
         };
-        let reader = clients.iter().rev().filter_map(Weak::upgrade).find(|client| is_reader(client, account));
+        let reader = clients.iter().rev().filter_map(Weak::upgrade).find(|client| can_receive(client, account));
         reader.or_else(|| self.next_reader(account, true))
     }
 }
 
-fn is_reader(client: &Client, account: &AccountId) -> bool {
-    client.outbox.is_open() && client.takes_direct() && client.principal().account() == Some(account)
+fn can_receive(client: &Client, account: &AccountId) -> bool {
+    client.outbox.is_open() && client.accepts_direct() && client.principal().account() == Some(account)
 }
 
 /// Leases as many messages as fit into the client's outbox.
-async fn claim(engine: &Engine, account: &AccountId, client: &Client) -> Result<Claimed, Refusal> {
-    let (name, serial) = (fold(&account.name), account.serial);
+async fn claim(engine: &Engine, account: &AccountId, client: &Client) -> Result<ClaimOutcome, ProtocolError> {
+    let (name, serial) = (fold_case(&account.name), account.serial);
     // JSON escapes take up to six bytes each.
-    let claim = Claim { jobs: BATCH, bytes: client.outbox.room() / 6, lease: LEASE };
+    let claim = Claim { jobs: MAX_CLAIM, bytes: client.outbox.reply_capacity() / 6, lease: LEASE_DURATION };
     engine.try_claim(client.tenant().id, move |sql| inbox::find(sql, &name, serial), claim).await
 }
 
 /// Writes messages to a client, and leaves their confirmation to another task.
 async fn send(engine: &Engine, writer: &Writer, account: &AccountId, client: Arc<Client>, jobs: Vec<Job>) {
-    let (hub, mut batch) = (&writer.hub, Batch::new(Now::read()));
-    let is_queued = is_reader(&client, account)
+    let (hub, mut turn) = (&writer.hub, TurnContext::new(Now::read()));
+    let is_queued = can_receive(&client, account)
         && jobs.iter().all(|job| match envelope::decode(job) {
             Ok((Envelope { from, at_ms }, message)) => {
-                let (at, payload) = (Stamp::of(at_ms), message.payload.get());
-                let direct = Direct { from: &from, origin: &hub.origin, at: at.as_str(), payload };
-                hub.direct(&client, direct, &mut batch).is_ok()
+                let (at, payload) = (Timestamp::from_unix_ms(at_ms), message.payload.get());
+                let direct = DirectRef { from: &from, origin: &hub.origin, at: at.as_str(), payload };
+                hub.send_direct(&client, direct, &mut turn).is_ok()
             }
             Err(error) => {
                 log::error!(account = &*account.name; "discarding an offline message: {error}");
                 true
             }
         });
-    writer.finish(batch).await;
+    writer.finish_turn(turn).await;
 
     let leases: Vec<Lease> = jobs.iter().map(|job| job.lease).collect();
-    if is_queued && is_written(engine, &client, &leases).await {
+    if is_queued && wait_until_written(engine, &client, &leases).await {
         rt::spawn(confirm(engine.clone(), client, leases));
     } else {
         // If this fails, the leases expire.
@@ -168,13 +168,13 @@ async fn send(engine: &Engine, writer: &Writer, account: &AccountId, client: Arc
 }
 
 /// Waits until the client's outbox is empty, and returns whether all of it was written.
-async fn is_written(engine: &Engine, client: &Client, leases: &[Lease]) -> bool {
-    let mut renewed = Instant::now();
+async fn wait_until_written(engine: &Engine, client: &Client, leases: &[Lease]) -> bool {
+    let mut renewed_at = Instant::now();
     while client.outbox.queued() > 0 {
-        if renewed.elapsed() > LEASE / 3 {
+        if renewed_at.elapsed() > LEASE_DURATION / 3 {
             let leases = leases.to_vec();
-            drop(engine.store.transact_relaxed(move |sql| queue::extend(sql, &leases, LEASE)));
-            renewed = Instant::now();
+            drop(engine.store.transact_relaxed(move |sql| queue::extend(sql, &leases, LEASE_DURATION)));
+            renewed_at = Instant::now();
         }
         rt::sleep(CHECK_INTERVAL).await;
     }
@@ -183,10 +183,10 @@ async fn is_written(engine: &Engine, client: &Client, leases: &[Lease]) -> bool 
 
 /// Deletes written messages, or returns them to the inbox if the connection is reset.
 async fn confirm(engine: Engine, client: Arc<Client>, leases: Vec<Lease>) {
-    let written = Instant::now();
+    let written_at = Instant::now();
     let is_reset = loop {
         let is_reset = client.stream().is_some_and(|stream| stream.is_reset());
-        if is_reset || written.elapsed() >= if client.outbox.is_open() { CONFIRMATION } else { ROUND_TRIP } {
+        if is_reset || written_at.elapsed() >= if client.outbox.is_open() { CONFIRMATION_DELAY } else { RESET_GRACE } {
             break is_reset;
         }
         rt::sleep(CHECK_INTERVAL).await;

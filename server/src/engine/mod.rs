@@ -16,22 +16,22 @@ mod tail;
 mod timer;
 
 pub use crate::cluster::hints::Hint;
-pub use crate::store::{CommitHook, Job};
+pub use crate::store::{CommitHook, WriteOp};
 pub use acl::AclSync;
 pub use barrier::{Barrier, Rpc};
 pub use channels::{ChannelChange, ChannelSync};
 pub use group_job::{Envelope, Failure, GroupJob};
-pub use history::{Entry, Page, Seek};
+pub use history::{HistoryEntry, Page, Seek};
 pub use inbox::Inboxes;
-pub use poller::{Poller, Refresh};
-pub use queue::{Claimed, Consumer, Queue};
+pub use poller::{Poller, RefreshTrigger};
+pub use queue::{ClaimOutcome, Consumer, Queue};
 pub use tail::{await_commits, follow_commits};
 pub use timer::Timer;
 
 use crate::cluster::hints::Hints;
 use crate::net::writer::Writer;
 use crate::store::Store;
-use hubbub_hub::{Batch, Now};
+use hubbub_hub::{TurnContext, Now};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,13 +50,13 @@ pub struct Engine {
 }
 
 /// Runs the continuations of finished database work on the executor, until the store is closed.
-pub async fn run_completions(store: Arc<Store>, writer: Arc<Writer>) {
-    while let Some(results) = store.results().await {
-        let mut batch = Batch::new(Now::read());
-        for then in results {
-            writer.pace(&mut batch).await;
-            then(&writer.hub, &mut batch);
+pub async fn run_store_callbacks(store: Arc<Store>, writer: Arc<Writer>) {
+    while let Some(callbacks) = store.next_callbacks().await {
+        let mut turn = TurnContext::new(Now::read());
+        for callback in callbacks {
+            writer.yield_if_needed(&mut turn).await;
+            callback(&writer.hub, &mut turn);
         }
-        writer.finish(batch).await;
+        writer.finish_turn(turn).await;
     }
 }

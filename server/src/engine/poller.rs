@@ -6,7 +6,7 @@ use crate::cluster::ServerManager;
 use crate::net::writer::Writer;
 use crate::rt;
 use futures::future::{select, Either};
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::refusal::ProtocolError;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub(super) const SYNC_TIMEOUT: Duration = POLL_INTERVAL.saturating_mul(2);
 
 /// Why a cache must be refreshed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refresh {
+pub enum RefreshTrigger {
     /// A hint has arrived.
     Hint,
     /// [`POLL_INTERVAL`] has passed since the last poll.
@@ -34,44 +34,44 @@ impl Poller {
     /// Subscribes to a hint.
     pub fn new(engine: &Engine, hint: Hint) -> Poller {
         Poller {
-            hints: engine.hints.subscribe(move |it| *it == hint),
+            hints: engine.hints.subscribe(move |received| *received == hint),
             poll_at: Instant::now() + POLL_INTERVAL,
         }
     }
 
     /// Waits until a refresh is due. Returns `None` if `deadline` or `other` comes first.
-    pub async fn wait(&mut self, deadline: Option<Instant>, other: impl Future) -> Option<Refresh> {
+    pub async fn wait(&mut self, deadline: Option<Instant>, interrupt: impl Future) -> Option<RefreshTrigger> {
         let deadline = deadline.map_or(self.poll_at, |at| at.min(self.poll_at));
         let is_hinted = matches!(
-            rt::before(deadline, select(pin!(self.hints.next()), pin!(other))).await,
+            rt::timeout_at(deadline, select(pin!(self.hints.next()), pin!(interrupt))).await,
             Some(Either::Left(_))
         );
 
         let now = Instant::now();
         if self.poll_at <= now {
             self.poll_at = now + POLL_INTERVAL;
-            return Some(Refresh::Poll);
+            return Some(RefreshTrigger::Poll);
         }
-        is_hinted.then_some(Refresh::Hint)
+        is_hinted.then_some(RefreshTrigger::Hint)
     }
 }
 
 impl Barrier {
     /// Starts to keep a cache in step with the database: `refresh` is the step of the barrier, and is also called at each poll.
-    pub(super) fn for_cache<F: Future<Output = Result<(), Refusal>> + Send + 'static>(
+    pub(super) fn for_cache<F: Future<Output = Result<(), ProtocolError>> + Send + 'static>(
         topic: &'static str,
         cluster: &Arc<ServerManager>,
         writer: &Arc<Writer>,
-        refresh: impl Fn(Refresh) -> F + Clone + Send + Sync + 'static,
+        refresh: impl Fn(RefreshTrigger) -> F + Clone + Send + Sync + 'static,
     ) -> Arc<Barrier> {
         let poll = refresh.clone();
         rt::spawn(async move {
             loop {
-                let _ = futures::join!(poll(Refresh::Poll), rt::sleep(POLL_INTERVAL));
+                let _ = futures::join!(poll(RefreshTrigger::Poll), rt::sleep(POLL_INTERVAL));
             }
         });
         Barrier::start(topic, cluster, writer, move || {
-            let refreshed = refresh(Refresh::Hint);
+            let refreshed = refresh(RefreshTrigger::Hint);
             async move {
                 if refreshed.await.is_err() {
                     // The change is not confirmed early, because the next poll may still apply it in time.

@@ -4,7 +4,7 @@ use super::{Engine, POLL_INTERVAL};
 use crate::cluster::hints::{Hint, HintSubscription};
 use crate::rt;
 use hubbub_hub::quota::Tenant;
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::refusal::ProtocolError;
 use hubbub_store::repository::queue::{self, Claim, Job, Lease, QueueId};
 use hubbub_store::{Error, Sql};
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ const CONTENTION_PAUSE: Duration = Duration::from_millis(10);
 
 /// The result of one attempt to claim jobs.
 #[derive(Debug)]
-pub enum Claimed {
+pub enum ClaimOutcome {
     /// At least one job was leased.
     Jobs(Vec<Job>),
     /// The next job is due after this time.
@@ -35,18 +35,18 @@ impl Engine {
         tenant: u64,
         find: impl FnOnce(&mut dyn Sql) -> Result<Option<QueueId>, Error> + Send + 'static,
         claim: Claim,
-    ) -> Result<Claimed, Refusal> {
+    ) -> Result<ClaimOutcome, ProtocolError> {
         let next_due = self.store.query(tenant, move |sql| {
             let Some(id) = find(sql)? else { return Ok(None) };
             Ok(queue::next_due(sql, id)?.map(|delay| (id, delay)))
         });
-        let Some((id, delay)) = next_due.await? else { return Ok(Claimed::Empty) };
+        let Some((id, delay)) = next_due.await? else { return Ok(ClaimOutcome::Empty) };
         if !delay.is_zero() {
-            return Ok(Claimed::NotDue(delay));
+            return Ok(ClaimOutcome::NotDue(delay));
         }
 
         let jobs = self.store.transact_relaxed(move |sql| queue::claim(sql, id, claim)).await?;
-        Ok(if jobs.is_empty() { Claimed::NotDue(CONTENTION_PAUSE) } else { Claimed::Jobs(jobs) })
+        Ok(if jobs.is_empty() { ClaimOutcome::NotDue(CONTENTION_PAUSE) } else { ClaimOutcome::Jobs(jobs) })
     }
 }
 
@@ -64,7 +64,7 @@ impl Queue {
     pub async fn transact<R: Send + 'static>(
         &self,
         mut work: impl FnMut(&mut dyn Sql, QueueId) -> Result<R, Error> + Send + 'static,
-    ) -> Result<R, Refusal> {
+    ) -> Result<R, ProtocolError> {
         let name = self.name;
         let transaction = self.engine.store.transact(move |sql| {
             let queue = queue::open(sql, name)?;
@@ -78,7 +78,7 @@ impl Queue {
         &self,
         tenant: u64,
         work: impl FnOnce(&mut dyn Sql, QueueId) -> Result<R, Error> + Send + 'static,
-    ) -> Result<Option<R>, Refusal> {
+    ) -> Result<Option<R>, ProtocolError> {
         let (store, name) = (&self.engine.store, self.name);
         store
             .query(tenant, move |sql| queue::find(sql, name)?.map(|queue| work(sql, queue)).transpose())
@@ -92,8 +92,8 @@ impl Queue {
 
     /// Returns a consumer, which competes with those on other servers.
     pub fn consumer(&self) -> Consumer {
-        let own = Hint::NamedQueue(self.name.to_owned());
-        let wakeups = self.engine.hints.subscribe(move |hint| *hint == own);
+        let queue_hint = Hint::NamedQueue(self.name.to_owned());
+        let wakeups = self.engine.hints.subscribe(move |hint| *hint == queue_hint);
         Consumer { queue: self.clone(), wakeups, is_expiry: false }
     }
 
@@ -119,25 +119,25 @@ impl Consumer {
     pub async fn claim(&self, claim: Claim) -> Vec<Job> {
         loop {
             let pause = match self.try_claim(claim).await {
-                Ok(Claimed::Jobs(jobs)) => return jobs,
-                Ok(Claimed::NotDue(delay)) => delay.min(POLL_INTERVAL),
-                Ok(Claimed::Empty) | Err(_) => POLL_INTERVAL,
+                Ok(ClaimOutcome::Jobs(jobs)) => return jobs,
+                Ok(ClaimOutcome::NotDue(delay)) => delay.min(POLL_INTERVAL),
+                Ok(ClaimOutcome::Empty) | Err(_) => POLL_INTERVAL,
             };
-            rt::before(Instant::now() + pause, self.wakeups.next()).await;
+            rt::timeout_at(Instant::now() + pause, self.wakeups.next()).await;
         }
     }
 
     /// Leases the jobs that are due now, in the order of their due times. Fails with `storage`.
-    pub async fn try_claim(&self, claim: Claim) -> Result<Claimed, Refusal> {
+    pub async fn try_claim(&self, claim: Claim) -> Result<ClaimOutcome, ProtocolError> {
         let Queue { ref engine, name } = self.queue;
         if self.is_expiry && !engine.store.may_expire() {
-            return Ok(Claimed::NotDue(POLL_INTERVAL));
+            return Ok(ClaimOutcome::NotDue(POLL_INTERVAL));
         }
         engine.try_claim(Tenant::default().id, move |sql| queue::find(sql, name), claim).await
     }
 
     /// Deletes completed jobs. Returns for each lease whether it was still valid, or fails with `storage`.
-    pub async fn ack(&self, leases: Vec<Lease>) -> Result<Vec<bool>, Refusal> {
+    pub async fn ack(&self, leases: Vec<Lease>) -> Result<Vec<bool>, ProtocolError> {
         if leases.is_empty() {
             return Ok(Vec::new());
         }
@@ -146,7 +146,7 @@ impl Consumer {
 
     /// Makes failed jobs due again after `delay`. Returns for each lease whether it was still valid, or fails with
     /// `storage`.
-    pub async fn nack(&self, leases: Vec<Lease>, delay: Duration) -> Result<Vec<bool>, Refusal> {
+    pub async fn nack(&self, leases: Vec<Lease>, delay: Duration) -> Result<Vec<bool>, ProtocolError> {
         if leases.is_empty() {
             return Ok(Vec::new());
         }

@@ -1,12 +1,12 @@
 //! Discovery through the database: registers this server, and follows the others and the cluster secret.
 
 use crate::cluster::sealed::KeyRing;
-use crate::cluster::shell::Shell;
+use crate::cluster::shell::Driver;
 use crate::cluster::Member;
 use crate::rt;
 use crate::store::Store;
 use hubbub_hub::quota::Tenant;
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::refusal::ProtocolError;
 use hubbub_store::repository::peers::{self, Peer};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,46 +21,46 @@ const MIN_INTERVAL: Duration = Duration::from_millis(20);
 const RENEW_INTERVAL: Duration = Duration::from_secs(20);
 /// How long a run stays admitted after its row has gone. Its last packets follow the deletion, and a restored backup
 /// lacks the rows of running servers until they register again.
-const GRACE: Duration = Duration::from_secs(600);
+const GRACE_PERIOD: Duration = Duration::from_secs(600);
 
 /// This server's registration, and its view of the others.
-pub struct Registry {
+pub struct PeerRegistry {
     store: Arc<Store>,
     keys: KeyRing,
-    own: Peer,
+    local: Peer,
     /// The other servers, as of the last read.
-    others: Vec<Peer>,
+    peers: Vec<Peer>,
     /// When each run was last registered.
     last_seen: HashMap<Uuid, Instant>,
     is_registered: bool,
 }
 
-impl Registry {
+impl PeerRegistry {
     /// Registers a server, and reads the secret and the other servers.
     ///
     /// # Errors
-    /// `storage` if the database cannot be read. If it cannot be written, [`Registry::run`] retries.
-    pub async fn join(store: Arc<Store>, cluster: &str, me: &Member) -> Result<Registry, Refusal> {
-        let own = Peer {
-            id: me.id.to_string(),
-            name: me.name.clone(),
-            address: me.peer_addr.to_string(),
+    /// `storage` if the database cannot be read. If it cannot be written, [`PeerRegistry::run`] retries.
+    pub async fn join(store: Arc<Store>, cluster: &str, member: &Member) -> Result<PeerRegistry, ProtocolError> {
+        let local = Peer {
+            id: member.id.to_string(),
+            name: member.name.clone(),
+            address: member.peer_addr.to_string(),
             renewed_ms: 0,
         };
         // The first read replaces this secret.
         let keys = KeyRing::new(cluster, &[crate::access::new_token()?]);
-        let mut registry = Registry {
+        let mut registry = PeerRegistry {
             store,
             keys,
-            own,
-            others: Vec::new(),
+            local,
+            peers: Vec::new(),
             last_seen: HashMap::new(),
             is_registered: false,
         };
 
         // In this order, of two servers that start together at least one sees the other.
         registry.register(false).await;
-        registry.read().await?;
+        registry.refresh().await?;
         Ok(registry)
     }
 
@@ -70,18 +70,18 @@ impl Registry {
     }
 
     /// Returns the run ids of the other registered servers.
-    pub fn others(&self) -> Vec<String> {
-        self.others.iter().map(|peer| peer.id.clone()).collect()
+    pub fn peer_run_ids(&self) -> Vec<String> {
+        self.peers.iter().map(|peer| peer.id.clone()).collect()
     }
 
     /// Contacts the registered servers and keeps the registration alive, until the server drains.
-    pub async fn run(mut self, shell: Arc<Shell>) {
+    pub async fn run(mut self, driver: Arc<Driver>) {
         let mut next_renewal = Instant::now() + RENEW_INTERVAL;
-        let mut unregistered = shell.unregistered.listen();
-        while !shell.hub.is_draining() {
-            for peer in &self.others {
+        let mut unregistered = driver.unregistered_peer.listen();
+        while !driver.hub.is_draining() {
+            for peer in &self.peers {
                 if let Ok(address) = peer.address.parse() {
-                    shell.look_at(address);
+                    driver.add_seed(address);
                 }
             }
 
@@ -89,30 +89,30 @@ impl Registry {
             if is_due {
                 next_renewal = Instant::now() + RENEW_INTERVAL;
             }
-            if !self.is_registered || is_due && !self.others.is_empty() {
+            if !self.is_registered || is_due && !self.peers.is_empty() {
                 // A write may block for seconds, and new servers must be admitted meanwhile.
-                rt::before(Instant::now() + MIN_INTERVAL, self.register(self.is_registered)).await;
+                rt::timeout_at(Instant::now() + MIN_INTERVAL, self.register(self.is_registered)).await;
             }
 
             rt::sleep(MIN_INTERVAL).await;
-            rt::before(Instant::now() + POLL_INTERVAL, unregistered).await;
-            unregistered = shell.unregistered.listen();
-            let before = self.others.clone();
-            if self.read().await.is_ok() {
-                shell.registry_read.notify(usize::MAX);
-                self.warn_of_unlinked(&before, &shell);
+            rt::timeout_at(Instant::now() + POLL_INTERVAL, unregistered).await;
+            unregistered = driver.unregistered_peer.listen();
+            let previous = self.peers.clone();
+            if self.refresh().await.is_ok() {
+                driver.registry_refreshed.notify(usize::MAX);
+                self.warn_about_unlinked_peers(&previous, &driver);
             }
         }
     }
 
-    async fn register(&self, expires_others: bool) {
-        let own = self.own.clone();
+    async fn register(&self, expire_stale: bool) {
+        let local = self.local.clone();
         // Failures are logged by the store.
         let _ = self
             .store
             .transact_relaxed(move |sql| {
-                peers::register(sql, &own)?;
-                if expires_others {
+                peers::register(sql, &local)?;
+                if expire_stale {
                     peers::expire(sql)?;
                 }
                 Ok(())
@@ -120,27 +120,27 @@ impl Registry {
             .await;
     }
 
-    async fn read(&mut self) -> Result<(), Refusal> {
+    async fn refresh(&mut self) -> Result<(), ProtocolError> {
         let query =
             self.store.query(Tenant::default().id, |sql| Ok((peers::list(sql)?, peers::secrets(sql)?)));
         let (mut rows, secrets) = query.await?;
 
         let now = Instant::now();
         self.last_seen.extend(rows.iter().filter_map(|peer| Some((peer.id.parse::<Uuid>().ok()?, now))));
-        self.last_seen.retain(|_, at| now.duration_since(*at) < GRACE);
+        self.last_seen.retain(|_, at| now.duration_since(*at) < GRACE_PERIOD);
         self.keys.update(&secrets, self.last_seen.keys().copied().collect());
 
-        self.is_registered = rows.iter().any(|peer| peer.id == self.own.id);
-        rows.retain(|peer| peer.id != self.own.id);
-        self.others = rows;
+        self.is_registered = rows.iter().any(|peer| peer.id == self.local.id);
+        rows.retain(|peer| peer.id != self.local.id);
+        self.peers = rows;
         Ok(())
     }
 
     /// Logs the servers that have just renewed their rows, and so are running, but have no link to this one.
-    fn warn_of_unlinked(&self, before: &[Peer], shell: &Shell) {
-        for peer in &self.others {
-            let has_renewed = before.iter().any(|old| old.id == peer.id && old.renewed_ms != peer.renewed_ms);
-            if has_renewed && peer.id.parse().is_ok_and(|id| shell.servers.peers.of(id).is_none()) {
+    fn warn_about_unlinked_peers(&self, previous: &[Peer], driver: &Driver) {
+        for peer in &self.peers {
+            let has_renewed = previous.iter().any(|old| old.id == peer.id && old.renewed_ms != peer.renewed_ms);
+            if has_renewed && peer.id.parse().is_ok_and(|id| driver.servers.peers.get(id).is_none()) {
                 log::warn!(
                     server = peer.name.as_str(), addr = peer.address.as_str();
                     "a server uses the same database but has no link to this one: give both the same --cluster, and a \
@@ -152,6 +152,6 @@ impl Registry {
 }
 
 /// Queues the deletion of a server's row. Call it when the server has left the cluster.
-pub fn unregister(store: &Store, run: Uuid) {
-    drop(store.transact_relaxed(move |sql| peers::unregister(sql, &run.to_string())));
+pub fn unregister(store: &Store, run_id: Uuid) {
+    drop(store.transact_relaxed(move |sql| peers::unregister(sql, &run_id.to_string())));
 }

@@ -3,10 +3,10 @@
 use super::{Engine, Queue, Timer, POLL_INTERVAL};
 use hubbub_hub::quota::{exceeded, network, Tenant};
 use hubbub_hub::{memory, Principal};
-use hubbub_shared::limits::{MAX_SCHEDULED_BYTES, MAX_SCHEDULED_PER_TENANT};
+use hubbub_shared::limits::{MAX_SCHEDULED_BYTES, MAX_SCHEDULED_BYTES_PER_TENANT};
 use hubbub_shared::message::Message;
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_store::repository::queue::{self, QueueId};
 use hubbub_store::repository::{self, schedule};
 use hubbub_store::{Error, Sql};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The rows that one query of a listing examines. A guess at a millisecond or two.
-const PAGE: usize = 1_000;
+const PAGE_SIZE: usize = 1_000;
 
 /// A scheduled message.
 pub type Schedule = Timer<Envelope>;
@@ -108,13 +108,13 @@ pub struct Schedules {
     pub timers: Queue,
     engine: Engine,
     /// When the size of all schedules was last summed, and that sum adjusted by this server's changes since.
-    total: Arc<Mutex<Option<(Instant, usize)>>>,
+    cached_total: Arc<Mutex<Option<(Instant, usize)>>>,
 }
 
 impl Schedules {
     /// Returns the schedules in an engine's database.
     pub fn new(engine: &Engine) -> Schedules {
-        Schedules { timers: engine.queue(schedule::QUEUE), engine: engine.clone(), total: Arc::default() }
+        Schedules { timers: engine.queue(schedule::QUEUE), engine: engine.clone(), cached_total: Arc::default() }
     }
 
     /// Commits a schedule, and returns its id and due time. If it replaces one with the same key, it inherits the id.
@@ -125,48 +125,48 @@ impl Schedules {
     /// `too-many` if it exceeds the quota of `tenant` or the hub's capacity.
     pub async fn put(
         &self,
-        mut new: Schedule,
+        mut new_schedule: Schedule,
         delay: Option<Duration>,
         tenant: Tenant,
-    ) -> Result<(MessageId, i64), Refusal> {
-        if !self.engine.store.has_room(new.message.payload.get().len()) {
-            return Err(memory::refusal());
+    ) -> Result<(MessageId, i64), ProtocolError> {
+        if !self.engine.store.has_capacity(new_schedule.message.payload.get().len()) {
+            return Err(memory::exhausted_error());
         }
-        let cached_total = self.total.clone();
+        let cached_total = self.cached_total.clone();
         let transaction = self.timers.transact(move |sql, queue| {
             queue::lock(sql, queue)?;
             if let Some(delay) = delay {
-                new.due_ms = repository::now_ms(sql)? + delay.as_millis() as i64;
-                new.value.at_ms = new.due_ms;
+                new_schedule.due_ms = repository::now_ms(sql)? + delay.as_millis() as i64;
+                new_schedule.value.at_ms = new_schedule.due_ms;
             }
 
-            let mut held = queue::usage(sql, queue, new.owner.as_deref().unwrap_or_default())?.bytes;
-            let cached = cached_total.lock().filter(|(summed, _)| summed.elapsed() < POLL_INTERVAL);
-            let (summed, mut total) = match cached {
+            let mut tenant_bytes = queue::usage(sql, queue, new_schedule.owner.as_deref().unwrap_or_default())?.bytes;
+            let cached = cached_total.lock().filter(|(computed_at, _)| computed_at.elapsed() < POLL_INTERVAL);
+            let (computed_at, mut total) = match cached {
                 Some(cached) => cached,
                 None => (Instant::now(), schedule::total_bytes(sql)?),
             };
-            *cached_total.lock() = Some((summed, total));
-            if let Some(old) = queue::get(sql, queue, &new.key)?.map(Schedule::from_job).transpose()? {
-                new.value.id = old.value.id;
+            *cached_total.lock() = Some((computed_at, total));
+            if let Some(old) = queue::get(sql, queue, &new_schedule.key)?.map(Schedule::from_job).transpose()? {
+                new_schedule.value.id = old.value.id;
                 total = total.saturating_sub(old.bytes());
-                held = held.saturating_sub(if old.owner == new.owner { old.bytes() } else { 0 });
+                tenant_bytes = tenant_bytes.saturating_sub(if old.owner == new_schedule.owner { old.bytes() } else { 0 });
             }
-            let bytes = new.bytes();
-            if let Err(refusal) = check_quota(bytes, held, total, tenant) {
-                return Ok(Err(refusal));
+            let bytes = new_schedule.bytes();
+            if let Err(error) = check_quota(bytes, tenant_bytes, total, tenant) {
+                return Ok(Err(error));
             }
 
-            new.write(sql, queue)?;
+            new_schedule.write(sql, queue)?;
             // After a rollback, the estimate is wrong until the next sum.
-            *cached_total.lock() = Some((summed, total + bytes));
-            Ok(Ok((new.value.id, new.due_ms)))
+            *cached_total.lock() = Some((computed_at, total + bytes));
+            Ok(Ok((new_schedule.value.id, new_schedule.due_ms)))
         });
         transaction.await?
     }
 
     /// Returns the schedule with this id.
-    pub async fn by_id(&self, id: MessageId, tenant: Tenant) -> Result<Option<Schedule>, Refusal> {
+    pub async fn by_id(&self, id: MessageId, tenant: Tenant) -> Result<Option<Schedule>, ProtocolError> {
         let find = move |sql: &mut dyn Sql, _| {
             schedule::get(sql, &id.to_string())?.map(Schedule::from_job).transpose()
         };
@@ -174,19 +174,19 @@ impl Schedules {
     }
 
     /// Returns the schedule with this [`scoped_key`].
-    pub async fn by_key(&self, key: String, tenant: Tenant) -> Result<Option<Schedule>, Refusal> {
+    pub async fn by_key(&self, key: String, tenant: Tenant) -> Result<Option<Schedule>, ProtocolError> {
         let find =
             move |sql: &mut dyn Sql, queue| queue::get(sql, queue, &key)?.map(Schedule::from_job).transpose();
         Ok(self.timers.query(tenant.id, find).await?.flatten())
     }
 
     /// Deletes a schedule. Returns false if it is gone, or if a server is already publishing it.
-    pub async fn cancel(&self, schedule: &Schedule) -> Result<bool, Refusal> {
+    pub async fn cancel(&self, schedule: &Schedule) -> Result<bool, ProtocolError> {
         let key = schedule.key.clone();
         let is_deleted =
             self.timers.transact(move |sql, queue| queue::cancel_unleased(sql, queue, &key)).await?;
         let bytes = if is_deleted { schedule.bytes() } else { 0 };
-        if let Some((_, total)) = &mut *self.total.lock() {
+        if let Some((_, total)) = &mut *self.cached_total.lock() {
             *total = total.saturating_sub(bytes);
         }
         Ok(is_deleted)
@@ -200,10 +200,10 @@ impl Schedules {
         filter: impl Fn(&str) -> bool + Send + 'static,
         max_bytes: usize,
         tenant: Tenant,
-    ) -> Result<(Vec<Schedule>, Option<(i64, i64)>), Refusal> {
+    ) -> Result<(Vec<Schedule>, Option<(i64, i64)>), ProtocolError> {
         let read = move |sql: &mut dyn Sql, queue| {
-            let summaries = schedule::summaries(sql, queue, cursor, PAGE)?;
-            let mut next = summaries.get(PAGE - 1).map(|last| last.cursor);
+            let summaries = schedule::summaries(sql, queue, cursor, PAGE_SIZE)?;
+            let mut next = summaries.get(PAGE_SIZE - 1).map(|last| last.cursor);
             let (mut ids, mut bytes) = (Vec::new(), 0);
             for summary in summaries.iter().filter(|summary| filter(&summary.channel)) {
                 ids.push(summary.cursor.1);
@@ -221,7 +221,7 @@ impl Schedules {
     }
 
     /// Returns the distinct senders of all schedules.
-    pub async fn senders(&self) -> Result<Vec<Sender>, Refusal> {
+    pub async fn senders(&self) -> Result<Vec<Sender>, ProtocolError> {
         let read = self.engine.store.query(Tenant::default().id, |sql| {
             Ok(schedule::senders(sql)?.iter().filter_map(|json| serde_json::from_str(json).ok()).collect())
         });
@@ -229,24 +229,24 @@ impl Schedules {
     }
 
     /// Deletes the schedules of these senders, and returns their number.
-    pub async fn delete_by_senders(&self, senders: &[Sender]) -> Result<u64, Refusal> {
+    pub async fn delete_by_senders(&self, senders: &[Sender]) -> Result<u64, ProtocolError> {
         let senders: Vec<String> = senders.iter().map(Sender::to_json).collect();
         self.engine.store.transact(move |sql| schedule::delete_by_senders(sql, &senders)).await
     }
 }
 
 /// Checks that a tenant who holds `held` of `total` bytes may schedule `bytes` more.
-fn check_quota(bytes: usize, held: usize, total: usize, tenant: Tenant) -> Result<(), Refusal> {
-    let too_many = |message: String| Err(Refusal::new(Code::TooMany, message));
-    if held + bytes > MAX_SCHEDULED_PER_TENANT {
+fn check_quota(bytes: usize, tenant_bytes: usize, total: usize, tenant: Tenant) -> Result<(), ProtocolError> {
+    let too_many = |message: String| Err(ProtocolError::new(Code::TooMany, message));
+    if tenant_bytes + bytes > MAX_SCHEDULED_BYTES_PER_TENANT {
         return too_many(format!(
-            "one account or address may schedule {MAX_SCHEDULED_PER_TENANT} bytes; cancel some first, or wait"
+            "one account or address may schedule {MAX_SCHEDULED_BYTES_PER_TENANT} bytes; cancel some first, or wait"
         ));
     }
     if total + bytes > MAX_SCHEDULED_BYTES {
         return too_many(format!("this hub stores {MAX_SCHEDULED_BYTES} bytes of schedules, and is full"));
     }
-    if !tenant.may_hold(held + bytes, total, MAX_SCHEDULED_BYTES) {
+    if !tenant.may_hold(tenant_bytes + bytes, total, MAX_SCHEDULED_BYTES) {
         return Err(exceeded("schedules"));
     }
     Ok(())
@@ -258,14 +258,14 @@ mod tests {
     use hubbub_hub::quota::Tier;
 
     #[test]
-    fn many_addresses_leave_room_for_accounts() {
+    fn anonymous_tenants_cannot_exhaust_account_quota() {
         let (bytes, mut total) = (1 << 20, 0);
         for id in 1..100 {
-            let mut held = 0;
-            while check_quota(bytes, held, total, Tenant { id, tier: Tier::Anonymous }).is_ok() {
-                (held, total) = (held + bytes, total + bytes);
+            let mut tenant_bytes = 0;
+            while check_quota(bytes, tenant_bytes, total, Tenant { id, tier: Tier::Anonymous }).is_ok() {
+                (tenant_bytes, total) = (tenant_bytes + bytes, total + bytes);
             }
-            assert!(held <= MAX_SCHEDULED_PER_TENANT);
+            assert!(tenant_bytes <= MAX_SCHEDULED_BYTES_PER_TENANT);
         }
         assert!(check_quota(bytes, 0, total, Tenant { id: 100, tier: Tier::Account }).is_ok());
     }

@@ -5,9 +5,9 @@ use crate::net::writer::Writer;
 use crate::rt;
 use crate::store::Store;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Batch, Farewell, Hub, Now, Run, Stamp};
+use hubbub_hub::{TurnContext, CloseReason, Hub, Now, MessageBatch, Timestamp};
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::{Page, Record};
 use std::future::poll_fn;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Messages per read, and their bytes. A guess at a few milliseconds.
-const PAGE: usize = 1_000;
+const PAGE_SIZE: usize = 1_000;
 const PAGE_BYTES: usize = 2 << 20;
 /// The delay after a failed read. A guess.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -26,7 +26,7 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_millis(2);
 pub async fn follow_commits(store: Arc<Store>, writer: Arc<Writer>) {
     let tail = &writer.hub.channels.tail;
     loop {
-        rt::before(Instant::now() + POLL_INTERVAL, poll_fn(|context| tail.poll_behind(context))).await;
+        rt::timeout_at(Instant::now() + POLL_INTERVAL, poll_fn(|context| tail.poll_behind(context))).await;
 
         let after = tail.lock().position();
         let read = store.query(Tenant::default().id, move |reader| {
@@ -40,8 +40,8 @@ pub async fn follow_commits(store: Arc<Store>, writer: Arc<Writer>) {
                 position: after,
                 names: None,
                 accept: &|_| true,
-                most: PAGE,
-                bytes: PAGE_BYTES,
+                max_messages: PAGE_SIZE,
+                max_bytes: PAGE_BYTES,
             };
             Ok((head, history::read(reader, &query)?))
         });
@@ -72,37 +72,37 @@ pub async fn await_commits(store: &Store, hub: &Hub) {
 
 /// Delivers the messages that follow the position `previous`. `head` is the last position in the database.
 async fn deliver(writer: &Writer, mut previous: u64, head: u64, page: &Page) {
-    let (hub, mut batch) = (&writer.hub, Batch::new(Now::read()));
+    let (hub, mut turn) = (&writer.hub, TurnContext::new(Now::read()));
     let tail = &hub.channels.tail;
     let Some(origin) = tail.origin() else { return };
-    close_lagging(hub, &mut batch);
+    close_lagging(hub, &mut turn);
 
     // Imported messages of other hubs are only history.
     let messages: Vec<_> = page.iter().filter(|(_, record)| record.origin == &**origin).collect();
-    let is_same_run = |(channel, a): &(&str, Record<'_>), (other, b): &(&str, Record<'_>)| {
-        (channel, a.from, a.at_ms, a.seq + 1, a.place + 1) == (other, b.from, b.at_ms, b.seq, b.place)
+    let is_same_batch = |(channel, a): &(&str, Record<'_>), (other, b): &(&str, Record<'_>)| {
+        (channel, a.from, a.at_ms, a.seq + 1, a.hlc + 1) == (other, b.from, b.at_ms, b.seq, b.hlc)
     };
-    for mut rest in messages.chunk_by(is_same_run) {
-        while let Some((channel, first)) = rest.first() {
-            writer.pace(&mut batch).await;
+    for mut remaining in messages.chunk_by(is_same_batch) {
+        while let Some((channel, first)) = remaining.first() {
+            writer.yield_if_needed(&mut turn).await;
             // Two connections may publish under the same name.
-            let boundary = tail.lock().run_boundary(first.place);
-            let length = boundary.map_or(rest.len(), |end| rest.len().min((end - first.place) as usize));
-            let items: Vec<_> = rest[..length].iter().map(|(_, record)| record.item()).collect();
-            let run = Run {
+            let boundary = tail.lock().batch_boundary(first.hlc);
+            let length = boundary.map_or(remaining.len(), |end| remaining.len().min((end - first.hlc) as usize));
+            let items: Vec<_> = remaining[..length].iter().map(|(_, record)| record.item()).collect();
+            let batch = MessageBatch {
                 channel,
                 origin,
                 from: first.from,
-                at: &Stamp::of(first.at_ms),
+                at: &Timestamp::from_unix_ms(first.at_ms),
                 first_seq: first.seq,
-                first_id: MessageId::durable(first.place),
+                first_id: MessageId::durable(first.hlc),
                 items: &items,
-                once: &[],
-                previous,
+                idempotency_keys: &[],
+                previous_position: previous,
             };
-            let receivers = hub.channels.deliver_durable(&run, &mut batch).unwrap_or(0);
-            batch.messages_out += receivers * length as u64;
-            (previous, rest) = (rest[length - 1].1.place, &rest[length..]);
+            let receivers = hub.channels.deliver_durable(&batch, &mut turn).unwrap_or(0);
+            turn.messages_out += receivers * length as u64;
+            (previous, remaining) = (remaining[length - 1].1.hlc, &remaining[length..]);
         }
     }
 
@@ -111,16 +111,16 @@ async fn deliver(writer: &Writer, mut previous: u64, head: u64, page: &Page) {
     if !tail.lock().skip(previous, end) || page.has_more() {
         tail.request_read();
     }
-    writer.finish(batch).await;
+    writer.finish_turn(turn).await;
 }
 
 /// Closes the clients that have missed messages while the database was unavailable, so that they resume from their cursors.
-fn close_lagging(hub: &Hub, batch: &mut Batch) {
+fn close_lagging(hub: &Hub, turn: &mut TurnContext) {
     let lagging = hub.channels.tail.lock().lagging();
     for (key, client) in lagging {
         if let Some(client) = client {
-            let refusal = Refusal::new(Code::Storage, "the database is back; reconnect to catch up");
-            hub.close(&client, Farewell::Sent(refusal), batch);
+            let error = ProtocolError::new(Code::Storage, "the database is back; reconnect to catch up");
+            hub.close(&client, CloseReason::Error(error), turn);
         }
         hub.channels.tail.lock().remove_lagging(key);
     }

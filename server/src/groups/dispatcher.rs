@@ -6,11 +6,11 @@
 use crate::cluster::hints::{Hint, HintSubscription};
 use crate::engine::{Engine, Envelope, Failure};
 use crate::net::writer::Writer;
-use crate::operations::{DeadLetterQuotas, Server, Staged};
+use crate::operations::{DeadLetterQuotas, Server, StageOutcome};
 use crate::rt;
 use futures::future::{select, Either, FutureExt};
 use hubbub_hub::groups::{Completion, ConsumerGroup, Disposition, GroupId, LeasedJob};
-use hubbub_hub::{Batch, Now, Stamp};
+use hubbub_hub::{TurnContext, Now, Timestamp};
 use hubbub_shared::encoding::MessageRef;
 use hubbub_store::repository::queue::{self, Claim, Job, Lease};
 use hubbub_store::repository::{envelope, groups};
@@ -21,13 +21,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The duration of a lease in the database. It bounds how long a killed server keeps jobs, whatever `wait` its members have.
-pub(super) const LEASE: Duration = Duration::from_secs(5);
+pub(super) const LEASE_DURATION: Duration = Duration::from_secs(5);
 /// How often leases are renewed.
-pub(super) const RENEWAL: Duration = Duration::from_secs(1);
+pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a failed transaction. A guess.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const COMMIT_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How often a member's full outbox is checked, and the pause after another server has locked the due jobs. A guess.
-const SHORT_PAUSE: Duration = Duration::from_millis(20);
+const RECHECK_DELAY: Duration = Duration::from_millis(20);
 /// The limits of one round. Guesses at some milliseconds of holding the write lock.
 const MAX_COMPLETIONS: usize = 1_000;
 const MAX_GROUPS: usize = 16;
@@ -51,22 +51,22 @@ pub(super) struct Dispatcher {
 /// The writes of one round.
 #[derive(Default)]
 struct Round {
-    completions: Vec<(Lease, Write)>,
+    completions: Vec<(Lease, JobUpdate)>,
     renewals: Vec<Lease>,
     claims: Vec<(GroupId, Claim)>,
 }
 
-enum Write {
+enum JobUpdate {
     Ack,
-    Nack(Duration),
+    Retry(Duration),
     Release,
     DeadLetter(Failure, DeadLetterQuotas),
 }
 
 /// The results of a [`Round`], in its order.
-struct Committed {
+struct RoundResult {
     /// For each completion, whether its lease was valid.
-    valid: Vec<bool>,
+    lease_valid: Vec<bool>,
     /// The name of the group of each discarded dead letter.
     discarded: Vec<String>,
     /// For each claim, its jobs and the time until the next one is due.
@@ -84,20 +84,20 @@ impl Dispatcher {
         let hub = self.server.hub.clone();
         loop {
             let activity = hub.groups.listen();
-            for group in hub.groups.take_filled() {
+            for group in hub.groups.take_with_new_jobs() {
                 self.engine.hints.announce(Hint::Queue(group));
             }
             let hints = self.hints.next().now_or_never().unwrap_or_default();
             self.mark_due(hints);
 
-            let mut batch = Batch::new(Now::read());
-            let (now, deadline) = (batch.now.instant, hub.groups.deliveries.expire(&mut batch));
-            for group in hub.groups.take_joined() {
+            let mut turn = TurnContext::new(Now::read());
+            let (now, deadline) = (turn.now.instant, hub.groups.deliveries.expire(&mut turn));
+            for group in hub.groups.take_with_new_members() {
                 self.due.insert(group, now);
             }
-            let mut round = Round { renewals: self.renewals(deadline.is_some(), now), ..Round::default() };
+            let mut round = Round { renewals: self.due_renewals(deadline.is_some(), now), ..Round::default() };
             let completions = hub.groups.deliveries.take_completions(MAX_COMPLETIONS);
-            round.completions = self.writes(&completions);
+            round.completions = self.job_updates(&completions);
             let (groups, next_claim) = self.plan_claims(&mut round, now);
 
             if !(round.completions.is_empty() && round.renewals.is_empty() && round.claims.is_empty()) {
@@ -106,7 +106,7 @@ impl Dispatcher {
                     if stop.is_closed() {
                         return;
                     }
-                    rt::sleep(RETRY_PAUSE).await;
+                    rt::sleep(COMMIT_RETRY_DELAY).await;
                 }
             } else if stop.is_closed() {
                 return;
@@ -115,7 +115,7 @@ impl Dispatcher {
                 let hints = {
                     let (hints, stopped) = (pin!(self.hints.next()), pin!(stop.recv()));
                     let woken = select(hints, select(activity, stopped));
-                    match rt::before(wake_at.unwrap_or(now + Duration::from_secs(3_600)), woken).await {
+                    match rt::timeout_at(wake_at.unwrap_or(now + Duration::from_secs(3_600)), woken).await {
                         Some(Either::Left((hints, _))) => hints,
                         _ => BTreeSet::new(),
                     }
@@ -135,15 +135,15 @@ impl Dispatcher {
         }
     }
 
-    fn renewals(&mut self, has_deliveries: bool, now: Instant) -> Vec<Lease> {
+    fn due_renewals(&mut self, has_deliveries: bool, now: Instant) -> Vec<Lease> {
         if !has_deliveries {
             self.renew_at = None;
             return Vec::new();
         }
-        if *self.renew_at.get_or_insert(now + RENEWAL) > now {
+        if *self.renew_at.get_or_insert(now + RENEWAL_INTERVAL) > now {
             return Vec::new();
         }
-        self.renew_at = Some(now + RENEWAL);
+        self.renew_at = Some(now + RENEWAL_INTERVAL);
         self.server
             .hub
             .groups
@@ -154,24 +154,24 @@ impl Dispatcher {
             .collect()
     }
 
-    fn writes(&self, completions: &[Completion]) -> Vec<(Lease, Write)> {
+    fn job_updates(&self, completions: &[Completion]) -> Vec<(Lease, JobUpdate)> {
         let mut quotas = HashMap::new();
-        let write = |Completion { job, disposition, .. }: &Completion| {
-            let write = match disposition {
-                Disposition::Ack => Write::Ack,
-                Disposition::Retry(delay) => Write::Nack(*delay),
-                Disposition::Release => Write::Release,
+        let to_update = |Completion { job, disposition, .. }: &Completion| {
+            let update = match disposition {
+                Disposition::Ack => JobUpdate::Ack,
+                Disposition::Retry(delay) => JobUpdate::Retry(*delay),
+                Disposition::Release => JobUpdate::Release,
                 Disposition::DeadLetter(reason) => {
                     let (group, reason) = (job.group.key.1.to_string(), reason.clone());
                     let quotas = quotas
                         .entry(job.group.id)
                         .or_insert_with(|| self.server.dead_letter_quotas(&job.group));
-                    Write::DeadLetter(Failure { group, reason, attempts: job.attempt }, quotas.clone())
+                    JobUpdate::DeadLetter(Failure { group, reason, attempts: job.attempt }, quotas.clone())
                 }
             };
-            (Lease { job: job.id, fence: job.fence }, write)
+            (Lease { job: job.id, fence: job.fence }, update)
         };
-        completions.iter().map(write).collect()
+        completions.iter().map(to_update).collect()
     }
 
     /// Adds a claim for the groups that have been due longest, if their members have capacity. Returns these groups, and
@@ -198,7 +198,7 @@ impl Dispatcher {
             if capacity.jobs > 0 {
                 ready.push((*at, capacity.jobs, group));
             } else if capacity.is_backpressured {
-                wakeups.push(now + SHORT_PAUSE);
+                wakeups.push(now + RECHECK_DELAY);
             }
             true
         });
@@ -207,7 +207,7 @@ impl Dispatcher {
         ready.truncate(MAX_GROUPS);
         let bytes = MAX_BYTES_PER_GROUP.min(hub.limits.max_queue / 2);
         for (_, jobs, group) in &ready {
-            round.claims.push((group.id, Claim { jobs: MAX_JOBS_PER_GROUP.min(*jobs), bytes, lease: LEASE }));
+            round.claims.push((group.id, Claim { jobs: MAX_JOBS_PER_GROUP.min(*jobs), bytes, lease: LEASE_DURATION }));
         }
         (ready.into_iter().map(|(.., group)| group).collect(), wakeups.into_iter().min())
     }
@@ -221,15 +221,15 @@ impl Dispatcher {
     ) {
         let result = self.engine.store.transact_relaxed(move |sql| round.write(sql)).await;
         self.has_failed = result.is_err();
-        let mut batch = Batch::new(Now::read());
+        let mut turn = TurnContext::new(Now::read());
         for (index, completion) in completions.iter_mut().enumerate() {
             if let Some(on_commit) = completion.on_commit.take() {
-                on_commit(result.as_ref().map(|done| done.valid[index]).map_err(Clone::clone), &mut batch);
+                on_commit(result.as_ref().map(|outcome| outcome.lease_valid[index]).map_err(Clone::clone), &mut turn);
             }
         }
-        let Ok(Committed { discarded, claimed, .. }) = result else {
+        let Ok(RoundResult { discarded, claimed, .. }) = result else {
             self.server.hub.groups.deliveries.restore_completions(completions);
-            return self.writer.finish(batch).await;
+            return self.writer.finish_turn(turn).await;
         };
 
         for names in discarded.chunk_by(|a, b| a == b) {
@@ -248,20 +248,20 @@ impl Dispatcher {
         }
 
         for (group, (jobs, next_due)) in groups.into_iter().zip(claimed) {
-            let pause = if jobs.is_empty() { SHORT_PAUSE } else { Duration::ZERO };
+            let pause = if jobs.is_empty() { RECHECK_DELAY } else { Duration::ZERO };
             match next_due {
                 Some(delay) => self.due.insert(group.id, Instant::now() + delay.max(pause)),
                 None => self.due.remove(&group.id),
             };
             for job in &jobs {
-                self.writer.pace(&mut batch).await;
-                self.deliver(&group, job, &mut batch);
+                self.writer.yield_if_needed(&mut turn).await;
+                self.deliver(&group, job, &mut turn);
             }
         }
-        self.writer.finish(batch).await;
+        self.writer.finish_turn(turn).await;
     }
 
-    fn deliver(&self, group: &Arc<ConsumerGroup>, job: &Job, batch: &mut Batch) {
+    fn deliver(&self, group: &Arc<ConsumerGroup>, job: &Job, turn: &mut TurnContext) {
         let Lease { job: id, fence } = job.lease;
         let leased = LeasedJob { group: group.clone(), id, fence, attempt: job.attempts };
         let deliveries = &self.server.hub.groups.deliveries;
@@ -272,7 +272,7 @@ impl Dispatcher {
             return deliveries.restore_completions(vec![completion]);
         };
 
-        let at = Stamp::of(envelope.at_ms);
+        let at = Timestamp::from_unix_ms(envelope.at_ms);
         let message = MessageRef {
             channel,
             from: &envelope.from,
@@ -285,34 +285,34 @@ impl Dispatcher {
             headers: message.headers.as_json(),
             reply: message.reply.as_deref(),
         };
-        deliveries.deliver(leased, &message, batch);
+        deliveries.deliver(leased, &message, turn);
     }
 }
 
 impl Round {
-    fn write(&self, sql: &mut dyn Sql) -> Result<Committed, Error> {
-        let (mut valid, mut discarded) = (Vec::new(), Vec::new());
-        let is_same = |(_, a): &(Lease, Write), (_, b): &(Lease, Write)| match (a, b) {
-            (Write::Ack, Write::Ack) | (Write::Release, Write::Release) => true,
-            (Write::Nack(a), Write::Nack(b)) => a == b,
+    fn write(&self, sql: &mut dyn Sql) -> Result<RoundResult, Error> {
+        let (mut lease_valid, mut discarded) = (Vec::new(), Vec::new());
+        let is_same_update = |(_, a): &(Lease, JobUpdate), (_, b): &(Lease, JobUpdate)| match (a, b) {
+            (JobUpdate::Ack, JobUpdate::Ack) | (JobUpdate::Release, JobUpdate::Release) => true,
+            (JobUpdate::Retry(a), JobUpdate::Retry(b)) => a == b,
             _ => false,
         };
-        for run in self.completions.chunk_by(is_same) {
-            let leases: Vec<_> = run.iter().map(|(lease, _)| *lease).collect();
-            match &run[0].1 {
-                Write::Ack => valid.extend(queue::ack(sql, &leases)?),
-                Write::Nack(delay) => valid.extend(queue::nack(sql, &leases, *delay)?),
-                Write::Release => valid.extend(queue::release(sql, &leases)?),
-                Write::DeadLetter(failure, quotas) => {
+        for updates in self.completions.chunk_by(is_same_update) {
+            let leases: Vec<_> = updates.iter().map(|(lease, _)| *lease).collect();
+            match &updates[0].1 {
+                JobUpdate::Ack => lease_valid.extend(queue::ack(sql, &leases)?),
+                JobUpdate::Retry(delay) => lease_valid.extend(queue::nack(sql, &leases, *delay)?),
+                JobUpdate::Release => lease_valid.extend(queue::release(sql, &leases)?),
+                JobUpdate::DeadLetter(failure, quotas) => {
                     let staged = quotas.stage(sql, leases[0], failure)?;
-                    valid.push(staged != Staged::LeaseLost);
-                    discarded.extend((staged == Staged::Discarded).then(|| failure.group.clone()));
+                    lease_valid.push(staged != StageOutcome::LeaseLost);
+                    discarded.extend((staged == StageOutcome::Discarded).then(|| failure.group.clone()));
                 }
             }
         }
 
         // Before the claims, which would take back jobs whose leases have expired during an outage.
-        queue::extend(sql, &self.renewals, LEASE)?;
+        queue::extend(sql, &self.renewals, LEASE_DURATION)?;
 
         let mut claimed = Vec::new();
         for &(group, claim) in &self.claims {
@@ -320,6 +320,6 @@ impl Round {
             let is_full = jobs.len() == claim.jobs;
             claimed.push((jobs, if is_full { Some(Duration::ZERO) } else { queue::next_due(sql, group)? }));
         }
-        Ok(Committed { valid, discarded, claimed })
+        Ok(RoundResult { lease_valid, discarded, claimed })
     }
 }

@@ -5,17 +5,17 @@ mod dispatcher;
 mod quota;
 
 use crate::cluster::hints::Hint;
-use crate::engine::{Claimed, Consumer, Engine, Poller, POLL_INTERVAL};
+use crate::engine::{ClaimOutcome, Consumer, Engine, Poller, POLL_INTERVAL};
 use crate::net::writer::Writer;
 use crate::operations::{group_definition, Result, Server};
 use crate::rt;
-use dispatcher::{Dispatcher, LEASE, RENEWAL};
+use dispatcher::{Dispatcher, LEASE_DURATION, RENEWAL_INTERVAL};
 use futures::channel::oneshot;
 use futures::future::{join_all, pending};
 use hubbub_hub::groups::GroupId;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Batch, Now};
-use hubbub_shared::limits::QUEUE_LIVES;
+use hubbub_hub::{TurnContext, Now};
+use hubbub_shared::limits::CONSUMER_GROUP_TTL;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::refusal::Code;
 use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE};
@@ -29,17 +29,17 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Jobs of a deleted group that one transaction purges. A guess at ten milliseconds.
 const PURGE_BATCH: usize = 1_000;
 /// The dead letters of one commit. A guess at a millisecond of delivering.
-const DEAD_LETTERS: Claim = Claim { jobs: 256, bytes: 1 << 20, lease: LEASE };
+const DEAD_LETTER_CLAIM: Claim = Claim { jobs: 256, bytes: 1 << 20, lease: LEASE_DURATION };
 
 /// A handle to the running tasks.
 pub struct GroupTasks {
-    context: Context,
+    context: TaskContext,
     stop: async_channel::Sender<()>,
     stopped: oneshot::Receiver<()>,
 }
 
 #[derive(Clone)]
-struct Context {
+struct TaskContext {
     server: Arc<Server>,
     writer: Arc<Writer>,
     engine: Engine,
@@ -52,36 +52,36 @@ impl GroupTasks {
     /// `storage` if the groups cannot be read.
     pub async fn start(server: &Arc<Server>, writer: &Arc<Writer>) -> Result<Option<GroupTasks>> {
         let Ok(engine) = server.engine() else { return Ok(None) };
-        let context = Context { server: server.clone(), writer: writer.clone(), engine: engine.clone() };
+        let context = TaskContext { server: server.clone(), writer: writer.clone(), engine: engine.clone() };
         context.reload().await?;
 
-        let ((stop, stopping), (sender, stopped)) = (async_channel::bounded(1), oneshot::channel());
+        let ((stop, stop_signal), (sender, stopped)) = (async_channel::bounded(1), oneshot::channel());
         let dispatcher = Dispatcher::new(server.clone(), writer.clone(), engine.clone());
         rt::spawn(async move {
-            dispatcher.run(stopping).await;
+            dispatcher.run(stop_signal).await;
             let _ = sender.send(());
         });
         let (wake_maintenance, maintenance) = async_channel::bounded(1);
-        rt::spawn(context.clone().watch(wake_maintenance));
+        rt::spawn(context.clone().poll_database(wake_maintenance));
         rt::spawn(context.clone().maintain(maintenance));
-        rt::spawn(context.clone().expire());
+        rt::spawn(context.clone().expire_unused_groups());
         rt::spawn(context.clone().enforce_quota());
         Ok(Some(GroupTasks { context, stop, stopped }))
     }
 
     /// Catches up with the cluster. Call it once this server is linked, before it accepts clients.
     pub async fn on_linked(&self) {
-        let Context { server, engine, .. } = &self.context;
+        let TaskContext { server, engine, .. } = &self.context;
         // Hints were lost until now. After an error, the next poll repeats this.
         let _ = self.context.reload().await;
         // Only now can dead letters reach the subscribers on other servers.
         rt::spawn(self.context.clone().relay_dead_letters());
 
-        let others = server.cluster.everyone();
-        if others.servers.is_empty() && others.missing.is_empty() && !server.hub.groups.all().is_empty() {
+        let peers = server.cluster.all_targets();
+        if peers.servers.is_empty() && peers.missing.is_empty() && !server.hub.groups.all().is_empty() {
             // Running leases are probably those of a crashed server. A live one renews them in time.
-            let amount = LEASE - RENEWAL.mul_f32(1.5);
-            drop(engine.store.transact_relaxed(move |sql| groups::shorten_leases(sql, amount)));
+            let reduction = LEASE_DURATION - RENEWAL_INTERVAL.mul_f32(1.5);
+            drop(engine.store.transact_relaxed(move |sql| groups::shorten_leases(sql, reduction)));
         }
     }
 
@@ -94,7 +94,7 @@ impl GroupTasks {
         }
 
         let consumer = self.context.engine.queue(DEAD_LETTER_QUEUE).consumer();
-        while let Ok(Claimed::Jobs(jobs)) = consumer.try_claim(DEAD_LETTERS).await {
+        while let Ok(ClaimOutcome::Jobs(jobs)) = consumer.try_claim(DEAD_LETTER_CLAIM).await {
             if !self.context.publish_dead_letters(&consumer, jobs).await {
                 break;
             }
@@ -102,7 +102,7 @@ impl GroupTasks {
     }
 }
 
-impl Context {
+impl TaskContext {
     /// Replaces the cache of groups, and re-authorizes the members of groups whose owner has changed.
     async fn reload(&self) -> Result<()> {
         let read_at = Instant::now();
@@ -112,21 +112,21 @@ impl Context {
         });
         let (version, snapshot) = read.await?;
 
-        let (hub, mut batch) = (&self.server.hub, Batch::new(Now::read()));
-        let before: Vec<_> = hub.groups.all().into_iter().map(|group| (group.owner(), group)).collect();
-        hub.groups.reload(version, snapshot, read_at, &hub.channels, &mut batch);
-        for (_, group) in before.iter().filter(|(owner, group)| *owner != group.owner()) {
+        let (hub, mut turn) = (&self.server.hub, TurnContext::new(Now::read()));
+        let previous_owners: Vec<_> = hub.groups.all().into_iter().map(|group| (group.owner(), group)).collect();
+        hub.groups.reload(version, snapshot, read_at, &hub.channels, &mut turn);
+        for (_, group) in previous_owners.iter().filter(|(owner, group)| *owner != group.owner()) {
             for member in group.members() {
-                self.server.reauthorize(&member, &mut batch);
-                self.writer.pace(&mut batch).await;
+                self.server.reauthorize(&member, &mut turn);
+                self.writer.yield_if_needed(&mut turn).await;
             }
         }
-        self.writer.finish(batch).await;
+        self.writer.finish_turn(turn).await;
         Ok(())
     }
 
     /// Polls the database, in place of lost hints and for expired leases. Stores when groups were last used.
-    async fn watch(self, wake_maintenance: async_channel::Sender<()>) {
+    async fn poll_database(self, wake_maintenance: async_channel::Sender<()>) {
         let (Engine { store, hints }, cache) = (&self.engine, &self.server.hub.groups);
         let mut poller = Poller::new(&self.engine, Hint::Groups);
         let mut touched = HashMap::<GroupId, Instant>::new();
@@ -174,7 +174,7 @@ impl Context {
     /// Does one page of each piece of maintenance. Returns whether there was any.
     async fn maintain_once(&self) -> Result<bool> {
         let (store, tenant) = (&self.engine.store, Tenant::default().id);
-        let now = MessageId::place_at(self.server.hub.channels.history.clock_ms(Now::read().unix_ms));
+        let now = MessageId::hlc_at(self.server.hub.channels.history.clock_ms(Now::read().unix_ms));
         let backfills = store.query(tenant, move |sql| groups::backfills(sql, now)).await?;
         let has_backfills = !backfills.is_empty();
         for backfill in backfills {
@@ -186,27 +186,27 @@ impl Context {
     async fn relay_dead_letters(self) {
         let consumer = self.engine.queue(DEAD_LETTER_QUEUE).consumer();
         loop {
-            self.publish_dead_letters(&consumer, consumer.claim(DEAD_LETTERS).await).await;
+            self.publish_dead_letters(&consumer, consumer.claim(DEAD_LETTER_CLAIM).await).await;
         }
     }
 
     /// Publishes staged dead letters. Returns false if some must be retried.
     async fn publish_dead_letters(&self, consumer: &Consumer, jobs: Vec<Job>) -> bool {
-        let (mut receipts, mut batch) = (Vec::new(), Batch::new(Now::read()));
+        let (mut receipts, mut turn) = (Vec::new(), TurnContext::new(Now::read()));
         for job in &jobs {
-            self.writer.pace(&mut batch).await;
-            let receipt = self.server.publish_dead_letter(job, &mut batch);
+            self.writer.yield_if_needed(&mut turn).await;
+            let receipt = self.server.publish_dead_letter(job, &mut turn);
             receipts.push(async move { receipt?.await });
         }
-        self.writer.finish(batch).await;
+        self.writer.finish_turn(turn).await;
 
-        let (mut damaged, mut failed) = (Vec::new(), Vec::new());
+        let (mut corrupt, mut failed) = (Vec::new(), Vec::new());
         for (job, result) in jobs.iter().zip(join_all(receipts).await) {
             match result {
                 Ok(_) => {}
-                Err(refusal) if refusal.code == Code::Internal => {
-                    log::error!(job = job.lease.job; "deleting a dead letter: {refusal}");
-                    damaged.push(job.lease);
+                Err(error) if error.code == Code::Internal => {
+                    log::error!(job = job.lease.job; "deleting a dead letter: {error}");
+                    corrupt.push(job.lease);
                 }
                 Err(_) => failed.push(job.lease),
             }
@@ -214,21 +214,21 @@ impl Context {
 
         // If either fails, the leases expire.
         let is_complete = failed.is_empty();
-        let _ = consumer.ack(damaged).await;
+        let _ = consumer.ack(corrupt).await;
         let _ = consumer.nack(failed, POLL_INTERVAL).await;
         is_complete
     }
 
     /// Deletes unused groups. The first round comes after an interval, so that workers can return after a long downtime.
-    async fn expire(self) {
+    async fn expire_unused_groups(self) {
         loop {
             rt::sleep(EXPIRY_INTERVAL).await;
             if !self.engine.store.may_expire() || self.server.hub.groups.all().is_empty() {
                 continue;
             }
 
-            let expire = self.engine.store.transact_relaxed(|sql| groups::expire(sql, QUEUE_LIVES));
-            for group in expire.await.unwrap_or_default() {
+            let expired = self.engine.store.transact_relaxed(|sql| groups::expire(sql, CONSUMER_GROUP_TTL));
+            for group in expired.await.unwrap_or_default() {
                 log::info!(group = group.name.as_str(), channel = group.pattern.as_str(); "deleted an unused group");
                 self.engine.hints.announce(Hint::Groups);
             }

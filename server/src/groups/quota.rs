@@ -3,9 +3,9 @@
 //! Refusing the publish instead would let a reader block the publishers of a channel. Every server runs this in the background.
 //! They agree on the jobs to keep, so two of them evict no more than one.
 
-use super::Context;
+use super::TaskContext;
 use crate::engine::{Failure, Hint, POLL_INTERVAL};
-use crate::operations::{Result, Staged};
+use crate::operations::{Result, StageOutcome};
 use crate::rt;
 use hubbub_hub::groups::{ConsumerGroup, GroupId};
 use hubbub_hub::quota::Tenant;
@@ -13,19 +13,19 @@ use hubbub_store::repository::groups::{self, JobOrder, DEAD_LETTER_QUEUE};
 use std::time::Duration;
 
 /// Jobs whose sizes one query reads. A guess at five milliseconds, a tenth of the pause before each query.
-const PAGE: usize = 5_000;
-const PAUSE: Duration = Duration::from_millis(50);
+const PAGE_SIZE: usize = 5_000;
+const QUERY_PAUSE: Duration = Duration::from_millis(50);
 /// Jobs that one transaction evicts. A guess at ten milliseconds.
-const BATCH: usize = 256;
+const EVICTION_BATCH: usize = 256;
 
-impl Context {
+impl TaskContext {
     /// Checks one group after the other. Never returns.
     pub(super) async fn enforce_quota(self) {
         loop {
             rt::sleep(POLL_INTERVAL).await;
-            let all = self.server.hub.groups.all();
+            let cached_groups = self.server.hub.groups.all();
             let charged: Vec<_> =
-                all.iter().filter_map(|group| Some((self.server.charged_owner(group)?, group))).collect();
+                cached_groups.iter().filter_map(|group| Some((self.server.charged_owner(group)?, group))).collect();
             for (owner, group) in &charged {
                 let share = self.server.hub.limits.max_job_bytes
                     / charged.iter().filter(|(other, _)| other == owner).count();
@@ -41,11 +41,11 @@ impl Context {
     async fn last_excess_job(&self, group: GroupId, share: usize) -> Result<Option<JobOrder>> {
         let (mut before, mut total) = ((i64::MAX, i64::MAX), 0);
         loop {
-            rt::sleep(PAUSE).await;
+            rt::sleep(QUERY_PAUSE).await;
             let page = self
                 .engine
                 .store
-                .query(Tenant::default().id, move |sql| groups::job_sizes(sql, group, before, PAGE))
+                .query(Tenant::default().id, move |sql| groups::job_sizes(sql, group, before, PAGE_SIZE))
                 .await?;
             for &(job, bytes) in &page {
                 (before, total) = (job, total + bytes);
@@ -53,7 +53,7 @@ impl Context {
                     return Ok(Some(job));
                 }
             }
-            if page.len() < PAGE {
+            if page.len() < PAGE_SIZE {
                 return Ok(None);
             }
         }
@@ -64,7 +64,7 @@ impl Context {
             let (id, name, quotas) = (group.id, group.key.1.clone(), self.server.dead_letter_quotas(group));
             let evict = self.engine.store.transact_relaxed(move |sql| {
                 let mut staged = Vec::new();
-                for (lease, attempts) in groups::lock_waiting(sql, id, last, BATCH)? {
+                for (lease, attempts) in groups::lock_waiting(sql, id, last, EVICTION_BATCH)? {
                     let reason = "the group has exceeded its quota of waiting jobs".to_owned();
                     staged.push(quotas.stage(
                         sql,
@@ -79,7 +79,7 @@ impl Context {
                 return Ok(());
             }
 
-            let discarded = staged.iter().filter(|job| **job == Staged::Discarded).count();
+            let discarded = staged.iter().filter(|job| **job == StageOutcome::Discarded).count();
             log::warn!(group = &*group.key.1, evicted = staged.len(), discarded; "a group has exceeded --max-job-bytes");
             self.engine.hints.announce(Hint::NamedQueue(DEAD_LETTER_QUEUE.to_owned()));
         }

@@ -1,7 +1,7 @@
 //! The audit trail: log events for failed logins and access changes. Secrets never reach it.
 
 use hubbub_hub::{Client, LogLimit};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use parking_lot::Mutex;
 use prometheus_client::metrics::{counter::Counter, family::Family};
 use std::collections::BTreeMap;
@@ -23,19 +23,19 @@ pub fn login_succeeded(method: &'static str) {
 }
 
 /// Logs a failed login, rate-limited. `method` is `password`, `token` or `certificate`.
-pub fn login_failed(client: &Client, method: &'static str, account: Option<&str>, refusal: &Refusal) {
-    let kind = (method, refusal.code == Code::RateLimited);
+pub fn login_failed(client: &Client, method: &'static str, account: Option<&str>, error: &ProtocolError) {
+    let kind = (method, error.code == Code::RateLimited);
     LOGINS
         .get_or_create(&[("method", method), ("result", if kind.1 { "throttled" } else { "refused" })])
         .inc();
     let Some(left_out) =
-        LIMITS.lock().entry(kind).or_insert_with(|| LogLimit::with_burst(BURST_S)).one_more(Instant::now())
+        LIMITS.lock().entry(kind).or_insert_with(|| LogLimit::with_burst(BURST_S)).try_acquire(Instant::now())
     else {
         return;
     };
     log::warn!(
         addr:% = client.ip(), account = account.unwrap_or("-"), method, protocol = client.format().name,
-        reason:% = refusal, left_out;
+        reason:% = error, left_out;
         "login failed"
     );
 }

@@ -2,7 +2,7 @@
 //! event contains, the line has no line breaks and no control sequences for a terminal.
 
 use chrono::{DateTime, SecondsFormat};
-use hubbub_shared::encoding::escape::{needs_escape, shown};
+use hubbub_shared::encoding::escape::{needs_escape, escape_text};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 use std::borrow::Cow;
@@ -25,7 +25,7 @@ pub struct Style {
     /// The format.
     pub format: LogFormat,
     /// Whether to use ANSI colours. Only for text on a terminal.
-    pub colour: bool,
+    pub color: bool,
 }
 
 /// One event in femme's format: `level` (10 to 50), `time` (milliseconds since 1970), `msg`, and fields.
@@ -58,11 +58,11 @@ impl Level {
         (Level::Error, 50, "error", "\x1b[31m", "<3>"),
     ];
 
-    fn of_number(number: u64) -> Option<Level> {
+    fn from_number(number: u64) -> Option<Level> {
         Self::TABLE.iter().find(|row| row.1 == number).map(|row| row.0)
     }
 
-    fn row(self) -> (&'static str, &'static str) {
+    fn name_and_color(self) -> (&'static str, &'static str) {
         let row = Self::TABLE[self as usize];
         (row.2, row.3)
     }
@@ -71,7 +71,7 @@ impl Level {
 const RESET: &str = "\x1b[0m";
 const DIM: &str = "\x1b[2m";
 /// The keys of every event. A field with one of these names gets a `_` appended.
-const OWN_KEYS: [&str; 3] = ["time", "level", "msg"];
+const RESERVED_KEYS: [&str; 3] = ["time", "level", "msg"];
 
 impl Event {
     /// An event from the log itself.
@@ -80,31 +80,31 @@ impl Event {
     }
 
     /// Parses a line of femme. Anything else that was printed becomes the message of a new event.
-    pub fn read(line: &[u8], now_ms: i64) -> Event {
-        Self::of_femme(line).unwrap_or_else(|| {
+    pub fn parse(line: &[u8], now_ms: i64) -> Event {
+        Self::parse_femme(line).unwrap_or_else(|| {
             let message = String::from_utf8_lossy(line).trim_end().to_owned();
             Event { time_ms: now_ms, level: Level::Info, message, fields: Vec::new() }
         })
     }
 
-    fn of_femme(line: &[u8]) -> Option<Event> {
+    fn parse_femme(line: &[u8]) -> Option<Event> {
         let Pairs(pairs) = serde_json::from_slice(line).ok()?;
         let mut pairs = pairs.into_iter();
         // Expects femme's order, so that a field with one of these names does not pass for the event's own
         // key.
-        let mut own = |key: &str| pairs.next().filter(|(name, _)| name == key).map(|(_, value)| value);
-        let level = Level::of_number(own("level")?.as_u64()?)?;
-        let time_ms = own("time")?.as_i64()?;
-        let Value::String(message) = own("msg")? else { return None };
+        let mut next_key = |key: &str| pairs.next().filter(|(name, _)| name == key).map(|(_, value)| value);
+        let level = Level::from_number(next_key("level")?.as_u64()?)?;
+        let time_ms = next_key("time")?.as_i64()?;
+        let Value::String(message) = next_key("msg")? else { return None };
         Some(Event { time_ms, level, message, fields: pairs.collect() })
     }
 
     /// The rendered line, including its line break.
-    pub fn line(&self, style: Style) -> String {
+    pub fn render(&self, style: Style) -> String {
         let mut line = match style.format {
-            LogFormat::Json => self.json(),
-            LogFormat::Text => self.text(style.colour),
-            LogFormat::Journal => self.journal(),
+            LogFormat::Json => self.render_json(),
+            LogFormat::Text => self.render_text(style.color),
+            LogFormat::Journal => self.render_journal(),
         };
         line.push('\n');
         line
@@ -115,55 +115,55 @@ impl Event {
         time.to_rfc3339_opts(SecondsFormat::Millis, true)
     }
 
-    fn text(&self, colour: bool) -> String {
-        let (name, ansi) = self.level.row();
+    fn render_text(&self, color: bool) -> String {
+        let (name, ansi) = self.level.name_and_color();
         let level = format!("{:<5}", name.to_ascii_uppercase());
-        let mut line = if colour {
-            format!("{DIM}{}{RESET} {ansi}{level}{RESET} {}", self.time(), shown(&self.message))
+        let mut line = if color {
+            format!("{DIM}{}{RESET} {ansi}{level}{RESET} {}", self.time(), escape_text(&self.message))
         } else {
-            format!("{} {level} {}", self.time(), shown(&self.message))
+            format!("{} {level} {}", self.time(), escape_text(&self.message))
         };
-        self.push_fields(colour, &mut line);
+        self.push_fields(color, &mut line);
         line
     }
 
-    fn journal(&self) -> String {
+    fn render_journal(&self) -> String {
         let prefix = Level::TABLE[self.level as usize].4;
-        let mut line = format!("{prefix}{}", shown(&self.message));
+        let mut line = format!("{prefix}{}", escape_text(&self.message));
         self.push_fields(false, &mut line);
         line
     }
 
-    fn push_fields(&self, colour: bool, line: &mut String) {
+    fn push_fields(&self, color: bool, line: &mut String) {
         for (key, value) in &self.fields {
             let value = match value {
-                Value::String(text) if is_one_word(text) => Cow::Borrowed(text.as_str()),
-                value => Cow::Owned(escaped(&value.to_string())),
+                Value::String(text) if is_bare_value(text) => Cow::Borrowed(text.as_str()),
+                value => Cow::Owned(escape_controls(&value.to_string())),
             };
-            let key = shown(key);
+            let key = escape_text(key);
             // Writing to a String cannot fail.
-            let _ = match colour {
+            let _ = match color {
                 true => write!(line, " {DIM}{key}={RESET}{value}"),
                 false => write!(line, " {key}={value}"),
             };
         }
     }
 
-    fn json(&self) -> String {
-        let (level, _) = self.level.row();
+    fn render_json(&self) -> String {
+        let (level, _) = self.level.name_and_color();
         let mut line =
             format!("{{\"time\":\"{}\",\"level\":\"{level}\",\"msg\":{}", self.time(), quoted(&self.message));
         for (key, value) in &self.fields {
-            let own = if OWN_KEYS.contains(&key.as_str()) { "_" } else { "" };
-            let _ = write!(line, ",{}:{value}", quoted(&format!("{key}{own}")));
+            let suffix = if RESERVED_KEYS.contains(&key.as_str()) { "_" } else { "" };
+            let _ = write!(line, ",{}:{value}", quoted(&format!("{key}{suffix}")));
         }
         line.push('}');
-        escaped(&line)
+        escape_controls(&line)
     }
 }
 
 /// Whether a value after `key=` is unambiguous without quotes.
-fn is_one_word(text: &str) -> bool {
+fn is_bare_value(text: &str) -> bool {
     !text.is_empty() && !text.chars().any(|ch| needs_escape(ch) || ch.is_whitespace() || "\"=\\".contains(ch))
 }
 
@@ -173,7 +173,7 @@ fn quoted(text: &str) -> String {
 
 /// Also escapes the JSON characters that serde_json leaves raw: DEL, C1, bidi overrides, line separators.
 /// They occur only inside strings, where `\uNNNN` means the same.
-fn escaped(json: &str) -> String {
+fn escape_controls(json: &str) -> String {
     if !json.chars().any(needs_escape) {
         return json.to_owned();
     }
@@ -193,8 +193,8 @@ struct Pairs(Vec<(String, Value)>);
 
 impl<'de> Deserialize<'de> for Pairs {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Collect;
-        impl<'de> Visitor<'de> for Collect {
+        struct PairsVisitor;
+        impl<'de> Visitor<'de> for PairsVisitor {
             type Value = Pairs;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -209,7 +209,7 @@ impl<'de> Deserialize<'de> for Pairs {
                 Ok(Pairs(pairs))
             }
         }
-        deserializer.deserialize_map(Collect)
+        deserializer.deserialize_map(PairsVisitor)
     }
 }
 
@@ -219,58 +219,58 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const TEXT: Style = Style { format: LogFormat::Text, colour: false };
-    const JSON: Style = Style { format: LogFormat::Json, colour: false };
-    const COLOUR: Style = Style { format: LogFormat::Text, colour: true };
+    const TEXT: Style = Style { format: LogFormat::Text, color: false };
+    const JSON: Style = Style { format: LogFormat::Json, color: false };
+    const COLOR: Style = Style { format: LogFormat::Text, color: true };
     /// 2026-05-01T09:30:00.123Z
-    const AT: i64 = 1_777_627_800_123;
+    const TIME_MS: i64 = 1_777_627_800_123;
 
     fn femme(rest: &str) -> Vec<u8> {
-        format!("{{\"level\":30,\"time\":{AT},\"msg\":{rest}}}\n").into_bytes()
+        format!("{{\"level\":30,\"time\":{TIME_MS},\"msg\":{rest}}}\n").into_bytes()
     }
 
     #[test]
-    fn an_event_in_each_format() {
-        let event = Event::read(
+    fn renders_each_format() {
+        let event = Event::parse(
             &femme(
                 r#""client closed","client":"bob","reason":"slow consumer","bytes":8388608,"ok":true,"none":null"#,
             ),
             0,
         );
         assert_eq!(
-            event.line(TEXT),
+            event.render(TEXT),
             "2026-05-01T09:30:00.123Z INFO  client closed client=bob reason=\"slow consumer\" bytes=8388608 \
              ok=true none=null\n"
         );
         assert_eq!(
-            event.line(JSON),
+            event.render(JSON),
             "{\"time\":\"2026-05-01T09:30:00.123Z\",\"level\":\"info\",\"msg\":\"client closed\",\"client\":\"bob\",\
              \"reason\":\"slow consumer\",\"bytes\":8388608,\"ok\":true,\"none\":null}\n"
         );
-        let coloured = event.line(COLOUR);
-        assert!(coloured.contains("\x1b[32mINFO \x1b[0m client closed"), "{coloured:?}");
+        let colored = event.render(COLOR);
+        assert!(colored.contains("\x1b[32mINFO \x1b[0m client closed"), "{colored:?}");
     }
 
     #[test]
-    fn logged_data_cannot_forge_lines_or_control_a_terminal() {
+    fn line_breaks_and_control_sequences_are_escaped() {
         let message = r#""a\nb\u001b[2Jc\u009b\u202ed","name":"x\ny z=\"1\" \u007f""#;
-        let event = Event::read(&femme(message), 0);
+        let event = Event::parse(&femme(message), 0);
         assert_eq!(
-            event.line(TEXT),
+            event.render(TEXT),
             "2026-05-01T09:30:00.123Z INFO  a⏎b\\x1b[2Jc\\u{9b}\\u{202e}d name=\"x\\ny z=\\\"1\\\" \\u007f\"\n"
         );
         assert_eq!(
-            event.line(JSON),
+            event.render(JSON),
             "{\"time\":\"2026-05-01T09:30:00.123Z\",\"level\":\"info\",\"msg\":\"a\\nb\\u001b[2Jc\\u009b\\u202ed\",\
              \"name\":\"x\\ny z=\\\"1\\\" \\u007f\"}\n"
         );
     }
 
     #[test]
-    fn fields_cannot_pass_for_the_events_own_keys() {
-        let event = Event::read(&femme(r#""real","msg":"forged","level":"error","time":0"#), 0);
+    fn fields_cannot_override_reserved_keys() {
+        let event = Event::parse(&femme(r#""real","msg":"forged","level":"error","time":0"#), 0);
         assert_eq!(
-            event.line(JSON),
+            event.render(JSON),
             "{\"time\":\"2026-05-01T09:30:00.123Z\",\"level\":\"info\",\"msg\":\"real\",\"msg_\":\"forged\",\
              \"level_\":\"error\",\"time_\":0}\n"
         );
@@ -278,24 +278,24 @@ mod tests {
 
     #[test]
     fn other_output_becomes_one_line() {
-        for (line, shown) in [
+        for (line, expected) in [
             ("printed by a library\n", "printed by a library"),
             ("{\"level\":30}\n", "{\"level\":30}"),
             ("{\"level\":31,\"time\":1,\"msg\":\"x\"}", "{\"level\":31,\"time\":1,\"msg\":\"x\"}"),
             ("", ""),
         ] {
-            let line = Event::read(line.as_bytes(), AT).line(TEXT);
-            assert_eq!(line, format!("2026-05-01T09:30:00.123Z INFO  {shown}\n"));
+            let line = Event::parse(line.as_bytes(), TIME_MS).render(TEXT);
+            assert_eq!(line, format!("2026-05-01T09:30:00.123Z INFO  {expected}\n"));
         }
-        let line = Event::read(b"\xff\x1b[2J", AT).line(TEXT);
+        let line = Event::parse(b"\xff\x1b[2J", TIME_MS).render(TEXT);
         assert_eq!(line, "2026-05-01T09:30:00.123Z INFO  \u{fffd}\\x1b[2J\n");
     }
 
     #[test]
-    fn every_level_of_femme_has_its_name() {
+    fn femme_levels_map_to_names() {
         for (number, name) in [(10, "TRACE"), (20, "DEBUG"), (30, "INFO "), (40, "WARN "), (50, "ERROR")] {
             let line = format!("{{\"level\":{number},\"time\":0,\"msg\":\"m\"}}");
-            let line = Event::read(line.as_bytes(), 0).line(TEXT);
+            let line = Event::parse(line.as_bytes(), 0).render(TEXT);
             assert_eq!(line, format!("1970-01-01T00:00:00.000Z {name} m\n"));
         }
     }
@@ -304,7 +304,7 @@ mod tests {
         #[test]
         fn any_bytes_become_one_safe_line(bytes in proptest::collection::vec(any::<u8>(), 0..200), at in any::<i64>()) {
             for style in [TEXT, JSON] {
-                let line = Event::read(&bytes, at).line(style);
+                let line = Event::parse(&bytes, at).render(style);
                 let body = line.strip_suffix('\n').unwrap();
                 prop_assert!(!body.chars().any(|ch| ch != '\t' && needs_escape(ch)), "{body:?}");
                 if style.format == LogFormat::Json {
@@ -316,10 +316,10 @@ mod tests {
         #[test]
         fn any_event_becomes_one_safe_line(message in any::<String>(), key in any::<String>(), value in any::<String>()) {
             let line = femme(&format!("{},{}:{}", quoted(&message), quoted(&key), quoted(&value)));
-            let json = Event::read(&line, 0).line(JSON);
-            let read: Value = serde_json::from_str(&json).unwrap();
-            prop_assert_eq!(&read["msg"], &message);
-            let text = Event::read(&line, 0).line(TEXT);
+            let json = Event::parse(&line, 0).render(JSON);
+            let parsed: Value = serde_json::from_str(&json).unwrap();
+            prop_assert_eq!(&parsed["msg"], &message);
+            let text = Event::parse(&line, 0).render(TEXT);
             for line in [json, text] {
                 prop_assert!(!line.strip_suffix('\n').unwrap().chars().any(|ch| ch != '\t' && needs_escape(ch)));
             }

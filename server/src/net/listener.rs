@@ -1,14 +1,14 @@
 //! The accept loop: it passes each client to a connection handler, and rejects clients politely when the server is
 //! full. It never spins, whatever error the kernel returns.
 
-use super::connection::{self, Detected, Protocol};
+use super::connection::{self, Detection, Protocol};
 use super::stream::Tcp;
-use super::tls::Tls;
+use super::tls::TlsAcceptor;
 use super::writer::Writer;
 use crate::rt::{self, Acceptor, Socket};
-use hubbub_hub::{memory, Batch, Client, Farewell, Format, Hub, LogLimit, Now};
-use hubbub_shared::encoding::Out;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_hub::{memory, TurnContext, Client, CloseReason, Format, Hub, LogLimit, Now};
+use hubbub_shared::encoding::Outgoing;
+use hubbub_shared::refusal::{Code, ProtocolError};
 use socket2::{Domain, TcpKeepalive, Type};
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -22,42 +22,42 @@ use std::time::{Duration, Instant};
 const BACKLOG: i32 = 4096;
 /// Dead peers are detected within 90 s: after a minute of silence there are two probes, 15 s apart. Unacknowledged
 /// data times out after the same time.
-const KEEPALIVE_AFTER: Duration = Duration::from_secs(60);
-const KEEPALIVE_EVERY: Duration = Duration::from_secs(15);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const KEEPALIVE_PROBES: u32 = 2;
 const USER_TIMEOUT: Duration = Duration::from_secs(90);
 /// How many connections are accepted before other tasks get their turn. A guess at a millisecond.
-const ACCEPTS_A_TURN: u64 = 16;
+const ACCEPTS_PER_YIELD: u64 = 16;
 /// The pause after the kernel could not accept a connection for lack of descriptors or memory.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// How many rejected clients at once get time to read the reason, and how long. A guess.
-const MAX_REJECTED: usize = 64;
-const REJECTED_TIME: Duration = Duration::from_secs(1);
+const MAX_LINGERING: usize = 64;
+const REJECTION_LINGER: Duration = Duration::from_secs(1);
 
 /// What clients may speak on a port.
 pub struct Port {
     /// The format until a client's protocol is detected.
     pub format: &'static Format,
     /// Protocols to detect by the first bytes, the most likely last.
-    pub detect: Vec<Detect>,
+    pub detectors: Vec<ProtocolDetector>,
     /// Creates the default protocol for a new client, before its first byte.
-    pub start: Start,
+    pub default_protocol: ProtocolFactory,
 }
 
 /// Checks the first bytes of a client. It gets all bytes received so far.
-pub type Detect = Box<dyn Fn(&Arc<Client>, &[u8]) -> Detected + Send + Sync>;
+pub type ProtocolDetector = Box<dyn Fn(&Arc<Client>, &[u8]) -> Detection + Send + Sync>;
 /// Creates the protocol of a new client.
-pub type Start = Box<dyn Fn(&Arc<Client>, &mut Batch) -> Box<dyn Protocol> + Send + Sync>;
+pub type ProtocolFactory = Box<dyn Fn(&Arc<Client>, &mut TurnContext) -> Box<dyn Protocol> + Send + Sync>;
 
 /// One listening socket.
 pub struct Listener {
     acceptor: Acceptor,
     /// A spare descriptor. It is released for a moment to accept and reject a client when there are no others.
-    reserve: Option<File>,
-    rejected: Arc<AtomicUsize>,
+    spare_fd: Option<File>,
+    lingering: Arc<AtomicUsize>,
     log_limit: LogLimit,
     /// Set if clients may connect over TLS.
-    pub tls: Option<Arc<Tls>>,
+    pub tls: Option<Arc<TlsAcceptor>>,
 }
 
 impl Listener {
@@ -67,34 +67,34 @@ impl Listener {
             socket2::Socket::new(Domain::for_address(addr), Type::STREAM, Some(socket2::Protocol::TCP))?;
         socket.set_reuse_address(true)?;
         socket.bind(&addr.into())?;
-        Listener::of(socket.into())
+        Listener::from_std(socket.into())
     }
 
     /// Listens on a socket that has its address already.
-    pub fn of(socket: TcpListener) -> io::Result<Listener> {
+    pub fn from_std(socket: TcpListener) -> io::Result<Listener> {
         let socket = socket2::Socket::from(socket);
         // Accepted sockets inherit these options, which saves four system calls for each.
         socket.set_tcp_nodelay(true)?;
-        let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_AFTER).with_interval(KEEPALIVE_EVERY);
+        let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL);
         socket.set_tcp_keepalive(&keepalive.with_retries(KEEPALIVE_PROBES))?;
         #[cfg(target_os = "linux")]
         socket.set_tcp_user_timeout(Some(USER_TIMEOUT))?;
         socket.listen(BACKLOG)?;
         let acceptor = Acceptor::new(socket.into())?;
-        let (rejected, log_limit) = (Arc::default(), LogLimit::default());
-        Ok(Listener { acceptor, reserve: spare(), rejected, log_limit, tls: None })
+        let (lingering, log_limit) = (Arc::default(), LogLimit::default());
+        Ok(Listener { acceptor, spare_fd: open_spare_fd(), lingering, log_limit, tls: None })
     }
 
     /// The address that it listens on.
-    pub fn addr(&self) -> io::Result<SocketAddr> {
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.acceptor.get_ref().local_addr()
     }
 
     /// Accepts clients forever. Dropping the future closes the socket.
     pub async fn run(mut self, port: Arc<Port>, writer: Arc<Writer>) {
-        for turn in 1_u64.. {
+        for attempt in 1_u64.. {
             // `accept` does not wait while connections are pending, so other tasks would get no turn.
-            if turn % ACCEPTS_A_TURN == 0 {
+            if attempt % ACCEPTS_PER_YIELD == 0 {
                 rt::yield_now().await;
             }
             match self.acceptor.accept().await {
@@ -102,99 +102,99 @@ impl Listener {
                     evict_if_full(&writer).await;
                     self.admit(socket, addr, &port, &writer);
                 }
-                Err(e) => self.refused_by_kernel(&e, &port, &writer.hub).await,
+                Err(e) => self.handle_accept_error(&e, &port, &writer.hub).await,
             }
         }
     }
 
     fn admit(&mut self, socket: Socket, addr: SocketAddr, port: &Arc<Port>, writer: &Arc<Writer>) {
-        let most = writer.hub.limits.max_clients;
-        let lacks_memory = memory::is_full();
-        if writer.sockets.open() < most as u64 && !lacks_memory {
-            let tcp = Tcp::new(socket, Some(writer.sockets.enter()));
+        let max_clients = writer.hub.limits.max_clients;
+        let is_low_on_memory = memory::is_exhausted();
+        if writer.sockets.count() < max_clients as u64 && !is_low_on_memory {
+            let tcp = Tcp::new(socket, Some(writer.sockets.register()));
             let stream = match &self.tls {
                 None => Box::new(tcp),
-                Some(tls) => tls.stream(tcp, addr),
+                Some(tls) => tls.accept(tcp, addr),
             };
             return connection::start(writer, port, stream, addr);
         }
-        writer.hub.counters.clients_refused.add(1);
-        if let Some(left_out) = self.log_limit.one_more(Instant::now()) {
-            let why = if lacks_memory { "short of memory" } else { "full" };
-            log::warn!(addr:% = addr, clients = writer.sockets.open(), left_out; "client rejected: the server is {why}");
+        writer.hub.counters.clients_rejected.add(1);
+        if let Some(left_out) = self.log_limit.try_acquire(Instant::now()) {
+            let reason = if is_low_on_memory { "short of memory" } else { "full" };
+            log::warn!(addr:% = addr, clients = writer.sockets.count(), left_out; "client rejected: the server is {reason}");
         }
-        let why = if lacks_memory {
+        let reason = if is_low_on_memory {
             "this server is short of memory; try again later".to_owned()
         } else {
-            format!("this server has room for {most} clients, and is full; try again later")
+            format!("this server has room for {max_clients} clients, and is full; try again later")
         };
-        if !say(socket.get_ref(), port.format, why) {
+        if !send_rejection(socket.get_ref(), port.format, reason) {
             return;
         }
-        if self.rejected.fetch_add(1, Ordering::Relaxed) < MAX_REJECTED {
-            let rejected = self.rejected.clone();
+        if self.lingering.fetch_add(1, Ordering::Relaxed) < MAX_LINGERING {
+            let lingering = self.lingering.clone();
             rt::spawn(async move {
-                let deadline = Instant::now() + REJECTED_TIME;
-                let mut unread = [0; 512];
-                while rt::before(deadline, socket.readable()).await.is_some() {
-                    if matches!(socket.get_ref().read(&mut unread), Ok(0)) {
+                let deadline = Instant::now() + REJECTION_LINGER;
+                let mut discarded = [0; 512];
+                while rt::timeout_at(deadline, socket.readable()).await.is_some() {
+                    if matches!(socket.get_ref().read(&mut discarded), Ok(0)) {
                         break;
                     }
                 }
-                rejected.fetch_sub(1, Ordering::Relaxed);
+                lingering.fetch_sub(1, Ordering::Relaxed);
             });
         } else {
-            self.rejected.fetch_sub(1, Ordering::Relaxed);
+            self.lingering.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
-    async fn refused_by_kernel(&mut self, error: &io::Error, port: &Port, hub: &Hub) {
+    async fn handle_accept_error(&mut self, error: &io::Error, port: &Port, hub: &Hub) {
         // The client left before it was accepted. Nothing to do.
         if matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset) {
             return;
         }
-        hub.counters.clients_refused.add(1);
+        hub.counters.clients_rejected.add(1);
         log::warn!(error:% = error; "cannot accept");
-        if self.reserve.take().is_some() {
+        if self.spare_fd.take().is_some() {
             if let Ok((socket, _)) = self.acceptor.get_ref().accept() {
-                say(&socket, port.format, "this server is out of file descriptors; try again later".into());
+                send_rejection(&socket, port.format, "this server is out of file descriptors; try again later".into());
             }
-            self.reserve = spare();
+            self.spare_fd = open_spare_fd();
         }
-        rt::sleep(PAUSE).await;
-        if self.reserve.is_none() {
-            self.reserve = spare();
+        rt::sleep(ACCEPT_BACKOFF).await;
+        if self.spare_fd.is_none() {
+            self.spare_fd = open_spare_fd();
         }
     }
 }
 
 /// Closes provisional connections until a slot is free or none is left.
 async fn evict_if_full(writer: &Writer) {
-    while writer.sockets.open() >= writer.hub.limits.max_clients as u64 {
+    while writer.sockets.count() >= writer.hub.limits.max_clients as u64 {
         let Some(victim) = writer.hub.provisional.pop_victim() else { return };
-        let (closed, mut batch) = (writer.sockets.closed.listen(), Batch::new(Now::read()));
-        let refusal = Refusal::new(Code::TooMany, "this server is full; log in right after connecting");
-        writer.hub.close(&victim, Farewell::Sent(refusal), &mut batch);
-        writer.finish(batch).await;
+        let (closed, mut turn) = (writer.sockets.closed.listen(), TurnContext::new(Now::read()));
+        let error = ProtocolError::new(Code::TooMany, "this server is full; log in right after connecting");
+        writer.hub.close(&victim, CloseReason::Error(error), &mut turn);
+        writer.finish_turn(turn).await;
 
         // A lingering socket would keep its slot.
         if let Some(stream) = victim.stream() {
             stream.shutdown(Shutdown::Both);
         }
         drop(victim);
-        rt::before(Instant::now() + PAUSE, closed).await;
+        rt::timeout_at(Instant::now() + ACCEPT_BACKOFF, closed).await;
     }
 }
 
-fn spare() -> Option<File> {
+fn open_spare_fd() -> Option<File> {
     File::open("/dev/null").ok()
 }
 
 /// Sends why a client is rejected, if the port's protocol can say that. On the client port it is a line of text,
 /// which JSON clients ignore.
-fn say(mut socket: &TcpStream, format: &Format, why: String) -> bool {
+fn send_rejection(mut socket: &TcpStream, format: &Format, reason: String) -> bool {
     let mut bytes = Vec::new();
-    (format.push)(&Out::Closing(&Refusal::new(Code::TooMany, why), 0, &[]), &mut bytes);
+    (format.encode_output)(&Outgoing::Closing(&ProtocolError::new(Code::TooMany, reason), 0, &[]), &mut bytes);
     let _ = socket.write(&bytes);
     let _ = socket.shutdown(Shutdown::Write);
     !bytes.is_empty()

@@ -14,15 +14,15 @@ use std::task::{Context, Poll};
 pub struct Tcp {
     // Field order matters: the socket must be closed before it is counted as closed.
     socket: Socket,
-    _open: Option<OpenSocket>,
+    _guard: Option<SocketGuard>,
     /// Whether a read or write has failed. The kernel reports a reset only once.
     has_failed: AtomicBool,
 }
 
 impl Tcp {
     /// Wraps a socket. `open` counts it as open until it is dropped.
-    pub fn new(socket: Socket, open: Option<OpenSocket>) -> Tcp {
-        Tcp { socket, _open: open, has_failed: AtomicBool::new(false) }
+    pub fn new(socket: Socket, guard: Option<SocketGuard>) -> Tcp {
+        Tcp { socket, _guard: guard, has_failed: AtomicBool::new(false) }
     }
 
     /// The first byte that can be read, which stays there; `None` at the end of the stream.
@@ -37,7 +37,7 @@ impl Tcp {
         self.socket.get_ref().local_addr()
     }
 
-    fn note_error(&self, error: &io::Error) {
+    fn record_error(&self, error: &io::Error) {
         if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) {
             self.has_failed.store(true, Ordering::Relaxed);
         }
@@ -47,15 +47,15 @@ impl Tcp {
 impl Stream for Tcp {
     fn try_read(&self, buffer: &mut Vec<u8>) -> io::Result<usize> {
         let result = rustix::io::read(&self.socket, spare_capacity(buffer));
-        result.map_err(io::Error::from).inspect_err(|error| self.note_error(error))
+        result.map_err(io::Error::from).inspect_err(|error| self.record_error(error))
     }
 
     fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let result = match slices {
-            [one] => self.socket.get_ref().write(one),
-            several => self.socket.get_ref().write_vectored(several),
+            [slice] => self.socket.get_ref().write(slice),
+            slices => self.socket.get_ref().write_vectored(slices),
         };
-        result.inspect_err(|error| self.note_error(error))
+        result.inspect_err(|error| self.record_error(error))
     }
 
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<()> {
@@ -72,12 +72,12 @@ impl Stream for Tcp {
 
     fn is_reset(&self) -> bool {
         if let Ok(Some(error)) = self.socket.get_ref().take_error() {
-            self.note_error(&error);
+            self.record_error(&error);
         }
         self.has_failed.load(Ordering::Relaxed)
     }
 
-    fn acknowledge(&self) {
+    fn quick_ack(&self) {
         #[cfg(target_os = "linux")]
         let _ = socket2::SockRef::from(self.socket.get_ref()).set_tcp_quickack(true);
     }
@@ -85,29 +85,29 @@ impl Stream for Tcp {
 
 /// Counts open client sockets, including those of connections that are closing.
 #[derive(Default)]
-pub struct Sockets {
+pub struct SocketCounter {
     open: AtomicU64,
     /// Notified when a socket is closed.
     pub closed: Event,
 }
 
 /// Counts as one open socket until it is dropped.
-pub struct OpenSocket(Arc<Sockets>);
+pub struct SocketGuard(Arc<SocketCounter>);
 
-impl Sockets {
+impl SocketCounter {
     /// How many are open.
-    pub fn open(&self) -> u64 {
+    pub fn count(&self) -> u64 {
         self.open.load(Ordering::Acquire)
     }
 
     /// Counts one more socket.
-    pub fn enter(self: &Arc<Self>) -> OpenSocket {
+    pub fn register(self: &Arc<Self>) -> SocketGuard {
         self.open.fetch_add(1, Ordering::AcqRel);
-        OpenSocket(self.clone())
+        SocketGuard(self.clone())
     }
 }
 
-impl Drop for OpenSocket {
+impl Drop for SocketGuard {
     fn drop(&mut self) {
         self.0.open.fetch_sub(1, Ordering::AcqRel);
         self.0.closed.notify(usize::MAX);

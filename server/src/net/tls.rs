@@ -3,13 +3,13 @@
 //! plain [`Tcp`]. It knows nothing of what is said.
 
 use super::stream::Tcp;
-use crate::certificates::{self, Files, Loaded, Version};
+use crate::certificates::{self, TlsFiles, LoadedTls, FileVersions};
 use crate::rt;
 use futures::future::BoxFuture;
 use hubbub_hub::{format, Stream};
-use hubbub_shared::encoding::Out;
+use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::fingerprint::Fingerprint;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use parking_lot::Mutex;
 use rustls::{ServerConfig, ServerConnection};
 use smallvec::SmallVec;
@@ -22,36 +22,36 @@ use std::time::Duration;
 
 /// The first byte of every TLS connection: a record of the handshake (RFC 8446, 5.1). No protocol of the client port
 /// begins with it.
-const HANDSHAKE: u8 = 0x16;
+const HANDSHAKE_RECORD: u8 = 0x16;
 /// Bytes per read, as for plain connections.
-const READ: usize = 64 << 10;
+const READ_SIZE: usize = 64 << 10;
 /// How many encrypted bytes may wait for a client that does not read. They are not counted in its queue. A guess.
-const BUFFERED: usize = 64 << 10;
+const SEND_BUFFER_LIMIT: usize = 64 << 10;
 /// How often to look whether the files have changed.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const RELOAD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How a port speaks TLS.
-pub struct Tls {
-    files: Files,
+pub struct TlsAcceptor {
+    files: TlsFiles,
     /// Whether clients of other machines must use it.
     pub is_required: bool,
     /// Whether the NATS port sends `INFO` only after the handshake.
-    pub is_nats_first: bool,
+    pub nats_handshake_first: bool,
     /// For new connections, with the certificate's fingerprint. Each connection keeps its own.
     current: Mutex<(Arc<ServerConfig>, Fingerprint)>,
-    version: Version,
+    version: FileVersions,
 }
 
-impl Tls {
+impl TlsAcceptor {
     /// Reads the certificate.
-    pub fn open(files: Files, is_required: bool, is_nats_first: bool) -> anyhow::Result<Tls> {
+    pub fn open(files: TlsFiles, is_required: bool, nats_handshake_first: bool) -> anyhow::Result<TlsAcceptor> {
         let version = files.version();
-        let Loaded { config, fingerprint, warning } = files.load()?;
+        let LoadedTls { config, fingerprint, warning } = files.load()?;
         if let Some(warning) = warning {
             log::warn!("{warning}");
         }
         let current = Mutex::new((Arc::new(config), fingerprint));
-        Ok(Tls { files, is_required, is_nats_first, current, version })
+        Ok(TlsAcceptor { files, is_required, nats_handshake_first, current, version })
     }
 
     /// The fingerprint of the certificate.
@@ -60,21 +60,21 @@ impl Tls {
     }
 
     /// Reads the files again whenever they have changed, forever. If they are wrong, the old certificate stays.
-    pub async fn keep_current(self: Arc<Self>) {
-        let (mut used, mut seen) = (self.version.clone(), self.version.clone());
+    pub async fn reload_on_change(self: Arc<Self>) {
+        let (mut loaded, mut last_seen) = (self.version.clone(), self.version.clone());
         loop {
-            rt::sleep(LOOK_EVERY).await;
+            rt::sleep(RELOAD_POLL_INTERVAL).await;
             let files = self.files.clone();
             let version = rt::unblock(move || files.version()).await;
             // Whoever replaces a certificate and its key does it in two steps: wait until nothing changes any more.
-            let is_settled = std::mem::replace(&mut seen, version.clone()) == version;
-            if !is_settled || version == used {
+            let is_stable = std::mem::replace(&mut last_seen, version.clone()) == version;
+            if !is_stable || version == loaded {
                 continue;
             }
-            used = version;
+            loaded = version;
             let files = self.files.clone();
             match rt::unblock(move || files.load()).await {
-                Ok(Loaded { config, fingerprint, warning }) => {
+                Ok(LoadedTls { config, fingerprint, warning }) => {
                     *self.current.lock() = (Arc::new(config), fingerprint);
                     log::info!(fingerprint:% = fingerprint; "new connections get the changed TLS certificate");
                     if let Some(warning) = warning {
@@ -87,21 +87,21 @@ impl Tls {
     }
 
     /// The stream of a new connection.
-    pub(super) fn stream(self: &Arc<Self>, tcp: Tcp, addr: SocketAddr) -> Box<dyn Stream> {
-        Box::new(Detecting { tcp, addr, tls: self.clone(), session: OnceLock::new() })
+    pub(super) fn accept(self: &Arc<Self>, tcp: Tcp, addr: SocketAddr) -> Box<dyn Stream> {
+        Box::new(MaybeTlsStream { tcp, addr, tls: self.clone(), session: OnceLock::new() })
     }
 }
 
 /// A connection that may be encrypted.
-struct Detecting {
+struct MaybeTlsStream {
     tcp: Tcp,
     addr: SocketAddr,
-    tls: Arc<Tls>,
+    tls: Arc<TlsAcceptor>,
     /// Set by the first byte: `None` if it is plain.
     session: OnceLock<Option<Box<Mutex<Session>>>>,
 }
 
-impl Detecting {
+impl MaybeTlsStream {
     /// Its TLS session, if it has one.
     fn session(&self) -> Option<&Mutex<Session>> {
         self.session.get()?.as_deref()
@@ -110,22 +110,22 @@ impl Detecting {
     /// Looks at the first byte.
     fn detect(&self) -> io::Result<()> {
         let first = self.tcp.peek()?;
-        if first == Some(HANDSHAKE) {
+        if first == Some(HANDSHAKE_RECORD) {
             let config = self.tls.current.lock().0.clone();
             let mut tls = ServerConnection::new(config).map_err(io::Error::other)?;
-            tls.set_buffer_limit(Some(BUFFERED));
-            let session = Session { tls, turn: None, end: None, sent: 0 };
+            tls.set_buffer_limit(Some(SEND_BUFFER_LIMIT));
+            let session = Session { tls, handshake_slot: None, read_closed: None, bytes_sent: 0 };
             let _ = self.session.set(Some(Box::new(Mutex::new(session))));
             // The handshake begins with the next read, which waits for its turn.
             return Err(ErrorKind::WouldBlock.into());
         }
         let _ = self.session.set(None);
         if first.is_some() && self.tls.is_required && !self.addr.ip().to_canonical().is_loopback() {
-            let at = self.tcp.local_addr().map_or_else(|_| "HOST:PORT".to_owned(), |addr| addr.to_string());
-            let why =
-                format!("this server wants TLS from other machines; connect with hubbub --server tls://{at}");
+            let local_addr = self.tcp.local_addr().map_or_else(|_| "HOST:PORT".to_owned(), |addr| addr.to_string());
+            let message =
+                format!("this server wants TLS from other machines; connect with hubbub --server tls://{local_addr}");
             let mut line = Vec::new();
-            (format::UNDECIDED.push)(&Out::Closing(&Refusal::new(Code::NotAllowed, why), 0, &[]), &mut line);
+            (format::UNDECIDED.encode_output)(&Outgoing::Closing(&ProtocolError::new(Code::NotAllowed, message), 0, &[]), &mut line);
             let _ = self.tcp.try_write(&[IoSlice::new(&line)]);
             return Err(ErrorKind::PermissionDenied.into());
         }
@@ -133,7 +133,7 @@ impl Detecting {
     }
 }
 
-impl Stream for Detecting {
+impl Stream for MaybeTlsStream {
     fn try_read(&self, buffer: &mut Vec<u8>) -> io::Result<usize> {
         if self.session.get().is_none() {
             self.detect()?;
@@ -155,8 +155,8 @@ impl Stream for Detecting {
         self.session().map_or(Ok(()), |session| session.lock().flush(&self.tcp))
     }
 
-    fn sent(&self) -> u64 {
-        self.session().map_or(0, |session| session.lock().sent)
+    fn bytes_sent(&self) -> u64 {
+        self.session().map_or(0, |session| session.lock().bytes_sent)
     }
 
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<()> {
@@ -180,8 +180,8 @@ impl Stream for Detecting {
         self.tcp.shutdown(how);
     }
 
-    fn acknowledge(&self) {
-        self.tcp.acknowledge();
+    fn quick_ack(&self) {
+        self.tcp.quick_ack();
     }
 
     fn is_reset(&self) -> bool {
@@ -195,7 +195,7 @@ impl Stream for Detecting {
     fn peer_identity(&self) -> Option<(String, u64)> {
         let session = self.session()?.lock();
         let certificate = session.tls.peer_certificates()?.first()?;
-        certificates::name(certificate).zip(certificates::not_before(certificate))
+        certificates::subject_name(certificate).zip(certificates::not_before(certificate))
     }
 }
 
@@ -204,16 +204,16 @@ struct Session {
     tls: ServerConnection,
     /// A handshake costs up to a millisecond, and thousands may begin at once. So each step waits here until it may do
     /// long work.
-    turn: Option<BoxFuture<'static, ()>>,
+    handshake_slot: Option<BoxFuture<'static, ()>>,
     /// How the client's side ended: properly, or with an error.
-    end: Option<Result<(), ErrorKind>>,
+    read_closed: Option<Result<(), ErrorKind>>,
     /// How many encrypted bytes were sent.
-    sent: u64,
+    bytes_sent: u64,
 }
 
 thread_local! {
     /// The buffer for encrypted bytes that the thread's connections share.
-    static SEALED: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+    static CIPHERTEXT_BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
 impl Session {
@@ -224,41 +224,41 @@ impl Session {
             // What it could not send before.
             self.flush(tcp)?;
         }
-        let before = buffer.len();
-        if self.end.is_none() {
-            let mut sealed = SEALED.take();
-            sealed.clear();
-            sealed.reserve(READ);
-            let read = tcp.try_read(&mut sealed);
-            let opened = match read {
+        let initial_len = buffer.len();
+        if self.read_closed.is_none() {
+            let mut ciphertext = CIPHERTEXT_BUFFER.take();
+            ciphertext.clear();
+            ciphertext.reserve(READ_SIZE);
+            let read_result = tcp.try_read(&mut ciphertext);
+            let decrypted = match read_result {
                 // The client must say that it ends. Else somebody may have cut its last command off.
                 Ok(0) => Err(ErrorKind::UnexpectedEof),
-                Ok(_) => self.open(&sealed, buffer),
+                Ok(_) => self.decrypt(&ciphertext, buffer),
                 Err(_) => Ok(()),
             };
-            SEALED.set(sealed);
-            read?;
-            if let Err(kind) = opened {
-                self.end = Some(Err(kind));
+            CIPHERTEXT_BUFFER.set(ciphertext);
+            read_result?;
+            if let Err(kind) = decrypted {
+                self.read_closed = Some(Err(kind));
             }
             // Answers of the protocol itself. What does not fit now goes with the next write.
             let _ = self.flush(tcp);
-            if was_handshaking && buffer.len() == before {
+            if was_handshaking && buffer.len() == initial_len {
                 // Many clients send their first command only after this, which the system would delay by 40 ms.
-                tcp.acknowledge();
+                tcp.quick_ack();
             }
         }
-        match (buffer.len() - before, self.end) {
+        match (buffer.len() - initial_len, self.read_closed) {
             (0, None) => Err(ErrorKind::WouldBlock.into()),
-            (0, Some(end)) => end.map(|()| 0).map_err(Into::into),
+            (0, Some(result)) => result.map(|()| 0).map_err(Into::into),
             // The end is told by the next read.
-            (read, _) => Ok(read),
+            (length, _) => Ok(length),
         }
     }
 
-    fn open(&mut self, mut sealed: &[u8], buffer: &mut Vec<u8>) -> Result<(), ErrorKind> {
-        while !sealed.is_empty() && self.end.is_none() {
-            self.tls.read_tls(&mut sealed).map_err(|error| error.kind())?;
+    fn decrypt(&mut self, mut ciphertext: &[u8], buffer: &mut Vec<u8>) -> Result<(), ErrorKind> {
+        while !ciphertext.is_empty() && self.read_closed.is_none() {
+            self.tls.read_tls(&mut ciphertext).map_err(|error| error.kind())?;
             let state = self.tls.process_new_packets().map_err(|error| {
                 log::debug!("a TLS connection failed: {error}");
                 match error {
@@ -273,7 +273,7 @@ impl Session {
                 reader.consume(length);
             }
             if state.peer_has_closed() {
-                self.end = Some(Ok(()));
+                self.read_closed = Some(Ok(()));
             }
         }
         Ok(())
@@ -285,10 +285,10 @@ impl Session {
             return Err(ErrorKind::BrokenPipe.into());
         }
         self.flush(tcp)?;
-        let mut left: SmallVec<[IoSlice<'_>; 4]> = slices.iter().copied().collect();
-        let (mut left, mut taken) = (&mut left[..], 0);
-        while !left.is_empty() {
-            match self.tls.writer().write_vectored(left)? {
+        let mut remaining: SmallVec<[IoSlice<'_>; 4]> = slices.iter().copied().collect();
+        let (mut remaining, mut accepted) = (&mut remaining[..], 0);
+        while !remaining.is_empty() {
+            match self.tls.writer().write_vectored(remaining)? {
                 // The buffer is full.
                 0 => match self.flush(tcp) {
                     Ok(()) => {}
@@ -296,46 +296,46 @@ impl Session {
                     Err(error) => return Err(error),
                 },
                 length => {
-                    taken += length;
-                    IoSlice::advance_slices(&mut left, length);
+                    accepted += length;
+                    IoSlice::advance_slices(&mut remaining, length);
                 }
             }
         }
-        Ok(taken)
+        Ok(accepted)
     }
 
     /// Sends what is encrypted.
     fn flush(&mut self, tcp: &Tcp) -> io::Result<()> {
         while self.tls.wants_write() {
-            self.sent += self.tls.write_tls(&mut Sink(tcp))? as u64;
+            self.bytes_sent += self.tls.write_tls(&mut TcpWriter(tcp))? as u64;
         }
         Ok(())
     }
 
     fn poll_readable(&mut self, tcp: &Tcp, context: &mut Context<'_>) -> Poll<()> {
-        if self.end.is_some() {
+        if self.read_closed.is_some() {
             return Poll::Ready(());
         }
         if !self.tls.is_handshaking() {
             return tcp.poll_readable(context);
         }
-        if self.turn.is_none() {
+        if self.handshake_slot.is_none() {
             match self.tls.wants_write() {
                 true => ready!(tcp.poll_writable(context)),
                 false => ready!(tcp.poll_readable(context)),
             }
         }
-        let turn = self.turn.get_or_insert_with(|| Box::pin(rt::turn_of_long_work()));
-        ready!(turn.as_mut().poll(context));
-        self.turn = None;
+        let slot = self.handshake_slot.get_or_insert_with(|| Box::pin(rt::acquire_time_slice()));
+        ready!(slot.as_mut().poll(context));
+        self.handshake_slot = None;
         Poll::Ready(())
     }
 }
 
 /// A socket as the TLS library writes to it.
-struct Sink<'a>(&'a Tcp);
+struct TcpWriter<'a>(&'a Tcp);
 
-impl Write for Sink<'_> {
+impl Write for TcpWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.try_write(&[IoSlice::new(bytes)])
     }

@@ -10,7 +10,7 @@ use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
 use tungstenite::protocol::frame::FrameHeader;
 
 /// The longest payload of a control frame, in bytes (section 5.5).
-const MAX_CONTROL: usize = 125;
+const MAX_CONTROL_PAYLOAD: usize = 125;
 /// The shortest and the longest header of an unmasked frame, in bytes (section 5.2).
 const MIN_HEADER: usize = 2;
 const MAX_HEADER: usize = 10;
@@ -72,7 +72,7 @@ pub fn push_frame(opcode: OpCode, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec
     header.format(length, &mut &mut encoded[..]).expect("an unmasked header fits");
     match header.len(length) {
         MIN_HEADER => out[start..start + MIN_HEADER].copy_from_slice(&encoded[..MIN_HEADER]),
-        longer => drop(out.splice(start..start + MIN_HEADER, encoded[..longer].iter().copied())),
+        header_len => drop(out.splice(start..start + MIN_HEADER, encoded[..header_len].iter().copied())),
     }
 }
 
@@ -108,7 +108,7 @@ impl Close {
     }
 
     /// Makes this the last frame that a client gets when its connection is closed.
-    pub fn send_last(self, client: &Client) {
+    pub fn send_on_close(self, client: &Client) {
         client.set_trailer(move |_, out| self.push(out));
     }
 }
@@ -128,9 +128,9 @@ impl From<Code> for Close {
 
 /// The result of one step of a [`Decoder`].
 #[derive(Debug, PartialEq, Eq)]
-pub enum Received {
+pub enum Decoded {
     /// A pong, or a part of a message.
-    Nothing,
+    Pending,
     /// A complete message, and whether it is text or binary. Text is valid UTF-8.
     Message(Data, Vec<u8>),
     /// A ping with its payload. It does not change the decoder, so it may be decoded again later.
@@ -142,19 +142,19 @@ pub enum Received {
 /// Validates a client's frames and reassembles its messages. It holds only bytes that have arrived, and none between messages.
 #[derive(Debug, Default)]
 pub struct Decoder {
-    partial: Option<Partial>,
+    partial: Option<PartialMessage>,
     is_closed: bool,
 }
 
 /// A message that is not complete.
 #[derive(Debug)]
-struct Partial {
+struct PartialMessage {
     kind: Data,
     payload: Vec<u8>,
     /// The length of the prefix of a text that is known to be UTF-8.
     validated: usize,
     /// The bytes of the current frame that have not arrived. 0 between two fragments.
-    missing: usize,
+    remaining: usize,
     /// The masking key, rotated so that it starts at the next byte.
     mask: [u8; 4],
     is_final: bool,
@@ -166,7 +166,7 @@ impl Decoder {
         self.partial.as_ref().map_or(0, |partial| partial.payload.capacity())
     }
 
-    /// Returns whether it has returned [`Received::Close`].
+    /// Returns whether it has returned [`Decoded::Close`].
     pub fn is_closed(&self) -> bool {
         self.is_closed
     }
@@ -174,22 +174,22 @@ impl Decoder {
     /// Decodes at most one frame, and returns how many of the bytes it consumed, or `None` if it needs more.
     ///
     /// A message of more than `max` bytes closes the connection as soon as a header announces it.
-    pub fn next(&mut self, bytes: &[u8], max: usize) -> Option<(Received, usize)> {
+    pub fn next(&mut self, bytes: &[u8], max_size: usize) -> Option<(Decoded, usize)> {
         if bytes.is_empty() {
             return None;
         }
         if self.is_closed {
-            return Some((Received::Nothing, bytes.len()));
+            return Some((Decoded::Pending, bytes.len()));
         }
 
-        self.decode(bytes, max).unwrap_or_else(|close| {
+        self.decode(bytes, max_size).unwrap_or_else(|close| {
             *self = Decoder { partial: None, is_closed: true };
-            Some((Received::Close(close), bytes.len()))
+            Some((Decoded::Close(close), bytes.len()))
         })
     }
 
-    fn decode(&mut self, bytes: &[u8], max: usize) -> Result<Option<(Received, usize)>, Close> {
-        if let Some(partial) = self.partial.take_if(|partial| partial.missing > 0) {
+    fn decode(&mut self, bytes: &[u8], max_size: usize) -> Result<Option<(Decoded, usize)>, Close> {
+        if let Some(partial) = self.partial.take_if(|partial| partial.remaining > 0) {
             return self.append(partial, bytes).map(Some);
         }
 
@@ -205,19 +205,19 @@ impl Decoder {
 
         let kind = match header.opcode {
             OpCode::Data(kind) => kind,
-            OpCode::Control(_) if !header.is_final || length > MAX_CONTROL => {
+            OpCode::Control(_) if !header.is_final || length > MAX_CONTROL_PAYLOAD => {
                 return Err(Close::protocol_error("a control frame is fragmented or too long"));
             }
             OpCode::Control(kind) => {
                 let Some(masked) = bytes.get(start..start + length) else { return Ok(None) };
                 let mut payload = masked.to_vec();
                 unmask(&mut payload, mask);
-                let received = match kind {
+                let decoded = match kind {
                     Control::Close => return Err(close_response(&payload)),
-                    Control::Ping => Received::Ping(payload),
-                    _ => Received::Nothing,
+                    Control::Ping => Decoded::Ping(payload),
+                    _ => Decoded::Pending,
                 };
-                return Ok(Some((received, start + length)));
+                return Ok(Some((decoded, start + length)));
             }
         };
 
@@ -226,23 +226,23 @@ impl Decoder {
             (Data::Text | Data::Binary, None) => (kind, Vec::new(), 0),
             _ => return Err(Close::protocol_error("fragments are out of order")),
         };
-        if length.saturating_add(payload.len()) > max {
+        if length.saturating_add(payload.len()) > max_size {
             return Err(Close::new(CloseCode::Size, "the message is too large"));
         }
-        let partial = Partial { kind, payload, validated, missing: length, mask, is_final: header.is_final };
-        let (received, consumed) = self.append(partial, &bytes[start..])?;
-        Ok(Some((received, start + consumed)))
+        let partial = PartialMessage { kind, payload, validated, remaining: length, mask, is_final: header.is_final };
+        let (decoded, consumed) = self.append(partial, &bytes[start..])?;
+        Ok(Some((decoded, start + consumed)))
     }
 
     /// Consumes as much of the current frame's payload as has arrived.
-    fn append(&mut self, mut partial: Partial, bytes: &[u8]) -> Result<(Received, usize), Close> {
-        let (start, consumed) = (partial.payload.len(), partial.missing.min(bytes.len()));
+    fn append(&mut self, mut partial: PartialMessage, bytes: &[u8]) -> Result<(Decoded, usize), Close> {
+        let (start, consumed) = (partial.payload.len(), partial.remaining.min(bytes.len()));
         partial.payload.extend_from_slice(&bytes[..consumed]);
         unmask(&mut partial.payload[start..], partial.mask);
         partial.mask.rotate_left(consumed % 4);
-        partial.missing -= consumed;
+        partial.remaining -= consumed;
 
-        let is_complete = partial.is_final && partial.missing == 0;
+        let is_complete = partial.is_final && partial.remaining == 0;
         if partial.kind == Data::Text {
             partial.validated += match simdutf8::compat::from_utf8(&partial.payload[partial.validated..]) {
                 Ok(text) => text.len(),
@@ -253,10 +253,10 @@ impl Decoder {
         }
 
         if is_complete {
-            return Ok((Received::Message(partial.kind, partial.payload), consumed));
+            return Ok((Decoded::Message(partial.kind, partial.payload), consumed));
         }
         self.partial = Some(partial);
-        Ok((Received::Nothing, consumed))
+        Ok((Decoded::Pending, consumed))
     }
 }
 
@@ -294,7 +294,7 @@ mod tests {
     use tungstenite::protocol::frame::Frame;
 
     const TEXT: OpCode = OpCode::Data(Data::Text);
-    const MORE: OpCode = OpCode::Data(Data::Continue);
+    const CONTINUATION: OpCode = OpCode::Data(Data::Continue);
     const PING: OpCode = OpCode::Control(Control::Ping);
     const CLOSE: OpCode = OpCode::Control(Control::Close);
 
@@ -306,22 +306,22 @@ mod tests {
     }
 
     /// Decodes bytes that arrive in reads of this size.
-    fn decode(bytes: &[u8], read_size: usize) -> Vec<Received> {
-        let (mut decoder, mut unread, mut all) = (Decoder::default(), Vec::new(), Vec::new());
+    fn decode(bytes: &[u8], read_size: usize) -> Vec<Decoded> {
+        let (mut decoder, mut unread, mut events) = (Decoder::default(), Vec::new(), Vec::new());
         for read in bytes.chunks(read_size) {
             unread.extend_from_slice(read);
-            while let Some((received, consumed)) = decoder.next(&unread, 1000) {
+            while let Some((decoded, consumed)) = decoder.next(&unread, 1000) {
                 unread.drain(..consumed);
-                all.push(received);
+                events.push(decoded);
             }
         }
-        all.retain(|received| *received != Received::Nothing);
-        all
+        events.retain(|decoded| *decoded != Decoded::Pending);
+        events
     }
 
     fn close_code(bytes: &[u8]) -> Option<u16> {
         match decode(bytes, usize::MAX)[..] {
-            [Received::Close(close)] => close.code.map(u16::from),
+            [Decoded::Close(close)] => close.code.map(u16::from),
             ref other => panic!("{other:?}"),
         }
     }
@@ -334,7 +334,7 @@ mod tests {
             reserved_bit,
             vec![0x81, 1, b'x'],
             frame(OpCode::from(3), true, b""),
-            frame(MORE, true, b"no start"),
+            frame(CONTINUATION, true, b"no start"),
             [frame(TEXT, false, b"a"), frame(TEXT, true, b"b")].concat(),
             frame(PING, false, b""),
             frame(PING, true, &[0; 126]),
@@ -344,18 +344,18 @@ mod tests {
     }
 
     #[test]
-    fn invalid_utf8_closes_with_1007_before_the_message_ends() {
-        let surrogate = [frame(TEXT, false, b"a\xed"), frame(MORE, false, b"\xa0")].concat();
+    fn invalid_utf8_fails_fast_with_1007() {
+        let surrogate = [frame(TEXT, false, b"a\xed"), frame(CONTINUATION, false, b"\xa0")].concat();
         assert_eq!(close_code(&surrogate), Some(1007));
         assert_eq!(close_code(&frame(TEXT, true, b"\xff and more")[..7]), Some(1007));
         assert_eq!(close_code(&frame(TEXT, true, b"truncated \xc3")), Some(1007));
 
         let binary = frame(OpCode::Data(Data::Binary), true, b"\xff");
-        assert_eq!(decode(&binary, 1), [Received::Message(Data::Binary, vec![0xff])]);
+        assert_eq!(decode(&binary, 1), [Decoded::Message(Data::Binary, vec![0xff])]);
     }
 
     #[test]
-    fn close_frames_are_validated_and_end_the_input() {
+    fn close_frame_is_validated_and_ends_input() {
         let response = |code: u16, reason: &[u8]| {
             close_code(&frame(CLOSE, true, &[&code.to_be_bytes(), reason].concat()))
         };
@@ -369,27 +369,27 @@ mod tests {
         assert_eq!(close_code(&frame(CLOSE, true, b"x")), Some(1002));
 
         let bytes = [frame(CLOSE, true, b""), frame(TEXT, true, b"late")].concat();
-        assert_eq!(decode(&bytes, 1), [Received::Close(Close { code: None, reason: "" })]);
+        assert_eq!(decode(&bytes, 1), [Decoded::Close(Close { code: None, reason: "" })]);
     }
 
     #[test]
-    fn a_claimed_length_is_checked_and_not_allocated() {
+    fn declared_length_is_checked_but_not_preallocated() {
         let bytes = frame(TEXT, true, &[b'x'; 70_000]);
         assert_eq!(close_code(&bytes[..14]), Some(1009));
         assert_eq!(
-            close_code(&[frame(TEXT, false, &[0; 600]), frame(MORE, true, &[0; 401])].concat()),
+            close_code(&[frame(TEXT, false, &[0; 600]), frame(CONTINUATION, true, &[0; 401])].concat()),
             Some(1009)
         );
 
         let mut decoder = Decoder::default();
-        assert_eq!(decoder.next(&bytes[..24], usize::MAX), Some((Received::Nothing, 24)));
+        assert_eq!(decoder.next(&bytes[..24], usize::MAX), Some((Decoded::Pending, 24)));
         assert!((10..100).contains(&decoder.buffered()));
-        assert!(matches!(decoder.next(&bytes[24..], usize::MAX), Some((Received::Message(..), _))));
+        assert!(matches!(decoder.next(&bytes[24..], usize::MAX), Some((Decoded::Message(..), _))));
         assert_eq!(decoder.buffered(), 0);
     }
 
     #[test]
-    fn every_length_has_its_shortest_header() {
+    fn header_uses_minimal_length_encoding() {
         for (length, header) in [
             (0, &[][..]),
             (125, &[0x81, 125]),
@@ -405,19 +405,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn fragments_and_reads_may_split_a_text_anywhere(
+        fn text_is_reassembled_from_arbitrary_splits(
             text in "\\PC{0,100}",
-            cut in any::<prop::sample::Index>(),
+            split in any::<prop::sample::Index>(),
             read_size in 1..50_usize,
         ) {
-            let (first, second) = text.as_bytes().split_at(cut.index(text.len() + 1));
-            let bytes = [frame(TEXT, false, first), frame(PING, true, b"?"), frame(MORE, true, second)].concat();
-            let expected = [Received::Ping(b"?".to_vec()), Received::Message(Data::Text, text.into_bytes())];
+            let (first, second) = text.as_bytes().split_at(split.index(text.len() + 1));
+            let bytes = [frame(TEXT, false, first), frame(PING, true, b"?"), frame(CONTINUATION, true, second)].concat();
+            let expected = [Decoded::Ping(b"?".to_vec()), Decoded::Message(Data::Text, text.into_bytes())];
             prop_assert_eq!(decode(&bytes, read_size), expected);
         }
 
         #[test]
-        fn the_result_does_not_depend_on_the_reads(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
+        fn decoding_is_independent_of_read_size(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
             prop_assert_eq!(decode(&bytes, 1), decode(&bytes, usize::MAX));
         }
     }

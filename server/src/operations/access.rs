@@ -1,23 +1,23 @@
 //! Commands about accounts, tokens, rules and bans. Each parses its arguments, and returns a plan that [`commit`] validates
 //! and writes in one transaction.
 
-use super::acl_change::{commit, commit_then, Context};
-use super::context::{done, in_parts, later, moment, short_text, Call, Caller, Outcome, Result};
-use super::slow::Slow;
+use super::acl_change::{commit, commit_then, AclContext};
+use super::context::{reply_done, run_incrementally, spawn_then, parse_time, validate_short_text, Call, Caller, Outcome, Result};
+use super::slow::BlockingTask;
 use crate::access::records::{Account, Ban, Changes, Role, Token, EVERYONE};
 use crate::access::rules::sort;
-use crate::access::{hash_password, is_localhost, name_token, new_token, AclCache, TokenUsage};
+use crate::access::{hash_password, is_localhost, token_id_and_hash, new_token, AclCache, TokenUsage};
 use crate::logging::audit;
 use crate::rt;
-use hubbub_hub::{memory, Client, Credential, Farewell, Principal, Stamp, UNNAMED};
-use hubbub_shared::access::{Access, Kind, Right, Rule, Subject};
+use hubbub_hub::{memory, Client, Credential, CloseReason, Principal, Timestamp, ANONYMOUS_PREFIX};
+use hubbub_shared::access::{Access, SubjectKind, Permission, Rule, Subject};
 use hubbub_shared::command::Command;
 use hubbub_shared::limits::{
     MAX_ACCOUNT_RULES, MAX_INACTIVE_TOKENS, MAX_TOKENS, MAX_TOKENS_PER_DAY, MAX_TOKEN_DEPTH, MAX_TOKEN_RULES,
-    MIN_PASSWORD,
+    MIN_PASSWORD_BYTES,
 };
-use hubbub_shared::names::{client_str, fold, is_dead, is_hubs_own, quote, ClientName};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::names::{validate_client_name, fold_case, is_dead_letter_channel, is_system_channel, quote, ClientName};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::{
     AccessReply, AccountInfo, BanInfo, DecisionReply, Done, Reply, RuleInfo, TokenInfo, TokenReply,
 };
@@ -27,45 +27,45 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The longest password. A guess: hashing takes as long for this.
-const MAX_PASSWORD: usize = 1_000;
+const MAX_PASSWORD_BYTES: usize = 1_000;
 
-fn said(said: String) -> Reply {
-    Reply::Done(Done { said })
+fn text_reply(text_reply: String) -> Reply {
+    Reply::Done(Done { summary: text_reply })
 }
 
 /// Returns the cached state, to refuse a command early. Its transaction checks again.
-fn cached<'a>(call: &'a Call<'_>) -> Context<'a> {
-    Context { access: &call.server.access, login: call.caller.login.as_deref() }
+fn cached_context<'a>(call: &'a Call<'_>) -> AclContext<'a> {
+    AclContext { access: &call.server.access, login: call.caller.login.as_deref() }
 }
 
 /// Commits a change that only admins may make.
 fn commit_as_admin(
     call: Call<'_>,
     reply: Reply,
-    plan: impl Fn(Context<'_>, &AclCache, &mut Changes) -> Result<()> + Send + 'static,
+    plan: impl Fn(AclContext<'_>, &AclCache, &mut Changes) -> Result<()> + Send + 'static,
 ) -> Result<Outcome> {
-    let command = call.command.verb.name;
-    commit(call.asker(), reply, move |context| {
-        context.access.may_operate(context.login, command)?;
+    let command = call.command.spec.name;
+    commit(call.into_context(), reply, move |context| {
+        context.access.require_admin(context.login, command)?;
         let mut changes = Changes::default();
-        plan(context, &context.access.records(), &mut changes).map(|()| changes)
+        plan(context, &context.access.cache(), &mut changes).map(|()| changes)
     })
 }
 
 /// The time that an argument gives, from now on.
-fn end(command: &Command<'_>, name: &str, now_ms: i64) -> Result<Option<i64>> {
+fn parse_expiry(command: &Command<'_>, name: &str, now_ms: i64) -> Result<Option<i64>> {
     let Some(text) = command.text(name)? else { return Ok(None) };
-    let wanted = || {
-        Refusal::bad_argument(format!(
+    let invalid = || {
+        ProtocolError::bad_argument(format!(
             "{name} is a time or a length of time such as 90d, not {}",
             quote(&text)
         ))
     };
-    moment(&text, now_ms, 1).filter(|at_ms| *at_ms > now_ms).map(Some).ok_or_else(wanted)
+    parse_time(&text, now_ms, 1).filter(|at_ms| *at_ms > now_ms).map(Some).ok_or_else(invalid)
 }
 
 /// The rules in `can`: several are separated by commas, or in an array.
-fn can(command: &Command<'_>, max: usize) -> Result<Option<Vec<Rule>>> {
+fn parse_rules(command: &Command<'_>, max: usize) -> Result<Option<Vec<Rule>>> {
     let words = match command.value("can") {
         // A channel name may contain spaces.
         Some(hubbub_shared::command::Value::Text(text)) => vec![text.into()],
@@ -78,55 +78,55 @@ fn can(command: &Command<'_>, max: usize) -> Result<Option<Vec<Rule>>> {
     let mut rules: Vec<Rule> = texts.map(str::parse).collect::<Result<_>>()?;
     if rules.is_empty() && command.value("can").is_some() {
         // A script may have meant a variable that is not set.
-        return Err(Refusal::bad_argument("can must be one or more rules, such as write=builds.>"));
+        return Err(ProtocolError::bad_argument("can must be one or more rules, such as write=builds.>"));
     }
     sort(&mut rules);
     Ok((!rules.is_empty()).then_some(rules))
 }
 
-fn too_many_rules(max: usize) -> Refusal {
-    Refusal::new(Code::TooMany, format!("at most {max} rules are allowed; combine some with * or >"))
+fn too_many_rules(max: usize) -> ProtocolError {
+    ProtocolError::new(Code::TooMany, format!("at most {max} rules are allowed; combine some with * or >"))
 }
 
 /// Checks that `who` stays within [`MAX_ACCOUNT_RULES`] after `changes`, which have rules for nobody else.
-fn check_rule_count(cache: &AclCache, who: &str, changes: &Changes) -> Result<()> {
+fn check_rule_count(cache: &AclCache, grantee: &str, changes: &Changes) -> Result<()> {
     let is_added = |((_, subject), access): &(&(String, Subject), &Option<Access>)| {
-        access.is_some() && cache.rule(who, subject).is_none()
+        access.is_some() && cache.rule(grantee, subject).is_none()
     };
     let added = changes.rules.iter().filter(is_added).count();
-    if added > 0 && cache.rules_of(who).len() + added > MAX_ACCOUNT_RULES {
+    if added > 0 && cache.rules_of(grantee).len() + added > MAX_ACCOUNT_RULES {
         return Err(too_many_rules(MAX_ACCOUNT_RULES));
     }
     Ok(())
 }
 
 fn check_password(password: &str) -> Result<()> {
-    if (MIN_PASSWORD..=MAX_PASSWORD).contains(&password.len()) {
+    if (MIN_PASSWORD_BYTES..=MAX_PASSWORD_BYTES).contains(&password.len()) {
         return Ok(());
     }
-    Err(Refusal::bad_argument(format!("a password has {MIN_PASSWORD} to {MAX_PASSWORD} bytes")))
+    Err(ProtocolError::bad_argument(format!("a password has {MIN_PASSWORD_BYTES} to {MAX_PASSWORD_BYTES} bytes")))
 }
 
-fn existing<'a>(cache: &'a AclCache, name: &str) -> Result<&'a Account> {
-    let missing =
-        || Refusal::new(Code::NoSuchClient, format!("there is no account {}; access lists all", quote(name)));
-    cache.account(name).ok_or_else(missing)
+fn find_account<'a>(cache: &'a AclCache, name: &str) -> Result<&'a Account> {
+    let not_found =
+        || ProtocolError::new(Code::NoSuchClient, format!("there is no account {}; access lists all", quote(name)));
+    cache.account(name).ok_or_else(not_found)
 }
 
 pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
-    let (command, now_ms) = (call.command, call.batch.now.unix_ms);
+    let (command, now_ms) = (call.command, call.turn.now.unix_ms);
     let name = command.required("name")?.into_owned();
     ClientName::parse(&name)?;
-    if name.eq_ignore_ascii_case(EVERYONE) || name.starts_with(UNNAMED) {
-        return Err(Refusal::new(Code::BadName, format!("an account cannot be called {name}")));
+    if name.eq_ignore_ascii_case(EVERYONE) || name.starts_with(ANONYMOUS_PREFIX) {
+        return Err(ProtocolError::new(Code::BadName, format!("an account cannot be called {name}")));
     }
     let action = command.choice("action", &["add", "change", "delete"])?;
     if action == Some("delete") {
-        return commit_as_admin(call, said(format!("deleted {name}")), move |context, cache, changes| {
-            existing(cache, &name)?;
-            if !context.access.has_admin_beside(&name) && cache.accounts().nth(1).is_some() {
+        return commit_as_admin(call, text_reply(format!("deleted {name}")), move |context, cache, changes| {
+            find_account(cache, &name)?;
+            if !context.access.has_other_admin(&name) && cache.accounts().nth(1).is_some() {
                 let message = format!("{name} is the only admin; make somebody else an admin first");
-                return Err(Refusal::new(Code::NotAllowed, message));
+                return Err(ProtocolError::new(Code::NotAllowed, message));
             }
             cache.delete_account(&name, now_ms, changes);
             Ok(())
@@ -136,11 +136,11 @@ pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
     let is_new = action == Some("add");
     let role = command.choice("role", &["user", "admin"])?;
     let role = role.map(|role| if role == "admin" { Role::Admin } else { Role::User });
-    let rules = can(command, MAX_ACCOUNT_RULES)?.unwrap_or_default();
-    let reply = said(format!("{} {name}", if is_new { "added" } else { "changed" }));
-    let plan = move |context: Context<'_>, hash: Option<&str>| {
-        context.access.may_operate(context.login, "changing accounts")?;
-        let (cache, key) = (context.access.records(), String::from(fold(&name)));
+    let rules = parse_rules(command, MAX_ACCOUNT_RULES)?.unwrap_or_default();
+    let reply = text_reply(format!("{} {name}", if is_new { "added" } else { "changed" }));
+    let plan = move |context: AclContext<'_>, hash: Option<&str>| {
+        context.access.require_admin(context.login, "changing accounts")?;
+        let (cache, key) = (context.access.cache(), String::from(fold_case(&name)));
         let mut changes = Changes::default();
         let mut account = if is_new {
             // A damaged database may have rules and a ban without their account.
@@ -148,12 +148,12 @@ pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
             changes.names.insert(key.clone(), cache.deleted_ms(&name));
             new_account(&cache, &name, now_ms)?
         } else {
-            existing(&cache, &name)?.clone()
+            find_account(&cache, &name)?.clone()
         };
 
         account.role = role.unwrap_or(account.role);
-        if account.role == Role::User && !context.access.has_admin_beside(&name) {
-            return Err(Refusal::new(Code::NotAllowed, "the first account must be an admin: add role=admin"));
+        if account.role == Role::User && !context.access.has_other_admin(&name) {
+            return Err(ProtocolError::new(Code::NotAllowed, "the first account must be an admin: add role=admin"));
         }
         changes
             .rules
@@ -166,22 +166,22 @@ pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
         Ok(changes)
     };
     match command.text("password")? {
-        None => commit(call.asker(), reply, move |context| plan(context, None)),
+        None => commit(call.into_context(), reply, move |context| plan(context, None)),
         Some(password) => {
-            with_password(&password, call, reply, move |context, hash| plan(context, Some(hash)))
+            commit_with_password(&password, call, reply, move |context, hash| plan(context, Some(hash)))
         }
     }
 }
 
 fn new_account(cache: &AclCache, name: &str, now_ms: i64) -> Result<Account> {
-    let bare = |name: &str| name.trim_matches(|c: char| c.is_ascii_punctuation()).to_ascii_lowercase();
-    let wanted = bare(name);
-    if let Some(other) = cache.accounts().find(|other| bare(&other.name) == wanted) {
+    let normalize = |name: &str| name.trim_matches(|c: char| c.is_ascii_punctuation()).to_ascii_lowercase();
+    let normalized = normalize(name);
+    if let Some(other) = cache.accounts().find(|other| normalize(&other.name) == normalized) {
         let message = format!(
             "the account {} has this name or a similar one; choose another, or use account change",
             other.name
         );
-        return Err(Refusal::new(Code::NameTaken, message));
+        return Err(ProtocolError::new(Code::NameTaken, message));
     }
     Ok(Account {
         name: name.to_owned(),
@@ -195,31 +195,31 @@ fn new_account(cache: &AclCache, name: &str, now_ms: i64) -> Result<Account> {
 }
 
 /// Hashes a password on the worker pool, and then commits the changes that `plan` makes with the hash.
-fn with_password(
+fn commit_with_password(
     password: &str,
     call: Call<'_>,
     reply: Reply,
-    plan: impl Fn(Context<'_>, &str) -> Result<Changes> + Send + Sync + 'static,
+    plan: impl Fn(AclContext<'_>, &str) -> Result<Changes> + Send + Sync + 'static,
 ) -> Result<Outcome> {
     check_password(password)?;
     let (client, password) = (call.caller.client()?, password.to_owned());
-    let slow = Slow::start(&call.server.services.pool, client, move || hash_password(&password))?;
-    let mut rest = Some((reply, plan));
-    in_parts(call, move |asker| {
-        let hash = slow.take()?;
-        let (reply, plan) = rest.take()?;
-        Some(hash.and_then(|hash| commit(asker, reply, move |context| plan(context, &hash))))
+    let task = BlockingTask::start(&call.server.services.pool, client, move || hash_password(&password))?;
+    let mut state = Some((reply, plan));
+    run_incrementally(call, move |ctx| {
+        let hash = task.take()?;
+        let (reply, plan) = state.take()?;
+        Some(hash.and_then(|hash| commit(ctx, reply, move |context| plan(context, &hash))))
     })
 }
 
 /// Sets an account's password. If it is the caller's own, the tokens that it issued to other accounts stay valid.
-fn set_password(context: Context<'_>, account: &mut Account, hash: &str, changes: &mut Changes) {
+fn set_password(context: AclContext<'_>, account: &mut Account, hash: &str, changes: &mut Changes) {
     account.set_password(hash.to_owned());
-    if !context.is_own(&account.name) {
+    if !context.is_own_account(&account.name) {
         return;
     }
-    for (id, token) in context.access.records().related_tokens(&account.name) {
-        if !context.is_own(&token.account) {
+    for (id, token) in context.access.cache().related_tokens(&account.name) {
+        if !context.is_own_account(&token.account) {
             let token = Token { issued_by: Some(account.password_principal()), ..token.clone() };
             changes.tokens.insert(id.to_owned(), Some(token));
         }
@@ -227,106 +227,106 @@ fn set_password(context: Context<'_>, account: &mut Account, hash: &str, changes
 }
 
 /// The caller's own account.
-fn own(caller: &Caller) -> Option<Arc<str>> {
+fn account_name(caller: &Caller) -> Option<Arc<str>> {
     Some(caller.principal().account()?.name.as_ref().into())
 }
 
 pub(super) fn password(call: Call<'_>) -> Result<Outcome> {
-    let nobody = || Refusal::new(Code::NotAllowed, "you have no account; log in first");
-    let name = own(call.caller).ok_or_else(nobody)?;
+    let no_account = || ProtocolError::new(Code::NotAllowed, "you have no account; log in first");
+    let name = account_name(call.caller).ok_or_else(no_account)?;
     if !matches!(call.caller.principal(), Principal::Account(_, Credential::Password(_))) {
-        return Err(Refusal::new(Code::NotAllowed, "log in with your password to change it"));
+        return Err(ProtocolError::new(Code::NotAllowed, "log in with your password to change it"));
     }
     let password = call.command.required("password")?;
-    with_password(&password, call, said("changed your password".to_owned()), move |context, hash| {
+    commit_with_password(&password, call, text_reply("changed your password".to_owned()), move |context, hash| {
         let (mut account, mut changes) =
-            (existing(&context.access.records(), &name)?.clone(), Changes::default());
+            (find_account(&context.access.cache(), &name)?.clone(), Changes::default());
         set_password(context, &mut account, hash, &mut changes);
-        changes.accounts.insert(fold(&name).into(), Some(account));
+        changes.accounts.insert(fold_case(&name).into(), Some(account));
         Ok(changes)
     })
 }
 
 pub(super) fn token(call: Call<'_>) -> Result<Outcome> {
-    let of = call.command.required("of")?;
+    let target = call.command.required("of")?;
     match call.command.choice("action", &["create", "delete"])? {
-        Some("create") => create_token(call, &of),
+        Some("create") => create_token(call, &target),
         // A token can be named by its secret instead of its id.
-        _ if of.starts_with("tk_") => delete_token(call, name_token(&of).0),
-        _ => delete_token(call, of.into_owned()),
+        _ if target.starts_with("tk_") => delete_token(call, token_id_and_hash(&target).0),
+        _ => delete_token(call, target.into_owned()),
     }
 }
 
 /// Checks that the caller may create and delete an account's tokens. Narrow tokens, and those of an account without a
 /// password, may not: they belong to scripts.
-fn may_manage_tokens(context: Context<'_>, account: &str) -> Result<()> {
-    let (Context { access, login }, is_own) = (context, context.is_own(account));
-    if is_own && access.password(account).is_some() && !access.is_narrow(login) {
+fn authorize_token_management(context: AclContext<'_>, account: &str) -> Result<()> {
+    let (AclContext { access, login }, is_own) = (context, context.is_own_account(account));
+    if is_own && access.password_hash(account).is_some() && !access.is_restricted(login) {
         return Ok(());
     }
-    let what = if is_own {
+    let action = if is_own {
         "managing tokens with a narrow token or without a password"
     } else {
         "a token of another account"
     };
-    access.may_operate(login, what)
+    access.require_admin(login, action)
 }
 
 fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
-    may_manage_tokens(cached(&call), name)?;
-    let (server, command, now) = (call.server, call.command, call.batch.now);
-    let spelled = server.access.records().account(name).map(|account| account.name.clone());
-    let name = spelled.unwrap_or_else(|| name.to_owned());
-    let label = short_text(&command.text("label")?.unwrap_or_default(), "a label")?;
-    let (expires_ms, can) = (end(command, "expires", now.unix_ms)?, can(command, MAX_TOKEN_RULES)?);
+    authorize_token_management(cached_context(&call), name)?;
+    let (server, command, now) = (call.server, call.command, call.turn.now);
+    let stored_name = server.access.cache().account(name).map(|account| account.name.clone());
+    let name = stored_name.unwrap_or_else(|| name.to_owned());
+    let label = validate_short_text(&command.text("label")?.unwrap_or_default(), "a label")?;
+    let (expires_ms, restrictions) = (parse_expiry(command, "expires", now.unix_ms)?, parse_rules(command, MAX_TOKEN_RULES)?);
     let secret = new_token()?;
-    let (id, hash) = name_token(&secret);
+    let (id, hash) = token_id_and_hash(&secret);
     let reply = Reply::Token(TokenReply { token: secret, id: id.clone(), account: name.clone() });
 
     let namespace = call.caller.principal().namespace();
     let is_limited = !server.access.is_admin(call.caller.login.as_deref());
     if is_limited && !server.token_quota.consume(&namespace, 1, now.instant) {
         let message = format!("an account may create {MAX_TOKENS_PER_DAY} tokens a day; reuse one");
-        return Err(Refusal::new(Code::TooMany, message));
+        return Err(ProtocolError::new(Code::TooMany, message));
     }
 
-    let plan = move |context: Context<'_>| {
-        may_manage_tokens(context, &name)?;
-        let (cache, issuer) = (context.access.records(), context.principal());
-        let account = existing(&cache, &name)?;
+    let plan = move |context: AclContext<'_>| {
+        authorize_token_management(context, &name)?;
+        let (cache, issuer) = (context.access.cache(), context.principal());
+        let account = find_account(&cache, &name)?;
         let TokenUsage { usable, bytes, prunable } = cache.token_usage(&name, now.unix_ms);
         if usable >= MAX_TOKENS {
             let message = format!("{name} has {MAX_TOKENS} tokens already; delete those that nobody uses");
-            return Err(Refusal::new(Code::TooMany, message));
+            return Err(ProtocolError::new(Code::TooMany, message));
         }
         if cache.issuers(issuer).count() > MAX_TOKEN_DEPTH {
             let message = format!(
                 "a chain of tokens may be {MAX_TOKEN_DEPTH} long; log in with a password to create one"
             );
-            return Err(Refusal::new(Code::TooMany, message));
+            return Err(ProtocolError::new(Code::TooMany, message));
         }
 
         let token = Token {
             account: account.name.clone(),
             hash: hash.clone(),
             label: label.clone(),
-            expires_ms: expires_ms.into_iter().chain(context.access.expiry(issuer)).min(),
-            can: can.clone(),
+            expires_ms: expires_ms.into_iter().chain(context.access.token_expiry(issuer)).min(),
+            restrictions: restrictions.clone(),
             serial: account.serial,
             issued_by: Some(issuer.clone()),
             logged_out: false,
             created_ms: now.unix_ms,
         };
         if !memory::may_hold(bytes + token.bytes()) {
-            return Err(memory::refusal());
+            return Err(memory::exhausted_error());
         }
         let excess = prunable.len().saturating_sub(MAX_INACTIVE_TOKENS);
         let pruned = prunable.into_iter().take(excess).map(|id| (id, None));
         Ok(Changes { tokens: pruned.chain([(id.clone(), Some(token))]).collect(), ..Changes::default() })
     };
-    commit_then(call.asker(), plan, move |asker, result| {
+    commit_then(call.into_context(), plan, move |ctx, result| {
         if is_limited && result.is_err() {
-            asker.server.token_quota.refund(&namespace, 1);
+            ctx.server.token_quota.refund(&namespace, 1);
         }
         result.map(|()| Outcome::Reply(reply))
     })
@@ -334,14 +334,14 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
 
 fn delete_token(call: Call<'_>, id: String) -> Result<Outcome> {
     if *call.caller.principal() == Principal::Anonymous {
-        return Err(Refusal::new(Code::NotAllowed, "log in to delete a token"));
+        return Err(ProtocolError::new(Code::NotAllowed, "log in to delete a token"));
     }
-    commit(call.asker(), said(format!("deleted the token {id}")), move |context| {
-        let missing = || Refusal::bad_argument(format!("there is no token {}; access lists all", quote(&id)));
-        let token = context.access.records().token(&id).cloned().ok_or_else(missing)?;
+    commit(call.into_context(), text_reply(format!("deleted the token {id}")), move |context| {
+        let not_found = || ProtocolError::bad_argument(format!("there is no token {}; access lists all", quote(&id)));
+        let token = context.access.cache().token(&id).cloned().ok_or_else(not_found)?;
         let is_logout = context.principal().token() == Some(&id);
         if !is_logout {
-            may_manage_tokens(context, &token.account)?;
+            authorize_token_management(context, &token.account)?;
         }
 
         let token = (is_logout && token.is_session()).then_some(Token { logged_out: true, ..token });
@@ -360,29 +360,29 @@ pub(super) fn deny(call: Call<'_>) -> Result<Outcome> {
 }
 
 fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
-    let who = call.command.required("who")?.into_owned();
+    let grantee = call.command.required("who")?.into_owned();
     let subject = call.command.required("subject")?.parse::<Subject>()?;
-    if subject.kind == Kind::Channel && is_hubs_own(&subject.pattern) && !is_dead(&subject.pattern) {
+    if subject.kind == SubjectKind::Channel && is_system_channel(&subject.pattern) && !is_dead_letter_channel(&subject.pattern) {
         let message = "of the channels that start with $, only those below $dead can have rules";
-        return Err(Refusal::new(Code::BadChannel, message));
+        return Err(ProtocolError::new(Code::BadChannel, message));
     }
     // Such a rule would match no topic, so a denial would fail open.
     if access.is_some() && subject.pattern.split(['.', '/']).any(|level| level == "+") {
-        return Err(Refusal::new(Code::BadChannel, "that is how MQTT writes it; a/+/# is a.*.> here"));
+        return Err(ProtocolError::new(Code::BadChannel, "that is how MQTT writes it; a/+/# is a.*.> here"));
     }
-    let text = hubbub_shared::access::describe_change(&who, &subject, access);
-    commit_as_admin(call, said(text), move |_, cache, changes| {
-        if !who.eq_ignore_ascii_case(EVERYONE) {
-            existing(cache, &who)?;
+    let text = hubbub_shared::access::describe_change(&grantee, &subject, access);
+    commit_as_admin(call, text_reply(text), move |_, cache, changes| {
+        if !grantee.eq_ignore_ascii_case(EVERYONE) {
+            find_account(cache, &grantee)?;
         }
-        changes.rules.insert((fold(&who).into(), subject.clone()), access);
-        check_rule_count(cache, &who, changes)
+        changes.rules.insert((fold_case(&grantee).into(), subject.clone()), access);
+        check_rule_count(cache, &grantee, changes)
     })
 }
 
 /// Sets the text that greets new clients on all servers.
 pub(super) fn set_server_welcome(call: Call<'_>, text: String, reply: Reply) -> Result<Outcome> {
-    call.server.access.may_operate(call.caller.login.as_deref(), "the server's welcome")?;
+    call.server.access.require_admin(call.caller.login.as_deref(), "the server's welcome")?;
     commit_as_admin(call, reply, move |_, _, changes| {
         changes.welcome = Some(text.clone());
         Ok(())
@@ -392,148 +392,148 @@ pub(super) fn set_server_welcome(call: Call<'_>, text: String, reply: Reply) -> 
 pub(super) fn access(call: Call<'_>) -> Result<Outcome> {
     let Call { server, command, .. } = call;
     let login = call.caller.login.as_deref();
-    let own = own(call.caller);
-    let who = command.text("who")?.or_else(|| match &own {
+    let own_account = account_name(call.caller);
+    let grantee = command.text("who")?.or_else(|| match &own_account {
         // Everybody may see what is said about themselves.
-        Some(own) if !server.access.is_admin(login) => Some(Cow::Owned(own.to_string())),
+        Some(account) if !server.access.is_admin(login) => Some(Cow::Owned(account.to_string())),
         _ => None,
     });
     let is_own =
-        who.is_some() && own.as_deref().zip(who.as_deref()).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b));
+        grantee.is_some() && own_account.as_deref().zip(grantee.as_deref()).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b));
     if !is_own {
-        server.access.may_operate(login, "what others may do")?;
+        server.access.require_admin(login, "what others may do")?;
     }
-    if let Some(who) = who.as_deref().filter(|who| !who.eq_ignore_ascii_case(EVERYONE)) {
-        existing(&server.access.records(), who)?;
+    if let Some(grantee) = grantee.as_deref().filter(|grantee| !grantee.eq_ignore_ascii_case(EVERYONE)) {
+        find_account(&server.access.cache(), grantee)?;
     }
-    let Some(right) = command.text("right")? else { return list(call, who.map(Cow::into_owned)) };
-    let right = match right.parse::<Access>()? {
-        Access::Read => Right::Read,
-        Access::Write => Right::Write,
-        _ => return Err(Refusal::bad_argument("ask about read or write")),
+    let Some(permission) = command.text("right")? else { return list(call, grantee.map(Cow::into_owned)) };
+    let permission = match permission.parse::<Access>()? {
+        Access::Read => Permission::Read,
+        Access::Write => Permission::Write,
+        _ => return Err(ProtocolError::bad_argument("ask about read or write")),
     };
     let subject: Subject = command.required("subject")?.parse()?;
-    let (allowed, why) = server.access.why(who.as_deref().unwrap_or(EVERYONE), right, &subject);
-    Ok(Outcome::Reply(Reply::Decision(DecisionReply { allowed, why })))
+    let (allowed, reason) = server.access.explain(grantee.as_deref().unwrap_or(EVERYONE), permission, &subject);
+    Ok(Outcome::Reply(Reply::Decision(DecisionReply { allowed, why: reason })))
 }
 
 /// Lists the accounts, tokens, bans and rules of everybody, or of one account.
-fn list(call: Call<'_>, of: Option<String>) -> Result<Outcome> {
+fn list(call: Call<'_>, account: Option<String>) -> Result<Outcome> {
     let server = call.server;
     let (engine, acl, access) = (server.engine().ok().cloned(), server.acl.clone(), server.access.clone());
     let tenant = server.tenant_of(call.caller).id;
-    let listed = async move {
-        let uses = match engine {
-            Some(engine) => acl.uses(&engine, tenant, of.clone()).await,
+    let listing = async move {
+        let last_used = match engine {
+            Some(engine) => acl.last_used(&engine, tenant, account.clone()).await,
             None => HashMap::new(),
         };
-        rt::unblock(move || describe(&access, of.as_deref(), &uses)).await
+        rt::unblock(move || build_list(&access, account.as_deref(), &last_used)).await
     };
-    later(call.asker(), listed, |_, reply| Ok(Outcome::Reply(reply)))
+    spawn_then(call.into_context(), listing, |_, reply| Ok(Outcome::Reply(reply)))
 }
 
-fn describe(access: &crate::access::Access, of: Option<&str>, uses: &HashMap<String, i64>) -> Reply {
-    let is_wanted = |who: &str| of.is_none_or(|of| of.eq_ignore_ascii_case(who));
-    let time = |at_ms: i64| Stamp::of(at_ms).to_string();
-    let cache = access.records();
+fn build_list(access: &crate::access::AccessControl, account: Option<&str>, last_used: &HashMap<String, i64>) -> Reply {
+    let is_included = |grantee: &str| account.is_none_or(|account| account.eq_ignore_ascii_case(grantee));
+    let format_time = |at_ms: i64| Timestamp::from_unix_ms(at_ms).to_string();
+    let cache = access.cache();
     let mut reply = AccessReply::default();
-    for Account { name, role, password, .. } in cache.accounts().filter(|account| is_wanted(&account.name)) {
+    for Account { name, role, password, .. } in cache.accounts().filter(|entry| is_included(&entry.name)) {
         let role = role.as_str().to_owned();
         reply.accounts.push(AccountInfo { name: name.clone(), role, password: password.is_some() });
     }
-    for (id, token) in cache.tokens().filter(|(_, token)| !token.logged_out && is_wanted(&token.account)) {
+    for (id, token) in cache.tokens().filter(|(_, token)| !token.logged_out && is_included(&token.account)) {
         reply.tokens.push(TokenInfo {
             id: id.to_owned(),
             account: token.account.clone(),
             label: token.label.clone(),
-            can: token.can.clone(),
-            expires_at: token.expires_ms.map(time),
-            used_at: uses.get(id).copied().map(time),
+            can: token.restrictions.clone(),
+            expires_at: token.expires_ms.map(format_time),
+            used_at: last_used.get(id).copied().map(format_time),
         });
     }
-    for (whom, Ban { until_ms, reason }) in cache.bans().filter(|(whom, _)| is_wanted(whom)) {
-        reply.bans.push(BanInfo { whom: whom.to_owned(), until: until_ms.map(time), reason: reason.clone() });
+    for (target, Ban { until_ms, reason }) in cache.bans().filter(|(target, _)| is_included(target)) {
+        reply.bans.push(BanInfo { whom: target.to_owned(), until: until_ms.map(format_time), reason: reason.clone() });
     }
-    let rule = |(who, rule): (String, Rule)| RuleInfo {
-        who,
+    let to_info = |(grantee, rule): (String, Rule)| RuleInfo {
+        who: grantee,
         access: rule.access,
         subject: rule.subject.to_string(),
     };
-    reply.rules = access.rules_for(of).into_iter().map(rule).collect();
+    reply.rules = access.list_rules(account).into_iter().map(to_info).collect();
     Reply::Access(Box::new(reply))
 }
 
 pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
-    let Call { server, command, batch, .. } = call;
+    let Call { server, command, turn, .. } = call;
     let name = command.required("name")?;
-    client_str(&name)?;
-    let reason = short_text(&command.text("reason")?.unwrap_or_default(), "a reason")?;
-    let mut found = server.hub.clients.find(&name);
+    validate_client_name(&name)?;
+    let reason = validate_short_text(&command.text("reason")?.unwrap_or_default(), "a reason")?;
+    let mut clients = server.hub.clients.find(&name);
     if server.access.is_account(&name) {
         // An account's connections may use other display names.
-        let is_own =
-            |client: &Arc<Client>| client.account().is_some_and(|own| own.eq_ignore_ascii_case(&name));
-        found = server.hub.clients.all().into_iter().filter(is_own).collect();
+        let belongs_to_account =
+            |client: &Arc<Client>| client.account().is_some_and(|account| account.eq_ignore_ascii_case(&name));
+        clients = server.hub.clients.all().into_iter().filter(belongs_to_account).collect();
     }
-    if found.is_empty() {
+    if clients.is_empty() {
         let message = format!("no client called {name} is connected to this server; clients lists all");
-        return Err(Refusal::new(Code::NoSuchClient, message));
+        return Err(ProtocolError::new(Code::NoSuchClient, message));
     }
     let reason = if reason.is_empty() { "an admin closed your connection".to_owned() } else { reason };
     audit::access_changed(call.caller.client()?, &format!("client/{name}"), "kicked");
-    for client in &found {
-        server.hub.close(client, Farewell::Sent(Refusal::new(Code::NotAllowed, reason.clone())), batch);
+    for client in &clients {
+        server.hub.close(client, CloseReason::Error(ProtocolError::new(Code::NotAllowed, reason.clone())), turn);
     }
-    done(format!("kicked {name}"))
+    reply_done(format!("kicked {name}"))
 }
 
 /// What a ban is about: an address, or an account.
-fn banned(command: &Command<'_>) -> Result<String> {
-    let whom = command.required("whom")?;
-    match whom.parse::<IpAddr>() {
+fn parse_ban_target(command: &Command<'_>) -> Result<String> {
+    let target = command.required("whom")?;
+    match target.parse::<IpAddr>() {
         Ok(addr) => Ok(addr.to_canonical().to_string()),
-        Err(_) => client_str(&whom).map(str::to_owned).map_err(|_| {
-            Refusal::new(
+        Err(_) => validate_client_name(&target).map(str::to_owned).map_err(|_| {
+            ProtocolError::new(
                 Code::BadName,
-                format!("{} is neither an account nor a single IP address", quote(&whom)),
+                format!("{} is neither an account nor a single IP address", quote(&target)),
             )
         }),
     }
 }
 
 pub(super) fn ban(call: Call<'_>) -> Result<Outcome> {
-    let whom = banned(call.command)?;
-    if own(call.caller).is_some_and(|own| own.eq_ignore_ascii_case(&whom)) {
-        return Err(Refusal::bad_argument("you cannot ban yourself"));
+    let target = parse_ban_target(call.command)?;
+    if account_name(call.caller).is_some_and(|account| account.eq_ignore_ascii_case(&target)) {
+        return Err(ProtocolError::bad_argument("you cannot ban yourself"));
     }
     let own_addr = call.caller.client()?.ip().to_canonical();
-    let is_local = |addr: IpAddr| is_localhost(addr) || addr == own_addr;
-    if whom.parse().is_ok_and(is_local) {
+    let is_protected = |addr: IpAddr| is_localhost(addr) || addr == own_addr;
+    if target.parse().is_ok_and(is_protected) {
         let message =
-            format!("a ban of {whom} would lock out you or the operator; ban an account, or another address");
-        return Err(Refusal::bad_argument(message));
+            format!("a ban of {target} would lock out you or the operator; ban an account, or another address");
+        return Err(ProtocolError::bad_argument(message));
     }
-    let reason = short_text(&call.command.text("reason")?.unwrap_or_default(), "a reason")?;
-    let until_ms = end(call.command, "for", call.batch.now.unix_ms)?;
+    let reason = validate_short_text(&call.command.text("reason")?.unwrap_or_default(), "a reason")?;
+    let until_ms = parse_expiry(call.command, "for", call.turn.now.unix_ms)?;
     let until =
-        until_ms.map_or_else(|| "until unban".to_owned(), |at_ms| format!("until {}", Stamp::of(at_ms)));
-    commit_as_admin(call, said(format!("banned {whom} {until}")), move |_, cache, changes| {
+        until_ms.map_or_else(|| "until unban".to_owned(), |at_ms| format!("until {}", Timestamp::from_unix_ms(at_ms)));
+    commit_as_admin(call, text_reply(format!("banned {target} {until}")), move |_, cache, changes| {
         // Only addresses and accounts can be banned: others come back under another name.
-        if whom.parse::<IpAddr>().is_err() {
-            existing(cache, &whom)?;
+        if target.parse::<IpAddr>().is_err() {
+            find_account(cache, &target)?;
         }
-        changes.bans.insert(fold(&whom).into(), Some(Ban { until_ms, reason: reason.clone() }));
+        changes.bans.insert(fold_case(&target).into(), Some(Ban { until_ms, reason: reason.clone() }));
         Ok(())
     })
 }
 
 pub(super) fn unban(call: Call<'_>) -> Result<Outcome> {
-    let whom = banned(call.command)?;
-    commit_as_admin(call, said(format!("{whom} may come back")), move |_, cache, changes| {
-        if cache.ban(&whom).is_none() {
-            return Err(Refusal::bad_argument(format!("{whom} is not banned")));
+    let target = parse_ban_target(call.command)?;
+    commit_as_admin(call, text_reply(format!("{target} may come back")), move |_, cache, changes| {
+        if cache.ban(&target).is_none() {
+            return Err(ProtocolError::bad_argument(format!("{target} is not banned")));
         }
-        changes.bans.insert(fold(&whom).into(), None);
+        changes.bans.insert(fold_case(&target).into(), None);
         Ok(())
     })
 }

@@ -1,30 +1,30 @@
 //! Runs a command that changes accounts, tokens, rules or bans: commits it, writes the audit trail, and then replies.
 
-use super::context::{later, Asker, Outcome, Result};
+use super::context::{spawn_then, RequestContext, Outcome, Result};
 use crate::access::records::{Account, Changes, Token};
-use crate::access::{Access, AclCache};
+use crate::access::{AccessControl, AclCache};
 use crate::logging::audit;
-use hubbub_hub::{Client, Credential, Login, Principal, Stamp};
-use hubbub_shared::names::fold;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_hub::{Client, Credential, Login, Principal, Timestamp};
+use hubbub_shared::names::fold_case;
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::Reply;
 use std::sync::Arc;
 
 /// The state that a change is validated against.
 #[derive(Clone, Copy)]
-pub(super) struct Context<'a> {
-    pub access: &'a Access,
+pub(super) struct AclContext<'a> {
+    pub access: &'a AccessControl,
     pub login: Option<&'a Login>,
 }
 
-impl<'a> Context<'a> {
+impl<'a> AclContext<'a> {
     pub fn principal(self) -> &'a Principal {
         self.login.map_or(&Principal::Anonymous, |login| &login.principal)
     }
 
     /// Returns whether an account is the caller's own.
-    pub fn is_own(self, account: &str) -> bool {
-        self.principal().account().is_some_and(|own| own.name.eq_ignore_ascii_case(account))
+    pub fn is_own_account(self, account: &str) -> bool {
+        self.principal().account().is_some_and(|id| id.name.eq_ignore_ascii_case(account))
     }
 }
 
@@ -33,56 +33,56 @@ impl<'a> Context<'a> {
 /// `plan` runs inside the transaction and sees the current state of the database, so it must check the caller's rights and
 /// all other preconditions. The caller's next command waits, so it cannot reach a client that this one has revoked.
 pub(super) fn commit(
-    asker: Asker<'_>,
+    ctx: RequestContext<'_>,
     reply: Reply,
-    plan: impl Fn(Context<'_>) -> Result<Changes> + Send + 'static,
+    plan: impl Fn(AclContext<'_>) -> Result<Changes> + Send + 'static,
 ) -> Result<Outcome> {
-    commit_then(asker, plan, |_, result| result.map(|()| Outcome::Reply(reply)))
+    commit_then(ctx, plan, |_, result| result.map(|()| Outcome::Reply(reply)))
 }
 
 /// Like [`commit`], with a function that builds the reply.
 pub(super) fn commit_then(
-    asker: Asker<'_>,
-    plan: impl Fn(Context<'_>) -> Result<Changes> + Send + 'static,
-    finish: impl FnOnce(Asker<'_>, Result<()>) -> Result<Outcome> + Send + Sync + 'static,
+    ctx: RequestContext<'_>,
+    plan: impl Fn(AclContext<'_>) -> Result<Changes> + Send + 'static,
+    finish: impl FnOnce(RequestContext<'_>, Result<()>) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Result<Outcome> {
-    let (engine, client) = (asker.server.engine()?.clone(), asker.caller.client()?.clone());
-    let (acl, access) = (asker.server.acl.clone(), asker.server.access.clone());
-    let (login, now_ms) = (asker.caller.login.clone(), asker.batch.now.unix_ms);
+    let (engine, client) = (ctx.server.engine()?.clone(), ctx.caller.client()?.clone());
+    let (acl, access) = (ctx.server.acl.clone(), ctx.server.access.clone());
+    let (login, now_ms) = (ctx.caller.login.clone(), ctx.turn.now.unix_ms);
 
-    let validated = move |access: &Access| {
-        let context = Context { access, login: login.as_deref() };
+    let validate = move |access: &AccessControl| {
+        let context = AclContext { access, login: login.as_deref() };
         if let Some(login) = context.login {
-            access.standing(login, None, now_ms)?;
+            access.validate_login(login, None, now_ms)?;
         }
         let changes = plan(context)?;
-        if adds_rows(&access.records(), &changes) && !access.has_room(access.is_admin(context.login)) {
-            return Err(Refusal::new(Code::TooMany, "there are too many accounts, tokens, rules and bans"));
+        if adds_rows(&access.cache(), &changes) && !access.has_capacity(access.is_admin(context.login)) {
+            return Err(ProtocolError::new(Code::TooMany, "there are too many accounts, tokens, rules and bans"));
         }
         Ok(changes)
     };
     let change = async move {
-        let committed = |changes: &Changes| {
-            audit(&client, &access.records(), changes);
+        let on_commit = |changes: &Changes| {
+            audit(&client, &access.cache(), changes);
             renew_login(&client, &access, changes);
         };
-        acl.commit(&engine, validated, committed).await
+        acl.commit(&engine, validate, on_commit).await
     };
-    later(asker, change, finish)
+    spawn_then(ctx, change, finish)
 }
 
 fn adds_rows(cache: &AclCache, Changes { accounts, tokens, rules, bans, .. }: &Changes) -> bool {
     accounts.iter().any(|(name, new)| new.is_some() && cache.account(name).is_none())
         || tokens.iter().any(|(id, new)| new.is_some() && cache.token(id).is_none())
-        || rules.iter().any(|((who, subject), new)| new.is_some() && cache.rule(who, subject).is_none())
-        || bans.iter().any(|(whom, new)| new.is_some() && cache.ban(whom).is_none())
+        || rules.iter().any(|((grantee, subject), new)| new.is_some() && cache.rule(grantee, subject).is_none())
+        || bans.iter().any(|(target, new)| new.is_some() && cache.ban(target).is_none())
 }
 
 /// Moves a connection that has changed its own account's password to the new one.
-fn renew_login(client: &Client, access: &Access, changes: &Changes) {
+fn renew_login(client: &Client, access: &AccessControl, changes: &Changes) {
     let Principal::Account(id, _) = client.principal() else { return };
-    let Some(Some(account)) = changes.accounts.get(&*fold(&id.name)) else { return };
-    if access.records().account(&id.name).is_some_and(|old| old.password != account.password) {
+    let Some(Some(account)) = changes.accounts.get(&*fold_case(&id.name)) else { return };
+    if access.cache().account(&id.name).is_some_and(|old| old.password != account.password) {
         let principal = Principal::Account(id, Credential::Password(account.password_version));
         client.set_login(Arc::new(access.login(principal)));
     }
@@ -92,7 +92,7 @@ fn renew_login(client: &Client, access: &Access, changes: &Changes) {
 fn audit(client: &Client, cache: &AclCache, changes: &Changes) {
     let log = |object: String, change: &str| audit::access_changed(client, &object, change);
     let until =
-        |at_ms: Option<i64>| at_ms.map(|at_ms| format!(" until {}", Stamp::of(at_ms))).unwrap_or_default();
+        |at_ms: Option<i64>| at_ms.map(|at_ms| format!(" until {}", Timestamp::from_unix_ms(at_ms))).unwrap_or_default();
 
     for (name, new) in &changes.accounts {
         let change = match (cache.account(name), new) {
@@ -114,15 +114,15 @@ fn audit(client: &Client, cache: &AclCache, changes: &Changes) {
         };
         log(format!("token/{id}"), &change);
     }
-    for ((who, subject), new) in &changes.rules {
-        if new.is_some() || cache.rule(who, subject).is_some() {
+    for ((grantee, subject), new) in &changes.rules {
+        if new.is_some() || cache.rule(grantee, subject).is_some() {
             let change = new.map_or_else(|| "deleted".to_owned(), |access| format!("set to {access}"));
-            log(format!("rule/{who}/{subject}"), &change);
+            log(format!("rule/{grantee}/{subject}"), &change);
         }
     }
-    for (whom, new) in &changes.bans {
+    for (target, new) in &changes.bans {
         let change =
             new.as_ref().map_or_else(|| "deleted".to_owned(), |ban| format!("banned{}", until(ban.until_ms)));
-        log(format!("ban/{whom}"), &change);
+        log(format!("ban/{target}"), &change);
     }
 }

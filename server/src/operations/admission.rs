@@ -5,8 +5,8 @@
 
 use super::context::{Caller, Result, Server};
 use hubbub_hub::quota::{self, network, Admission, Lease, Resource, Tenant, Tier};
-use hubbub_hub::{Batch, Client, Farewell, Login, Principal};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_hub::{TurnContext, Client, CloseReason, Login, Principal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use sha2::{Digest, Sha256};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::Ordering;
@@ -18,11 +18,11 @@ const OVER_QUOTA_GRACE: Duration = Duration::from_secs(3);
 
 impl Server {
     /// Admits a new connection as anonymous, or closes it if its address is banned.
-    pub fn admit(&self, client: &Arc<Client>, batch: &mut Batch) {
-        client.allow_direct(self.access.may_something(None, None));
-        self.reassign(client, batch.now.instant);
-        if let Err(refusal) = self.access.may_connect(client.ip(), batch.now.unix_ms) {
-            self.hub.close(client, Farewell::Sent(refusal), batch);
+    pub fn admit(&self, client: &Arc<Client>, turn: &mut TurnContext) {
+        client.set_direct_allowed(self.access.has_any_permission(None, None));
+        self.reassign_tenant(client, turn.now.instant);
+        if let Err(error) = self.access.check_address(client.ip(), turn.now.unix_ms) {
+            self.hub.close(client, CloseReason::Error(error), turn);
         }
     }
 
@@ -30,19 +30,19 @@ impl Server {
     ///
     /// Fails with `too-many` if the tenant is over quota. An anonymous connection then becomes provisional; any other
     /// keeps its previous assignment.
-    pub fn assign(&self, client: &Arc<Client>, login: Option<&Login>, now: Instant) -> Result<()> {
-        let (login, addr) = (login.filter(|login| login.is_somebody()), client.ip());
-        let quota = self.quotas.of(self.tenant(login, addr), now);
-        let has_rights = login.is_some() || self.access.may_something(None, None);
+    pub fn assign_tenant(&self, client: &Arc<Client>, login: Option<&Login>, now: Instant) -> Result<()> {
+        let (login, addr) = (login.filter(|login| login.is_authenticated()), client.ip());
+        let quota = self.quotas.for_tenant(self.tenant(login, addr), now);
+        let has_permissions = login.is_some() || self.access.has_any_permission(None, None);
 
         let admission = &mut *client.admission.lock();
-        let is_same = admission.quota.as_ref().is_some_and(|old| old.tenant.id == quota.tenant.id);
+        let is_same_tenant = admission.quota.as_ref().is_some_and(|old| old.tenant.id == quota.tenant.id);
         let renew = |held: &Option<Lease>, resource| match held {
-            Some(lease) if is_same => Ok(lease.clone()),
+            Some(lease) if is_same_tenant => Ok(lease.clone()),
             _ => quota.acquire(resource, 1),
         };
         let leases = renew(&admission.connection, Resource::Connections).and_then(|connection| {
-            let needs_socket = has_rights || admission.is_public;
+            let needs_socket = has_permissions || admission.is_public;
             let socket = needs_socket.then(|| renew(&admission.socket, Resource::Sockets)).transpose()?;
             Ok((Some(connection), socket))
         });
@@ -54,7 +54,7 @@ impl Server {
         (admission.connection, admission.socket) = leases.clone().unwrap_or_default();
         if admission.socket.is_some() {
             admission.provisional = None;
-        } else if admission.provisional.is_none() || admission.is_parked || !is_same {
+        } else if admission.provisional.is_none() || admission.is_parked || !is_same_tenant {
             admission.provisional = Some(self.hub.provisional.register(client, network(addr), now).into());
         }
         (admission.quota, admission.is_parked) = (Some(quota), false);
@@ -62,25 +62,25 @@ impl Server {
     }
 
     /// Updates a connection's assignment after its login or the ACLs have changed.
-    pub fn reassign(&self, client: &Arc<Client>, now: Instant) {
+    pub fn reassign_tenant(&self, client: &Arc<Client>, now: Instant) {
         let is_parked = client.admission.lock().is_parked;
         if !is_parked {
             // A failure is recorded in the client, and reported by `require_admitted`.
-            let _ = self.assign(client, client.login().as_deref(), now);
+            let _ = self.assign_tenant(client, client.login().as_deref(), now);
         }
     }
 
     /// Exempts a connection from the login timeout. Fails with `too-many` if its tenant is over quota.
     pub fn admit_public(&self, client: &Arc<Client>, now: Instant) -> Result<()> {
         client.admission.lock().is_public = true;
-        self.assign(client, client.login().as_deref(), now)
+        self.assign_tenant(client, client.login().as_deref(), now)
     }
 
     /// Reverts [`Server::admit_public`], if it was called.
     pub fn end_public(&self, client: &Arc<Client>) {
         let was_public = std::mem::take(&mut client.admission.lock().is_public);
         if was_public {
-            self.reassign(client, Instant::now());
+            self.reassign_tenant(client, Instant::now());
         }
     }
 
@@ -88,7 +88,7 @@ impl Server {
     #[inline]
     pub fn require_admitted(&self, client: Option<&Arc<Client>>) -> Result<()> {
         match client.filter(|client| client.is_over_quota.load(Ordering::Relaxed)) {
-            Some(client) => self.assign(client, client.login().as_deref(), Instant::now()),
+            Some(client) => self.assign_tenant(client, client.login().as_deref(), Instant::now()),
             None => Ok(()),
         }
     }
@@ -102,33 +102,33 @@ impl Server {
     }
 
     /// Closes a provisional connection that has not logged in within its time.
-    pub fn expire_provisional(&self, client: &Arc<Client>, batch: &mut Batch) {
-        let (now, timeout_s) = (batch.now.instant, self.hub.limits.idle_timeout_s);
+    pub fn expire_provisional(&self, client: &Arc<Client>, turn: &mut TurnContext) {
+        let (now, timeout_s) = (turn.now.instant, self.hub.limits.idle_timeout_s);
         let is_over_quota = || client.is_over_quota.load(Ordering::Relaxed);
-        let is_due = || {
+        let is_expired = || {
             let timeout = if is_over_quota() { OVER_QUOTA_GRACE } else { Duration::from_secs(timeout_s) };
             let admission = client.admission.lock();
             !admission.is_parked
                 && admission.provisional.as_ref().is_some_and(|entry| now - entry.since >= timeout)
         };
         // A password check in progress may still succeed.
-        if !is_due() || client.is_waiting() || client.is_gone() {
+        if !is_expired() || client.is_waiting() || client.is_closed() {
             return;
         }
-        self.reassign(client, now);
-        if !is_due() {
+        self.reassign_tenant(client, now);
+        if !is_expired() {
             return;
         }
 
-        let farewell = if client.format().name == "http" {
+        let reason = if client.format().name == "http" {
             // An unsolicited response would be taken for the answer to the next request.
-            Farewell::Left("login timeout")
+            CloseReason::ByClient("login timeout")
         } else if is_over_quota() {
-            Farewell::Sent(quota::exceeded("connections"))
+            CloseReason::Error(quota::exceeded("connections"))
         } else {
-            Farewell::Sent(Refusal::new(Code::Timeout, format!("log in within {timeout_s} s of connecting")))
+            CloseReason::Error(ProtocolError::new(Code::Timeout, format!("log in within {timeout_s} s of connecting")))
         };
-        self.hub.close(client, farewell, batch);
+        self.hub.close(client, reason, turn);
     }
 
     /// Returns the tenant that a caller is charged as, also for deferred work without a connection.
@@ -149,7 +149,7 @@ impl Server {
             }
             Some(Principal::Anonymous) | None => {
                 let is_trusted =
-                    access.is_plain() || addr.to_canonical().is_loopback() && !access.has_accounts();
+                    access.is_open() || addr.to_canonical().is_loopback() && !access.has_accounts();
                 (network(addr).to_string(), if is_trusted { Tier::Unlimited } else { Tier::Anonymous })
             }
         };

@@ -1,14 +1,14 @@
 //! The command `channels`: merges the channels in the memory of all servers with those in the database.
 
-use super::context::{gather_with, in_parts, later, Asker, Call, Outcome, Result};
-use crate::access::View;
+use super::context::{merge_lists, run_incrementally, spawn_then, RequestContext, Call, Outcome, Result};
+use crate::access::Visibility;
 use crate::cluster::lists;
-use crate::cluster::questions::Question;
-use crate::services::DATABASE;
+use crate::cluster::questions::PeerRequest;
+use crate::services::DATABASE_SOURCE;
 use crate::store::Store;
 use crate::{retention, rt};
-use hubbub_hub::{Retention, Stamp};
-use hubbub_shared::access::Kind;
+use hubbub_hub::{Retention, Timestamp};
+use hubbub_shared::access::SubjectKind;
 use hubbub_shared::limits::MAX_LIST_ROWS;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::reply::{ChannelInfo, ChannelsReply};
@@ -22,44 +22,44 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn channels(call: Call<'_>) -> Result<Outcome> {
     let pattern = call.command.text("match")?.as_deref().map(Pattern::parse).transpose()?;
-    let mut here =
-        lists::channels(pattern.clone(), View::new(&call.server.access, call.caller.login.clone()));
-    in_parts(call, move |asker| {
-        let list = here(&asker.server.hub, &asker.server.services, asker.batch)?.unwrap_or_default();
-        Some(gather(asker, pattern.clone(), list))
+    let mut local =
+        lists::channels(pattern.clone(), Visibility::new(&call.server.access, call.caller.login.clone()));
+    run_incrementally(call, move |ctx| {
+        let list = local(&ctx.server.hub, &ctx.server.services, ctx.turn)?.unwrap_or_default();
+        Some(gather_channels(ctx, pattern.clone(), list))
     })
 }
 
 /// Completes this server's list with those of the database and of the other servers.
-fn gather(asker: Asker<'_>, pattern: Option<Pattern>, here: ChannelsReply) -> Result<Outcome> {
-    let question = Question::Channels { matching: pattern.as_ref().map(Pattern::to_string) };
-    let finish = move |asker: Asker<'_>, stored: Option<ChannelsReply>| {
-        let mut to = asker.server.cluster.everyone();
+fn gather_channels(ctx: RequestContext<'_>, pattern: Option<Pattern>, local: ChannelsReply) -> Result<Outcome> {
+    let request = PeerRequest::Channels { matching: pattern.as_ref().map(Pattern::to_string) };
+    let finish = move |ctx: RequestContext<'_>, stored: Option<ChannelsReply>| {
+        let mut targets = ctx.server.cluster.all_targets();
         if stored.is_none() {
-            to.missing.push(DATABASE.to_owned());
+            targets.missing.push(DATABASE_SOURCE.to_owned());
         }
-        gather_with(asker, question, Some(here), to, move |list| add_stored(list, stored.unwrap_or_default()))
+        merge_lists(ctx, request, Some(local), targets, move |list| add_stored(list, stored.unwrap_or_default()))
     };
-    let Some(store) = asker.server.store.clone().filter(|_| asker.caller.client.is_some()) else {
-        return finish(asker, Some(ChannelsReply::default()));
+    let Some(store) = ctx.server.store.clone().filter(|_| ctx.caller.client.is_some()) else {
+        return finish(ctx, Some(ChannelsReply::default()));
     };
 
-    let limits = &asker.server.hub.limits;
+    let limits = &ctx.server.hub.limits;
     let query = StoredQuery {
         pattern,
-        view: View::new(&asker.server.access, asker.caller.login.clone()),
-        default_retention: retention::show_default(limits),
+        visibility: Visibility::new(&ctx.server.access, ctx.caller.login.clone()),
+        default_retention: retention::format_default(limits),
         max_bytes: limits.max_queue / 4,
     };
-    let stored = Arc::new(query).run(store, asker.server.tenant_of(asker.caller).id);
-    let stored = rt::before(Instant::now() + STORE_TIMEOUT, stored);
-    later(asker, stored, |asker, stored| finish(asker, stored.and_then(Result::ok)))
+    let stored = Arc::new(query).run(store, ctx.server.tenant_of(ctx.caller).id);
+    let stored = rt::timeout_at(Instant::now() + STORE_TIMEOUT, stored);
+    spawn_then(ctx, stored, |ctx, stored| finish(ctx, stored.and_then(Result::ok)))
 }
 
 /// A query for the channels that have stored messages, and that a caller may see.
 struct StoredQuery {
     pattern: Option<Pattern>,
-    view: View,
+    visibility: Visibility,
     default_retention: String,
     /// The limit on the approximate size of all rows.
     max_bytes: usize,
@@ -99,20 +99,20 @@ impl StoredQuery {
     fn row(&self, channel: Summary) -> Option<ChannelInfo> {
         let Summary { name, topic, retention, messages, created_ms } = channel;
         let is_match = self.pattern.as_ref().is_none_or(|pattern| pattern.matches(&name));
-        if !is_match || !self.view.shows(Kind::Channel, &name) {
+        if !is_match || !self.visibility.includes(SubjectKind::Channel, &name) {
             return None;
         }
 
         let durable =
-            retention.map(|keep| Retention { seconds: keep.ms.map(|ms| ms / 1000), bytes: keep.bytes });
+            retention.map(|stored| Retention { seconds: stored.max_age_ms.map(|ms| ms / 1000), bytes: stored.max_bytes });
         Some(ChannelInfo {
             name,
             topic,
             subscribers: 0,
             messages,
-            created_at: Stamp::of(created_ms).to_string(),
+            created_at: Timestamp::from_unix_ms(created_ms).to_string(),
             durable: durable.is_some(),
-            retention: durable.map_or_else(|| self.default_retention.clone(), retention::show),
+            retention: durable.map_or_else(|| self.default_retention.clone(), retention::format),
         })
     }
 }

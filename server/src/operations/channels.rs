@@ -1,34 +1,34 @@
 //! Commands about channels: who is subscribed, what was published.
 
-use super::context::{gather, in_parts, moment, when_known, Asker, Call, Caller, Outcome, Result};
-use super::groups::{self, terms};
-use super::replay::{replay, ReplayMode, Start};
+use super::context::{gather_list, run_incrementally, parse_time, reply_after_sync, RequestContext, Call, Caller, Outcome, Result};
+use super::groups::{self, parse_consumer_config};
+use super::replay::{replay, ReplayMode, ReplayStart};
 use super::{transfer, Server};
-use crate::cluster::lists::{self, LOOK};
-use crate::cluster::questions::Question;
-use hubbub_hub::{is_servers_own, Batch, Client, Since, Subscription, Terms};
-use hubbub_shared::access::{Kind, Right};
+use crate::cluster::lists::{self, ENTRY_COST};
+use crate::cluster::questions::PeerRequest;
+use hubbub_hub::{is_server_local, TurnContext, Client, Since, Subscription, ConsumerConfig};
+use hubbub_shared::access::{SubjectKind, Permission};
 use hubbub_shared::command::Command;
 use hubbub_shared::cursor::Cursor;
 use hubbub_shared::limits::{MAX_COMMAND_CHANNELS, MAX_NAME_BYTES};
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::names::{channel_str, is_inbox, quote, ClientName, Pattern};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::names::{validate_channel_name, is_inbox, quote, ClientName, Pattern};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::{Reply, SubscribedReply};
 use std::borrow::Cow;
 use std::sync::Arc;
 
 /// Subscriptions that are made at a time. A guess.
-const PART: usize = 32;
+const SUBSCRIBE_CHUNK: usize = 32;
 /// The cost of a subscription, in the batch's unit of work. Measured.
-const SUBSCRIBED: usize = 512;
+const SUBSCRIBE_COST: usize = 512;
 
 /// The patterns of a `subscribe` or `unsubscribe`. In JSON they are in `channel` or `channels`.
-fn patterns(command: &Command<'_>, max: usize) -> Result<Vec<Pattern>> {
+fn parse_patterns(command: &Command<'_>, max: usize) -> Result<Vec<Pattern>> {
     let mut words: Vec<Cow<'_, str>> = command.words("channels")?;
     words.extend(command.words("channel")?);
     if words.is_empty() {
-        return Err(command.missing("channel"));
+        return Err(command.missing_argument("channel"));
     }
     check_channel_count(words.len(), max)?;
     words.iter().map(|word| Pattern::parse(word)).collect()
@@ -39,25 +39,25 @@ fn patterns(command: &Command<'_>, max: usize) -> Result<Vec<Pattern>> {
 pub fn check_channel_count(count: usize, max: usize) -> Result<()> {
     let max = max.min(MAX_COMMAND_CHANNELS);
     if count > max {
-        return Err(Refusal::new(Code::TooMany, format!("one command may name at most {max} channels")));
+        return Err(ProtocolError::new(Code::TooMany, format!("one command may name at most {max} channels")));
     }
     Ok(())
 }
 
 impl super::Server {
     /// Checks that a client may read all of these. For a subscription with an ACL filter, a part of its pattern is enough.
-    pub fn may_subscribe(&self, client: &Client, new: &[Subscription]) -> Result<()> {
+    pub fn authorize_subscribe(&self, client: &Client, subscriptions: &[Subscription]) -> Result<()> {
         let login = client.login();
-        new.iter().try_for_each(|subscription| {
+        subscriptions.iter().try_for_each(|subscription| {
             let pattern = subscription.pattern.as_str();
             let is_filtered = subscription.handler.as_ref().is_some_and(|handler| handler.filter().is_some());
-            if is_filtered && self.access.may_read_part(login.as_deref(), pattern) {
+            if is_filtered && self.access.can_read_subset(login.as_deref(), pattern) {
                 return Ok(());
             }
-            self.access.may(login.as_deref(), Some(client), Right::Read, Kind::Channel, pattern)?;
-            match (&subscription.group, subscription.terms) {
+            self.access.authorize(login.as_deref(), Some(client), Permission::Read, SubjectKind::Channel, pattern)?;
+            match (&subscription.group, subscription.consumer_config) {
                 (Some(group), Some(_)) => {
-                    self.may_join(login.as_deref(), &(subscription.pattern.clone(), group.clone()))
+                    self.authorize_join(login.as_deref(), &(subscription.pattern.clone(), group.clone()))
                 }
                 _ => Ok(()),
             }
@@ -65,61 +65,61 @@ impl super::Server {
     }
 
     /// Subscribes a client to all of these. If one is refused, none of the new subscriptions remains.
-    pub fn subscribe(&self, client: &Arc<Client>, new: &[Subscription], batch: &mut Batch) -> Result<()> {
-        self.may_subscribe(client, new)?;
+    pub fn subscribe(&self, client: &Arc<Client>, subscriptions: &[Subscription], turn: &mut TurnContext) -> Result<()> {
+        self.authorize_subscribe(client, subscriptions)?;
         let (channels, max) = (&self.hub.channels, self.hub.limits.max_subscriptions);
         // If the only one is refused, there is nothing to undo.
-        let undoable = if new.len() > 1 { new } else { &[] };
-        let before: Vec<_> = undoable.iter().filter_map(|new| client.replaced_by(new)).collect();
-        batch.worked(new.len() * (SUBSCRIBED + client.subscription_count()));
-        for (n, subscription) in new.iter().enumerate() {
+        let undoable = if subscriptions.len() > 1 { subscriptions } else { &[] };
+        let previous: Vec<_> = undoable.iter().filter_map(|subscription| client.replaced_by(subscription)).collect();
+        turn.consume_budget(subscriptions.len() * (SUBSCRIBE_COST + client.subscription_count()));
+        for (n, subscription) in subscriptions.iter().enumerate() {
             let mut subscription = subscription.clone();
-            if let (Some(name), None) = (subscription.group.clone(), subscription.terms) {
+            if let (Some(name), None) = (subscription.group.clone(), subscription.consumer_config) {
                 subscription.group =
-                    Some(self.queue_group(client.login().as_deref(), &subscription.pattern, &name));
+                    Some(self.queue_group_name(client.login().as_deref(), &subscription.pattern, &name));
                 subscription.group_name = Some(name);
             }
-            if let Err(refusal) = channels.subscribe(client, subscription, max, batch.now) {
-                self.restore(client, &new[..n], &before, batch);
-                return Err(refusal);
+            if let Err(error) = channels.subscribe(client, subscription, max, turn.now) {
+                self.roll_back(client, &subscriptions[..n], &previous, turn);
+                return Err(error);
             }
         }
         Ok(())
     }
 
     /// Undoes some subscriptions.
-    fn restore(&self, client: &Arc<Client>, new: &[Subscription], before: &[Subscription], batch: &Batch) {
+    fn roll_back(&self, client: &Arc<Client>, added: &[Subscription], previous: &[Subscription], turn: &TurnContext) {
         let (channels, max) = (&self.hub.channels, self.hub.limits.max_subscriptions);
-        for new in new {
-            match before.iter().find(|old| old.is_same(new)) {
-                Some(old) => drop(channels.subscribe(client, old.clone(), max, batch.now)),
-                None => drop(channels.end_first(client, |known| known.is_same(new))),
+        for subscription in added {
+            match previous.iter().find(|old| old.replaces(subscription)) {
+                Some(old) => drop(channels.subscribe(client, old.clone(), max, turn.now)),
+                None => drop(channels.unsubscribe_first(client, |existing| existing.replaces(subscription))),
             }
         }
     }
 }
 
 pub(super) fn subscribe(call: Call<'_>) -> Result<Outcome> {
-    let patterns = patterns(call.command, call.server.hub.limits.max_subscriptions)?;
+    let patterns = parse_patterns(call.command, call.server.hub.limits.max_subscriptions)?;
     let group: Option<Arc<str>> = match call.command.text("group")? {
-        Some(group) => Some(group_name(&group)?),
+        Some(group) => Some(parse_group_name(&group)?),
         None => None,
     };
-    let terms = terms(call.command, group.is_some())?;
-    let since = start(call.command, call.batch.now.unix_ms)?;
-    if let (Some(name), Some(_)) = (group.clone(), terms) {
+    let consumer_config = parse_consumer_config(call.command, group.is_some())?;
+    let since = parse_replay_start(call.command, call.turn.now.unix_ms)?;
+    if let (Some(name), Some(_)) = (group.clone(), consumer_config) {
         let keys = patterns.iter().map(|pattern| (pattern.clone(), name.clone())).collect();
-        let since_ms = since.map(Start::unix_ms);
-        return groups::open(
+        let since_ms = since.map(ReplayStart::unix_ms);
+        return groups::create_and_join(
             call,
             keys,
             since_ms,
-            Box::new(move |asker| join(asker, patterns, group, terms)),
+            Box::new(move |ctx| add_subscriptions(ctx, patterns, group, consumer_config)),
         );
     }
     if since.is_some() {
         if group.is_some() {
-            return Err(Refusal::bad_argument(
+            return Err(ProtocolError::bad_argument(
                 "since is for groups with ack=on only: the members of others share new messages",
             ));
         }
@@ -128,119 +128,119 @@ pub(super) fn subscribe(call: Call<'_>) -> Result<Outcome> {
             // What it had of this subscription comes again.
             call.server.hub.channels.unsubscribe(client, pattern);
         }
-        let new = patterns.into_iter().map(Subscription::to).collect();
-        return call.server.follow(call.caller, call.command.id, new, since, call.batch);
+        let subscriptions = patterns.into_iter().map(Subscription::new).collect();
+        return call.server.subscribe_and_reply(call.caller, call.command.id, subscriptions, since, call.turn);
     }
-    join(call.asker(), patterns, group, terms)
+    add_subscriptions(call.into_context(), patterns, group, consumer_config)
 }
 
 /// Adds the subscriptions of a `subscribe` command, and replies.
-fn join(
-    asker: Asker<'_>,
+fn add_subscriptions(
+    ctx: RequestContext<'_>,
     patterns: Vec<Pattern>,
     group: Option<Arc<str>>,
-    terms: Option<Terms>,
+    consumer_config: Option<ConsumerConfig>,
 ) -> Result<Outcome> {
-    let before = asker.caller.client()?.subscriptions();
-    let mut done = 0;
-    in_parts(asker, move |mut asker| {
-        let Asker { server, caller, batch, .. } = &mut asker;
+    let previous = ctx.caller.client()?.subscriptions();
+    let mut added = 0;
+    run_incrementally(ctx, move |mut ctx| {
+        let RequestContext { server, caller, turn, .. } = &mut ctx;
         let client = caller.client().ok()?;
-        for part in patterns[done..].chunks(PART) {
-            if batch.is_long() {
+        for chunk in patterns[added..].chunks(SUBSCRIBE_CHUNK) {
+            if turn.should_yield() {
                 return None;
             }
-            let to = |pattern: &Pattern| Subscription {
+            let to_subscription = |pattern: &Pattern| Subscription {
                 group: group.clone(),
-                terms,
-                ..Subscription::to(pattern.clone())
+                consumer_config,
+                ..Subscription::new(pattern.clone())
             };
-            let new: Vec<_> = part.iter().map(to).collect();
-            if let Err(refusal) = server.subscribe(client, &new, batch) {
-                server.restore(client, &patterns[..done].iter().map(to).collect::<Vec<_>>(), &before, batch);
-                return Some(Err(refusal));
+            let subscriptions: Vec<_> = chunk.iter().map(to_subscription).collect();
+            if let Err(error) = server.subscribe(client, &subscriptions, turn) {
+                server.roll_back(client, &patterns[..added].iter().map(to_subscription).collect::<Vec<_>>(), &previous, turn);
+                return Some(Err(error));
             }
-            done += part.len();
+            added += chunk.len();
         }
-        let reply = subscribed(patterns.iter(), client, server, batch);
-        Some(when_known(asker, reply))
+        let reply = subscribe_reply(patterns.iter(), client, server, turn);
+        Some(reply_after_sync(ctx, reply))
     })
 }
 
 /// Reads the argument `since` of `subscribe`.
-fn start(command: &Command<'_>, now_ms: i64) -> Result<Option<Start>> {
+fn parse_replay_start(command: &Command<'_>, now_ms: i64) -> Result<Option<ReplayStart>> {
     if command.value("since").is_none() {
         return Ok(None);
     }
     let text = command.text("since").ok().flatten().filter(|text| text.contains('.'));
     if let Some(cursor) = text.and_then(|text| text.parse::<Cursor>().ok()) {
-        return Ok(Some(Start::After(cursor)));
+        return Ok(Some(ReplayStart::After(cursor)));
     }
-    match since(command, "since", now_ms)? {
-        Since::AfterId(id) => Ok(Some(Start::After(id.into()))),
-        Since::Time(at_ms) => Ok(Some(Start::At(at_ms))),
-        _ => Err(Refusal::bad_argument(
+    match parse_since(command, "since", now_ms)? {
+        Since::AfterId(id) => Ok(Some(ReplayStart::After(id.into()))),
+        Since::Time(at_ms) => Ok(Some(ReplayStart::At(at_ms))),
+        _ => Err(ProtocolError::bad_argument(
             "since must be a message's id, a time or an age here; each server counts its own seq",
         )),
     }
 }
 
 /// The reply to `subscribe`.
-pub(super) fn subscribed<'a>(
+pub(super) fn subscribe_reply<'a>(
     patterns: impl Iterator<Item = &'a Pattern>,
     client: &Client,
     server: &Server,
-    batch: &Batch,
+    turn: &TurnContext,
 ) -> Reply {
     let channels = patterns.map(Pattern::to_string).collect();
     let (mut id, mut position) = (None, None);
     if client.format().has_ids {
         let tail = server.hub.channels.tail.lock();
-        id = Some(server.hub.channels.history.next_id(batch.now.unix_ms, 1));
+        id = Some(server.hub.channels.history.next_id(turn.now.unix_ms, 1));
         position = Some(MessageId::durable(tail.position_of(client)));
     }
-    Reply::Subscribed(SubscribedReply { channels, id, position, said: "subscribed to" })
+    Reply::Subscribed(SubscribedReply { channels, id, position, summary: "subscribed to" })
 }
 
 impl super::Server {
     /// Subscribes a caller, and replies when the linked servers know. With `since`, the earlier messages are replayed first.
-    pub fn follow(
+    pub fn subscribe_and_reply(
         &self,
         caller: &Caller,
         id: Option<&str>,
-        new: Vec<Subscription>,
-        since: Option<Start>,
-        batch: &mut Batch,
+        subscriptions: Vec<Subscription>,
+        since: Option<ReplayStart>,
+        turn: &mut TurnContext,
     ) -> Result<Outcome> {
-        let asker = Asker { server: self, caller, id, batch };
+        let ctx = RequestContext { server: self, caller, id, turn };
         if let Some(since) = since {
-            return replay(asker, new, since, ReplayMode::Follow);
+            return replay(ctx, subscriptions, since, ReplayMode::Follow);
         }
         let client = caller.client()?;
-        self.subscribe(client, &new, asker.batch)?;
-        let reply = subscribed(new.iter().map(|new| &new.pattern), client, self, asker.batch);
-        when_known(asker, reply)
+        self.subscribe(client, &subscriptions, ctx.turn)?;
+        let reply = subscribe_reply(subscriptions.iter().map(|subscription| &subscription.pattern), client, self, ctx.turn);
+        reply_after_sync(ctx, reply)
     }
 }
 
-fn group_name(text: &str) -> Result<Arc<str>> {
+fn parse_group_name(text: &str) -> Result<Arc<str>> {
     ClientName::parse(text).map(|name| name.shared()).map_err(|_| {
         let message = format!(
             "the group {} must be named like a client: up to {MAX_NAME_BYTES} of A-Z a-z 0-9 _ - .",
             quote(text)
         );
-        Refusal::new(Code::BadName, message)
+        ProtocolError::new(Code::BadName, message)
     })
 }
 
 pub(super) fn unsubscribe(call: Call<'_>) -> Result<Outcome> {
     let (hub, client) = (&call.server.hub, call.caller.client()?);
-    let patterns = patterns(call.command, hub.limits.max_subscriptions)?;
-    let before = client.subscriptions();
-    call.batch.worked(patterns.len() * (LOOK + before.len()));
-    if let Some(pattern) = patterns.iter().find(|p| !before.iter().any(|s| s.pattern == **p)) {
+    let patterns = parse_patterns(call.command, hub.limits.max_subscriptions)?;
+    let previous = client.subscriptions();
+    call.turn.consume_budget(patterns.len() * (ENTRY_COST + previous.len()));
+    if let Some(pattern) = patterns.iter().find(|p| !previous.iter().any(|s| s.pattern == **p)) {
         let message = format!("you are not subscribed to {pattern}; whoami lists what you are subscribed to");
-        return Err(Refusal::new(Code::NotSubscribed, message));
+        return Err(ProtocolError::new(Code::NotSubscribed, message));
     }
     for pattern in &patterns {
         hub.channels.unsubscribe(client, pattern);
@@ -250,18 +250,18 @@ pub(super) fn unsubscribe(call: Call<'_>) -> Result<Outcome> {
         channels,
         id: None,
         position: None,
-        said: "unsubscribed from",
+        summary: "unsubscribed from",
     })))
 }
 
 pub(super) fn who(call: Call<'_>) -> Result<Outcome> {
     let name = call.command.required("channel")?;
-    let channel = channel_str(&name)?.to_owned();
-    gather(call, Question::Who { channel: channel.clone() }, |view| lists::who(channel, view), true, None)
+    let channel = validate_channel_name(&name)?.to_owned();
+    gather_list(call, PeerRequest::Who { channel: channel.clone() }, |visibility| lists::who(channel, visibility), true, None)
 }
 
 /// Reads the argument `since` or `after`.
-pub(super) fn since(command: &Command<'_>, name: &str, now_ms: i64) -> Result<Since> {
+pub(super) fn parse_since(command: &Command<'_>, name: &str, now_ms: i64) -> Result<Since> {
     let Ok(text) = command.text(name) else {
         return Ok(command.number(name)?.map_or(Since::Start, Since::AfterSeq));
     };
@@ -272,29 +272,29 @@ pub(super) fn since(command: &Command<'_>, name: &str, now_ms: i64) -> Result<Si
     if let Ok(id) = text.parse() {
         return Ok(Since::AfterId(id));
     }
-    if let Some(at_ms) = moment(&text, now_ms, -1) {
+    if let Some(at_ms) = parse_time(&text, now_ms, -1) {
         return Ok(Since::Time(at_ms));
     }
-    let wanted =
+    let expected =
         "must be a message's id or seq (messages after it), a time such as 2026-05-01T09:30:00Z, or an age such as 10m";
-    Err(Refusal::bad_argument(format!("{name} {wanted}, not {}", quote(&text))))
+    Err(ProtocolError::bad_argument(format!("{name} {expected}, not {}", quote(&text))))
 }
 
 pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
     let limit =
         call.command.number("limit")?.map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX));
-    let since = since(call.command, "since", call.batch.now.unix_ms)?;
+    let since = parse_since(call.command, "since", call.turn.now.unix_ms)?;
     let name = call.command.required("channel")?;
     if is_inbox(&name) {
-        return Err(Refusal::new(Code::NotAllowed, "inboxes have no history"));
+        return Err(ProtocolError::new(Code::NotAllowed, "inboxes have no history"));
     }
-    let channel = channel_str(&name)?.to_owned();
+    let channel = validate_channel_name(&name)?.to_owned();
     if call.command.value("after").is_some() {
-        return transfer::page(call, channel, limit);
+        return transfer::history_page(call, channel, limit);
     }
-    let (mut here, look_up) = lists::history(&call.server.hub, &channel, limit, since, call.batch);
+    let (mut local, lookup) = lists::history(&call.server.hub, &channel, limit, since, call.turn);
     // Events about a server are published and stored on that server only.
-    let is_about_all = !is_servers_own(&channel) && !super::durable::is_shared(&channel, &call.server.hub);
-    let question = Question::History { channel, limit, since };
-    gather(call, question, |_| Box::new(move |_, _, _| Some(here.take())), is_about_all, look_up)
+    let include_peers = !is_server_local(&channel) && !super::durable::is_in_shared_database(&channel, &call.server.hub);
+    let request = PeerRequest::History { channel, limit, since };
+    gather_list(call, request, |_| Box::new(move |_, _, _| Some(local.take())), include_peers, lookup)
 }

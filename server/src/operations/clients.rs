@@ -1,19 +1,19 @@
 //! Commands about clients: names, lists, and messages from one client to another.
 
 use super::access::set_server_welcome;
-use super::context::{ask, ask_then, gather, payload, short_text, Call, Caller, Outcome, Result, Server};
+use super::context::{scatter_gather, scatter_gather_then, gather_list, payload, validate_short_text, Call, Caller, Outcome, Result, Server};
 use super::offline;
-use crate::cluster::lists::{self, row_bytes, LOOK};
-use crate::cluster::questions::{self, Delivered, DirectFrom, Question};
-use crate::cluster::server_manager::as_servers;
-use crate::services::{Answers, Asked};
+use crate::cluster::lists::{self, client_bytes, ENTRY_COST};
+use crate::cluster::questions::{self, DirectReceipt, ForwardedDirect, PeerRequest};
+use crate::cluster::server_manager::into_remote_servers;
+use crate::services::{GatheredResponses, GatherTargets};
 use hubbub_hub::check_size;
-use hubbub_hub::{seconds, Batch, Client, Stamp};
-use hubbub_shared::access::{Kind as About, Right};
-use hubbub_shared::encoding::{Direct, Out};
-use hubbub_shared::limits::{DEFAULT_LIST_ROWS, MAX_LIST_ROWS, MAX_NAME_PATTERN};
-use hubbub_shared::names::{fold, is_hubs_own, quote, ClientName};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_hub::{seconds, TurnContext, Client, Timestamp};
+use hubbub_shared::access::{SubjectKind, Permission};
+use hubbub_shared::encoding::{DirectRef, Outgoing};
+use hubbub_shared::limits::{DEFAULT_LIST_ROWS, MAX_LIST_ROWS, MAX_NAME_PATTERN_BYTES};
+use hubbub_shared::names::{fold_case, is_system_channel, quote, ClientName};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::{
     ClientInfo, ConnectedReply, Done, IpReply, MsgReply, NameReply, Reply, TextReply,
 };
@@ -27,19 +27,19 @@ use std::sync::Arc;
 const MAX_NOTIFIED: usize = 1_000;
 /// How many subscribers of its channels are looked at to find them. A guess at half a millisecond: a client may be in
 /// a thousand channels, each covered by many patterns.
-const MAX_LOOKS: usize = 10_000;
+const MAX_SCANNED: usize = 10_000;
 
 pub(super) fn name(call: Call<'_>) -> Result<Outcome> {
     if let Some(name) = call.command.text("name")? {
-        call.server.access.check_any_right(call.caller.login.as_deref())?;
-        call.server.rename(call.caller, ClientName::parse(&name)?, call.batch)?;
+        call.server.access.require_any_permission(call.caller.login.as_deref())?;
+        call.server.rename(call.caller, ClientName::parse(&name)?, call.turn)?;
     }
     Ok(Outcome::Reply(Reply::Name(NameReply { name: call.caller.name.to_string() })))
 }
 
 impl Server {
     /// Renames a client, and notifies the subscribers of its channels, as far as it may write to them.
-    pub fn rename(&self, caller: &mut Caller, name: ClientName, batch: &mut Batch) -> Result<()> {
+    pub fn rename(&self, caller: &mut Caller, name: ClientName, turn: &mut TurnContext) -> Result<()> {
         let (hub, client) = (&self.hub, caller.client()?.clone());
         if name == caller.name {
             return Ok(());
@@ -47,40 +47,40 @@ impl Server {
         let is_reserved = self.access.check_name(&name, client.login().as_deref())?;
         hub.clients.rename(&client, name.clone(), is_reserved)?;
         let old = std::mem::replace(&mut caller.name, name);
-        let mut others: BTreeMap<u64, Arc<Client>> = BTreeMap::new();
-        let mut looks = MAX_LOOKS;
+        let mut recipients: BTreeMap<u64, Arc<Client>> = BTreeMap::new();
+        let mut scan_budget = MAX_SCANNED;
         for subscription in client.subscriptions() {
             // A notice is a message to the channel's subscribers, which a reader may not send.
-            let may_notify = |name: &str| {
-                !is_hubs_own(name)
-                    && self.access.allows(client.login().as_deref(), Right::Write, About::Channel, name)
+            let can_notify = |name: &str| {
+                !is_system_channel(name)
+                    && self.access.allows(client.login().as_deref(), Permission::Write, SubjectKind::Channel, name)
             };
-            let channel = subscription.pattern.to_channel().filter(|name| may_notify(name.as_str()));
-            batch.worked(LOOK);
-            let sources = channel.and_then(|name| hub.channels.sources(name.as_str()));
+            let channel = subscription.pattern.to_channel().filter(|name| can_notify(name.as_str()));
+            turn.consume_budget(ENTRY_COST);
+            let sources = channel.and_then(|name| hub.channels.subscriber_sets(name.as_str()));
             for source in sources.unwrap_or_default() {
-                let clients = source.clients(looks);
-                looks = looks.saturating_sub(1 + clients.len());
-                others.extend(clients.into_iter().map(|client| (client.key, client)));
+                let clients = source.clients(scan_budget);
+                scan_budget = scan_budget.saturating_sub(1 + clients.len());
+                recipients.extend(clients.into_iter().map(|client| (client.key, client)));
             }
-            if looks == 0 {
+            if scan_budget == 0 {
                 break;
             }
         }
-        batch.worked(LOOK * (MAX_LOOKS - looks));
-        others.remove(&client.key);
+        turn.consume_budget(ENTRY_COST * (MAX_SCANNED - scan_budget));
+        recipients.remove(&client.key);
         let notice = format!("{old} is now {}", caller.name);
-        for other in others.values().take(MAX_NOTIFIED) {
-            hub.tell(other, &Out::Notice("rename", &notice), 0, batch);
+        for recipient in recipients.values().take(MAX_NOTIFIED) {
+            hub.send(recipient, &Outgoing::Notice("rename", &notice), 0, turn);
         }
-        hub.renamed(&client, old.as_str(), batch);
+        hub.announce_rename(&client, old.as_str(), turn);
         Ok(())
     }
 }
 
 pub(super) fn whoami(call: Call<'_>) -> Result<Outcome> {
-    let info = call.caller.client()?.info(&call.server.hub.name, call.batch.now);
-    call.batch.worked(row_bytes(&info));
+    let info = call.caller.client()?.info(&call.server.hub.name, call.turn.now);
+    call.turn.consume_budget(client_bytes(&info));
     Ok(Outcome::Reply(Reply::Whoami(Box::new(info))))
 }
 
@@ -91,116 +91,116 @@ pub(super) fn ip(call: Call<'_>) -> Result<Outcome> {
 pub(super) fn connected(call: Call<'_>) -> Result<Outcome> {
     let since = call.caller.client()?.connected;
     Ok(Outcome::Reply(Reply::Connected(ConnectedReply {
-        connected_at: Stamp::of(since.unix_ms).to_string(),
-        duration_s: seconds(call.batch.now.since(since)),
+        connected_at: Timestamp::from_unix_ms(since.unix_ms).to_string(),
+        duration_s: seconds(call.turn.now.since(since)),
     })))
 }
 
 /// The connections that a name refers to. All belong to one person.
-struct Found {
+struct Connections {
     /// The name, without a server.
     name: String,
     /// Those on this server, the latest first.
-    here: Vec<Arc<Client>>,
+    local: Vec<Arc<Client>>,
     /// The other servers that have some.
-    there: Asked,
+    remote: GatherTargets,
 }
 
 /// Finds somebody by name, with all connections. `bob@alpha` is whoever has the name on that server. `bob` is the one on
 /// this server, otherwise the only one elsewhere.
-fn find(call: &Call<'_>, name: &str) -> Result<Found> {
+fn resolve_name(call: &Call<'_>, name: &str) -> Result<Connections> {
     let (hub, cluster) = (&call.server.hub, &call.server.cluster);
-    let (bare, server) = match name.split_once('@') {
-        Some((bare, server)) => (bare, Some(server)),
+    let (bare_name, server) = match name.split_once('@') {
+        Some((bare_name, server)) => (bare_name, Some(server)),
         None => (name, None),
     };
-    ClientName::parse(bare)?;
-    let nobody = || {
-        let message = format!("no client called {bare} is connected; the command clients lists all");
-        Refusal::new(Code::NoSuchClient, message)
+    ClientName::parse(bare_name)?;
+    let not_connected = || {
+        let message = format!("no client called {bare_name} is connected; the command clients lists all");
+        ProtocolError::new(Code::NoSuchClient, message)
     };
-    let (mut here, mut there) = (hub.clients.find(bare), cluster.elsewhere(bare));
-    let owner_here = here.first().map(|client| cluster.owner(client));
-    let is_here = server.is_none_or(|server| server.eq_ignore_ascii_case(&hub.name));
-    let owner = match (server, &owner_here) {
-        (_, Some(owner)) if is_here => owner.clone(),
-        (Some(_), _) if is_here => return Err(nobody()),
+    let (mut local, mut remote) = (hub.clients.find(bare_name), cluster.locate_client(bare_name));
+    let local_owner = local.first().map(|client| cluster.owner(client));
+    let is_local = server.is_none_or(|server| server.eq_ignore_ascii_case(&hub.name));
+    let owner = match (server, &local_owner) {
+        (_, Some(owner)) if is_local => owner.clone(),
+        (Some(_), _) if is_local => return Err(not_connected()),
         (Some(server), _) => {
-            let Some(to) = cluster.linked(server) else {
+            let Some(targets) = cluster.target_by_name(server) else {
                 let message =
                     format!("no server {} is connected; servers lists those that are", quote(server));
-                return Err(Refusal::new(Code::NoSuchClient, message));
+                return Err(ProtocolError::new(Code::NoSuchClient, message));
             };
-            match there.iter().find(|place| place.server.eq_ignore_ascii_case(server)) {
-                Some(place) => place.owner.clone(),
+            match remote.iter().find(|location| location.server.eq_ignore_ascii_case(server)) {
+                Some(location) => location.owner.clone(),
                 // The server may not have told of it yet.
-                None => return Ok(Found { name: bare.to_owned(), here: Vec::new(), there: to }),
+                None => return Ok(Connections { name: bare_name.to_owned(), local: Vec::new(), remote: targets }),
             }
         }
         (None, _) => {
-            let first = there.first().ok_or_else(nobody)?.owner.clone();
-            if there.iter().any(|place| place.owner != first) {
+            let first = remote.first().ok_or_else(not_connected)?.owner.clone();
+            if remote.iter().any(|location| location.owner != first) {
                 let names: Vec<String> =
-                    there.iter().map(|place| format!("{bare}@{}", place.server)).collect();
+                    remote.iter().map(|location| format!("{bare_name}@{}", location.server)).collect();
                 let message =
-                    format!("several servers have a client called {bare}: say {}", names.join(" or "));
-                return Err(Refusal::new(Code::Ambiguous, message));
+                    format!("several servers have a client called {bare_name}: say {}", names.join(" or "));
+                return Err(ProtocolError::new(Code::Ambiguous, message));
             }
             first
         }
     };
-    if owner_here.is_some_and(|other| other != owner) {
-        here.clear();
+    if local_owner.is_some_and(|other| other != owner) {
+        local.clear();
     }
-    there.retain(|place| place.owner == owner);
-    let servers = as_servers(there.iter().filter_map(|place| place.peer.clone()).collect());
-    if let (true, true, Some(place)) = (here.is_empty(), servers.is_empty(), there.first()) {
-        let message = format!("{bare} is on {}, which cannot be reached at the moment", place.server);
-        return Err(Refusal::new(Code::Timeout, message));
+    remote.retain(|location| location.owner == owner);
+    let servers = into_remote_servers(remote.iter().filter_map(|location| location.peer.clone()).collect());
+    if let (true, true, Some(location)) = (local.is_empty(), servers.is_empty(), remote.first()) {
+        let message = format!("{bare_name} is on {}, which cannot be reached at the moment", location.server);
+        return Err(ProtocolError::new(Code::Timeout, message));
     }
-    Ok(Found { name: bare.to_owned(), here, there: Asked { servers, ..Asked::default() } })
+    Ok(Connections { name: bare_name.to_owned(), local, remote: GatherTargets { servers, ..GatherTargets::default() } })
 }
 
 /// What several servers answered about somebody: at least one answer, or why there is none.
-fn heard<T: DeserializeOwned>(here: Option<Result<T>>, from: &mut Answers<'_>) -> Result<Vec<T>> {
-    let read = |answer: Result<String>| {
-        serde_json::from_str(&answer?)
-            .map_err(|e| Refusal::new(Code::Internal, format!("unexpected response: {e}")))
+fn collect_successes<T: DeserializeOwned>(local: Option<Result<T>>, gathered: &mut GatheredResponses<'_>) -> Result<Vec<T>> {
+    let parse = |response: Result<String>| {
+        serde_json::from_str(&response?)
+            .map_err(|e| ProtocolError::new(Code::Internal, format!("unexpected response: {e}")))
     };
-    let (mut heard, mut refused) = (Vec::new(), None);
-    for answer in here.into_iter().chain(from.answers.drain(..).map(read)) {
-        match answer {
-            Ok(answer) => heard.push(answer),
-            Err(refusal) => refused = Some(refusal),
+    let (mut successes, mut last_error) = (Vec::new(), None);
+    for response in local.into_iter().chain(gathered.responses.drain(..).map(parse)) {
+        match response {
+            Ok(response) => successes.push(response),
+            Err(error) => last_error = Some(error),
         }
     }
-    if heard.is_empty() {
-        let missing = || {
-            let message = format!("{} did not answer in time", from.missing.join(", "));
-            Refusal::new(Code::Timeout, message)
+    if successes.is_empty() {
+        let timed_out = || {
+            let message = format!("{} did not answer in time", gathered.missing.join(", "));
+            ProtocolError::new(Code::Timeout, message)
         };
-        return Err(refused.unwrap_or_else(missing));
+        return Err(last_error.unwrap_or_else(timed_out));
     }
-    Ok(heard)
+    Ok(successes)
 }
 
 pub(super) fn whois(call: Call<'_>) -> Result<Outcome> {
-    let asked = call.command.required("name")?;
-    let Found { name, here, there } = find(&call, &asked)?;
-    let server = asked.split_once('@').map(|(_, server)| server.to_owned());
-    let here = questions::person(&here, &call.server.hub, call.batch).map(Ok);
+    let qualified_name = call.command.required("name")?;
+    let Connections { name, local, remote } = resolve_name(&call, &qualified_name)?;
+    let server = qualified_name.split_once('@').map(|(_, server)| server.to_owned());
+    let local = questions::whois(&local, &call.server.hub, call.turn).map(Ok);
     let (access, login) = (call.server.access.clone(), call.caller.login.clone());
-    ask(call.asker(), &Question::Whois { name }, there, move |mut from| {
-        let mut rows: Vec<ClientInfo> = heard(here, &mut from)?;
+    scatter_gather(call.into_context(), &PeerRequest::Whois { name }, remote, move |mut gathered| {
+        let mut rows: Vec<ClientInfo> = collect_successes(local, &mut gathered)?;
         let connections = rows.iter().filter_map(|row| row.connections).sum();
         // That of the server that was asked for comes first.
         let rank = |row: &ClientInfo| {
-            let is_there = server.as_ref().is_some_and(|server| server.eq_ignore_ascii_case(&row.server));
-            Reverse((is_there, row.connected_at.clone()))
+            let is_requested = server.as_ref().is_some_and(|server| server.eq_ignore_ascii_case(&row.server));
+            Reverse((is_requested, row.connected_at.clone()))
         };
         rows.sort_by_cached_key(rank);
         let mut latest = rows.swap_remove(0);
-        latest.channels.retain(|name| access.may_see(login.as_deref(), About::Channel, name));
+        latest.channels.retain(|name| access.can_see(login.as_deref(), SubjectKind::Channel, name));
         latest.connections = Some(connections).filter(|connections| *connections > 1);
         Ok(Reply::Whoami(Box::new(latest)))
     })
@@ -211,92 +211,92 @@ pub(super) fn clients(call: Call<'_>) -> Result<Outcome> {
     let state = command.choice("state", &["open", "closed", "all"])?.unwrap_or("open");
     let scope = command.choice("scope", &["server", "cluster"])?;
     let matching = command.text("match")?.map(|pattern| pattern.into_owned());
-    if matching.as_ref().is_some_and(|pattern| pattern.len() > MAX_NAME_PATTERN) {
-        let message = format!("a pattern for names may have at most {MAX_NAME_PATTERN} bytes");
-        return Err(Refusal::new(Code::TooLarge, message));
+    if matching.as_ref().is_some_and(|pattern| pattern.len() > MAX_NAME_PATTERN_BYTES) {
+        let message = format!("a pattern for names may have at most {MAX_NAME_PATTERN_BYTES} bytes");
+        return Err(ProtocolError::new(Code::TooLarge, message));
     }
     let limit = command.number("limit")?.map_or(DEFAULT_LIST_ROWS, |n| n.min(MAX_LIST_ROWS as u64) as usize);
-    let question = Question::Clients { state: state.to_owned(), matching: matching.clone(), limit };
-    gather(call, question, |view| lists::clients(state, matching, limit, view), scope != Some("server"), None)
+    let request = PeerRequest::Clients { state: state.to_owned(), matching: matching.clone(), limit };
+    gather_list(call, request, |visibility| lists::clients(state, matching, limit, visibility), scope != Some("server"), None)
 }
 
 pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     let to = call.command.required("to")?;
-    let payload = payload(call.command, "data").ok_or_else(|| call.command.missing("data"))?;
+    let payload = payload(call.command, "data").ok_or_else(|| call.command.missing_argument("data"))?;
     check_size(payload, None, &call.server.hub.limits)?;
-    let is_away = |found: &Result<Found>| match found {
-        Err(refusal) => refusal.code == Code::NoSuchClient,
+    let is_offline = |connections: &Result<Connections>| match connections {
+        Err(error) => error.code == Code::NoSuchClient,
         // Neither a phone's stream nor a script shows them.
-        Ok(Found { here, there, .. }) => {
-            there.is_nobody() && !here.iter().any(|client| client.takes_direct())
+        Ok(Connections { local, remote, .. }) => {
+            remote.is_empty() && !local.iter().any(|client| client.accepts_direct())
         }
     };
-    let found = find(&call, &to);
+    let connections = resolve_name(&call, &to);
     // Accounts are the same on all servers: where somebody was last does not matter.
     let account = to.split('@').next().unwrap_or_default();
-    let once = call.server.scoped_key(call.caller, &fold(account), call.command.text("once")?)?;
-    let is_nowhere = || account == to || is_away(&find(&call, account));
-    if is_away(&found) && call.server.access.is_account(account) && is_nowhere() {
-        return offline::store(call.asker(), account, payload, once);
+    let idempotency_key = call.server.scoped_key(call.caller, &fold_case(account), call.command.text("once")?)?;
+    let is_offline_everywhere = || account == to || is_offline(&resolve_name(&call, account));
+    if is_offline(&connections) && call.server.access.is_account(account) && is_offline_everywhere() {
+        return offline::store(call.into_context(), account, payload, idempotency_key);
     }
-    let Found { name, here, there } = found?;
+    let Connections { name, local, remote } = connections?;
     let (hub, client) = (&call.server.hub, call.caller.client()?.clone());
     hub.counters.messages_in.add(1);
     client.messages_in.fetch_add(1, Ordering::Relaxed);
     let from = call.caller.name.as_str();
-    let here = (!here.is_empty()).then(|| {
-        let stamp = call.batch.stamp;
-        let direct = Direct { from, origin: &hub.origin, at: stamp.as_str(), payload };
-        questions::deliver(&here, direct, once.as_deref(), |to| client.meets(to.key), hub, call.batch)
+    let local = (!local.is_empty()).then(|| {
+        let stamp = call.turn.timestamp;
+        let direct = DirectRef { from, origin: &hub.origin, at: stamp.as_str(), payload };
+        questions::deliver_direct(&local, direct, idempotency_key.as_deref(), |to| client.record_recipient(to.key), hub, call.turn)
     });
-    if there.is_nobody() {
-        let mut nobody = Answers { hub, answers: Vec::new(), missing: Vec::new(), batch: call.batch };
-        return sent(here, &mut nobody, &client).map(Outcome::Reply);
+    if remote.is_empty() {
+        let mut no_responses = GatheredResponses { hub, responses: Vec::new(), missing: Vec::new(), turn: call.turn };
+        return direct_reply(local, &mut no_responses, &client).map(Outcome::Reply);
     }
     let fallback =
-        call.server.access.is_account(account).then(|| (account.to_owned(), payload.to_buf(), once.clone()));
-    let question = Question::Direct(DirectFrom {
+        call.server.access.is_account(account).then(|| (account.to_owned(), payload.to_buf(), idempotency_key.clone()));
+    let request = PeerRequest::Direct(ForwardedDirect {
         to: name,
         from: from.to_owned(),
         from_id: client.id.to_string(),
-        at_ms: call.batch.now.unix_ms,
+        at_ms: call.turn.now.unix_ms,
         payload: payload.to_buf(),
-        once,
+        idempotency_key,
     });
-    let collect = move |mut from: Answers<'_>| sent(here, &mut from, &client);
-    let Some((account, payload, once)) = fallback else {
-        return ask(call.asker(), &question, there, collect);
+    let collect = move |mut gathered: GatheredResponses<'_>| direct_reply(local, &mut gathered, &client);
+    let Some((account, payload, idempotency_key)) = fallback else {
+        return scatter_gather(call.into_context(), &request, remote, collect);
     };
-    let within = question.deadline(call.server.cluster.peer_timeout);
-    ask_then(call.asker(), &question, there, within, collect, move |asker, sent| match sent {
+    let timeout = request.timeout(call.server.cluster.peer_timeout);
+    scatter_gather_then(call.into_context(), &request, remote, timeout, collect, move |ctx, result| match result {
         // The account's connections on other servers have gone, or none of them receives direct messages.
-        Err(refusal) if matches!(refusal.code, Code::NotAllowed | Code::NoSuchClient) => {
-            offline::store(asker, &account, payload.get(), once)
+        Err(error) if matches!(error.code, Code::NotAllowed | Code::NoSuchClient) => {
+            offline::store(ctx, &account, payload.get(), idempotency_key)
         }
-        sent => sent.map(Outcome::Reply),
+        result => result.map(Outcome::Reply),
     })
 }
 
 /// The reply to a direct message. A connection or server that cannot take it is no failure if another one can.
-fn sent(here: Option<Result<Delivered>>, from: &mut Answers<'_>, client: &Arc<Client>) -> Result<Reply> {
-    let all = heard(here, from)?;
-    if let Some((name, welcome)) = all.iter().find_map(|one| Some((&one.name, one.welcome.as_ref()?))) {
+fn direct_reply(local: Option<Result<DirectReceipt>>, gathered: &mut GatheredResponses<'_>, client: &Arc<Client>) -> Result<Reply> {
+    let deliveries = collect_successes(local, gathered)?;
+    if let Some((name, welcome)) = deliveries.iter().find_map(|delivery| Some((&delivery.name, delivery.welcome.as_ref()?))) {
         let notice = format!("welcome from {name}: {welcome}");
-        from.hub.tell(client, &Out::Notice("welcome", &notice), 0, from.batch);
+        gathered.hub.send(client, &Outgoing::Notice("welcome", &notice), 0, gathered.turn);
     }
-    let to = all.first().map(|one| one.name.clone()).unwrap_or_default();
-    let delivered_to = all.into_iter().flat_map(|one| one.delivered_to).collect();
+    let to = deliveries.first().map(|delivery| delivery.name.clone()).unwrap_or_default();
+    let delivered_to = deliveries.into_iter().flat_map(|delivery| delivery.delivered_to).collect();
     Ok(Reply::Msg(MsgReply { delivered_to, to }))
 }
 
 pub(super) fn welcome(call: Call<'_>) -> Result<Outcome> {
     let Call { server, command, .. } = call;
     let scope = command.choice("scope", &["me", "server"])?.unwrap_or("me");
-    let text = command.text("text")?.map(|t| short_text(&t, "a welcome")).transpose()?;
-    let speaks_text = call.caller.speaks_text();
+    let text = command.text("text")?.map(|t| validate_short_text(&t, "a welcome")).transpose()?;
+    let uses_text_protocol = call.caller.uses_text_protocol();
     let reply = |text: String| {
-        if text.is_empty() && speaks_text {
-            return Reply::Done(Done { said: "no welcome is set".to_owned() });
+        if text.is_empty() && uses_text_protocol {
+            return Reply::Done(Done { summary: "no welcome is set".to_owned() });
         }
         Reply::Text(TextReply { text })
     };

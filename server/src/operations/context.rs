@@ -1,27 +1,27 @@
 //! What every operation works with: the parts of the server, the caller, and collecting a reply from several
 //! servers.
 
-use super::passwords::Passwords;
+use super::passwords::PasswordVerifier;
 use super::slow::ClientTask;
-use crate::access::{Access, View};
+use crate::access::{AccessControl, Visibility};
 use crate::cluster::lists::{self, Listing, Merge};
-use crate::cluster::questions::Question;
+use crate::cluster::questions::PeerRequest;
 use crate::cluster::ServerManager;
 use crate::engine::schedules::Schedules;
 use crate::engine::{AclSync, ChannelSync, Engine, Inboxes};
-use crate::services::pool::{Pool, Priority};
-use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, ReplyTo, Services};
+use crate::services::pool::{WorkerPool, Priority};
+use crate::services::{GatheredResponses, GatherTargets, GatherOutcome, Lookup, GatherRequest, ReplyTo, Services};
 use crate::store::Store;
 use event_listener::Event;
 use hubbub_hub::quota::{Quotas, RateLimiter, WindowQuota};
-use hubbub_hub::{format, new_name, Batch, Client, CommitReceipt, Farewell, Hub, Login, Now, Principal};
-use hubbub_shared::access::{Kind as About, Right};
+use hubbub_hub::{format, random_name, TurnContext, Client, CommitReceipt, CloseReason, Hub, Login, Now, Principal};
+use hubbub_shared::access::{SubjectKind, Permission};
 use hubbub_shared::command::{Command, Value};
 use hubbub_shared::duration;
-use hubbub_shared::encoding::{Out, Payload};
+use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::limits::{Limits, MAX_TOKENS_PER_DAY};
 use hubbub_shared::names::{quote, ClientName};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::{Done, Reply};
 use parking_lot::Mutex;
 use std::future::Future;
@@ -29,7 +29,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Bytes of a line or frame from a client that may only log in. A guess: the longest password has a thousand.
-const MAX_LOGIN: usize = 4 << 10;
+const MAX_PRE_LOGIN_BYTES: usize = 4 << 10;
 
 /// One server, as protocols see it.
 pub struct Server {
@@ -40,7 +40,7 @@ pub struct Server {
     /// The other servers.
     pub cluster: Arc<ServerManager>,
     /// Who may do what.
-    pub access: Arc<Access>,
+    pub access: Arc<AccessControl>,
     /// The resources that each tenant holds.
     pub quotas: Arc<Quotas>,
     /// The tokens that each account has created.
@@ -52,18 +52,18 @@ pub struct Server {
     /// Delivers offline direct messages.
     pub inboxes: Arc<Inboxes>,
     /// The password verifier and login throttle.
-    pub passwords: Passwords,
+    pub passwords: PasswordVerifier,
     /// The thread that renders templates. Notifications wait for it, so it runs nothing else.
-    pub templates: Pool,
+    pub templates: WorkerPool,
     /// The disk, unless the server keeps everything in memory.
     pub store: Option<Arc<Store>>,
     engine: Option<Engine>,
     schedules: OnceLock<Schedules>,
     /// Notified when a drain is requested.
-    pub drain_wanted: Event,
-    drain: Mutex<Option<Duration>>,
+    pub drain_requested: Event,
+    drain_timeout: Mutex<Option<Duration>>,
     /// The limits of clients that may do nothing but log in.
-    strangers_limits: Limits,
+    pre_login_limits: Limits,
 }
 
 impl Server {
@@ -75,18 +75,18 @@ impl Server {
         store: Option<Arc<Store>>,
     ) -> Server {
         let Limits { max_line, max_frame, .. } = hub.limits;
-        let (max_line, max_frame) = (max_line.min(MAX_LOGIN), max_frame.min(MAX_LOGIN));
+        let (max_line, max_frame) = (max_line.min(MAX_PRE_LOGIN_BYTES), max_frame.min(MAX_PRE_LOGIN_BYTES));
         services.set_authorizer(super::services::authorizer(cluster.access.clone()));
-        let quotas = Quotas::new(hub.limits.clone(), cluster.access.allowance);
+        let quotas = Quotas::new(hub.limits.clone(), cluster.access.quota);
         Server {
-            strangers_limits: Limits { max_line, max_frame, max_packet: max_frame, ..hub.limits.clone() },
+            pre_login_limits: Limits { max_line, max_frame, max_packet: max_frame, ..hub.limits.clone() },
             channel_sync: ChannelSync::new(hub.clone(), cluster.clone(), quotas.clone()).into(),
             quotas,
             token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),
             acl: AclSync::new(cluster.clone()).into(),
             inboxes: Arc::default(),
-            passwords: Passwords::default(),
-            templates: Pool::new(Priority::Normal),
+            passwords: PasswordVerifier::default(),
+            templates: WorkerPool::new(Priority::Normal),
             schedules: OnceLock::new(),
             engine: store.clone().map(|store| Engine { store, hints: cluster.peers.hints.clone() }),
             hub,
@@ -94,8 +94,8 @@ impl Server {
             access: cluster.access.clone(),
             cluster,
             store,
-            drain_wanted: Event::new(),
-            drain: Mutex::default(),
+            drain_requested: Event::new(),
+            drain_timeout: Mutex::default(),
         }
     }
 
@@ -112,7 +112,7 @@ impl Server {
         let message =
             "this needs a database that all servers share, and this cluster runs with --store memory; \
             use --store postgres://…";
-        self.engine.as_ref().ok_or_else(|| Refusal::new(Code::Storage, message))
+        self.engine.as_ref().ok_or_else(|| ProtocolError::new(Code::Storage, message))
     }
 
     /// Returns the scheduled messages of the hub. Fails like [`Server::engine`].
@@ -121,49 +121,49 @@ impl Server {
     }
 
     /// The limits of a caller. Whoever may do nothing but log in cannot have the server hold much.
-    pub fn limits_of(&self, caller: &Caller) -> &Limits {
-        match caller.login.as_ref().is_some_and(|login| login.is_somebody())
-            || self.access.may_something(None, None)
+    pub fn limits_for(&self, caller: &Caller) -> &Limits {
+        match caller.login.as_ref().is_some_and(|login| login.is_authenticated())
+            || self.access.has_any_permission(None, None)
         {
             true => &self.hub.limits,
-            false => &self.strangers_limits,
+            false => &self.pre_login_limits,
         }
     }
 
     /// Requests a drain. The server then stops within this time.
-    pub fn ask_drain(&self, within: Duration) {
-        self.drain.lock().get_or_insert(within);
-        self.cluster.prepare_to_leave();
-        self.drain_wanted.notify(usize::MAX);
+    pub fn request_drain(&self, timeout: Duration) {
+        self.drain_timeout.lock().get_or_insert(timeout);
+        self.cluster.set_leaving();
+        self.drain_requested.notify(usize::MAX);
     }
 
     /// The time within which the server must stop, if a drain was requested.
-    pub fn drain_asked(&self) -> Option<Duration> {
-        *self.drain.lock()
+    pub fn drain_timeout(&self) -> Option<Duration> {
+        *self.drain_timeout.lock()
     }
 
     /// Closes all clients, with a hint when and where to reconnect. The hints differ, so that clients do not
-    /// reconnect all at once. While `is_patient`, clients that wait for a reply or owe one stay, and this is called
+    /// reconnect all at once. While `skip_busy`, clients that wait for a reply or owe one stay, and this is called
     /// again as replies arrive. After that, their pending requests are refused.
-    pub fn send_away(&self, is_patient: bool, batch: &mut Batch) {
+    pub fn drain_clients(&self, skip_busy: bool, turn: &mut TurnContext) {
         let Server { hub, services, cluster, .. } = self;
-        hub.begin_drain(batch);
-        if !is_patient {
-            services.give_up(&hub.stops(), hub, batch);
+        hub.begin_drain(turn);
+        if !skip_busy {
+            services.fail_all(&hub.draining_error(), hub, turn);
         }
         for client in hub.clients.all() {
-            if is_patient && (services.is_busy(&client) || hub.groups.deliveries.is_busy(&client)) {
+            if skip_busy && (services.is_busy(&client) || hub.groups.deliveries.has_in_flight(&client)) {
                 continue;
             }
-            let to = cluster.away();
+            let alternatives = cluster.drain_targets();
             // If there are other servers, clients can reconnect right away, but not all at the same moment.
-            let (when, retry_ms) = match to.first() {
+            let (advice, retry_ms) = match alternatives.first() {
                 Some(addr) => (format!("go on at {addr}"), fastrand::u64(0..200)),
                 None => ("come back in a moment".to_owned(), fastrand::u64(200..1500)),
             };
-            let notice = format!("{} is about to stop; {when}", hub.name);
-            hub.tell(&client, &Out::Notice("drain", &notice), 0, batch);
-            hub.close(&client, Farewell::Away(hub.stops(), retry_ms, to), batch);
+            let notice = format!("{} is about to stop; {advice}", hub.name);
+            hub.send(&client, &Outgoing::Notice("drain", &notice), 0, turn);
+            hub.close(&client, CloseReason::Reconnect(hub.draining_error(), retry_ms, alternatives), turn);
         }
     }
 }
@@ -200,11 +200,11 @@ impl Caller {
     ///
     /// # Errors
     /// `not-allowed` if the principal was revoked.
-    pub fn deferred(name: ClientName, login: Arc<Login>, access: &Access, now_ms: i64) -> Result<Caller> {
+    pub fn deferred(name: ClientName, login: Arc<Login>, access: &AccessControl, now_ms: i64) -> Result<Caller> {
         access.check_not_revoked(&login.principal, now_ms)?;
         let name = match access.check_name(&name, Some(&login)) {
             Ok(_) => name,
-            Err(refusal) => default_name(&login.principal).ok_or(refusal)?,
+            Err(error) => default_name(&login.principal).ok_or(error)?,
         };
         Ok(Caller { name, login: Some(login), client: None, rate: None, fence: None })
     }
@@ -215,7 +215,7 @@ impl Caller {
     }
 
     /// Whether it reads lines of text.
-    pub fn speaks_text(&self) -> bool {
+    pub fn uses_text_protocol(&self) -> bool {
         self.client.as_ref().is_some_and(|client| *client.format() == format::TEXT)
     }
 
@@ -229,34 +229,34 @@ impl Caller {
 
     /// Counts messages that it is about to send, if its use is limited.
     #[inline]
-    pub fn spend(&self, messages: usize, bytes: impl FnOnce() -> usize, now: Now) -> Result<()> {
+    pub fn charge_rate_limit(&self, messages: usize, bytes: impl FnOnce() -> usize, now: Now) -> Result<()> {
         match &self.rate {
-            Some(rate) => rate.take(messages as u64, bytes() as u64, now.instant),
+            Some(rate) => rate.try_acquire(messages as u64, bytes() as u64, now.instant),
             None => Ok(()),
         }
     }
 
     /// Returns how many of its messages may be charged to its rate limit at once.
     #[inline]
-    pub(super) fn max_run(&self) -> usize {
-        self.rate.as_ref().map_or(usize::MAX, |rate| rate.max_run())
+    pub(super) fn max_batch_len(&self) -> usize {
+        self.rate.as_ref().map_or(usize::MAX, |rate| rate.max_batch_len())
     }
 
     /// Whether it may read or write something.
-    pub fn may(&self, right: Right, about: About, name: &str, access: &Access) -> Result<()> {
-        access.may(self.login.as_deref(), self.client.as_deref(), right, about, name)
+    pub fn authorize(&self, permission: Permission, kind: SubjectKind, name: &str, access: &AccessControl) -> Result<()> {
+        access.authorize(self.login.as_deref(), self.client.as_deref(), permission, kind, name)
     }
 
     /// The connection, for operations that send something later.
     pub fn client(&self) -> Result<&Arc<Client>> {
         let message = "this needs a connection that stays open";
-        self.client.as_ref().ok_or_else(|| Refusal::new(Code::NotAllowed, message))
+        self.client.as_ref().ok_or_else(|| ProtocolError::new(Code::NotAllowed, message))
     }
 }
 
 /// Returns the name of a principal's account, or a generated name if it has no account.
 pub(super) fn default_name(principal: &Principal) -> Option<ClientName> {
-    principal.account().map_or_else(new_name, |account| ClientName::parse(&account.name).ok())
+    principal.account().map_or_else(random_name, |account| ClientName::parse(&account.name).ok())
 }
 
 /// One command of one caller.
@@ -268,24 +268,24 @@ pub struct Call<'a> {
     /// The command with its arguments.
     pub command: &'a Command<'a>,
     /// The batch that the command is part of.
-    pub batch: &'a mut Batch,
+    pub turn: &'a mut TurnContext,
 }
 
 impl<'a> Call<'a> {
     /// Who gets the reply.
-    pub fn asker(self) -> Asker<'a> {
-        Asker { server: self.server, caller: self.caller, id: self.command.id, batch: self.batch }
+    pub fn into_context(self) -> RequestContext<'a> {
+        RequestContext { server: self.server, caller: self.caller, id: self.command.id, turn: self.turn }
     }
 }
 
-impl<'a> From<Call<'a>> for Asker<'a> {
-    fn from(call: Call<'a>) -> Asker<'a> {
-        call.asker()
+impl<'a> From<Call<'a>> for RequestContext<'a> {
+    fn from(call: Call<'a>) -> RequestContext<'a> {
+        call.into_context()
     }
 }
 
 /// Who gets the reply to a command, and what is needed to make it.
-pub struct Asker<'a> {
+pub struct RequestContext<'a> {
     /// The server.
     pub server: &'a Server,
     /// The caller.
@@ -293,7 +293,7 @@ pub struct Asker<'a> {
     /// The id of the command.
     pub id: Option<&'a str>,
     /// The current batch.
-    pub batch: &'a mut Batch,
+    pub turn: &'a mut TurnContext,
 }
 
 /// The result of a command.
@@ -301,169 +301,169 @@ pub enum Outcome {
     /// The reply.
     Reply(Reply),
     /// The reply follows later, on the caller's connection.
-    Later,
+    Deferred,
     /// The command takes longer than a batch. Call this in the next ones, before the caller's next command.
-    Unfinished(Rest),
+    Suspended(Continuation),
 }
 
 /// The rest of a command. Each call does a part, until the batch is long. The last one returns the result.
-pub type Rest = Box<dyn FnMut(Asker<'_>) -> Option<Result<Outcome>> + Send + Sync>;
+pub type Continuation = Box<dyn FnMut(RequestContext<'_>) -> Option<Result<Outcome>> + Send + Sync>;
 
 /// The result of an operation, or its refusal.
-pub type Result<T> = std::result::Result<T, Refusal>;
+pub type Result<T> = std::result::Result<T, ProtocolError>;
 
 /// An empty reply, with a text for text clients.
-pub fn done(said: impl Into<String>) -> Result<Outcome> {
-    Ok(Outcome::Reply(Reply::Done(Done { said: said.into() })))
+pub fn reply_done(text: impl Into<String>) -> Result<Outcome> {
+    Ok(Outcome::Reply(Reply::Done(Done { summary: text.into() })))
 }
 
 /// Runs a command that may take longer than a batch.
-pub fn in_parts<'a>(
-    asker: impl Into<Asker<'a>>,
-    mut work: impl FnMut(Asker<'_>) -> Option<Result<Outcome>> + Send + Sync + 'static,
+pub fn run_incrementally<'a>(
+    ctx: impl Into<RequestContext<'a>>,
+    mut work: impl FnMut(RequestContext<'_>) -> Option<Result<Outcome>> + Send + Sync + 'static,
 ) -> Result<Outcome> {
-    work(asker.into()).unwrap_or_else(|| Ok(Outcome::Unfinished(Box::new(work))))
+    work(ctx.into()).unwrap_or_else(|| Ok(Outcome::Suspended(Box::new(work))))
 }
 
 /// Runs `future` as a task, and completes the command by calling `finish` with its output.
 ///
 /// The caller's next command waits until then. The task runs to its end even if the caller disconnects, but `finish` is
 /// not called then. The caller's rights may have changed by the time it is.
-pub fn later<T: Send + 'static>(
-    asker: Asker<'_>,
+pub fn spawn_then<T: Send + 'static>(
+    ctx: RequestContext<'_>,
     future: impl Future<Output = T> + Send + 'static,
-    finish: impl FnOnce(Asker<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
+    finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Result<Outcome> {
-    let task = ClientTask::detached(asker.caller.client()?, future);
-    Ok(resume(move || task.take(), finish))
+    let task = ClientTask::detached(ctx.caller.client()?, future);
+    Ok(suspend_until(move || task.take(), finish))
 }
 
 /// Suspends a command until `take` returns a value, and completes it with `finish`.
-fn resume<T>(
-    take: impl Fn() -> Option<T> + Send + Sync + 'static,
-    finish: impl FnOnce(Asker<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
+fn suspend_until<T>(
+    poll: impl Fn() -> Option<T> + Send + Sync + 'static,
+    finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Outcome {
     let mut finish = Some(finish);
-    Outcome::Unfinished(Box::new(move |asker| {
-        let value = take()?;
+    Outcome::Suspended(Box::new(move |ctx| {
+        let value = poll()?;
         // A draining server waits for this counter to change.
-        asker.server.hub.counters.replies.add(1);
-        Some(finish.take()?(asker, value))
+        ctx.server.hub.counters.replies.add(1);
+        Some(finish.take()?(ctx, value))
     }))
 }
 
 /// Asks linked servers, and builds the reply from their answers. If there are none, it replies at once.
-pub fn ask(
-    asker: Asker<'_>,
-    question: &Question,
-    to: Asked,
-    finish: impl FnOnce(Answers<'_>) -> Result<Reply> + Send + 'static,
+pub fn scatter_gather(
+    ctx: RequestContext<'_>,
+    request: &PeerRequest,
+    targets: GatherTargets,
+    finish: impl FnOnce(GatheredResponses<'_>) -> Result<Reply> + Send + 'static,
 ) -> Result<Outcome> {
-    let look_up = to.look_up.filter(|_| asker.server.services.archive.get().is_some());
-    let to = Asked { look_up, ..to };
-    if to.is_nobody() {
-        let Asker { server, batch, .. } = asker;
-        let answers = Answers { hub: &server.hub, answers: Vec::new(), missing: to.missing, batch };
-        return finish(answers).map(Outcome::Reply);
+    let lookup = targets.lookup.filter(|_| ctx.server.services.archive.get().is_some());
+    let targets = GatherTargets { lookup, ..targets };
+    if targets.is_empty() {
+        let RequestContext { server, turn, .. } = ctx;
+        let responses = GatheredResponses { hub: &server.hub, responses: Vec::new(), missing: targets.missing, turn };
+        return finish(responses).map(Outcome::Reply);
     }
-    let text = serde_json::to_string(question).map_err(|e| Refusal::new(Code::Internal, e.to_string()))?;
-    let within = question.deadline(asker.server.cluster.peer_timeout);
-    send_question(asker, &text, to, within, |answers| finish(answers).map(Finished::Reply))?;
-    Ok(Outcome::Later)
+    let json = serde_json::to_string(request).map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))?;
+    let timeout = request.timeout(ctx.server.cluster.peer_timeout);
+    send_peer_request(ctx, &json, targets, timeout, |responses| finish(responses).map(GatherOutcome::Reply))?;
+    Ok(Outcome::Deferred)
 }
 
-/// Like [`ask`], for a command that may have more to do: `finish` receives what `collect` makes of the answers that
+/// Like [`scatter_gather`], for a command that may have more to do: `finish` receives what `collect` makes of the answers that
 /// arrive `within` a time. The caller's next command waits.
-pub fn ask_then<T: Send + 'static>(
-    asker: Asker<'_>,
-    question: &Question,
-    to: Asked,
-    within: Duration,
-    collect: impl FnOnce(Answers<'_>) -> T + Send + 'static,
-    finish: impl FnOnce(Asker<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
+pub fn scatter_gather_then<T: Send + 'static>(
+    ctx: RequestContext<'_>,
+    request: &PeerRequest,
+    targets: GatherTargets,
+    timeout: Duration,
+    collect: impl FnOnce(GatheredResponses<'_>) -> T + Send + 'static,
+    finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Result<Outcome> {
-    let question = serde_json::to_string(question).expect("a question serializes to JSON");
+    let request = serde_json::to_string(request).expect("a question serializes to JSON");
     let output = Arc::new(Mutex::new(None));
     let slot = output.clone();
-    send_question(asker, &question, to, within, move |answers| {
-        let value = collect(answers);
+    send_peer_request(ctx, &request, targets, timeout, move |responses| {
+        let value = collect(responses);
         *slot.lock() = Some(value);
-        Ok(Finished::GoesOn)
+        Ok(GatherOutcome::Deferred)
     })?;
-    Ok(resume(move || output.lock().take(), finish))
+    Ok(suspend_until(move || output.lock().take(), finish))
 }
 
-fn send_question(
-    asker: Asker<'_>,
-    question: &str,
-    to: Asked,
-    within: Duration,
-    finish: impl FnOnce(Answers<'_>) -> Result<Finished> + Send + 'static,
+fn send_peer_request(
+    ctx: RequestContext<'_>,
+    request: &str,
+    targets: GatherTargets,
+    timeout: Duration,
+    finish: impl FnOnce(GatheredResponses<'_>) -> Result<GatherOutcome> + Send + 'static,
 ) -> Result<()> {
-    let Asker { server, caller, id, batch } = asker;
+    let RequestContext { server, caller, id, turn } = ctx;
     let (reply_to, finish) =
         (ReplyTo::Client(caller.client()?.clone(), id.map(Into::into)), Box::new(finish));
-    server.services.ask(&server.hub, NewQuestion { question, to, within, reply_to, finish }, batch);
+    server.services.scatter_gather(&server.hub, GatherRequest { query: request, targets, timeout, reply_to, on_complete: finish }, turn);
     Ok(())
 }
 
-/// Merges this server's list with those of all others, if it `is_about_all`, and with what the disk has. If no server
+/// Merges this server's list with those of all others, if it `include_peers`, and with what the disk has. If no server
 /// has the channel of the list, the command is refused.
-pub fn gather<L: Merge + Default>(
+pub fn gather_list<L: Merge + Default>(
     call: Call<'_>,
-    question: Question,
-    here: impl FnOnce(View) -> Listing<L>,
-    is_about_all: bool,
-    mut look_up: Option<LookUp>,
+    request: PeerRequest,
+    local: impl FnOnce(Visibility) -> Listing<L>,
+    include_peers: bool,
+    mut lookup: Option<Lookup>,
 ) -> Result<Outcome> {
-    let mut here = here(View::new(&call.server.access, call.caller.login.clone()));
-    in_parts(call, move |asker| {
-        let list = here(&asker.server.hub, &asker.server.services, asker.batch)?;
-        let to = if is_about_all { asker.server.cluster.everyone() } else { Asked::default() };
-        let to = Asked { look_up: look_up.take(), ..to };
-        Some(gather_with(asker, question.clone(), list, to, |_| {}))
+    let mut local = local(Visibility::new(&call.server.access, call.caller.login.clone()));
+    run_incrementally(call, move |ctx| {
+        let list = local(&ctx.server.hub, &ctx.server.services, ctx.turn)?;
+        let targets = if include_peers { ctx.server.cluster.all_targets() } else { GatherTargets::default() };
+        let targets = GatherTargets { lookup: lookup.take(), ..targets };
+        Some(merge_lists(ctx, request.clone(), list, targets, |_| {}))
     })
 }
 
-/// Like [`gather`], when this server's list is complete. `adjust` receives the merged list.
-pub(super) fn gather_with<L: Merge + Default>(
-    asker: Asker<'_>,
-    question: Question,
+/// Like [`gather_list`], when this server's list is complete. `adjust` receives the merged list.
+pub(super) fn merge_lists<L: Merge + Default>(
+    ctx: RequestContext<'_>,
+    request: PeerRequest,
     mut list: Option<L>,
-    to: Asked,
+    targets: GatherTargets,
     adjust: impl FnOnce(&mut L) + Send + 'static,
 ) -> Result<Outcome> {
-    let (limit, channel) = (question.limit(), question.channel().map(str::to_owned));
-    let client = asker.caller.client.clone();
-    let view = View::new(&asker.server.access, asker.caller.login.clone());
-    let question = question.filtered(&view);
-    ask(asker, &question, to, move |mut from| {
-        let mut refusals = from.answers.iter().filter_map(|answer| answer.as_ref().err());
+    let (limit, channel) = (request.limit(), request.channel().map(str::to_owned));
+    let client = ctx.caller.client.clone();
+    let visibility = Visibility::new(&ctx.server.access, ctx.caller.login.clone());
+    let request = request.filtered(&visibility);
+    scatter_gather(ctx, &request, targets, move |mut gathered| {
+        let mut errors = gathered.responses.iter().filter_map(|response| response.as_ref().err());
         // Memory cannot show that it has all messages: the database also has those of earlier runs and of other servers.
-        if let Some(refusal) = refusals.find(|refusal| refusal.code == Code::Storage) {
-            return Err(refusal.clone());
+        if let Some(error) = errors.find(|error| error.code == Code::Storage) {
+            return Err(error.clone());
         }
-        for answer in from.answers.iter().flatten() {
-            if let Err(error) = lists::merge(&mut list, answer) {
+        for response in gathered.responses.iter().flatten() {
+            if let Err(error) = lists::merge(&mut list, response) {
                 log::warn!("cannot decode a part of a list: {error}");
-                from.missing.push(from.hub.name.clone());
+                gathered.missing.push(gathered.hub.name.clone());
             }
         }
         // This server's ACLs are authoritative: those of another server may lag behind.
         if let Some(list) = &mut list {
             // Whoever may read a channel may know who else does.
-            let is_shared = |about| about == About::Person && channel.is_some();
-            list.retain(&|about, name| is_shared(about) || view.shows(about, name));
+            let is_subscriber = |kind| kind == SubjectKind::Person && channel.is_some();
+            list.retain(&|kind, name| is_subscriber(kind) || visibility.includes(kind, name));
         }
         match (list, channel) {
-            (None, Some(channel)) if from.missing.is_empty() => Err(no_such_channel(&channel)),
+            (None, Some(channel)) if gathered.missing.is_empty() => Err(no_such_channel(&channel)),
             (list, _) => {
                 let mut list = list.unwrap_or_default();
                 adjust(&mut list);
-                let room = client.map_or(usize::MAX, |client| {
-                    client.outbox.room().max(list.min_bytes().min(client.outbox.room_for_one()))
+                let max_bytes = client.map_or(usize::MAX, |client| {
+                    client.outbox.reply_capacity().max(list.min_bytes().min(client.outbox.max_reply_size()))
                 });
-                list.finish(limit, room, from.missing);
+                list.finish(limit, max_bytes, gathered.missing);
                 Ok(list.reply())
             }
         }
@@ -472,40 +472,40 @@ pub(super) fn gather_with<L: Merge + Default>(
 
 /// Replies when the linked servers know the new subscription or service, so that the caller can rely on it there.
 /// It does not wait long for slow servers. If they send messages that the caller misses, it gets a notice later.
-pub fn when_known(asker: Asker<'_>, reply: Reply) -> Result<Outcome> {
-    let (cluster, client) = (asker.server.cluster.clone(), asker.caller.client()?.clone());
-    let to = Asked { missing: Vec::new(), ..cluster.everyone() };
-    if !to.servers.is_empty() {
-        cluster.peers.tell_changes(&asker.server.hub, asker.batch);
+pub fn reply_after_sync(ctx: RequestContext<'_>, reply: Reply) -> Result<Outcome> {
+    let (cluster, client) = (ctx.server.cluster.clone(), ctx.caller.client()?.clone());
+    let targets = GatherTargets { missing: Vec::new(), ..cluster.all_targets() };
+    if !targets.servers.is_empty() {
+        cluster.peers.replicate_changes(&ctx.server.hub, ctx.turn);
     }
-    ask(asker, &Question::Sync, to, move |from| {
-        cluster.peers.unconfirmed(&from.missing, &client, from.batch.now);
+    scatter_gather(ctx, &PeerRequest::Sync, targets, move |gathered| {
+        cluster.peers.mark_unconfirmed(&gathered.missing, &client, gathered.turn.now);
         Ok(reply)
     })
 }
 
 /// The refusal for a channel that exists on no server.
-pub fn no_such_channel(name: &str) -> Refusal {
+pub fn no_such_channel(name: &str) -> ProtocolError {
     let message = format!("there is no channel {}; subscribe or create makes one", quote(name));
-    Refusal::new(Code::NoSuchChannel, message)
+    ProtocolError::new(Code::NoSuchChannel, message)
 }
 
 /// Reads a time, or a length of time, which is added to now or, with -1, subtracted. In milliseconds since 1970.
-pub(super) fn moment(text: &str, now_ms: i64, sign: i64) -> Option<i64> {
+pub(super) fn parse_time(text: &str, now_ms: i64, sign: i64) -> Option<i64> {
     if let Ok(time) = chrono::DateTime::parse_from_rfc3339(text) {
         return Some(time.timestamp_millis());
     }
-    let length = duration::parse(text).ok()?;
-    Some(now_ms.saturating_add(sign * i64::try_from(length.as_millis()).unwrap_or(i64::MAX)))
+    let offset = duration::parse(text).ok()?;
+    Some(now_ms.saturating_add(sign * i64::try_from(offset.as_millis()).unwrap_or(i64::MAX)))
 }
 
 /// Checks the length of a text that is stored: a topic or a welcome.
-pub fn short_text(text: &str, what: &str) -> Result<String> {
-    let max = hubbub_shared::limits::MAX_SHORT_TEXT;
+pub fn validate_short_text(text: &str, field: &str) -> Result<String> {
+    let max = hubbub_shared::limits::MAX_SHORT_TEXT_BYTES;
     let text = text.trim();
     if text.len() > max {
-        let message = format!("{what} may have at most {max} bytes, not {}", text.len());
-        return Err(Refusal::new(Code::TooLarge, message));
+        let message = format!("{field} may have at most {max} bytes, not {}", text.len());
+        return Err(ProtocolError::new(Code::TooLarge, message));
     }
     Ok(text.to_owned())
 }

@@ -4,13 +4,13 @@
 //! `$dead.GROUP`, in the transaction that deletes it. So a failure can neither lose nor repeat a dead letter.
 
 use super::context::{Result, Server};
-use super::publish::Receipt;
+use super::publish::PublishFuture;
 use crate::engine::{Envelope, Failure};
 use hubbub_hub::groups::ConsumerGroup;
-use hubbub_hub::{Batch, Principal};
+use hubbub_hub::{TurnContext, Principal};
 use hubbub_shared::limits::MAX_READER_DEAD_LETTER_BYTES;
 use hubbub_shared::names::ClientName;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_store::repository::queue::{self, Job, Lease};
 use hubbub_store::repository::{envelope, groups};
 use hubbub_store::{Error, Sql};
@@ -22,7 +22,7 @@ pub struct DeadLetterQuotas(Vec<(String, u64)>);
 
 /// The result of [`DeadLetterQuotas::stage`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Staged {
+pub enum StageOutcome {
     /// The job waits to be published.
     Queued,
     /// The job exceeded a quota, and was deleted.
@@ -38,8 +38,8 @@ impl DeadLetterQuotas {
         sql: &mut dyn Sql,
         lease: Lease,
         failure: &Failure,
-    ) -> std::result::Result<Staged, Error> {
-        let Some((metadata, bytes)) = groups::lock_job(sql, lease)? else { return Ok(Staged::LeaseLost) };
+    ) -> std::result::Result<StageOutcome, Error> {
+        let Some((metadata, bytes)) = groups::lock_job(sql, lease)? else { return Ok(StageOutcome::LeaseLost) };
         let mut fits = true;
         for (scope, limit) in &self.0 {
             fits = fits && groups::charge_dead_letter(sql, scope, bytes, *limit)?;
@@ -47,8 +47,8 @@ impl DeadLetterQuotas {
 
         match envelope::update(&metadata, |envelope: &mut Envelope| envelope.failure = Some(failure.clone()))
         {
-            Some(metadata) if fits => groups::dead_letter(sql, lease.job, &metadata).map(|()| Staged::Queued),
-            _ => queue::ack(sql, &[lease]).map(|_| Staged::Discarded),
+            Some(metadata) if fits => groups::dead_letter(sql, lease.job, &metadata).map(|()| StageOutcome::Queued),
+            _ => queue::ack(sql, &[lease]).map(|_| StageOutcome::Discarded),
         }
     }
 }
@@ -70,11 +70,11 @@ impl Server {
         };
 
         let mut quotas = Vec::new();
-        if !self.may_write(&owner, pattern) {
+        if !self.can_write(&owner, pattern) {
             quotas.push((owner.namespace(), MAX_READER_DEAD_LETTER_BYTES));
         }
-        let namesakes = self.hub.groups.all().into_iter().filter(|other| other.key.1 == *name);
-        let owners = namesakes.map(|other| other.owner()).collect::<HashSet<_>>().len() as u64;
+        let same_name = self.hub.groups.all().into_iter().filter(|other| other.key.1 == *name);
+        let owners = same_name.map(|other| other.owner()).collect::<HashSet<_>>().len() as u64;
         let retention = self.hub.channels.retention(&format!("$dead.{name}"));
         if let Some(bytes) = retention.and_then(|retention| retention.bytes).filter(|_| owners > 1) {
             // Halved, because the retained letters can span two windows of the quota.
@@ -87,22 +87,22 @@ impl Server {
     ///
     /// # Errors
     /// `internal` if the job is damaged. Other errors are temporary.
-    pub fn publish_dead_letter(&self, job: &Job, batch: &mut Batch) -> Result<Receipt> {
+    pub fn publish_dead_letter(&self, job: &Job, turn: &mut TurnContext) -> Result<PublishFuture> {
         let (Ok((Envelope { from, failure: Some(failure), .. }, mut message)), Some(source)) =
             (envelope::decode(job), &job.channel)
         else {
-            return Err(Refusal::new(Code::Internal, "its row in the database is damaged"));
+            return Err(ProtocolError::new(Code::Internal, "its row in the database is damaged"));
         };
         if failure.is_cycle(source, &message.headers) {
             // The message is in that channel already, and a copy would go round again.
-            return Ok(self.receipt(None, Some(job.lease)));
+            return Ok(self.ack_job(None, Some(job.lease)));
         }
         message.headers = failure.add_headers(source, &message.headers);
 
-        let channel = self.hub.channels.open(&format!("$dead.{}", failure.group), batch.now)?;
+        let channel = self.hub.channels.open(&format!("$dead.{}", failure.group), turn.now)?;
         let from = ClientName::parse(&from).or_else(|_| ClientName::parse(&self.hub.name))?;
-        batch.worked(job.payload.len());
-        batch.ran_command();
-        self.publish_authorized(&channel, &from, message.item(), Some(job.lease), batch)
+        turn.consume_budget(job.payload.len());
+        turn.record_command();
+        self.publish_authorized(&channel, &from, message.item(), Some(job.lease), turn)
     }
 }

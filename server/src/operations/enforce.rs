@@ -2,83 +2,83 @@
 //! whenever rights have changed.
 
 use super::context::{default_name, Caller, Server};
-use crate::access::AUTHORIZATION;
-use hubbub_hub::{Batch, Client, Farewell, UNNAMED};
-use hubbub_shared::access::{Kind, Right};
-use hubbub_shared::encoding::Out;
+use crate::access::AUTHORIZATION_COST;
+use hubbub_hub::{TurnContext, Client, CloseReason, ANONYMOUS_PREFIX};
+use hubbub_shared::access::{SubjectKind, Permission};
+use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::names::{ClientName, Pattern};
 use std::sync::Arc;
 
 impl Server {
     /// Re-authorizes a client's subscriptions, and ends those that are denied now.
-    pub fn enforce_subscriptions(&self, client: &Arc<Client>, batch: &mut Batch) {
+    pub fn enforce_subscriptions(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         for subscription in client.subscriptions() {
-            batch.worked(AUTHORIZATION);
-            if self.may_subscribe(client, std::slice::from_ref(&subscription)).is_ok() {
-                self.regroup(client, &subscription, batch);
+            turn.consume_budget(AUTHORIZATION_COST);
+            if self.authorize_subscribe(client, std::slice::from_ref(&subscription)).is_ok() {
+                self.regroup(client, &subscription, turn);
             } else {
-                self.revoke_subscription(client, &subscription.pattern, batch);
+                self.revoke_subscription(client, &subscription.pattern, turn);
             }
         }
     }
 
     /// Ends a subscription, and notifies its client.
-    pub(super) fn revoke_subscription(&self, client: &Arc<Client>, pattern: &Pattern, batch: &mut Batch) {
+    pub(super) fn revoke_subscription(&self, client: &Arc<Client>, pattern: &Pattern, turn: &mut TurnContext) {
         self.hub.channels.unsubscribe(client, pattern);
-        self.hub.tell(client, &Out::Closed(pattern.as_str()), 0, batch);
+        self.hub.send(client, &Outgoing::SubscriptionRevoked(pattern.as_str()), 0, turn);
     }
 
     /// Closes a client that may not stay, and ends its subscriptions and services that are closed to it now.
-    pub fn enforce(&self, client: &Arc<Client>, batch: &mut Batch) {
+    pub fn enforce_acl(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         let Server { hub, access, .. } = self;
         let login = client.login();
-        let now_ms = batch.now.unix_ms;
-        batch.worked(AUTHORIZATION);
-        let standing = match &login {
-            Some(login) => access.standing(login, Some(client.ip()), now_ms),
-            None => access.may_connect(client.ip(), now_ms),
+        let now_ms = turn.now.unix_ms;
+        turn.consume_budget(AUTHORIZATION_COST);
+        let validity = match &login {
+            Some(login) => access.validate_login(login, Some(client.ip()), now_ms),
+            None => access.check_address(client.ip(), now_ms),
         };
-        if let Err(refusal) = standing {
-            return hub.close(client, Farewell::Sent(refusal), batch);
+        if let Err(error) = validity {
+            return hub.close(client, CloseReason::Error(error), turn);
         }
-        self.reassign(client, batch.now.instant);
-        self.reauthorize(client, batch);
+        self.reassign_tenant(client, turn.now.instant);
+        self.reauthorize(client, turn);
     }
 
     /// Takes from a client the subscriptions, jobs, services and name that its current principal may not have.
-    pub fn reauthorize(&self, client: &Arc<Client>, batch: &mut Batch) {
+    pub fn reauthorize(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         let Server { hub, services, access, .. } = self;
         let login = client.login();
-        let is_admitted = client.account().is_some() || access.may_something(login.as_deref(), None);
-        client.allow_direct(is_admitted && !access.is_narrow(login.as_deref()));
+        let is_admitted = client.account().is_some() || access.has_any_permission(login.as_deref(), None);
+        client.set_direct_allowed(is_admitted && !access.is_restricted(login.as_deref()));
 
-        self.enforce_subscriptions(client, batch);
-        let is_denied = |key: &hubbub_hub::groups::Key| {
-            !access.may_see(login.as_deref(), Kind::Channel, key.0.as_str())
-                || self.may_join(login.as_deref(), key).is_err()
+        self.enforce_subscriptions(client, turn);
+        let is_denied = |key: &hubbub_hub::groups::GroupKey| {
+            !access.can_see(login.as_deref(), SubjectKind::Channel, key.0.as_str())
+                || self.authorize_join(login.as_deref(), key).is_err()
         };
-        hub.groups.deliveries.requeue(client, is_denied, batch);
+        hub.groups.deliveries.requeue(client, is_denied, turn);
 
         for name in services.offered_by(client) {
-            let may = access.may(login.as_deref(), Some(client), Right::Read, Kind::Service, &name);
-            if may.is_err() && services.withdraw(client, &name).is_ok() {
-                hub.tell(client, &Out::ServiceRevoked(&name), 0, batch);
+            let result = access.authorize(login.as_deref(), Some(client), Permission::Read, SubjectKind::Service, &name);
+            if result.is_err() && services.withdraw(client, &name).is_ok() {
+                hub.send(client, &Outgoing::ServiceRevoked(&name), 0, turn);
             }
         }
 
         let name = client.name();
         if access.check_name(&name, login.as_deref()).is_err()
-            || !is_admitted && !name.as_str().starts_with(UNNAMED)
+            || !is_admitted && !name.as_str().starts_with(ANONYMOUS_PREFIX)
         {
-            self.assign_name(client, default_name(&client.principal()), batch);
+            self.assign_name(client, default_name(&client.principal()), turn);
         }
     }
 
     /// Gives a client its account's name or a generated one.
-    pub(super) fn assign_name(&self, client: &Arc<Client>, name: Option<ClientName>, batch: &mut Batch) {
+    pub(super) fn assign_name(&self, client: &Arc<Client>, name: Option<ClientName>, turn: &mut TurnContext) {
         let mut caller = Caller::new(client.clone());
         // A generated name may be in use.
-        let fallbacks = std::iter::from_fn(hubbub_hub::new_name);
-        name.into_iter().chain(fallbacks).any(|name| self.rename(&mut caller, name, batch).is_ok());
+        let fallbacks = std::iter::from_fn(hubbub_hub::random_name);
+        name.into_iter().chain(fallbacks).any(|name| self.rename(&mut caller, name, turn).is_ok());
     }
 }

@@ -1,23 +1,23 @@
 //! Commits the jobs of consumer groups for published messages.
 //!
 //! A durable channel enqueues in the transaction of its messages. A non-durable channel delivers first, and its publisher
-//! then waits for [`Enqueue`].
+//! then waits for [`EnqueueJobs`].
 
 use super::context::{Result, Server};
-use super::durable::Ack;
+use super::durable::PublishAck;
 use crate::engine::GroupJob;
-use crate::store::{as_stored, Job};
+use crate::store::{to_stored_record, WriteOp};
 use futures::channel::oneshot;
 use hubbub_hub::groups::GroupId;
-use hubbub_hub::once::{Keys, Taken};
-use hubbub_hub::{memory, Batch, Hub, Item, Past, PendingCommand, Publisher};
-use hubbub_shared::encoding::{Out, PublishedRef};
+use hubbub_hub::once::{IdempotencyKeys, PublishReceipt};
+use hubbub_hub::{memory, TurnContext, Hub, Item, RecordBuffer, PendingCommand, Publisher};
+use hubbub_shared::encoding::{Outgoing, PublishedRef};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::Pattern;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_store::repository::groups;
 use hubbub_store::repository::queue::{self, Lease, JOB_OVERHEAD};
-use hubbub_store::{self as store, Adds, Error, Transaction};
+use hubbub_store::{self as store, WriteIntent, Error, Transaction};
 use std::sync::Arc;
 
 /// Returns the groups that cover a channel, including those that this server has not cached yet.
@@ -30,7 +30,7 @@ pub(super) fn matching_groups(
     if version == Some(transaction.groups_version()?) {
         return Ok(cached);
     }
-    let covers = |group: &groups::Group| Pattern::parse(&group.pattern).is_ok_and(|it| it.matches(channel));
+    let covers = |group: &groups::Group| Pattern::parse(&group.pattern).is_ok_and(|pattern| pattern.matches(channel));
     Ok(groups::candidates(transaction, channel)?
         .into_iter()
         .filter(covers)
@@ -39,189 +39,189 @@ pub(super) fn matching_groups(
 }
 
 /// The jobs of a run that was delivered on a non-durable channel.
-pub(super) struct Enqueue {
+pub(super) struct EnqueueJobs {
     channel: Arc<str>,
-    messages: Past,
-    taken: Taken,
+    messages: RecordBuffer,
+    receipt: PublishReceipt,
     /// The id of the first job. The others follow it.
     first_id: MessageId,
     /// They are committed with the jobs. A repeated publish thus enqueues exactly if its first attempt has not.
-    keys: Vec<Keys<'static>>,
+    keys: Vec<IdempotencyKeys<'static>>,
     publisher: Option<PendingCommand>,
-    acks: Vec<Ack>,
+    acks: Vec<PublishAck>,
     at_ms: i64,
     /// An estimate of the bytes to write, which bounds transactions and the writer's queue.
     bytes: usize,
     /// A job to acknowledge in the same transaction.
-    completes: Option<Lease>,
-    receipt: Option<oneshot::Sender<Result<()>>>,
+    job: Option<Lease>,
+    result_tx: Option<oneshot::Sender<Result<()>>>,
     groups: Vec<GroupId>,
 }
 
-impl Enqueue {
+impl EnqueueJobs {
     /// Packs a run that was published as `taken`, and matched so many `groups`.
     pub fn new(
         channel: &Arc<str>,
         publisher: &Publisher<'_>,
         items: &[Item<'_>],
-        taken: Taken,
-        acks: Vec<Ack>,
-        groups: usize,
-        batch: &Batch,
-    ) -> Enqueue {
-        let at_ms = batch.now.unix_ms;
-        let messages = Past::pack(publisher.name, items, taken.published.first_id, at_ms);
-        Enqueue {
+        receipt: PublishReceipt,
+        acks: Vec<PublishAck>,
+        group_count: usize,
+        turn: &TurnContext,
+    ) -> EnqueueJobs {
+        let at_ms = turn.now.unix_ms;
+        let messages = RecordBuffer::pack(publisher.name, items, receipt.published.first_id, at_ms);
+        EnqueueJobs {
             channel: channel.clone(),
-            bytes: messages.memory() + JOB_OVERHEAD * items.len() * groups,
+            bytes: messages.memory() + JOB_OVERHEAD * items.len() * group_count,
             messages,
-            first_id: taken.published.first_id,
-            taken,
-            keys: publisher.once.iter().map(Keys::to_owned).collect(),
-            publisher: publisher.pending(),
+            first_id: receipt.published.first_id,
+            receipt,
+            keys: publisher.idempotency_keys.iter().map(IdempotencyKeys::to_owned).collect(),
+            publisher: publisher.pending_command(),
             acks,
             at_ms,
-            completes: None,
-            receipt: None,
+            job: None,
+            result_tx: None,
             groups: Vec::new(),
         }
     }
 
     /// Gives the jobs of a repeated run new ids. Those in `taken` are only estimates, and a job is dropped if its group has one
     /// with the same id.
-    pub fn repeated(self, hub: &Hub) -> Enqueue {
-        Enqueue { first_id: hub.channels.history.next_id(self.at_ms, self.messages.len()), ..self }
+    pub fn with_new_ids(self, hub: &Hub) -> EnqueueJobs {
+        EnqueueJobs { first_id: hub.channels.history.next_id(self.at_ms, self.messages.len()), ..self }
     }
 
     /// Queues it for the database writer. The publisher gets its replies after the commit.
     pub fn submit(self, server: &Server) -> Result<()> {
         let store = &server.engine()?.store;
-        if !store.has_room(self.bytes) {
-            return Err(memory::refusal());
+        if !store.has_capacity(self.bytes) {
+            return Err(memory::exhausted_error());
         }
         store.write(Box::new(self));
         Ok(())
     }
 
-    /// Like [`Enqueue::submit`], for a publisher without a connection. Also acknowledges the job `completes`.
+    /// Like [`EnqueueJobs::submit`], for a publisher without a connection. Also acknowledges the job `completes`.
     pub fn commit(
         self,
-        completes: Option<Lease>,
+        job: Option<Lease>,
         server: &Server,
     ) -> impl std::future::Future<Output = Result<()>> + Send + 'static {
-        let (sender, receipt) = oneshot::channel();
-        let submitted = Enqueue { completes, receipt: Some(sender), ..self }.submit(server);
+        let (sender, receiver) = oneshot::channel();
+        let submitted = EnqueueJobs { job, result_tx: Some(sender), ..self }.submit(server);
         async move {
             submitted?;
-            receipt.await.unwrap_or_else(|_| Err(not_queued()))
+            receiver.await.unwrap_or_else(|_| Err(enqueue_error()))
         }
     }
 
     /// Stores the idempotency keys, and returns for each message whether its key was stored before.
     fn store_keys(&self, transaction: &mut dyn Transaction) -> std::result::Result<Vec<bool>, Error> {
-        let mut is_repeated = vec![false; self.messages.len()];
+        let mut is_duplicate = vec![false; self.messages.len()];
         for keys in &self.keys {
             let numbers = keys.number..keys.number + keys.count as u64;
-            let is_repeated = &mut is_repeated[keys.at..keys.at + keys.count];
-            for taken in transaction.taken(&self.channel, &keys.stem, numbers.clone())? {
-                for number in numbers.start.max(taken.number)..numbers.end.min(taken.number + taken.count) {
-                    is_repeated[(number - keys.number) as usize] = true;
+            let is_duplicate = &mut is_duplicate[keys.index..keys.index + keys.count];
+            for stored in transaction.find_dedup_records(&self.channel, &keys.prefix, numbers.clone())? {
+                for number in numbers.start.max(stored.number)..numbers.end.min(stored.number + stored.count) {
+                    is_duplicate[(number - keys.number) as usize] = true;
                 }
             }
 
             let mut offset = 0;
-            for run in is_repeated.chunk_by(|a, b| a == b) {
-                if !run[0] {
-                    let first = self.taken.published.after(keys.at + offset);
-                    let taken = store::Taken {
+            for chunk in is_duplicate.chunk_by(|a, b| a == b) {
+                if !chunk[0] {
+                    let first = self.receipt.published.advanced_by(keys.index + offset);
+                    let stored = store::DedupRecord {
                         number: keys.number + offset as u64,
-                        count: run.len() as u64,
+                        count: chunk.len() as u64,
                         seq: first.first_seq,
-                        place: first.first_id.place,
+                        hlc: first.first_id.hlc,
                         server: None,
                     };
-                    transaction.note_taken(&self.channel, &keys.stem, &taken, self.at_ms)?;
+                    transaction.save_dedup_record(&self.channel, &keys.prefix, &stored, self.at_ms)?;
                 }
-                offset += run.len();
+                offset += chunk.len();
             }
         }
-        Ok(is_repeated)
+        Ok(is_duplicate)
     }
 
-    fn reply(&self, pending: &PendingCommand, result: &Result<()>, hub: &Hub, batch: &mut Batch) {
+    fn reply(&self, pending: &PendingCommand, result: &Result<()>, hub: &Hub, turn: &mut TurnContext) {
         let client = pending.client();
-        if let Err(refusal) = result {
-            pending.fail(refusal);
+        if let Err(error) = result {
+            pending.fail(error);
             let mut acks = self.acks.iter().peekable();
-            for n in 0..self.messages.len() {
-                let id = acks.next_if(|ack| ack.n == n).and_then(|ack| ack.id.as_deref());
-                hub.refuse(client, id, refusal, batch);
+            for index in 0..self.messages.len() {
+                let id = acks.next_if(|ack| ack.index == index).and_then(|ack| ack.id.as_deref());
+                hub.send_error(client, id, error, turn);
             }
             return;
         }
 
-        for Ack { n, id } in &self.acks {
-            let published = self.taken.published.after(*n);
+        for PublishAck { index, id } in &self.acks {
+            let published = self.receipt.published.advanced_by(*index);
             let reply = PublishedRef {
-                origin: self.taken.origin.as_deref().unwrap_or(&hub.origin),
+                origin: self.receipt.origin.as_deref().unwrap_or(&hub.origin),
                 seq: published.first_seq,
                 id: published.first_id,
                 subscribers: published.receivers,
             };
-            hub.tell(client, &Out::Published(id.as_deref(), &self.channel, reply), 0, batch);
+            hub.send(client, &Outgoing::Published(id.as_deref(), &self.channel, reply), 0, turn);
         }
     }
 }
 
-impl Job for Enqueue {
+impl WriteOp for EnqueueJobs {
     fn bytes(&self) -> usize {
         self.bytes
     }
 
-    fn adds(&self) -> Vec<Adds> {
+    fn channel_writes(&self) -> Vec<WriteIntent> {
         if self.keys.is_empty() {
             return Vec::new();
         }
-        let key = |keys: &Keys<'_>| (keys.stem.to_string(), keys.number..keys.number + keys.count as u64);
-        vec![Adds { channel: self.channel.to_string(), keys: self.keys.iter().map(key).collect() }]
+        let key = |keys: &IdempotencyKeys<'_>| (keys.prefix.to_string(), keys.number..keys.number + keys.count as u64);
+        vec![WriteIntent { channel: self.channel.to_string(), keys: self.keys.iter().map(key).collect() }]
     }
 
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> std::result::Result<(), Error> {
-        if let Some(lease) = self.completes {
+        if let Some(lease) = self.job {
             queue::ack(transaction, &[lease])?;
         }
         self.groups = matching_groups(transaction, hub, &self.channel)?;
-        let is_repeated = self.store_keys(transaction)?;
+        let is_duplicate = self.store_keys(transaction)?;
 
-        let (origin, first) = (self.taken.origin.as_deref().unwrap_or(&hub.origin), self.taken.published);
-        let new = self.messages.iter().enumerate().filter(|(n, _)| !is_repeated[*n]);
-        let jobs = new.map(|(n, (_, record))| {
-            let record = as_stored(first.first_seq + n as u64, origin, &record);
-            let MessageId { place, server } = self.first_id.after(n);
-            GroupJob::new(&self.channel, &store::Record { place, ..record }, server)
+        let (origin, first) = (self.receipt.origin.as_deref().unwrap_or(&hub.origin), self.receipt.published);
+        let new_messages = self.messages.iter().enumerate().filter(|(index, _)| !is_duplicate[*index]);
+        let jobs = new_messages.map(|(index, (_, record))| {
+            let record = to_stored_record(first.first_seq + index as u64, origin, &record);
+            let MessageId { hlc: place, server } = self.first_id.after(index);
+            GroupJob::new(&self.channel, &store::Record { hlc: place, ..record }, server)
         });
         GroupJob::enqueue(transaction, &self.groups, &jobs.collect::<Vec<_>>())
     }
 
-    fn finish(self: Box<Self>, result: Result<()>, hub: &Hub, batch: &mut Batch) {
-        let result = result.map_err(|_| not_queued());
+    fn finish(self: Box<Self>, result: Result<()>, hub: &Hub, turn: &mut TurnContext) {
+        let result = result.map_err(|_| enqueue_error());
         if result.is_ok() {
-            hub.groups.notify_filled(&self.groups);
+            hub.groups.notify_new_jobs(&self.groups);
         }
         if let Some(pending) = &self.publisher {
-            self.reply(pending, &result, hub, batch);
+            self.reply(pending, &result, hub, turn);
             // A draining server waits for this counter to change.
             hub.counters.replies.add(1);
         }
-        if let Some(receipt) = self.receipt {
-            let _ = receipt.send(result);
+        if let Some(result_tx) = self.result_tx {
+            let _ = result_tx.send(result);
         }
     }
 }
 
-fn not_queued() -> Refusal {
+fn enqueue_error() -> ProtocolError {
     let message =
         "the message was delivered to live subscribers, but the database has not confirmed its jobs for \
         groups with ack=on; try again later, with the same key if it must not be delivered twice";
-    Refusal::new(Code::Storage, message)
+    ProtocolError::new(Code::Storage, message)
 }

@@ -1,106 +1,106 @@
 //! The commands of consumer groups with acknowledgement. [`crate::groups`] dispatches their jobs.
 
-use super::context::{ask, done, later, Call, Outcome, Result};
-use super::membership::{Join, Opening};
-use crate::access::View;
+use super::context::{scatter_gather, reply_done, spawn_then, Call, Outcome, Result};
+use super::membership::{JoinFn, PendingJoin};
+use crate::access::Visibility;
 use crate::cluster::hints::Hint;
-use crate::cluster::questions::Question;
-use hubbub_hub::groups::{unknown_delivery, GroupId, Key, OnCommit};
-use hubbub_hub::{is_servers_own, PendingCommand, Principal, Terms};
-use hubbub_shared::access::Kind;
+use crate::cluster::questions::PeerRequest;
+use hubbub_hub::groups::{unknown_delivery, GroupId, GroupKey, OnCommit};
+use hubbub_hub::{is_server_local, PendingCommand, Principal, ConsumerConfig};
+use hubbub_shared::access::SubjectKind;
 use hubbub_shared::command::Command;
 use hubbub_shared::duration;
-use hubbub_shared::encoding::Out;
+use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::limits::{MAX_IN_FLIGHT, MAX_JOB_TIME};
-use hubbub_shared::names::{channel_str, is_inbox, quote, Pattern};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::names::{validate_channel_name, is_inbox, quote, Pattern};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::{Done, GroupInfo, GroupsReply, Reply, RetryReply};
 use hubbub_store::repository::groups as repository;
 use std::collections::HashMap;
 use std::time::Duration;
 
 /// How long a member may take, if it does not say. Protocol.
-const WAIT: Duration = Duration::from_secs(30);
+const DEFAULT_ACK_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a message is tried, if a member does not say. Protocol.
-const ATTEMPTS: u64 = 5;
+const DEFAULT_ATTEMPTS: u64 = 5;
 /// The most attempts. A guess.
 const MAX_ATTEMPTS: u64 = 1_000_000;
 
 /// On which terms a new member acknowledges messages; `None` if it does not.
-pub(super) fn terms(command: &Command<'_>, has_group: bool) -> Result<Option<Terms>> {
-    let number = |name: &str, otherwise: u64, most: u64| match command.number(name)? {
-        Some(number) if !(1..=most).contains(&number) => {
-            Err(Refusal::bad_argument(format!("{name} must be a number from 1 to {most}, not {number}")))
+pub(super) fn parse_consumer_config(command: &Command<'_>, has_group: bool) -> Result<Option<ConsumerConfig>> {
+    let number = |name: &str, default: u64, max: u64| match command.number(name)? {
+        Some(number) if !(1..=max).contains(&number) => {
+            Err(ProtocolError::bad_argument(format!("{name} must be a number from 1 to {max}, not {number}")))
         }
-        number => Ok(number.unwrap_or(otherwise)),
+        number => Ok(number.unwrap_or(default)),
     };
     if command.flag("ack")? != Some(true) {
-        let only = ["in_flight", "wait", "attempts"].into_iter().find(|name| command.value(name).is_some());
-        return match only {
-            Some(name) => Err(Refusal::bad_argument(format!("{name} needs ack=on"))),
+        let ack_option = ["in_flight", "wait", "attempts"].into_iter().find(|name| command.value(name).is_some());
+        return match ack_option {
+            Some(name) => Err(ProtocolError::bad_argument(format!("{name} needs ack=on"))),
             None => Ok(None),
         };
     }
     if !has_group {
-        return Err(Refusal::bad_argument("ack=on needs group=NAME: it is for messages that members share"));
+        return Err(ProtocolError::bad_argument("ack=on needs group=NAME: it is for messages that members share"));
     }
-    Ok(Some(Terms {
-        in_flight: number("in_flight", 1, MAX_IN_FLIGHT)? as usize,
-        wait: time(command, "wait")?.filter(|wait| !wait.is_zero()).unwrap_or(WAIT),
-        attempts: number("attempts", ATTEMPTS, MAX_ATTEMPTS)? as u32,
+    Ok(Some(ConsumerConfig {
+        max_in_flight: number("in_flight", 1, MAX_IN_FLIGHT)? as usize,
+        ack_timeout: parse_duration(command, "wait")?.filter(|wait| !wait.is_zero()).unwrap_or(DEFAULT_ACK_TIMEOUT),
+        max_attempts: number("attempts", DEFAULT_ATTEMPTS, MAX_ATTEMPTS)? as u32,
     }))
 }
 
 /// Creates the groups that a `subscribe` names, if necessary, and then calls `join`.
-pub(super) fn open(call: Call<'_>, mut keys: Vec<Key>, since_ms: Option<i64>, join: Join) -> Result<Outcome> {
+pub(super) fn create_and_join(call: Call<'_>, mut keys: Vec<GroupKey>, since_ms: Option<i64>, join: JoinFn) -> Result<Outcome> {
     keys.sort();
     keys.dedup();
-    let Some((_, group)) = keys.first() else { return join(call.asker()) };
-    if channel_str(&format!("$dead.{group}")).is_err() {
+    let Some((_, group)) = keys.first() else { return join(call.into_context()) };
+    if validate_channel_name(&format!("$dead.{group}")).is_err() {
         let message = format!(
             "the group {} must have a name that a channel could have: what it cannot do goes to $dead.GROUP",
             quote(group)
         );
-        return Err(Refusal::new(Code::BadName, message));
+        return Err(ProtocolError::new(Code::BadName, message));
     }
     call.caller.client()?;
     for (pattern, _) in &keys {
-        if is_servers_own(pattern.as_str()) || is_inbox(pattern.as_str()) {
+        if is_server_local(pattern.as_str()) || is_inbox(pattern.as_str()) {
             let message = format!("{pattern} cannot have groups with ack=on; its messages are not kept");
-            return Err(Refusal::new(Code::NotAllowed, message));
+            return Err(ProtocolError::new(Code::NotAllowed, message));
         }
     }
-    Opening { keys, since_ms, join }.run(call.asker())
+    PendingJoin { keys, since_ms, join }.run(call.into_context())
 }
 
 /// A length of time, such as `30s`.
-fn time(command: &Command<'_>, name: &str) -> Result<Option<Duration>> {
+fn parse_duration(command: &Command<'_>, name: &str) -> Result<Option<Duration>> {
     let Some(text) = command.text(name)? else { return Ok(None) };
     match duration::parse(&text) {
-        Ok(time) if time <= MAX_JOB_TIME => Ok(Some(time)),
+        Ok(value) if value <= MAX_JOB_TIME => Ok(Some(value)),
         _ => {
             let message =
                 format!("{name} must be a time such as 30s or 5m, at most a day, not {}", quote(&text));
-            Err(Refusal::bad_argument(message))
+            Err(ProtocolError::bad_argument(message))
         }
     }
 }
 
 /// Ends a delivery, and replies once that is committed. JSON clients may pipeline these, so that they share a commit.
-fn complete(call: Call<'_>, retry_after: Option<Duration>, verb: &str) -> Result<Outcome> {
+fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Result<Outcome> {
     let (client, delivery) = (call.caller.client()?, call.command.required("delivery")?);
     let on_commit: OnCommit = {
         let (hub, client, pending) = (call.server.hub.clone(), client.clone(), PendingCommand::new(client));
         let (id, delivery) = (call.command.id.map(str::to_owned), delivery.to_string());
-        let reply = Reply::Done(Done { said: format!("{verb} {delivery}") });
-        Box::new(move |result, batch| {
+        let reply = Reply::Done(Done { summary: format!("{action} {delivery}") });
+        Box::new(move |result, turn| {
             match result {
-                Ok(true) => hub.tell(&client, &Out::Ok(id.as_deref(), &reply), 0, batch),
-                Ok(false) => hub.refuse(&client, id.as_deref(), &unknown_delivery(&delivery), batch),
+                Ok(true) => hub.send(&client, &Outgoing::Ok(id.as_deref(), &reply), 0, turn),
+                Ok(false) => hub.send_error(&client, id.as_deref(), &unknown_delivery(&delivery), turn),
                 Err(_) => {
                     let message = "the database has not stored this answer yet; the server keeps trying, \
                         and the message may be delivered again";
-                    hub.refuse(&client, id.as_deref(), &Refusal::new(Code::Storage, message), batch)
+                    hub.send_error(&client, id.as_deref(), &ProtocolError::new(Code::Storage, message), turn)
                 }
             };
             // A draining server waits for this counter to change.
@@ -109,7 +109,7 @@ fn complete(call: Call<'_>, retry_after: Option<Duration>, verb: &str) -> Result
         })
     };
     call.server.hub.groups.deliveries.complete(client, &delivery, retry_after, on_commit)?;
-    Ok(Outcome::Later)
+    Ok(Outcome::Deferred)
 }
 
 pub(super) fn ack(call: Call<'_>) -> Result<Outcome> {
@@ -117,14 +117,14 @@ pub(super) fn ack(call: Call<'_>) -> Result<Outcome> {
 }
 
 pub(super) fn nack(call: Call<'_>) -> Result<Outcome> {
-    let delay = time(call.command, "delay")?.unwrap_or_default();
+    let delay = parse_duration(call.command, "delay")?.unwrap_or_default();
     complete(call, Some(delay), "gave back")
 }
 
 pub(super) fn working(call: Call<'_>) -> Result<Outcome> {
     let delivery = call.command.required("delivery")?;
-    call.server.hub.groups.deliveries.extend(call.caller.client()?, &delivery, call.batch.now.instant)?;
-    done(format!("more time for {delivery}"))
+    call.server.hub.groups.deliveries.extend_deadline(call.caller.client()?, &delivery, call.turn.now.instant)?;
+    reply_done(format!("more time for {delivery}"))
 }
 
 /// Lists the groups and their jobs from the database. Only the members are counted by each server.
@@ -132,11 +132,11 @@ pub(super) fn groups(call: Call<'_>) -> Result<Outcome> {
     let Ok(engine) = call.server.engine() else {
         return Ok(Outcome::Reply(Reply::Groups(GroupsReply::default())));
     };
-    let view = View::new(&call.server.access, call.caller.login.clone());
+    let visibility = Visibility::new(&call.server.access, call.caller.login.clone());
     let read = engine.store.query(call.server.tenant_of(call.caller).id, move |sql| {
         let mut rows = Vec::new();
         for group in
-            repository::all(sql)?.into_iter().filter(|group| view.shows(Kind::Channel, &group.pattern))
+            repository::all(sql)?.into_iter().filter(|group| visibility.includes(SubjectKind::Channel, &group.pattern))
         {
             let (waiting, in_flight) = repository::count_jobs(sql, group.queue)?;
             let info =
@@ -146,21 +146,21 @@ pub(super) fn groups(call: Call<'_>) -> Result<Outcome> {
         Ok(rows)
     });
 
-    later(call.asker(), read, |asker, rows| {
+    spawn_then(call.into_context(), read, |ctx, rows| {
         let mut rows: HashMap<GroupId, GroupInfo> = rows?.into_iter().collect();
-        let to = asker.server.cluster.everyone();
-        ask(asker, &Question::GroupMembers, to, move |from| {
-            let answers = from.answers.iter().flatten();
+        let targets = ctx.server.cluster.all_targets();
+        scatter_gather(ctx, &PeerRequest::GroupMembers, targets, move |gathered| {
+            let responses = gathered.responses.iter().flatten();
             let remote =
-                answers.filter_map(|answer| serde_json::from_str::<Vec<(GroupId, usize)>>(answer).ok());
-            for (id, members) in remote.flatten().chain(from.hub.groups.member_counts()) {
+                responses.filter_map(|response| serde_json::from_str::<Vec<(GroupId, usize)>>(response).ok());
+            for (id, members) in remote.flatten().chain(gathered.hub.groups.member_counts()) {
                 if let Some(row) = rows.get_mut(&id) {
                     row.members += members as u64;
                 }
             }
             let mut groups: Vec<_> = rows.into_values().collect();
             groups.sort_by(|a, b| (&a.group, &a.channel).cmp(&(&b.group, &b.channel)));
-            Ok(Reply::Groups(GroupsReply { groups, missing: from.missing }))
+            Ok(Reply::Groups(GroupsReply { groups, missing: gathered.missing }))
         })
     })
 }
@@ -169,19 +169,19 @@ pub(super) fn groups(call: Call<'_>) -> Result<Outcome> {
 pub(super) fn group(call: Call<'_>) -> Result<Outcome> {
     let Call { server, caller, command, .. } = &call;
     let is_delete = command.choice("action", &["delete", "retry"])? == Some("delete");
-    let key: Key = (Pattern::parse(&command.required("channel")?)?, command.required("group")?.into());
+    let key: GroupKey = (Pattern::parse(&command.required("channel")?)?, command.required("group")?.into());
     let engine = server.engine()?.clone();
     let Some(group) = server.hub.groups.find(&key) else {
         let message = format!("{} has no group {} with ack=on; groups lists them", key.0, quote(&key.1));
-        return Err(Refusal::bad_argument(message));
+        return Err(ProtocolError::bad_argument(message));
     };
     let login = caller.login.as_deref();
-    server.may_join(login, &key)?;
+    server.authorize_join(login, &key)?;
 
     if !is_delete {
         let tenant = server.tenant_of(caller).id;
         let retry = async move { engine.retry_dead_letters(group, tenant).await };
-        return later(call.asker(), retry, |_, retried| {
+        return spawn_then(call.into_context(), retry, |_, retried| {
             Ok(Outcome::Reply(Reply::Retry(RetryReply { retried: retried? as u64 })))
         });
     }
@@ -191,7 +191,7 @@ pub(super) fn group(call: Call<'_>) -> Result<Outcome> {
     let is_owner = *principal != Principal::Anonymous
         && server.group_owner(&key).is_some_and(|owner| owner.namespace() == principal.namespace());
     if server.access.has_accounts() && !is_owner && !server.access.is_admin(login) {
-        return Err(Refusal::new(Code::NotAllowed, "only the owner of a group or an admin can delete it"));
+        return Err(ProtocolError::new(Code::NotAllowed, "only the owner of a group or an admin can delete it"));
     }
     let id = group.id;
     let delete = async move {
@@ -199,10 +199,10 @@ pub(super) fn group(call: Call<'_>) -> Result<Outcome> {
         engine.hints.announce(Hint::Groups);
         Ok(())
     };
-    later(call.asker(), delete, move |asker, deleted: Result<()>| {
+    spawn_then(call.into_context(), delete, move |ctx, deleted: Result<()>| {
         deleted?;
-        let hub = &asker.server.hub;
-        hub.groups.remove(&group, &hub.channels, asker.batch);
-        done(format!("deleted the group {} of {}", key.1, key.0))
+        let hub = &ctx.server.hub;
+        hub.groups.remove(&group, &hub.channels, ctx.turn);
+        reply_done(format!("deleted the group {} of {}", key.1, key.0))
     })
 }

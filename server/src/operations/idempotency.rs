@@ -5,7 +5,7 @@
 
 use super::context::{Caller, Result, Server};
 use crate::access::digest;
-use hubbub_hub::once::Keys;
+use hubbub_hub::once::IdempotencyKeys;
 use hubbub_hub::quota::network;
 use hubbub_hub::Principal;
 use std::borrow::Cow;
@@ -14,7 +14,7 @@ impl Server {
     /// Returns the scope of a caller's keys: its account, or its address. It is empty on a hub without accounts.
     pub(super) fn key_scope(&self, caller: &Caller) -> String {
         match (caller.principal(), &caller.client) {
-            (Principal::Anonymous, Some(client)) if !self.access.is_plain() && self.access.has_accounts() => {
+            (Principal::Anonymous, Some(client)) if !self.access.is_open() && self.access.has_accounts() => {
                 format!("@{}", network(client.ip()))
             }
             (principal, _) => principal.namespace(),
@@ -32,15 +32,15 @@ impl Server {
         key: Option<Cow<'_, str>>,
     ) -> Result<Option<String>> {
         let Some(key) = key else { return Ok(None) };
-        let Keys { stem, number, .. } = Keys::new(key, 0)?;
+        let IdempotencyKeys { prefix: stem, number, .. } = IdempotencyKeys::new(key, 0)?;
         Ok(Some(format!("{}\t{}-{number}", self.key_scope(caller), digest(&[target, &stem]))))
     }
 }
 
 /// Scopes the keys of publishes. The deduplication cache already separates channels.
-pub(super) fn scoped<'a>(scope: &str, keys: &Keys<'a>) -> Keys<'a> {
+pub(super) fn scope_keys<'a>(scope: &str, keys: &IdempotencyKeys<'a>) -> IdempotencyKeys<'a> {
     if scope.is_empty() {
         return keys.clone();
     }
-    Keys { stem: format!("{scope}\t{}", keys.stem).into(), ..*keys }
+    IdempotencyKeys { prefix: format!("{scope}\t{}", keys.prefix).into(), ..*keys }
 }

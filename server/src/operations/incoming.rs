@@ -3,14 +3,14 @@
 //! One transaction locks the channels, removes the first of these messages and adds them to the history. So each is published
 //! once and in its order, whichever server does it, and whenever that dies. PostgreSQL has checked the application's rights.
 
-use super::durable::{Doubt, Durable};
-use crate::store::Job;
-use hubbub_hub::{Accepted, Batch, Channel, Hub, Item, Now, Publisher, Reach, Stamp};
+use super::durable::{InDoubtCommit, DurableBatch};
+use crate::store::WriteOp;
+use hubbub_hub::{AcceptedBatch, TurnContext, Channel, Hub, Item, Now, Publisher, DeliveryScope, Timestamp};
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::ClientName;
-use hubbub_shared::refusal::Refusal;
-use hubbub_store::{Adds, Error, Record, Transaction};
+use hubbub_shared::refusal::ProtocolError;
+use hubbub_store::{WriteIntent, Error, Record, Transaction};
 use std::sync::mpsc::Sender;
 use std::sync::Arc;
 
@@ -20,59 +20,59 @@ const MAX_BYTES: usize = 1 << 20;
 /// The next messages of applications, on their way into the history.
 pub struct Incoming {
     channels: Vec<Arc<Channel>>,
-    runs: Vec<Durable>,
-    done: Sender<bool>,
+    batches: Vec<DurableBatch>,
+    committed_tx: Sender<bool>,
 }
 
 impl Incoming {
     /// Messages that are taken at a time. A guess at a millisecond of delivering.
-    pub const MOST: usize = 500;
+    pub const MAX_MESSAGES: usize = 500;
 
     /// Takes those of these channels. `done` hears whether that was committed.
-    pub fn new(channels: Vec<Arc<Channel>>, done: Sender<bool>) -> Incoming {
-        Incoming { channels, runs: Vec::new(), done }
+    pub fn new(channels: Vec<Arc<Channel>>, committed_tx: Sender<bool>) -> Incoming {
+        Incoming { channels, batches: Vec::new(), committed_tx }
     }
 }
 
-impl Job for Incoming {
+impl WriteOp for Incoming {
     fn bytes(&self) -> usize {
         0
     }
 
-    fn adds(&self) -> Vec<Adds> {
+    fn channel_writes(&self) -> Vec<WriteIntent> {
         self.channels
             .iter()
-            .map(|channel| Adds { channel: channel.name.to_string(), keys: Vec::new() })
+            .map(|channel| WriteIntent { channel: channel.name.to_string(), keys: Vec::new() })
             .collect()
     }
 
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
-        let Incoming { channels, runs, .. } = self;
+        let Incoming { channels, batches, .. } = self;
         let names: Vec<&str> = channels.iter().map(|channel| &*channel.name).collect();
-        let at = Stamp::of(Now::read().unix_ms);
-        runs.clear();
-        transaction.take_incoming(&names, Incoming::MOST, MAX_BYTES, &mut |name, record| {
+        let at = Timestamp::from_unix_ms(Now::read().unix_ms);
+        batches.clear();
+        transaction.take_incoming(&names, Incoming::MAX_MESSAGES, MAX_BYTES, &mut |name, record| {
             let channel = channels.iter().find(|channel| *channel.name == *name);
             let (Some(channel), Ok(from)) = (channel, ClientName::parse(record.from)) else {
                 return log::warn!(channel = name; "a message in hubbub.incoming has no valid sender, and is dropped");
             };
-            let publisher = Publisher::named(from.as_str(), Reach::Cluster);
-            runs.push(Durable::new(channel, &publisher, &from, &[item(&record)], Vec::new(), at));
+            let publisher = Publisher::named(from.as_str(), DeliveryScope::Cluster);
+            batches.push(DurableBatch::new(channel, &publisher, &from, &[item(&record)], Vec::new(), at));
         })?;
-        runs.iter_mut().try_for_each(|run| run.write(transaction, hub))
+        batches.iter_mut().try_for_each(|batch| batch.write(transaction, hub))
     }
 
-    fn each_run(&self, each: &mut dyn FnMut(&Accepted<'_>)) {
-        self.runs.iter().for_each(|run| run.each_run(each));
+    fn for_each_batch(&self, visit: &mut dyn FnMut(&AcceptedBatch<'_>)) {
+        self.batches.iter().for_each(|batch| batch.for_each_batch(visit));
     }
 
-    fn doubt(&self) -> Option<Box<dyn Job>> {
-        Some(Box::new(Doubt(self.runs.clone())))
+    fn in_doubt_check(&self) -> Option<Box<dyn WriteOp>> {
+        Some(Box::new(InDoubtCommit(self.batches.clone())))
     }
 
-    fn finish(self: Box<Self>, result: Result<(), Refusal>, hub: &Hub, batch: &mut Batch) {
-        self.runs.into_iter().for_each(|run| Box::new(run).finish(result.clone(), hub, batch));
-        let _ = self.done.send(result.is_ok());
+    fn finish(self: Box<Self>, result: Result<(), ProtocolError>, hub: &Hub, turn: &mut TurnContext) {
+        self.batches.into_iter().for_each(|batch| Box::new(batch).finish(result.clone(), hub, turn));
+        let _ = self.committed_tx.send(result.is_ok());
     }
 }
 

@@ -1,29 +1,29 @@
 //! Logging in: with a password, which [`super::passwords`] verifies, with a token, or with a certificate.
 
-use super::context::{default_name, in_parts, Call, Caller, Outcome, Result, Server};
+use super::context::{default_name, run_incrementally, Call, Caller, Outcome, Result, Server};
 use super::passwords::Verification;
 use crate::access::records::Account;
 use crate::logging::audit;
-use hubbub_hub::{new_name, Batch, Client, Credential, Login, Principal, Stream, UNNAMED};
+use hubbub_hub::{random_name, TurnContext, Client, Credential, Login, Principal, Stream, ANONYMOUS_PREFIX};
 use hubbub_shared::names::ClientName;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::{Done, HelloReply, Reply};
 use std::sync::Arc;
 
 /// A password that is being checked.
-pub struct Check {
+pub struct PendingLogin {
     verification: Verification,
     /// The login as of reading the password hash; `None` if there is no such account.
     login: Option<Login>,
 }
 
-impl Check {
+impl PendingLogin {
     /// Whether it was right, when that is known. The client is logged in then.
-    pub fn poll(&mut self, server: &Server, client: &Arc<Client>, batch: &mut Batch) -> Option<Result<()>> {
+    pub fn poll(&mut self, server: &Server, client: &Arc<Client>, turn: &mut TurnContext) -> Option<Result<()>> {
         let verified = self.verification.take()?;
         Some(verified.and_then(|()| {
             let login = self.login.take().expect("only the password of an account can be correct");
-            server.accept_audited(client, login, "password", batch)
+            server.accept_audited(client, login, "password", turn)
         }))
     }
 }
@@ -35,25 +35,25 @@ impl Server {
         client: &Arc<Client>,
         name: Option<&str>,
         secret: &str,
-        batch: &mut Batch,
-    ) -> Result<Option<Check>> {
+        turn: &mut TurnContext,
+    ) -> Result<Option<PendingLogin>> {
         if let Some(name) = name {
-            let (hash, principal) = self.access.password(name).unzip();
+            let (hash, principal) = self.access.password_hash(name).unzip();
             let login = principal.map(|principal| self.access.login(principal));
             if let Some(verification) = self.passwords.verify(client, name, secret, hash)? {
-                return Ok(Some(Check { verification, login }));
+                return Ok(Some(PendingLogin { verification, login }));
             }
             let login = login.expect("only the password of an account is cached");
-            return self.accept_audited(client, login, "password", batch).map(|()| None);
+            return self.accept_audited(client, login, "password", turn).map(|()| None);
         }
         // Nobody can guess a token, so wrong ones cost only the connection.
-        if let Some(login) = self.access.token(secret) {
-            return self.accept_audited(client, login, "token", batch).map(|()| None);
+        if let Some(login) = self.access.authenticate_token(secret) {
+            return self.accept_audited(client, login, "token", turn).map(|()| None);
         }
         let message = "that token is unknown or was revoked; log in with NAME PASSWORD, or with the token in the server's operator.token";
-        let refusal = Refusal::new(Code::NotAllowed, message);
-        audit::login_failed(client, "token", None, &refusal);
-        Err(refusal)
+        let error = ProtocolError::new(Code::NotAllowed, message);
+        audit::login_failed(client, "token", None, &error);
+        Err(error)
     }
 
     /// Accepts a login whose credential is verified, and logs it if it is refused nevertheless.
@@ -62,101 +62,101 @@ impl Server {
         client: &Arc<Client>,
         login: Login,
         method: &'static str,
-        batch: &mut Batch,
+        turn: &mut TurnContext,
     ) -> Result<()> {
         let account = login.account().map(str::to_owned);
-        self.accept(client, login, batch).inspect(|()| audit::login_succeeded(method)).inspect_err(
-            |refusal| {
+        self.accept_login(client, login, turn).inspect(|()| audit::login_succeeded(method)).inspect_err(
+            |error| {
                 // A full quota is no attack.
-                if refusal.code != Code::TooMany {
-                    audit::login_failed(client, method, account.as_deref(), refusal);
+                if error.code != Code::TooMany {
+                    audit::login_failed(client, method, account.as_deref(), error);
                 }
             },
         )
     }
 
     /// Gives a client the name that it wants, and replies to its `hello`.
-    pub fn introduce(
+    pub fn hello(
         &self,
         client: &Arc<Client>,
         name: Option<ClientName>,
-        batch: &mut Batch,
+        turn: &mut TurnContext,
     ) -> Result<Reply> {
         self.require_admitted(Some(client))?;
         let mut caller = Caller::new(client.clone());
         // A client without rights keeps its generated name, and can still log in.
-        if let Some(name) = name.filter(|_| self.access.may_something(caller.login.as_deref(), None)) {
+        if let Some(name) = name.filter(|_| self.access.has_any_permission(caller.login.as_deref(), None)) {
             // Only a subscriber's new name is sent to others.
             if client.subscription_count() > 0 {
-                caller.spend(1, || name.as_str().len(), batch.now)?;
+                caller.charge_rate_limit(1, || name.as_str().len(), turn.now)?;
             }
-            self.rename(&mut caller, name, batch)?;
+            self.rename(&mut caller, name, turn)?;
         }
         Ok(Reply::Hello(Box::new(HelloReply {
             client_id: client.id.to_string(),
             name: client.name().to_string(),
             account: client.account().map(|account| account.to_string()),
-            restricted: !self.access.is_plain() && *caller.principal() == Principal::Anonymous,
+            restricted: !self.access.is_open() && *caller.principal() == Principal::Anonymous,
             server: self.hub.name.clone(),
             origin: self.hub.origin.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             limits: self.hub.limits.clone(),
             servers: self.cluster.client_addrs(),
-            fingerprints: self.cluster.fingerprints(),
+            fingerprints: self.cluster.peer_fingerprints(),
         })))
     }
 
     /// Logs a client in whose TLS certificate names an account. Returns whether it did.
-    pub fn recognise(&self, client: &Arc<Client>, batch: &mut Batch) -> bool {
+    pub fn log_in_with_certificate(&self, client: &Arc<Client>, turn: &mut TurnContext) -> bool {
         let Some((name, not_before_s)) = client.stream().and_then(Stream::peer_identity) else {
             return false;
         };
         let is_current =
             |account: &&Account| account.name_reused_ms.is_none_or(|ms| ms < 1000 * not_before_s as i64);
-        let account = self.access.records().account(&name).filter(is_current).map(Account::id);
+        let account = self.access.cache().account(&name).filter(is_current).map(Account::id);
         let Some(account) = account else {
             let message =
                 "the certificate names no account, or predates the deletion of an account of this name";
-            let refusal = Refusal::new(Code::NotAllowed, message);
-            audit::login_failed(client, "certificate", Some(&name), &refusal);
+            let error = ProtocolError::new(Code::NotAllowed, message);
+            audit::login_failed(client, "certificate", Some(&name), &error);
             return false;
         };
         let login = self.access.login(Principal::Account(account, Credential::External));
-        self.accept_audited(client, login, "certificate", batch).is_ok()
+        self.accept_audited(client, login, "certificate", turn).is_ok()
     }
 
     /// Forgets who has logged in on a connection: the next request on it may be somebody else's.
-    pub fn log_out(&self, client: &Arc<Client>, batch: &mut Batch) {
+    pub fn log_out(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         client.set_login(Arc::new(Login { number: 0, principal: Principal::Anonymous }));
-        self.reassign(client, batch.now.instant);
-        self.clear_identity(client, new_name(), batch);
-        self.reauthorize(client, batch);
+        self.reassign_tenant(client, turn.now.instant);
+        self.clear_identity(client, random_name(), turn);
+        self.reauthorize(client, turn);
     }
 
     /// Drops the state that belonged to a connection's previous principal, and gives the connection a new name.
-    fn clear_identity(&self, client: &Arc<Client>, name: Option<ClientName>, batch: &mut Batch) {
+    fn clear_identity(&self, client: &Arc<Client>, name: Option<ClientName>, turn: &mut TurnContext) {
         if client.welcome().is_some() {
             client.set_welcome("");
         }
-        self.assign_name(client, name, batch);
+        self.assign_name(client, name, turn);
     }
 
-    fn accept(&self, client: &Arc<Client>, login: Login, batch: &mut Batch) -> Result<()> {
-        self.access.standing(&login, None, batch.now.unix_ms)?;
+    fn accept_login(&self, client: &Arc<Client>, login: Login, turn: &mut TurnContext) -> Result<()> {
+        self.access.validate_login(&login, None, turn.now.unix_ms)?;
         if let Some(id) = login.principal.token() {
-            self.acl.note_use(id, batch.now.unix_ms);
+            self.acl.record_token_use(id, turn.now.unix_ms);
         }
         let (previous, principal) = (client.principal(), login.principal.clone());
-        self.assign(client, Some(&login), batch.now.instant)?;
+        self.assign_tenant(client, Some(&login), turn.now.instant)?;
         client.set_login(Arc::new(login));
-        self.hub.client_is(client, batch);
+        self.hub.notify_client_updated(client, turn);
 
         if previous != Principal::Anonymous && previous.account() != principal.account() {
-            self.clear_identity(client, default_name(&principal), batch);
-        } else if principal.account().is_some() && client.name().as_str().starts_with(UNNAMED) {
-            self.assign_name(client, default_name(&principal), batch);
+            self.clear_identity(client, default_name(&principal), turn);
+        } else if principal.account().is_some() && client.name().as_str().starts_with(ANONYMOUS_PREFIX) {
+            self.assign_name(client, default_name(&principal), turn);
         }
-        self.reauthorize(client, batch);
+        self.reauthorize(client, turn);
         self.inboxes.deliver_to(client);
         Ok(())
     }
@@ -169,20 +169,20 @@ pub(super) fn login(call: Call<'_>) -> Result<Outcome> {
     let (name, secret) = match (name, token, password) {
         (Some(name), None, Some(password)) | (None, Some(name), Some(password)) => (Some(name), password),
         (None, Some(token), None) => (None, token),
-        _ => return Err(Refusal::bad_argument("login needs a name and a password, or a token")),
+        _ => return Err(ProtocolError::bad_argument("login needs a name and a password, or a token")),
     };
     let client = call.caller.client()?.clone();
-    let check = call.server.log_in(&client, name.as_deref(), &secret, call.batch)?;
+    let pending = call.server.log_in(&client, name.as_deref(), &secret, call.turn)?;
     call.caller.refresh();
     let reply = |client: &Client| {
-        let said = client
+        let text = client
             .account()
             .map_or_else(|| "you are an operator".to_owned(), |name| format!("you are {name}"));
-        Reply::Done(Done { said })
+        Reply::Done(Done { summary: text })
     };
-    let Some(mut check) = check else { return Ok(Outcome::Reply(reply(&client))) };
-    in_parts(call, move |asker| {
-        let result = check.poll(asker.server, &client, asker.batch)?;
+    let Some(mut pending) = pending else { return Ok(Outcome::Reply(reply(&client))) };
+    run_incrementally(call, move |ctx| {
+        let result = pending.poll(ctx.server, &client, ctx.turn)?;
         Some(result.map(|()| Outcome::Reply(reply(&client))))
     })
 }

@@ -3,18 +3,18 @@
 //! Each is one transaction. Ownership, and whether the channel is in use, are decided inside it: the cache may be stale.
 
 use super::context::{
-    done, later, no_such_channel, short_text, Asker, Call, Caller, Outcome, Result, Server,
+    reply_done, spawn_then, no_such_channel, validate_short_text, RequestContext, Call, Caller, Outcome, Result, Server,
 };
-use super::ownership::{with_is_unused, Authority};
+use super::ownership::{check_unused_then, ChannelPrivileges};
 use crate::engine::ChannelChange;
 use crate::retention;
-use crate::store::as_keep;
+use crate::store::to_stored_retention;
 use hubbub_hub::quota::{exceeded, Lease, Resource, Tenant};
-use hubbub_hub::{memory, Hub, Now, Retention, Stamp};
-use hubbub_shared::access::{Kind, Right};
-use hubbub_shared::limits::{MAX_CREATED_CHANNELS, MAX_CREATED_PER_TENANT, MAX_KEPT_CHANNELS, MIN_RETENTION};
-use hubbub_shared::names::{channel_str, is_hubs_own};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_hub::{memory, Hub, Now, Retention, Timestamp};
+use hubbub_shared::access::{SubjectKind, Permission};
+use hubbub_shared::limits::{MAX_CREATED_CHANNELS, MAX_CREATED_PER_TENANT, MAX_PERMANENT_CHANNELS, MIN_RETENTION};
+use hubbub_shared::names::{validate_channel_name, is_system_channel};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::{Reply, TopicReply};
 use hubbub_store::repository::channels::{self, Metadata, StoredChannel, Topic};
 use hubbub_store::{Error, Sql};
@@ -35,37 +35,37 @@ pub struct ChannelUpdate {
 
 pub(super) fn create(call: Call<'_>) -> Result<Outcome> {
     let name = call.command.required("channel")?;
-    let name = channel_str(&name)?.to_owned();
-    not_hubs_own(&name, "create")?;
-    let topic = call.command.text("topic")?.map(|t| short_text(&t, "a topic")).transpose()?;
+    let name = validate_channel_name(&name)?.to_owned();
+    reject_system_channel(&name, "create")?;
+    let topic = call.command.text("topic")?.map(|t| validate_short_text(&t, "a topic")).transpose()?;
     let retention = match call.command.text("keep")?.as_deref() {
         None => None,
         Some("none") => Some(None),
-        Some(time) => Some(Some(retention::parse(time).map_err(Refusal::bad_argument)?)),
+        Some(time) => Some(Some(retention::parse(time).map_err(ProtocolError::bad_argument)?)),
     };
     call.server.engine()?;
 
-    with_is_unused(call.asker(), name.clone(), move |asker, is_unused| {
+    check_unused_then(call.into_context(), name.clone(), move |ctx, is_unused| {
         let update = ChannelUpdate { topic, retention, is_unused, must_exist: false };
-        let committed = asker.server.update_channel(Some(asker.caller), &name, update, asker.batch.now)?;
-        later(asker, committed, move |_, before| {
-            let is_new = !before?.metadata.is_permanent;
-            done(if is_new { format!("created {name}") } else { format!("{name} exists already") })
+        let committed = ctx.server.update_channel(Some(ctx.caller), &name, update, ctx.turn.now)?;
+        spawn_then(ctx, committed, move |_, previous| {
+            let is_new = !previous?.metadata.is_permanent;
+            reply_done(if is_new { format!("created {name}") } else { format!("{name} exists already") })
         })
     })
 }
 
 pub(super) fn topic(call: Call<'_>) -> Result<Outcome> {
     let (server, name) = (call.server, call.command.required("channel")?);
-    let name = channel_str(&name)?.to_owned();
+    let name = validate_channel_name(&name)?.to_owned();
     let Some(text) = call.command.text("topic")? else { return topic_reply(&server.hub, name) };
-    let topic = Some(short_text(&text, "a topic")?);
-    not_hubs_own(&name, "describe")?;
-    call.caller.may(Right::Write, Kind::Channel, &name, &server.access)?;
+    let topic = Some(validate_short_text(&text, "a topic")?);
+    reject_system_channel(&name, "describe")?;
+    call.caller.authorize(Permission::Write, SubjectKind::Channel, &name, &server.access)?;
 
     let update = ChannelUpdate { topic, must_exist: true, ..ChannelUpdate::default() };
-    let committed = server.update_channel(Some(call.caller), &name, update, call.batch.now)?;
-    later(call.asker(), committed, |asker, before| topic_reply(&asker.server.hub, before?.name))
+    let committed = server.update_channel(Some(call.caller), &name, update, call.turn.now)?;
+    spawn_then(call.into_context(), committed, |ctx, previous| topic_reply(&ctx.server.hub, previous?.name))
 }
 
 fn topic_reply(hub: &Hub, channel: String) -> Result<Outcome> {
@@ -76,18 +76,18 @@ fn topic_reply(hub: &Hub, channel: String) -> Result<Outcome> {
     Ok(Outcome::Reply(Reply::Topic(TopicReply {
         channel,
         set_by: topic.as_ref().map(|topic| topic.by.clone()),
-        set_at: topic.as_ref().map(|topic| Stamp::of(topic.at_ms).to_string()),
+        set_at: topic.as_ref().map(|topic| Timestamp::from_unix_ms(topic.at_ms).to_string()),
         topic: topic.map(|topic| topic.text).unwrap_or_default(),
     })))
 }
 
 pub(super) fn delete(call: Call<'_>) -> Result<Outcome> {
     let name = call.command.required("channel")?;
-    let name = channel_str(&name)?.to_owned();
-    not_hubs_own(&name, "delete")?;
-    let asker = call.asker();
-    let Asker { server, caller, .. } = asker;
-    let authority = Authority::of(server, caller, &name);
+    let name = validate_channel_name(&name)?.to_owned();
+    reject_system_channel(&name, "delete")?;
+    let ctx = call.into_context();
+    let RequestContext { server, caller, .. } = ctx;
+    let privileges = ChannelPrivileges::of(server, caller, &name);
     let is_in_memory = server.hub.channels.find(&name).is_some();
 
     let plan = move |sql: &mut dyn Sql, stored: &StoredChannel| {
@@ -95,20 +95,20 @@ pub(super) fn delete(call: Call<'_>) -> Result<Outcome> {
         if !is_in_memory && !stored.is_used() {
             return Ok(Err(no_such_channel(name)));
         }
-        if let Err(refusal) = authority.check_owner(&stored.metadata, "delete it") {
-            return Ok(Err(refusal));
+        if let Err(error) = privileges.check_owner(&stored.metadata, "delete it") {
+            return Ok(Err(error));
         }
         // The deletion cascades to rows that other users may own.
-        if !authority.is_trusted && channels::has_pending_work(sql, name)? {
+        if !privileges.is_trusted && channels::has_pending_work(sql, name)? {
             let message =
                 format!("{name} has schedules, jobs or a retained message, so only an admin can delete it");
-            return Ok(Err(Refusal::new(Code::NotAllowed, message)));
+            return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
         }
         Ok(Ok(ChannelChange::Delete))
     };
     let (engine, tenant) = (server.engine()?.clone(), server.tenant_of(caller));
     let committed = server.channel_sync.clone().commit(engine, tenant.id, name, plan);
-    later(asker, committed, |_, before| done(format!("deleted {}", before?.name)))
+    spawn_then(ctx, committed, |_, previous| reply_done(format!("deleted {}", previous?.name)))
 }
 
 impl Server {
@@ -128,13 +128,13 @@ impl Server {
         let tenant = caller.map(|caller| self.tenant_of(caller)).unwrap_or_default();
         if !update.must_exist {
             // Fails if this server has no room for it.
-            channels.open_for(name, 0, || tenant, now)?;
+            channels.open_for_publish(name, 0, || tenant, now)?;
         }
 
-        let plan = Plan {
+        let plan = UpdatePlan {
             update,
-            authority: caller.map_or(Authority::OPERATOR, |caller| Authority::of(self, caller, name)),
-            by: caller.map_or(self.hub.name.as_str(), |caller| caller.name.as_str()).to_owned(),
+            privileges: caller.map_or(ChannelPrivileges::OPERATOR, |caller| ChannelPrivileges::of(self, caller, name)),
+            author: caller.map_or(self.hub.name.as_str(), |caller| caller.name.as_str()).to_owned(),
             now_ms: now.unix_ms,
             tenant,
             reservation: self.reserve_channel(tenant, name, now),
@@ -149,22 +149,22 @@ impl Server {
 
     /// Reserves this server's resources for one more permanent channel.
     fn reserve_channel(&self, tenant: Tenant, name: &str, now: Now) -> Result<Lease> {
-        if self.hub.channels.metadata.permanent_count() >= MAX_KEPT_CHANNELS {
-            let message = format!("the hub has {MAX_KEPT_CHANNELS} permanent channels, which is the limit");
-            return Err(Refusal::new(Code::TooMany, message));
+        if self.hub.channels.metadata.permanent_count() >= MAX_PERMANENT_CHANNELS {
+            let message = format!("the hub has {MAX_PERMANENT_CHANNELS} permanent channels, which is the limit");
+            return Err(ProtocolError::new(Code::TooMany, message));
         }
         if !memory::may_hold(0) {
-            return Err(memory::refusal());
+            return Err(memory::exhausted_error());
         }
-        self.quotas.of(tenant, now.instant).acquire_shared(Resource::Channels, name)
+        self.quotas.for_tenant(tenant, now.instant).acquire_shared(Resource::Channels, name)
     }
 }
 
 /// A [`ChannelUpdate`], with everything that its transaction needs to know of the server and the caller.
-struct Plan {
+struct UpdatePlan {
     update: ChannelUpdate,
-    authority: Authority,
-    by: String,
+    privileges: ChannelPrivileges,
+    author: String,
     now_ms: i64,
     tenant: Tenant,
     /// Held until the cache has charged the channel. Only a channel that is not permanent yet needs it.
@@ -176,61 +176,61 @@ struct Plan {
     min_bytes: u64,
 }
 
-impl Plan {
+impl UpdatePlan {
     fn run(
         &self,
         sql: &mut dyn Sql,
         stored: &StoredChannel,
     ) -> std::result::Result<Result<ChannelChange>, Error> {
-        let new = self.settings(stored);
-        if new.is_err() || stored.metadata.is_permanent {
-            return Ok(new.map(ChannelChange::Put));
+        let metadata = self.updated_metadata(stored);
+        if metadata.is_err() || stored.metadata.is_permanent {
+            return Ok(metadata.map(ChannelChange::Put));
         }
-        let usage = match &self.authority.identity {
+        let usage = match &self.privileges.identity {
             Some(identity) => Some(channels::usage(sql, &self.tenant.to_string(), identity)?),
             None => None,
         };
-        Ok(self.check_quota(usage).and(new).map(ChannelChange::Put))
+        Ok(self.check_quota(usage).and(metadata).map(ChannelChange::Put))
     }
 
     /// Authorizes the update, and returns the new settings.
-    fn settings(&self, stored: &StoredChannel) -> Result<Metadata> {
-        let Plan { update, authority, .. } = self;
+    fn updated_metadata(&self, stored: &StoredChannel) -> Result<Metadata> {
+        let UpdatePlan { update, privileges, .. } = self;
         if update.must_exist && !self.is_in_memory && !stored.is_used() {
             return Err(no_such_channel(&stored.name));
         }
 
-        let mut new = Metadata { is_permanent: true, ..stored.metadata.clone() };
+        let mut metadata = Metadata { is_permanent: true, ..stored.metadata.clone() };
         let is_unused =
-            update.is_unused && !stored.is_used() && (self.rule.is_none() || authority.is_trusted);
+            update.is_unused && !stored.is_used() && (self.rule.is_none() || privileges.is_trusted);
         if is_unused {
-            new.owner = authority.identity.clone();
+            metadata.owner = privileges.identity.clone();
         }
-        if !stored.metadata.is_permanent && !authority.is_admin() {
-            new.tenant = Some(self.tenant.to_string());
+        if !stored.metadata.is_permanent && !privileges.is_admin() {
+            metadata.tenant = Some(self.tenant.to_string());
         }
         if let Some(text) = update.topic.clone() {
-            new.topic = (!text.is_empty()).then(|| Topic { text, by: self.by.clone(), at_ms: self.now_ms });
+            metadata.topic = (!text.is_empty()).then(|| Topic { text, by: self.author.clone(), at_ms: self.now_ms });
         }
 
-        let rule = self.rule.map(as_keep);
-        new.retention = new.retention.or(rule);
+        let rule = self.rule.map(to_stored_retention);
+        metadata.retention = metadata.retention.or(rule);
         // Repeating the current retention is no change, so scripts can run `create` every time.
-        let is_change = |wanted: &Option<Retention>| wanted.is_none() || wanted.map(as_keep) != new.retention;
-        if let Some(wanted) = update.retention.filter(is_change) {
-            if !authority.is_trusted {
+        let is_change = |requested: &Option<Retention>| requested.is_none() || requested.map(to_stored_retention) != metadata.retention;
+        if let Some(requested) = update.retention.filter(is_change) {
+            if !privileges.is_trusted {
                 if !is_unused {
-                    authority.check_owner(&stored.metadata, "change its retention")?;
+                    privileges.check_owner(&stored.metadata, "change its retention")?;
                 }
-                self.check_minimum(wanted.unwrap_or_default())?;
+                self.check_minimum(requested.unwrap_or_default())?;
             }
-            if authority.is_admin() {
+            if privileges.is_admin() {
                 // Otherwise the owner could undo it.
-                new.owner = None;
+                metadata.owner = None;
             }
-            new.retention = wanted.map(as_keep).or(rule);
+            metadata.retention = requested.map(to_stored_retention).or(rule);
         }
-        Ok(new)
+        Ok(metadata)
     }
 
     /// Refuses a retention that is so short that it would erase what other users publish.
@@ -240,21 +240,21 @@ impl Plan {
             || bytes.is_some_and(|bytes| bytes < min_bytes)
         {
             let message = format!("only an admin can set a retention below one day or {min_bytes} bytes");
-            return Err(Refusal::new(Code::NotAllowed, message));
+            return Err(ProtocolError::new(Code::NotAllowed, message));
         }
         Ok(())
     }
 
     /// Checks that the caller may have one more channel. `usage` is that of [`channels::usage`], or `None` for an admin.
     fn check_quota(&self, usage: Option<(usize, usize)>) -> Result<()> {
-        self.reservation.as_ref().map_err(Refusal::clone)?;
+        self.reservation.as_ref().map_err(ProtocolError::clone)?;
         let Some((charged, owned)) = usage else { return Ok(()) };
-        if self.authority.is_anonymous && owned >= MAX_CREATED_CHANNELS {
+        if self.privileges.is_anonymous && owned >= MAX_CREATED_CHANNELS {
             let message = format!("you have created {MAX_CREATED_CHANNELS} channels; delete some first");
-            return Err(Refusal::new(Code::TooMany, message));
+            return Err(ProtocolError::new(Code::TooMany, message));
         }
         if charged >= MAX_CREATED_PER_TENANT
-            || !self.tenant.may_hold(charged + 1, self.permanent_count, MAX_KEPT_CHANNELS)
+            || !self.tenant.may_hold(charged + 1, self.permanent_count, MAX_PERMANENT_CHANNELS)
         {
             return Err(exceeded("created channels"));
         }
@@ -263,10 +263,10 @@ impl Plan {
 }
 
 /// Refuses to `what` a channel of the hub.
-fn not_hubs_own(channel: &str, what: &str) -> Result<()> {
-    if is_hubs_own(channel) {
-        let message = format!("channels that start with $ belong to the hub; you cannot {what} them");
-        return Err(Refusal::new(Code::NotAllowed, message));
+fn reject_system_channel(channel: &str, action: &str) -> Result<()> {
+    if is_system_channel(channel) {
+        let message = format!("channels that start with $ belong to the hub; you cannot {action} them");
+        return Err(ProtocolError::new(Code::NotAllowed, message));
     }
     Ok(())
 }

@@ -35,38 +35,38 @@ mod slow;
 mod transfer;
 
 pub use channels::check_channel_count;
-pub use context::{done, later, short_text, Asker, Call, Caller, Outcome, Rest, Result, Server};
-pub use dead_letters::{DeadLetterQuotas, Staged};
-pub use durable::Ack;
-pub use foreign::Run;
+pub use context::{reply_done, spawn_then, validate_short_text, RequestContext, Call, Caller, Outcome, Continuation, Result, Server};
+pub use dead_letters::{DeadLetterQuotas, StageOutcome};
+pub use durable::PublishAck;
+pub use foreign::PublishBatch;
 pub use incoming::Incoming;
 pub use latest::replay_latest;
-pub use logins::Check;
+pub use logins::PendingLogin;
 pub use membership::group_definition;
 pub use metadata::ChannelUpdate;
-pub use ongoing::Ongoing;
-pub use publish::{publish_one, Grant, Messages, Receipt};
-pub use replay::{check_database, replay, ReplayMode, Start};
-pub use schedules::{cancel_notification, parse_due, schedule_notification, scheduled_in, Due};
-pub use server::DEFAULT_DRAIN;
-pub use slow::{ClientTask, Slow};
+pub use ongoing::CommandSlot;
+pub use publish::{publish_one, PublishGrant, Messages, PublishFuture};
+pub use replay::{check_database, replay, ReplayMode, ReplayStart};
+pub use schedules::{cancel_notification, parse_due, schedule_notification, list_scheduled, DueTime};
+pub use server::DEFAULT_DRAIN_TIMEOUT;
+pub use slow::{ClientTask, BlockingTask};
 
 pub use crate::services::NewRequest;
 
-use hubbub_shared::access::{Kind as About, Right};
-use hubbub_shared::command::{Kind, Needs, Value};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::access::{SubjectKind, Permission};
+use hubbub_shared::command::{ArgKind, RequiredAccess, Value};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::Op;
 
 /// Runs a command. Protocols handle commands about their own connection themselves (`hello`, `quiet`, `close`), and
 /// publish with [`Server::publish`].
 pub fn run(call: Call<'_>) -> Result<Outcome> {
-    let verb = call.command.verb;
-    check_rights(&call)?;
+    let spec = call.command.spec;
+    check_permissions(&call)?;
     check_quotas(&call)?;
-    let operation: fn(Call<'_>) -> Result<Outcome> = match verb.op {
+    let operation: fn(Call<'_>) -> Result<Outcome> = match spec.op {
         Op::Publish | Op::Hello | Op::Quiet | Op::Close => {
-            return Err(Refusal::new(Code::Internal, format!("{} is not run from here", verb.name)));
+            return Err(ProtocolError::new(Code::Internal, format!("{} is not run from here", spec.name)));
         }
         Op::Help => server::help,
         Op::Name => clients::name,
@@ -123,27 +123,27 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
 }
 
 /// Refuses a command that its caller may not use. The table of commands says what each needs.
-fn check_rights(call: &Call<'_>) -> Result<()> {
+fn check_permissions(call: &Call<'_>) -> Result<()> {
     let Call { server, caller, command, .. } = call;
     let (access, login) = (&server.access, caller.login.as_deref());
-    let (right, about) = match command.verb.needs {
-        Needs::Nothing => return Ok(()),
-        Needs::Admin => return access.may_operate(login, command.verb.name),
-        Needs::Something => return access.check_any_right(login),
-        Needs::Read(about) => (Right::Read, about),
-        Needs::Write(about) => (Right::Write, about),
+    let (permission, kind) = match command.spec.required_access {
+        RequiredAccess::Public => return Ok(()),
+        RequiredAccess::Admin => return access.require_admin(login, command.spec.name),
+        RequiredAccess::AnyPermission => return access.require_any_permission(login),
+        RequiredAccess::Read(kind) => (Permission::Read, kind),
+        RequiredAccess::Write(kind) => (Permission::Write, kind),
     };
-    for arg in command.verb.subjects(about) {
+    for arg in command.spec.subject_args(kind) {
         let words = match arg.kind {
-            Kind::Words | Kind::JsonOnly => command.words(arg.name)?,
+            ArgKind::Words | ArgKind::JsonOnly => command.words(arg.name)?,
             _ => command.text(arg.name)?.into_iter().collect(),
         };
         check_channel_count(words.len(), server.hub.limits.max_subscriptions)?;
         for word in words {
             // People may be named with their server.
             let name =
-                if about == About::Person { word.split('@').next().unwrap_or_default() } else { &word };
-            caller.may(right, about, name, access)?;
+                if kind == SubjectKind::Person { word.split('@').next().unwrap_or_default() } else { &word };
+            caller.authorize(permission, kind, name, access)?;
         }
     }
     Ok(())
@@ -152,8 +152,8 @@ fn check_rights(call: &Call<'_>) -> Result<()> {
 /// Applies the connection quota, and the rate limits if the command stores content or sends it to other clients.
 /// Publishes and requests are counted further down, where all protocols meet.
 fn check_quotas(call: &Call<'_>) -> Result<()> {
-    let Call { server, caller, command, batch } = call;
-    let has_content = match command.verb.op {
+    let Call { server, caller, command, turn } = call;
+    let has_content = match command.spec.op {
         Op::Login => return Ok(()),
         Op::Schedule | Op::Respond | Op::Msg | Op::Create | Op::Serve => true,
         Op::Topic => command.value("topic").is_some(),
@@ -167,5 +167,5 @@ fn check_quotas(call: &Call<'_>) -> Result<()> {
     }
     let bytes =
         || command.values.iter().flatten().map(|(Value::Text(raw) | Value::Json(raw))| raw.len()).sum();
-    caller.spend(1, bytes, batch.now)
+    caller.charge_rate_limit(1, bytes, turn.now)
 }

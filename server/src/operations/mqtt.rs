@@ -1,12 +1,12 @@
 //! The commands with which admins list and delete the stored state of MQTT.
 
-use super::context::{done, later, Call, Outcome, Result, Server};
+use super::context::{reply_done, spawn_then, Call, Outcome, Result, Server};
 use crate::engine::Hint;
 use crate::store::Store;
-use hubbub_hub::Stamp;
+use hubbub_hub::Timestamp;
 use hubbub_shared::limits::MAX_LIST_ROWS;
-use hubbub_shared::names::{channel_str, quote, Pattern};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::names::{validate_channel_name, quote, Pattern};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::{Reply, RetainedInfo, RetainedReply, SessionInfo, SessionsReply};
 use hubbub_store::repository::{retained, sessions};
 use std::sync::Arc;
@@ -24,39 +24,39 @@ pub(super) fn retained(call: Call<'_>) -> Result<Outcome> {
             let Some(last) = page.last() else { break };
             after.clone_from(&last.channel);
             rows.extend(
-                page.into_iter().filter(|row| pattern.as_ref().is_none_or(|it| it.matches(&row.channel))),
+                page.into_iter().filter(|row| pattern.as_ref().is_none_or(|pattern| pattern.matches(&row.channel))),
             );
         }
         Ok(rows)
     });
 
-    later(call.asker(), rows, move |_, rows| {
+    spawn_then(call.into_context(), rows, move |_, rows| {
         let rows = rows?;
         let truncated = rows.len() > limit;
         let retained = rows.into_iter().take(limit).map(|row| RetainedInfo {
             channel: row.channel,
             bytes: row.bytes,
-            at: time(row.updated_ms),
-            expires_at: row.expires_ms.map(time),
+            at: format_time(row.updated_ms),
+            expires_at: row.expires_ms.map(format_time),
         });
         Ok(Outcome::Reply(Reply::Retained(RetainedReply { retained: retained.collect(), truncated })))
     })
 }
 
 pub(super) fn unretain(call: Call<'_>) -> Result<Outcome> {
-    let channel = channel_str(&call.command.required("channel")?)?.to_owned();
-    let said = format!("deleted the retained message of {channel}");
-    let unknown =
-        Refusal::bad_argument(format!("no retained message of {channel} is stored; retained lists them"));
+    let channel = validate_channel_name(&call.command.required("channel")?)?.to_owned();
+    let text = format!("deleted the retained message of {channel}");
+    let not_found =
+        ProtocolError::bad_argument(format!("no retained message of {channel} is stored; retained lists them"));
     let deleted = store(call.server)?.transact(move |sql| retained::delete(sql, &channel));
-    later(call.asker(), deleted, move |asker, deleted| {
+    spawn_then(call.into_context(), deleted, move |ctx, deleted| {
         let existed = deleted?;
         // Even if none was stored, a server may have buffered one.
-        asker.server.cluster.peers.hints.announce(Hint::Retained);
+        ctx.server.cluster.peers.hints.announce(Hint::Retained);
         if !existed {
-            return Err(unknown);
+            return Err(not_found);
         }
-        done(said)
+        reply_done(text)
     })
 }
 
@@ -71,12 +71,12 @@ pub(super) fn sessions(call: Call<'_>) -> Result<Outcome> {
             name: row.identity.name,
             subscriptions: row.subscriptions.len() as u64,
             queued: row.queued,
-            expires_at: row.left_ms.map(|left_ms| time(left_ms + 1000 * i64::from(row.identity.expiry_s))),
+            expires_at: row.left_ms.map(|left_ms| format_time(left_ms + 1000 * i64::from(row.identity.expiry_s))),
         };
         Ok(sessions::list(sql, name.as_deref(), limit + 1)?.into_iter().map(info).collect::<Vec<_>>())
     });
 
-    later(call.asker(), rows, move |_, rows| {
+    spawn_then(call.into_context(), rows, move |_, rows| {
         let mut sessions = rows?;
         let truncated = sessions.len() > limit;
         sessions.truncate(limit);
@@ -86,28 +86,28 @@ pub(super) fn sessions(call: Call<'_>) -> Result<Outcome> {
 
 pub(super) fn discard(call: Call<'_>) -> Result<Outcome> {
     let text = call.command.required("session_id")?;
-    let unknown = Refusal::bad_argument(format!("there is no session {}; sessions lists them", quote(&text)));
-    let Ok(id) = text.parse() else { return Err(unknown) };
+    let not_found = ProtocolError::bad_argument(format!("there is no session {}; sessions lists them", quote(&text)));
+    let Ok(id) = text.parse() else { return Err(not_found) };
     let deleted = store(call.server)?.transact(move |sql| sessions::delete(sql, id));
-    later(call.asker(), deleted, move |asker, existed| {
+    spawn_then(call.into_context(), deleted, move |ctx, existed| {
         if !existed? {
-            return Err(unknown);
+            return Err(not_found);
         }
-        asker.server.cluster.peers.hints.announce(Hint::Sessions);
-        done(format!("discarded session {id}"))
+        ctx.server.cluster.peers.hints.announce(Hint::Sessions);
+        reply_done(format!("discarded session {id}"))
     })
 }
 
 /// Returns the store. In a cluster without a shared database, it has the MQTT state of this server.
 fn store(server: &Server) -> Result<&Arc<Store>> {
-    server.store.as_ref().ok_or_else(|| Refusal::new(Code::Storage, "this server has no database"))
+    server.store.as_ref().ok_or_else(|| ProtocolError::new(Code::Storage, "this server has no database"))
 }
 
 /// Returns how many rows fit into the caller's outbox.
 fn max_rows(call: &Call<'_>) -> Result<usize> {
-    Ok((call.caller.client()?.outbox.room() / ROW_BYTES).min(MAX_LIST_ROWS))
+    Ok((call.caller.client()?.outbox.reply_capacity() / ROW_BYTES).min(MAX_LIST_ROWS))
 }
 
-fn time(unix_ms: i64) -> String {
-    Stamp::of(unix_ms).as_str().to_owned()
+fn format_time(unix_ms: i64) -> String {
+    Timestamp::from_unix_ms(unix_ms).as_str().to_owned()
 }

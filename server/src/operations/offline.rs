@@ -1,13 +1,13 @@
 //! Stores direct messages for an account that has no connection to receive them. [`crate::engine::Inboxes`] delivers them at
 //! its next login.
 
-use super::context::{later, Asker, Outcome, Result};
+use super::context::{spawn_then, RequestContext, Outcome, Result};
 use crate::cluster::hints::Hint;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::Item;
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::names::{fold, quote};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::names::{fold_case, quote};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::{MsgReply, Reply};
 use hubbub_store::repository::inbox::{self, Envelope, Usage};
 use hubbub_store::repository::{lock_hub, queue};
@@ -25,17 +25,17 @@ const MAX_PER_SENDER: usize = 2_000;
 const MAX_MESSAGES: usize = 25_000;
 
 /// The payloads of all offline messages may take this fraction of `--max-memory` in the database, as a divisor.
-const MEMORY_SHARE: usize = 16;
+const MEMORY_DIVISOR: usize = 16;
 
 /// Commits a message to the inbox of the account `to`, and then replies.
 pub(super) fn store(
-    asker: Asker<'_>,
+    ctx: RequestContext<'_>,
     to: &str,
     payload: Payload<'_>,
     idempotency_key: Option<String>,
 ) -> Result<Outcome> {
-    let Asker { server, caller, .. } = asker;
-    let (engine, hub, now) = (server.engine()?.clone(), server.hub.clone(), asker.batch.now);
+    let RequestContext { server, caller, .. } = ctx;
+    let (engine, hub, now) = (server.engine()?.clone(), server.hub.clone(), ctx.turn.now);
     let reply = Reply::Msg(MsgReply { delivered_to: Vec::new(), to: to.to_owned() });
     if idempotency_key.as_deref().is_some_and(|key| hub.has_direct_key(key, now.instant)) {
         return Ok(Outcome::Reply(reply));
@@ -44,37 +44,37 @@ pub(super) fn store(
         return Err(over_quota(to));
     }
 
-    let serial = server.access.records().account(to).ok_or_else(|| deleted(to))?.serial;
-    let (sender, capacity) = (server.tenant_of(caller), hub.limits.max_memory / MEMORY_SHARE);
+    let serial = server.access.cache().account(to).ok_or_else(|| account_deleted(to))?.serial;
+    let (sender, capacity) = (server.tenant_of(caller), hub.limits.max_memory / MEMORY_DIVISOR);
     let message =
         (Envelope { from: caller.name.to_string(), at_ms: now.unix_ms }, Item::new(payload).to_message());
     let (name, key, bytes) = (to.to_owned(), idempotency_key.clone(), payload.len());
     let transaction = engine.store.transact(move |sql| {
         lock_hub(sql)?;
-        let Some(id) = inbox::open(sql, &fold(&name), serial)? else { return Ok(Err(deleted(&name))) };
+        let Some(id) = inbox::open(sql, &fold_case(&name), serial)? else { return Ok(Err(account_deleted(&name))) };
         // Another server, or an earlier run of this one, may have stored it.
         if key.as_deref().map(|key| queue::get(sql, id, key)).transpose()?.flatten().is_some() {
             return Ok(Ok(()));
         }
-        if !fits(inbox::usage(sql, id, sender.id)?, sender, bytes, capacity) {
+        if !is_within_quota(inbox::usage(sql, id, sender.id)?, sender, bytes, capacity) {
             return Ok(Err(over_quota(&name)));
         }
         inbox::push(sql, id, sender.id, key.as_deref(), &message).map(Ok)
     });
 
-    let hint = Hint::Inbox(fold(to).into());
+    let hint = Hint::Inbox(fold_case(to).into());
     let stored = async move {
         transaction.await??;
         if let Some(key) = idempotency_key {
-            hub.note_direct_key(&key, Instant::now());
+            hub.record_direct_key(&key, Instant::now());
         }
         engine.hints.announce(hint);
         Ok(())
     };
-    later(asker, stored, |_, stored: Result<()>| stored.map(|()| Outcome::Reply(reply)))
+    spawn_then(ctx, stored, |_, stored: Result<()>| stored.map(|()| Outcome::Reply(reply)))
 }
 
-fn fits(usage: Usage, sender: Tenant, bytes: usize, capacity: usize) -> bool {
+fn is_within_quota(usage: Usage, sender: Tenant, bytes: usize, capacity: usize) -> bool {
     usage.conversation_messages < MAX_PER_CONVERSATION
         && usage.recipient_messages < MAX_PER_RECIPIENT
         && usage.sender_messages < MAX_PER_SENDER
@@ -82,14 +82,14 @@ fn fits(usage: Usage, sender: Tenant, bytes: usize, capacity: usize) -> bool {
         && sender.may_hold(usage.sender_bytes + bytes, usage.bytes, capacity)
 }
 
-fn over_quota(to: &str) -> Refusal {
+fn over_quota(to: &str) -> ProtocolError {
     let message = format!(
         "{to} is offline, and this exceeds the quota for offline messages \
          ({MAX_PER_CONVERSATION} of {MAX_BYTES} bytes each); publish it to a channel"
     );
-    Refusal::new(Code::TooMany, message)
+    ProtocolError::new(Code::TooMany, message)
 }
 
-fn deleted(to: &str) -> Refusal {
-    Refusal::new(Code::NoSuchClient, format!("the account {} was deleted", quote(to)))
+fn account_deleted(to: &str) -> ProtocolError {
+    ProtocolError::new(Code::NoSuchClient, format!("the account {} was deleted", quote(to)))
 }

@@ -3,41 +3,41 @@
 //! ACLs grant reading and publishing. Erasing a channel's history, or consuming messages on behalf of other
 //! subscribers, takes more than that, and is authorized here.
 
-use super::context::{ask_then, Asker, Caller, Outcome, Result, Server};
+use super::context::{scatter_gather_then, RequestContext, Caller, Outcome, Result, Server};
 use crate::access::digest;
 use crate::cluster::lists;
-use crate::cluster::questions::Question;
-use crate::services::{Answers, DISK_DEADLINE};
+use crate::cluster::questions::PeerRequest;
+use crate::services::{GatheredResponses, DATABASE_TIMEOUT};
 use crate::store::acl::channel_owner;
-use hubbub_hub::groups::Key;
-use hubbub_hub::{Batch, Client, Login, Principal, Since, Subscription};
-use hubbub_shared::access::{Kind, Right};
+use hubbub_hub::groups::GroupKey;
+use hubbub_hub::{TurnContext, Client, Login, Principal, Since, Subscription};
+use hubbub_shared::access::{SubjectKind, Permission};
 use hubbub_shared::limits::MAX_NAME_BYTES;
-use hubbub_shared::names::{is_hubs_own, Pattern};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::names::{is_system_channel, Pattern};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::HistoryReply;
 use hubbub_store::repository::channels::Metadata;
 use std::sync::Arc;
 
 /// A caller's standing with regard to one channel, for a transaction that compares it with the stored owner.
-pub(super) struct Authority {
+pub(super) struct ChannelPrivileges {
     /// What is stored as the owner of the caller's channels, or `None` for an admin.
     pub identity: Option<String>,
     /// Whether the identity is a connection, not an account.
     pub is_anonymous: bool,
     /// Whether the caller is an admin, or the hub has no access control.
     pub is_trusted: bool,
-    may_read: bool,
+    can_read: bool,
 }
 
-impl Authority {
+impl ChannelPrivileges {
     /// The authority of admins, and of the hub itself.
-    pub const OPERATOR: Authority =
-        Authority { identity: None, is_anonymous: false, is_trusted: true, may_read: true };
+    pub const OPERATOR: ChannelPrivileges =
+        ChannelPrivileges { identity: None, is_anonymous: false, is_trusted: true, can_read: true };
 
-    pub fn of(server: &Server, caller: &Caller, channel: &str) -> Authority {
+    pub fn of(server: &Server, caller: &Caller, channel: &str) -> ChannelPrivileges {
         if server.access.is_admin(caller.login.as_deref()) {
-            return Authority::OPERATOR;
+            return ChannelPrivileges::OPERATOR;
         }
         let is_anonymous = *caller.principal() == Principal::Anonymous;
         // Neither identity is ever reused, so the channels of a deleted account or a closed connection pass to the operator.
@@ -48,11 +48,11 @@ impl Authority {
         } else {
             channel_owner(caller.principal())
         };
-        Authority {
+        ChannelPrivileges {
             identity: Some(identity),
             is_anonymous,
-            is_trusted: server.access.is_plain(),
-            may_read: caller.may(Right::Read, Kind::Channel, channel, &server.access).is_ok(),
+            is_trusted: server.access.is_open(),
+            can_read: caller.authorize(Permission::Read, SubjectKind::Channel, channel, &server.access).is_ok(),
         }
     }
 
@@ -62,43 +62,43 @@ impl Authority {
 
     /// Checks that the caller is an admin, or owns the channel and may read it.
     pub fn check_owner(&self, channel: &Metadata, action: &str) -> Result<()> {
-        if self.is_admin() || self.may_read && channel.owner == self.identity {
+        if self.is_admin() || self.can_read && channel.owner == self.identity {
             return Ok(());
         }
-        Err(Refusal::new(Code::NotAllowed, format!("only the channel's owner or an admin can {action}")))
+        Err(ProtocolError::new(Code::NotAllowed, format!("only the channel's owner or an admin can {action}")))
     }
 }
 
 /// Finds out whether no server has messages of a channel in memory, and then runs `finish`.
 ///
 /// The database does not know the unsaved messages of other servers. If one does not answer, the channel counts as used.
-pub(super) fn with_is_unused(
-    asker: Asker<'_>,
+pub(super) fn check_unused_then(
+    ctx: RequestContext<'_>,
     channel: String,
-    finish: impl FnOnce(Asker<'_>, bool) -> Result<Outcome> + Send + Sync + 'static,
+    finish: impl FnOnce(RequestContext<'_>, bool) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Result<Outcome> {
-    let Server { hub, access, cluster, .. } = asker.server;
-    if access.is_plain() || access.is_admin(asker.caller.login.as_deref()) {
-        return finish(asker, hub.channels.find(&channel).is_none());
+    let Server { hub, access, cluster, .. } = ctx.server;
+    if access.is_open() || access.is_admin(ctx.caller.login.as_deref()) {
+        return finish(ctx, hub.channels.find(&channel).is_none());
     }
 
-    let (to, since, limit) = (cluster.everyone(), Since::Start, 1);
-    let question = Question::History { channel: channel.clone(), limit, since };
-    let is_complete = to.missing.is_empty();
-    let finish = move |asker: Asker<'_>, is_unused_elsewhere: bool| {
-        asker.caller.may(Right::Write, Kind::Channel, &channel, &asker.server.access)?;
-        let (here, _) = lists::history(&asker.server.hub, &channel, limit, since, asker.batch);
-        finish(asker, is_unused_elsewhere && has_no_messages(here))
+    let (targets, since, limit) = (cluster.all_targets(), Since::Start, 1);
+    let request = PeerRequest::History { channel: channel.clone(), limit, since };
+    let all_reachable = targets.missing.is_empty();
+    let finish = move |ctx: RequestContext<'_>, is_unused_elsewhere: bool| {
+        ctx.caller.authorize(Permission::Write, SubjectKind::Channel, &channel, &ctx.server.access)?;
+        let (local, _) = lists::history(&ctx.server.hub, &channel, limit, since, ctx.turn);
+        finish(ctx, is_unused_elsewhere && has_no_messages(local))
     };
-    if !is_complete || to.servers.is_empty() {
-        return finish(asker, is_complete);
+    if !all_reachable || targets.servers.is_empty() {
+        return finish(ctx, all_reachable);
     }
 
-    let are_empty = |from: Answers<'_>| {
-        let is_empty = |answer: &str| serde_json::from_str(answer).is_ok_and(has_no_messages);
-        from.missing.is_empty() && from.answers.iter().all(|answer| answer.as_deref().is_ok_and(is_empty))
+    let all_empty = |gathered: GatheredResponses<'_>| {
+        let is_empty = |response: &str| serde_json::from_str(response).is_ok_and(has_no_messages);
+        gathered.missing.is_empty() && gathered.responses.iter().all(|response| response.as_deref().is_ok_and(is_empty))
     };
-    ask_then(asker, &question, to, DISK_DEADLINE, are_empty, finish)
+    scatter_gather_then(ctx, &request, targets, DATABASE_TIMEOUT, all_empty, finish)
 }
 
 fn has_no_messages(history: Option<HistoryReply>) -> bool {
@@ -107,9 +107,9 @@ fn has_no_messages(history: Option<HistoryReply>) -> bool {
 
 impl Server {
     /// Checks that a reader of its pattern may consume the jobs of a group with acknowledgement.
-    pub(super) fn may_join(&self, login: Option<&Login>, key: &Key) -> Result<()> {
+    pub(super) fn authorize_join(&self, login: Option<&Login>, key: &GroupKey) -> Result<()> {
         let (pattern, group) = key;
-        if self.access.is_plain() || self.access.is_admin(login) {
+        if self.access.is_open() || self.access.is_admin(login) {
             return Ok(());
         }
         let principal = login.map_or(&Principal::Anonymous, |login| &login.principal);
@@ -117,7 +117,7 @@ impl Server {
 
         let message = match self.group_owner(key) {
             Some(owner) if owner.namespace() == principal.namespace() => return Ok(()),
-            None if self.may_write(principal, pattern) => return Ok(()),
+            None if self.can_write(principal, pattern) => return Ok(()),
             None if is_anonymous => {
                 format!("a group with ack=on needs an account or write access to {pattern}; log in first")
             }
@@ -125,7 +125,7 @@ impl Server {
                 "the group {group} has no owner; join it once with read-write access to {pattern}, or choose another name"
             ),
             Some(owner)
-                if !is_anonymous && self.may_write(principal, pattern) && self.may_write(&owner, pattern) =>
+                if !is_anonymous && self.can_write(principal, pattern) && self.can_write(&owner, pattern) =>
             {
                 return Ok(());
             }
@@ -134,12 +134,12 @@ impl Server {
                  or share it between accounts that all have read-write access to {pattern}"
             ),
         };
-        Err(Refusal::new(Code::NotAllowed, message))
+        Err(ProtocolError::new(Code::NotAllowed, message))
     }
 
     /// Returns the owner of a group, unless it has none or the account was deleted.
-    pub(super) fn group_owner(&self, key: &Key) -> Option<Principal> {
-        self.hub.groups.find(key)?.owner().filter(|owner| self.access.records().check_current(owner).is_ok())
+    pub(super) fn group_owner(&self, key: &GroupKey) -> Option<Principal> {
+        self.hub.groups.find(key)?.owner().filter(|owner| self.access.cache().check_current(owner).is_ok())
     }
 
     /// Returns the internal name of a group without acknowledgement: a NATS queue group or an MQTT shared subscription.
@@ -149,13 +149,13 @@ impl Server {
     ///
     /// Members that may read only a part of the pattern share a group only with those that have the same rights. Servers are
     /// chosen without the ACLs of their members, so a message would otherwise be lost for the members that may read it.
-    pub fn queue_group(&self, login: Option<&Login>, pattern: &Pattern, group: &Arc<str>) -> Arc<str> {
+    pub fn queue_group_name(&self, login: Option<&Login>, pattern: &Pattern, group: &Arc<str>) -> Arc<str> {
         let principal = login.map_or(&Principal::Anonymous, |login| &login.principal);
-        let is_filtered = pattern.is_wild() && !is_hubs_own(pattern.as_str());
-        if is_filtered && !self.access.may_see(login, Kind::Channel, pattern.as_str()) {
-            return digest(&[&principal.namespace(), group, &self.access.scope(login)]).into();
+        let is_filtered = pattern.has_wildcards() && !is_system_channel(pattern.as_str());
+        if is_filtered && !self.access.can_see(login, SubjectKind::Channel, pattern.as_str()) {
+            return digest(&[&principal.namespace(), group, &self.access.token_scope(login)]).into();
         }
-        if !self.may_share_groups(principal, pattern) {
+        if !self.can_share_groups(principal, pattern) {
             return digest(&[&principal.namespace(), group]).into();
         }
         // No client can spell the name of a private group, because a name of that length is always hashed.
@@ -166,27 +166,27 @@ impl Server {
     }
 
     /// Moves a subscription into the group that the client's current rights select, if that is another one.
-    pub(super) fn regroup(&self, client: &Arc<Client>, subscription: &Subscription, batch: &mut Batch) {
+    pub(super) fn regroup(&self, client: &Arc<Client>, subscription: &Subscription, turn: &mut TurnContext) {
         let (Some(name), Some(current)) = (&subscription.group_name, &subscription.group) else { return };
-        let group = self.queue_group(client.login().as_deref(), &subscription.pattern, name);
+        let group = self.queue_group_name(client.login().as_deref(), &subscription.pattern, name);
         if group == *current {
             return;
         }
 
         let (channels, max) = (&self.hub.channels, self.hub.limits.max_subscriptions);
         let moved = Subscription { group: Some(group), ..subscription.clone() };
-        if channels.subscribe(client, moved, max, batch.now).is_err() {
-            self.revoke_subscription(client, &subscription.pattern, batch);
+        if channels.subscribe(client, moved, max, turn.now).is_err() {
+            self.revoke_subscription(client, &subscription.pattern, turn);
         }
     }
 
-    fn may_share_groups(&self, principal: &Principal, pattern: &Pattern) -> bool {
+    fn can_share_groups(&self, principal: &Principal, pattern: &Pattern) -> bool {
         let is_trusted = *principal != Principal::Anonymous || !self.access.has_accounts();
-        self.access.is_plain() || is_trusted && self.may_write(principal, pattern)
+        self.access.is_open() || is_trusted && self.can_write(principal, pattern)
     }
 
-    pub(super) fn may_write(&self, principal: &Principal, pattern: &Pattern) -> bool {
+    pub(super) fn can_write(&self, principal: &Principal, pattern: &Pattern) -> bool {
         let login = self.access.login(principal.clone());
-        self.access.allows(Some(&login), Right::Write, Kind::Channel, pattern.as_str())
+        self.access.allows(Some(&login), Permission::Write, SubjectKind::Channel, pattern.as_str())
     }
 }

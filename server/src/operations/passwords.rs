@@ -1,12 +1,12 @@
 //! Verifies passwords under the login throttle, on threads that run nothing else. Called by [`super::logins`].
 
-use super::slow::Slow;
-use crate::access::matches_password;
+use super::slow::BlockingTask;
+use crate::access::verify_password;
 use crate::access::throttle::{Attempt, Throttle};
 use crate::logging::audit;
-use crate::services::pool::{Pool, Priority};
+use crate::services::pool::{WorkerPool, Priority};
 use hubbub_hub::Client;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,28 +16,28 @@ const MAX_THREADS: usize = 4;
 /// The delay before each suspect attempt, which caps a distributed attack at two guesses a second. A guess.
 const TARPIT_DELAY: Duration = Duration::from_millis(500);
 /// Bytes of a name or password that are queued. Longer than any valid one, so truncation cannot cause a match.
-const MAX_INPUT: usize = 2048;
+const MAX_INPUT_BYTES: usize = 2048;
 
 /// A verification in progress.
-pub(super) type Verification = Slow<Result<(), Refusal>>;
+pub(super) type Verification = BlockingTask<Result<(), ProtocolError>>;
 
 /// The password verifier of one server.
-pub struct Passwords {
+pub struct PasswordVerifier {
     throttle: Arc<Mutex<Throttle>>,
-    pool: Pool,
+    pool: WorkerPool,
     /// A single thread for attempts on accounts that are under a distributed attack.
-    tarpit: Pool,
+    tarpit: WorkerPool,
 }
 
-impl Default for Passwords {
+impl Default for PasswordVerifier {
     fn default() -> Self {
         // At low priority, logins time out on a busy machine. `--workers` and the throttle bound the CPU time.
-        let pool = Pool::new(Priority::Normal);
-        Passwords { throttle: Arc::default(), pool, tarpit: Pool::new(Priority::Low) }
+        let pool = WorkerPool::new(Priority::Normal);
+        PasswordVerifier { throttle: Arc::default(), pool, tarpit: WorkerPool::new(Priority::Low) }
     }
 }
 
-impl Passwords {
+impl PasswordVerifier {
     /// Sets how many passwords are hashed concurrently, up to four.
     pub fn set_max_threads(&self, threads: usize) {
         self.pool.set_max_threads(threads.min(MAX_THREADS));
@@ -52,28 +52,28 @@ impl Passwords {
         name: &str,
         password: &str,
         hash: Option<String>,
-    ) -> Result<Option<Verification>, Refusal> {
+    ) -> Result<Option<Verification>, ProtocolError> {
         let [name, password] =
-            [name, password].map(|text| text[..text.floor_char_boundary(MAX_INPUT)].to_owned());
+            [name, password].map(|text| text[..text.floor_char_boundary(MAX_INPUT_BYTES)].to_owned());
         let attempt = Attempt::new(client.ip(), &name, &password, hash.as_deref());
-        let (throttle, subject) = (self.throttle.clone(), client.clone());
+        let (throttle, log_client) = (self.throttle.clone(), client.clone());
         // Any other name may be a password or a token in the wrong field.
         let account = hash.is_some().then_some(name);
-        let log =
-            move |refusal: &Refusal| audit::login_failed(&subject, "password", account.as_deref(), refusal);
-        let wrong = || Refusal::new(Code::NotAllowed, "wrong name or password");
+        let log_failure =
+            move |error: &ProtocolError| audit::login_failed(&log_client, "password", account.as_deref(), error);
+        let wrong_password = || ProtocolError::new(Code::NotAllowed, "wrong name or password");
 
         let cached = throttle.lock().begin(&attempt, Instant::now());
-        match cached.inspect_err(&log)? {
+        match cached.inspect_err(&log_failure)? {
             Some(true) => return Ok(None),
             Some(false) => {
-                log(&wrong());
+                log_failure(&wrong_password());
                 // Hash anyway: a quick refusal would reveal that the account exists.
                 let work = move || {
-                    std::hint::black_box(matches_password(&password, None));
-                    Err(wrong())
+                    std::hint::black_box(verify_password(&password, None));
+                    Err(wrong_password())
                 };
-                return Slow::start(&self.pool, client, work).map(Some);
+                return BlockingTask::start(&self.pool, client, work).map(Some);
             }
             None => {}
         }
@@ -82,20 +82,20 @@ impl Passwords {
         let verify = move || {
             // Attempts ahead in the queue may have filled the cache or started a backoff.
             if let Some(is_correct) = throttle.lock().begin(&attempt, Instant::now())? {
-                return is_correct.then_some(()).ok_or_else(wrong);
+                return is_correct.then_some(()).ok_or_else(wrong_password);
             }
             if is_suspect {
                 std::thread::sleep(TARPIT_DELAY);
             } else if throttle.lock().is_suspect(&attempt, Instant::now()) {
                 // The attack began after this attempt was queued. Its retry goes to the tarpit.
                 let message = "too many failed logins to this account; try again in a second";
-                return Err(Refusal::new(Code::RateLimited, message).retry_after(Duration::from_secs(1)));
+                return Err(ProtocolError::new(Code::RateLimited, message).retry_after(Duration::from_secs(1)));
             }
-            let is_correct = matches_password(&password, hash.as_deref());
+            let is_correct = verify_password(&password, hash.as_deref());
             throttle.lock().finish(&attempt, is_correct, Instant::now())?;
-            is_correct.then_some(()).ok_or_else(wrong)
+            is_correct.then_some(()).ok_or_else(wrong_password)
         };
         let pool = if is_suspect { &self.tarpit } else { &self.pool };
-        Slow::start(pool, client, move || verify().inspect_err(log)).map(Some)
+        BlockingTask::start(pool, client, move || verify().inspect_err(log_failure)).map(Some)
     }
 }

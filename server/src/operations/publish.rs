@@ -1,21 +1,21 @@
 //! Publishing. The messages of every protocol come through here.
 
-use super::context::{ask, payload, Asker, Caller, Outcome, Server};
-use super::durable::{Ack, Durable};
-use super::enqueue::Enqueue;
-use super::idempotency::scoped;
-use crate::cluster::questions::{Question, TakenThere};
-use crate::services::Asked;
+use super::context::{scatter_gather, payload, RequestContext, Caller, Outcome, Server};
+use super::durable::{PublishAck, DurableBatch};
+use super::enqueue::EnqueueJobs;
+use super::idempotency::scope_keys;
+use crate::cluster::questions::{PeerRequest, RemoteReceipt};
+use crate::services::GatherTargets;
 use futures::future::{BoxFuture, FutureExt};
-use hubbub_hub::buffers::Received;
+use hubbub_hub::buffers::ReceiveBuffer;
 use hubbub_hub::check_size;
-use hubbub_hub::once::{Keys, Part, Taken};
-use hubbub_hub::{Batch, Channel, CommitReceipt, Hub, Item, Now, Published, Publisher, Reach};
-use hubbub_shared::access::{Kind, Right};
+use hubbub_hub::once::{IdempotencyKeys, BatchSegment, PublishReceipt};
+use hubbub_hub::{TurnContext, Channel, CommitReceipt, Hub, Item, Now, PublishOutcome, Publisher, DeliveryScope};
+use hubbub_shared::access::{SubjectKind, Permission};
 use hubbub_shared::command::{Command, Value};
 use hubbub_shared::message::{Headers, Message};
-use hubbub_shared::names::{channel_str, ClientName};
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::names::{validate_channel_name, ClientName};
+use hubbub_shared::refusal::ProtocolError;
 use hubbub_shared::reply::{Done, PublishedReply, Reply};
 use hubbub_store::repository::queue::{self, Lease};
 use hubbub_store::repository::sessions::{Change, Fence};
@@ -25,15 +25,15 @@ use std::sync::Arc;
 
 /// Permission to publish to a channel. Protocols keep the last one, so that a publish costs one comparison.
 #[derive(Clone)]
-pub struct Grant {
+pub struct PublishGrant {
     channel: Arc<Channel>,
     /// The caller's rights then: see [`crate::access::Access::stamp`].
-    stamp: u64,
+    acl_version: u64,
     /// The longest run that the caller's rate limit allows.
-    max_run: usize,
+    max_batch_len: usize,
 }
 
-impl Grant {
+impl PublishGrant {
     /// The channel's name.
     #[inline]
     pub fn name(&self) -> &str {
@@ -47,7 +47,7 @@ impl Grant {
 
     /// Whether both are for the same channel.
     #[inline]
-    pub fn is_for(&self, other: &Grant) -> bool {
+    pub fn is_same_channel(&self, other: &PublishGrant) -> bool {
         Arc::ptr_eq(&self.channel, &other.channel)
     }
 }
@@ -60,176 +60,176 @@ pub struct Messages<'a> {
     /// Whether the publisher receives them too, if it is subscribed.
     pub echo: bool,
     /// The buffer that contains the payloads, if large ones may be kept without a copy.
-    pub received: Option<&'a Received>,
+    pub receive_buffer: Option<&'a ReceiveBuffer>,
     /// Receives the failure of any commit that they depend on.
     pub receipt: Option<&'a CommitReceipt>,
     /// Changes of the publisher's MQTT session, to commit with the messages. Only a durable channel applies them.
     pub session: Option<&'a (Fence, Vec<Change>)>,
     /// Who gets them.
-    pub reach: Reach,
+    pub delivery_scope: DeliveryScope,
 }
 
 impl<'a> Messages<'a> {
     /// Messages that their publisher receives too.
     pub fn new(items: &'a [Item<'a>]) -> Messages<'a> {
-        Messages { items, echo: true, received: None, receipt: None, session: None, reach: Reach::Cluster }
+        Messages { items, echo: true, receive_buffer: None, receipt: None, session: None, delivery_scope: DeliveryScope::Cluster }
     }
 }
 
 /// The pending result of [`Server::publish_message`]: the message's position, or `None` if another consumer has taken over the
 /// job and nothing was published.
-pub type Receipt = BoxFuture<'static, Result<Option<Published>, Refusal>>;
+pub type PublishFuture = BoxFuture<'static, Result<Option<PublishOutcome>, ProtocolError>>;
 
 /// The state of a run that was accepted.
-enum Accepted {
+enum PublishState {
     /// It was delivered.
-    Delivered(Published),
+    Delivered(PublishOutcome),
     /// It was delivered, and its publisher gets the replies once its jobs are committed.
-    Enqueuing(Published),
+    Enqueuing(PublishOutcome),
     /// It is delivered, and its publisher gets the replies, once it is committed.
     Committing,
 }
 
-impl Accepted {
+impl PublishState {
     /// Returns the result, if the publisher gets it at once.
-    fn reply(&self) -> Option<Published> {
+    fn immediate_result(&self) -> Option<PublishOutcome> {
         match self {
-            Accepted::Delivered(published) => Some(*published),
-            Accepted::Enqueuing(_) | Accepted::Committing => None,
+            PublishState::Delivered(published) => Some(*published),
+            PublishState::Enqueuing(_) | PublishState::Committing => None,
         }
     }
 }
 
 /// What became of some messages of a run. Nothing yet, if they are on their way to the disk.
-pub type Answered = (Range<usize>, Result<Option<Taken>, Refusal>);
+pub type SegmentResult = (Range<usize>, Result<Option<PublishReceipt>, ProtocolError>);
 
 impl Server {
     /// Checks whether a caller may publish to a channel. The channel is created if it does not exist.
-    pub fn authorize(&self, caller: &Caller, name: &str, now: Now) -> Result<Grant, Refusal> {
-        let bare = name.strip_prefix('#').unwrap_or(name);
-        let stamp = self.access.stamp(caller.login.as_ref());
-        if let Err(refusal) = caller.may(Right::Write, Kind::Channel, bare, &self.access) {
-            channel_str(name)?;
-            return Err(refusal);
+    pub fn authorize_publish(&self, caller: &Caller, name: &str, now: Now) -> Result<PublishGrant, ProtocolError> {
+        let bare_name = name.strip_prefix('#').unwrap_or(name);
+        let acl_version = self.access.acl_version(caller.login.as_ref());
+        if let Err(error) = caller.authorize(Permission::Write, SubjectKind::Channel, bare_name, &self.access) {
+            validate_channel_name(name)?;
+            return Err(error);
         }
         self.require_admitted(caller.client.as_ref())?;
-        self.hub.channels.admit_publish(bare)?;
-        let channel = self.hub.channels.open_for(name, 0, || self.tenant_of(caller), now)?;
-        Ok(Grant { channel, stamp, max_run: caller.max_run() })
+        self.hub.channels.admit_publish(bare_name)?;
+        let channel = self.hub.channels.open_for_publish(name, 0, || self.tenant_of(caller), now)?;
+        Ok(PublishGrant { channel, acl_version, max_batch_len: caller.max_batch_len() })
     }
 
     /// The same for an existing channel, given its exact name. `None` if there is none, or the caller may not
     /// publish to it.
     #[inline]
-    pub fn authorize_existing(&self, caller: &Caller, name: &str) -> Option<Grant> {
-        let stamp = self.access.stamp(caller.login.as_ref());
-        caller.may(Right::Write, Kind::Channel, name, &self.access).ok()?;
-        Some(Grant { channel: self.hub.channels.find(name)?, stamp, max_run: caller.max_run() })
+    pub fn authorize_publish_existing(&self, caller: &Caller, name: &str) -> Option<PublishGrant> {
+        let acl_version = self.access.acl_version(caller.login.as_ref());
+        caller.authorize(Permission::Write, SubjectKind::Channel, name, &self.access).ok()?;
+        Some(PublishGrant { channel: self.hub.channels.find(name)?, acl_version, max_batch_len: caller.max_batch_len() })
     }
 
     /// How many messages may be published together.
     #[inline]
-    pub fn max_run(&self, grant: &Grant) -> usize {
+    pub fn max_batch_len(&self, grant: &PublishGrant) -> usize {
         /// Bytes that a format adds to a payload at most: channel, sender, origin, id and time.
-        const ENVELOPE: usize = 512;
+        const MAX_ENVELOPE_BYTES: usize = 512;
         // A run is queued whole, and an MQTT publish with a topic alias has only eight bytes.
-        let fitting = self.hub.limits.max_queue.div_ceil(4 * ENVELOPE);
-        self.hub.channels.max_run(&grant.channel).min(fitting).min(grant.max_run)
+        let outbox_limit = self.hub.limits.max_queue.div_ceil(4 * MAX_ENVELOPE_BYTES);
+        self.hub.channels.max_batch_len(&grant.channel).min(outbox_limit).min(grant.max_batch_len)
     }
 
     /// Publishes a run of messages with keys. Those that were taken before are answered as the first time, and not
     /// published again. Returns what became of each part of the run. `acks` are the replies that a part needs if it is
     /// committed to disk first: there is no result yet.
-    pub fn publish_once(
+    pub fn publish_idempotent(
         &self,
         caller: &Caller,
-        grant: &Grant,
+        grant: &PublishGrant,
         messages: Messages<'_>,
-        once: &[Keys<'_>],
-        acks: impl Fn(&Range<usize>) -> Vec<Ack>,
-        batch: &mut Batch,
-    ) -> Vec<Answered> {
+        batch_keys: &[IdempotencyKeys<'_>],
+        acks: impl Fn(&Range<usize>) -> Vec<PublishAck>,
+        turn: &mut TurnContext,
+    ) -> Vec<SegmentResult> {
         let scope = self.key_scope(caller);
-        let once: &[Keys<'_>] = &once.iter().map(|keys| scoped(&scope, keys)).collect::<Vec<_>>();
+        let batch_keys: &[IdempotencyKeys<'_>] = &batch_keys.iter().map(|keys| scope_keys(&scope, keys)).collect::<Vec<_>>();
         // Held until the messages are published, so that the same key on another thread waits.
-        let mut known = self.hub.once.lock();
-        let parts = known.parts(grant.name(), once, messages.items.len(), batch.now.instant);
-        let publish = |Part { messages: part, taken }| {
-            let keys: Vec<_> = once.iter().filter_map(|keys| keys.within(&part)).collect();
-            let messages = Messages { items: &messages.items[part.clone()], ..messages };
-            if let Some(taken) = taken {
+        let mut dedup = self.hub.dedup.lock();
+        let segments = dedup.partition(grant.name(), batch_keys, messages.items.len(), turn.now.instant);
+        let publish = |BatchSegment { messages: range, receipt: duplicate }| {
+            let keys: Vec<_> = batch_keys.iter().filter_map(|keys| keys.slice(&range)).collect();
+            let messages = Messages { items: &messages.items[range.clone()], ..messages };
+            if let Some(receipt) = duplicate {
                 let channel = &grant.channel;
-                let groups =
+                let group_count =
                     if channel.is_durable() { 0 } else { self.hub.groups.matching(&channel.name).0.len() };
-                if groups == 0 {
-                    return (part, Ok(Some(taken)));
+                if group_count == 0 {
+                    return (range, Ok(Some(receipt)));
                 }
                 // The first attempt was delivered, but may have failed to enqueue its jobs.
-                keys.iter().for_each(|keys| known.renew(grant.name(), keys, batch.now.instant));
+                keys.iter().for_each(|keys| dedup.renew(grant.name(), keys, turn.now.instant));
                 let publisher = Publisher {
                     client: caller.client.as_ref(),
                     receipt: messages.receipt,
-                    once: &keys,
-                    ..Publisher::named(caller.name.as_str(), Reach::Cluster)
+                    idempotency_keys: &keys,
+                    ..Publisher::named(caller.name.as_str(), DeliveryScope::Cluster)
                 };
                 let submitted =
-                    caller.may(Right::Write, Kind::Channel, &channel.name, &self.access).and_then(|()| {
-                        Enqueue::new(
+                    caller.authorize(Permission::Write, SubjectKind::Channel, &channel.name, &self.access).and_then(|()| {
+                        EnqueueJobs::new(
                             &channel.name,
                             &publisher,
                             messages.items,
-                            taken,
-                            acks(&part),
-                            groups,
-                            batch,
+                            receipt,
+                            acks(&range),
+                            group_count,
+                            turn,
                         )
-                        .repeated(&self.hub)
+                        .with_new_ids(&self.hub)
                         .submit(self)
                     });
-                return (part, submitted.map(|()| None));
+                return (range, submitted.map(|()| None));
             }
 
-            let accepted = self.publish_keyed(caller, grant, messages, &keys, || acks(&part), batch);
-            let taken = |published| Taken { origin: None, published };
-            if let Ok(Accepted::Delivered(published) | Accepted::Enqueuing(published)) = accepted {
-                known.note(grant.name(), &keys, &taken(published), batch.now.instant);
+            let accepted = self.publish_keyed(caller, grant, messages, &keys, || acks(&range), turn);
+            let to_receipt = |published| PublishReceipt { origin: None, published };
+            if let Ok(PublishState::Delivered(published) | PublishState::Enqueuing(published)) = accepted {
+                dedup.record(grant.name(), &keys, &to_receipt(published), turn.now.instant);
             }
-            (part, accepted.map(|accepted| accepted.reply().map(taken)))
+            (range, accepted.map(|accepted| accepted.immediate_result().map(to_receipt)))
         };
-        parts.into_iter().map(publish).collect()
+        segments.into_iter().map(publish).collect()
     }
 
     /// Asks the other servers for what they took under a key and those that follow it, before a message is published
     /// that may have been taken there. The answers go into this server's table. Returns false if there is nobody to
     /// ask.
-    pub fn ask_who_took(&self, caller: &Caller, grant: &Grant, keys: &Keys<'_>, batch: &mut Batch) -> bool {
+    pub fn fetch_peer_receipts(&self, caller: &Caller, grant: &PublishGrant, keys: &IdempotencyKeys<'_>, turn: &mut TurnContext) -> bool {
         // Those that cannot be reached cannot tell either.
-        let to = Asked { missing: Vec::new(), ..self.cluster.everyone() };
-        if to.servers.is_empty() {
+        let targets = GatherTargets { missing: Vec::new(), ..self.cluster.all_targets() };
+        if targets.servers.is_empty() {
             return false;
         }
-        let keys = scoped(&self.key_scope(caller), keys);
-        let (channel, stem, number) = (grant.name().to_owned(), keys.stem.into_owned(), keys.number);
-        let question = Question::Once { channel: channel.clone(), stem: stem.clone(), number };
+        let keys = scope_keys(&self.key_scope(caller), keys);
+        let (channel, stem, number) = (grant.name().to_owned(), keys.prefix.into_owned(), keys.number);
+        let request = PeerRequest::Receipts { channel: channel.clone(), stem: stem.clone(), number };
         // Without an id, the reply is not sent.
-        let asker = Asker { server: self, caller, id: None, batch };
-        let asked = ask(asker, &question, to, move |from| {
-            let answers = from.answers.iter().flatten();
-            let rows = answers.filter_map(|answer| serde_json::from_str::<Vec<TakenThere>>(answer).ok());
+        let ctx = RequestContext { server: self, caller, id: None, turn };
+        let outcome = scatter_gather(ctx, &request, targets, move |gathered| {
+            let responses = gathered.responses.iter().flatten();
+            let rows = responses.filter_map(|response| serde_json::from_str::<Vec<RemoteReceipt>>(response).ok());
             let mut rows: Vec<_> = rows.flatten().collect();
             // Only the server that took a message has counted all of its subscribers.
             rows.sort_by_key(|row| !row.is_own);
-            let mut known = from.hub.once.lock();
-            for TakenThere { number, count, origin, seq, id, subscribers, .. } in rows {
-                let published = Published { first_seq: seq, first_id: id, receivers: subscribers };
-                let taken = Taken { origin: Some(origin.into()), published };
+            let mut dedup = gathered.hub.dedup.lock();
+            for RemoteReceipt { number, count, origin, seq, id, subscribers, .. } in rows {
+                let published = PublishOutcome { first_seq: seq, first_id: id, receivers: subscribers };
+                let receipt = PublishReceipt { origin: Some(origin.into()), published };
                 let Ok(count) = usize::try_from(count) else { continue };
-                let keys = Keys { at: 0, count, stem: stem.as_str().into(), number };
-                known.learn(&channel, &keys, &taken, from.batch.now.instant);
+                let keys = IdempotencyKeys { index: 0, count, prefix: stem.as_str().into(), number };
+                dedup.record_remote(&channel, &keys, &receipt, gathered.turn.now.instant);
             }
-            Ok(Reply::Done(Done { said: String::new() }))
+            Ok(Reply::Done(Done { summary: String::new() }))
         });
-        asked.is_ok()
+        outcome.is_ok()
     }
 
     /// Publishes a run of messages. If the channel is durable or has a consumer group, there is no result yet: the publisher
@@ -237,12 +237,12 @@ impl Server {
     pub fn publish(
         &self,
         caller: &Caller,
-        grant: &Grant,
+        grant: &PublishGrant,
         messages: Messages<'_>,
-        acks: impl FnOnce() -> Vec<Ack>,
-        batch: &mut Batch,
-    ) -> Result<Option<Published>, Refusal> {
-        self.publish_keyed(caller, grant, messages, &[], acks, batch).map(|accepted| accepted.reply())
+        acks: impl FnOnce() -> Vec<PublishAck>,
+        turn: &mut TurnContext,
+    ) -> Result<Option<PublishOutcome>, ProtocolError> {
+        self.publish_keyed(caller, grant, messages, &[], acks, turn).map(|accepted| accepted.immediate_result())
     }
 
     /// Authorizes and publishes one message for a caller that needs no connection.
@@ -257,13 +257,13 @@ impl Server {
         caller: &Caller,
         channel: &str,
         message: &Message<'_>,
-        completes: Option<Lease>,
-        batch: &mut Batch,
-    ) -> Result<Receipt, Refusal> {
-        message.reply.as_deref().map(channel_str).transpose()?;
-        let (grant, item) = (self.authorize(caller, channel, batch.now)?, message.item());
+        job: Option<Lease>,
+        turn: &mut TurnContext,
+    ) -> Result<PublishFuture, ProtocolError> {
+        message.reply.as_deref().map(validate_channel_name).transpose()?;
+        let (grant, item) = (self.authorize_publish(caller, channel, turn.now)?, message.item());
         check_size(item.payload, item.headers, &self.hub.limits)?;
-        self.publish_authorized(&grant.channel, &caller.name, item, completes, batch)
+        self.publish_authorized(&grant.channel, &caller.name, item, job, turn)
     }
 
     /// Like [`Server::publish_message`], for a message of the hub itself or one that is authorized already.
@@ -272,32 +272,32 @@ impl Server {
         channel: &Arc<Channel>,
         from: &ClientName,
         item: Item<'_>,
-        completes: Option<Lease>,
-        batch: &mut Batch,
-    ) -> Result<Receipt, Refusal> {
-        let publisher = Publisher::named(from.as_str(), Reach::Cluster);
+        job: Option<Lease>,
+        turn: &mut TurnContext,
+    ) -> Result<PublishFuture, ProtocolError> {
+        let publisher = Publisher::named(from.as_str(), DeliveryScope::Cluster);
         if channel.is_durable() {
-            let run = Durable::new(channel, &publisher, from, &[item], Vec::new(), batch.stamp);
-            return Ok(run.commit(completes, self).boxed());
+            let batch = DurableBatch::new(channel, &publisher, from, &[item], Vec::new(), turn.timestamp);
+            return Ok(batch.commit(job, self).boxed());
         }
 
         let items = [item];
-        batch.matched_groups = 0;
-        let published = deliver(&self.hub, channel, &publisher, &items, batch)?;
-        if batch.matched_groups > 0 {
-            let (taken, groups) = (Taken { origin: None, published }, batch.matched_groups);
-            let jobs = Enqueue::new(&channel.name, &publisher, &items, taken, Vec::new(), groups, batch);
+        turn.matched_groups = 0;
+        let published = deliver(&self.hub, channel, &publisher, &items, turn)?;
+        if turn.matched_groups > 0 {
+            let (receipt, group_count) = (PublishReceipt { origin: None, published }, turn.matched_groups);
+            let jobs = EnqueueJobs::new(&channel.name, &publisher, &items, receipt, Vec::new(), group_count, turn);
             return Ok(jobs
-                .commit(completes, self)
+                .commit(job, self)
                 .map(move |result| result.map(|()| Some(published)))
                 .boxed());
         }
-        Ok(self.receipt(Some(published), completes))
+        Ok(self.ack_job(Some(published), job))
     }
 
     /// Returns the receipt of a publish that has no commit of its own. It waits until the job that it `completes` is deleted.
-    pub(super) fn receipt(&self, published: Option<Published>, completes: Option<Lease>) -> Receipt {
-        let acked = completes
+    pub(super) fn ack_job(&self, published: Option<PublishOutcome>, job: Option<Lease>) -> PublishFuture {
+        let acked = job
             .zip(self.store.as_ref())
             .map(|(lease, store)| store.transact_relaxed(move |sql| queue::ack(sql, &[lease])));
         async move {
@@ -313,67 +313,67 @@ impl Server {
     fn publish_keyed(
         &self,
         caller: &Caller,
-        grant: &Grant,
+        grant: &PublishGrant,
         messages: Messages<'_>,
-        once: &[Keys<'_>],
-        acks: impl FnOnce() -> Vec<Ack>,
-        batch: &mut Batch,
-    ) -> Result<Accepted, Refusal> {
-        if grant.stamp != self.access.stamp(caller.login.as_ref()) {
-            let again = self.authorize(caller, grant.name(), batch.now)?;
-            return self.publish_keyed(caller, &again, messages, once, acks, batch);
+        keys: &[IdempotencyKeys<'_>],
+        acks: impl FnOnce() -> Vec<PublishAck>,
+        turn: &mut TurnContext,
+    ) -> Result<PublishState, ProtocolError> {
+        if grant.acl_version != self.access.acl_version(caller.login.as_ref()) {
+            let renewed = self.authorize_publish(caller, grant.name(), turn.now)?;
+            return self.publish_keyed(caller, &renewed, messages, keys, acks, turn);
         }
         // Authorizing has a cost too, which only the clock shows.
-        batch.ran_command();
-        let Messages { items, echo, received, receipt, session, reach } = messages;
+        turn.record_command();
+        let Messages { items, echo, receive_buffer, receipt, session, delivery_scope } = messages;
         items.iter().try_for_each(|item| check_size(item.payload, item.headers, &self.hub.limits))?;
         let size = |item: &Item<'_>| {
             item.payload.len() + item.headers.map_or(0, str::len) + item.reply.as_deref().map_or(0, str::len)
         };
         let bytes = || items.iter().map(size).sum();
-        caller.spend(items.len(), bytes, batch.now)?;
+        caller.charge_rate_limit(items.len(), bytes, turn.now)?;
         let client = caller.client.as_ref();
         let publisher = Publisher {
             name: caller.name.as_str(),
             client,
             receipt,
             echo,
-            received,
-            once,
-            reach,
-            committed: None,
+            receive_buffer,
+            idempotency_keys: keys,
+            scope: delivery_scope,
+            commit: None,
         };
         if let Some(client) = client {
             // Only the client's own task changes it.
-            let before = client.messages_in.load(Ordering::Relaxed);
-            client.messages_in.store(before + items.len() as u64, Ordering::Relaxed);
+            let count = client.messages_in.load(Ordering::Relaxed);
+            client.messages_in.store(count + items.len() as u64, Ordering::Relaxed);
         }
-        batch.matched_groups = 0;
-        let published = if grant.channel.is_special() {
+        turn.matched_groups = 0;
+        let published = if grant.channel.needs_slow_path() {
             // It may have been removed, and made again as a durable one.
             let tenant = || self.tenant_of(caller);
-            let channel = self.hub.channels.open_for(grant.name(), items.len(), tenant, batch.now)?;
-            if channel.is_durable() && reach != Reach::Live {
-                let run = Durable::new(&channel, &publisher, &caller.name, items, acks(), batch.stamp);
+            let channel = self.hub.channels.open_for_publish(grant.name(), items.len(), tenant, turn.now)?;
+            if channel.is_durable() && delivery_scope != DeliveryScope::Transient {
+                let batch = DurableBatch::new(&channel, &publisher, &caller.name, items, acks(), turn.timestamp);
                 // Only publishes with keys are retried, and only a retry opens the fence again.
-                let fence = caller.fence.clone().filter(|_| !once.is_empty());
-                return run
-                    .behind(fence)
+                let fence = caller.fence.clone().filter(|_| !keys.is_empty());
+                return batch
+                    .with_fence(fence)
                     .with_session(session.cloned())
                     .submit(self)
-                    .map(|()| Accepted::Committing);
+                    .map(|()| PublishState::Committing);
             }
-            deliver(&self.hub, &channel, &publisher, items, batch)?
+            deliver(&self.hub, &channel, &publisher, items, turn)?
         } else {
-            deliver(&self.hub, &grant.channel, &publisher, items, batch)?
+            deliver(&self.hub, &grant.channel, &publisher, items, turn)?
         };
-        if batch.matched_groups == 0 {
-            return Ok(Accepted::Delivered(published));
+        if turn.matched_groups == 0 {
+            return Ok(PublishState::Delivered(published));
         }
 
-        let (taken, groups) = (Taken { origin: None, published }, batch.matched_groups);
-        Enqueue::new(&grant.channel.name, &publisher, items, taken, acks(), groups, batch).submit(self)?;
-        Ok(Accepted::Enqueuing(published))
+        let (receipt, group_count) = (PublishReceipt { origin: None, published }, turn.matched_groups);
+        EnqueueJobs::new(&grant.channel.name, &publisher, items, receipt, acks(), group_count, turn).submit(self)?;
+        Ok(PublishState::Enqueuing(published))
     }
 }
 
@@ -384,9 +384,9 @@ pub(super) fn deliver(
     channel: &Arc<Channel>,
     publisher: &Publisher<'_>,
     items: &[Item<'_>],
-    batch: &mut Batch,
-) -> Result<Published, Refusal> {
-    hub.publish(channel, publisher, items, batch)
+    turn: &mut TurnContext,
+) -> Result<PublishOutcome, ProtocolError> {
+    hub.publish(channel, publisher, items, turn)
 }
 
 /// Publishes one message, for callers that send one at a time.
@@ -394,39 +394,39 @@ pub fn publish_one(
     server: &Server,
     caller: &Caller,
     command: &Command<'_>,
-    reach: Reach,
-    batch: &mut Batch,
-) -> Result<Outcome, Refusal> {
-    let message = message(command)?;
-    let grant = server.authorize(caller, &command.required("channel")?, batch.now)?;
+    delivery_scope: DeliveryScope,
+    turn: &mut TurnContext,
+) -> Result<Outcome, ProtocolError> {
+    let message = parse_message(command)?;
+    let grant = server.authorize_publish(caller, &command.required("channel")?, turn.now)?;
     let items = [message.item()];
-    let acks = || vec![Ack { n: 0, id: command.id.map(Box::from) }];
-    let messages = Messages { reach, ..Messages::new(&items) };
+    let acks = || vec![PublishAck { index: 0, id: command.id.map(Box::from) }];
+    let messages = Messages { delivery_scope, ..Messages::new(&items) };
     let published = match command.text("once")? {
-        None => server.publish(caller, &grant, messages, acks, batch)?,
+        None => server.publish(caller, &grant, messages, acks, turn)?,
         Some(key) => {
-            let once = [Keys::new(key, 0)?];
-            let mut parts = server.publish_once(caller, &grant, messages, &once, |_| acks(), batch);
-            parts.pop().map_or(Ok(None), |(_, taken)| taken)?.map(|taken| taken.published)
+            let keys = [IdempotencyKeys::new(key, 0)?];
+            let mut segments = server.publish_idempotent(caller, &grant, messages, &keys, |_| acks(), turn);
+            segments.pop().map_or(Ok(None), |(_, receipt)| receipt)?.map(|receipt| receipt.published)
         }
     };
-    Ok(published.map_or(Outcome::Later, |published| {
-        let Published { first_seq: seq, first_id: id, receivers: subscribers } = published;
-        let common =
-            server.hub.channels.tail.origin().filter(|_| grant.channel.is_durable() && reach != Reach::Live);
-        let origin = common.map_or_else(|| server.hub.origin.clone(), ToString::to_string);
+    Ok(published.map_or(Outcome::Deferred, |published| {
+        let PublishOutcome { first_seq: seq, first_id: id, receivers: subscribers } = published;
+        let durable_origin =
+            server.hub.channels.tail.origin().filter(|_| grant.channel.is_durable() && delivery_scope != DeliveryScope::Transient);
+        let origin = durable_origin.map_or_else(|| server.hub.origin.clone(), ToString::to_string);
         Outcome::Reply(Reply::Published(PublishedReply { origin, seq, id, subscribers }))
     }))
 }
 
 /// Validates the arguments `data`, `headers` and `reply` of a command.
-pub(super) fn message<'a>(command: &Command<'a>) -> Result<Message<'a>, Refusal> {
-    let payload = payload(command, "data").ok_or_else(|| command.missing("data"))?;
+pub(super) fn parse_message<'a>(command: &Command<'a>) -> Result<Message<'a>, ProtocolError> {
+    let payload = payload(command, "data").ok_or_else(|| command.missing_argument("data"))?;
     let headers = match command.value("headers") {
         None | Some(Value::Json("null")) => Headers::default(),
         Some(Value::Text(raw) | Value::Json(raw)) => Headers::parse(raw)?,
     };
     let reply = command.text("reply")?;
-    reply.as_deref().map(channel_str).transpose()?;
+    reply.as_deref().map(validate_channel_name).transpose()?;
     Ok(Message { payload: payload.into(), headers, reply })
 }

@@ -7,26 +7,26 @@
 //! Durable messages are read by their position, up to the one that this server has delivered. The others are read by their ids,
 //! which are only approximately ordered across servers.
 
-use super::channels::subscribed;
-use super::context::{in_parts, Asker, Caller, Outcome, Result};
-use super::durable::is_shared;
+use super::channels::subscribe_reply;
+use super::context::{run_incrementally, RequestContext, Caller, Outcome, Result};
+use super::durable::is_in_shared_database;
 use super::memory_pages::MemoryPages;
 use super::Server;
 use crate::cluster::lists;
-use crate::cluster::questions::Question;
+use crate::cluster::questions::PeerRequest;
 use crate::rt;
 use crate::services::{
-    message_bytes, unreadable, Answers, Asked, Finished, LookUp, NewQuestion, Page, ReplyTo, DATABASE,
-    DISK_DEADLINE,
+    message_bytes, database_read_error, GatheredResponses, GatherTargets, GatherOutcome, Lookup, GatherRequest, Page, ReplyTo, DATABASE_SOURCE,
+    DATABASE_TIMEOUT,
 };
-use hubbub_hub::{is_servers_own, memory, Batch, Client, Handler, Hub, Stamp, Subscription, Take};
+use hubbub_hub::{is_server_local, memory, TurnContext, Client, Handler, Hub, Timestamp, Subscription, HandlerAction};
 use hubbub_shared::cursor::Cursor;
-use hubbub_shared::encoding::{MessageRef, Out};
+use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::event::Message;
 use hubbub_shared::limits::MAX_REPLAYED_PATTERNS;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::Pattern;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_store::repository::history;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -35,14 +35,14 @@ use std::sync::Arc;
 /// How far the id clocks of linked servers may differ, in milliseconds. They synchronize with each heartbeat, once a second.
 const MAX_SKEW_MS: i64 = 5_000;
 /// How often a page is read before the database counts as unavailable.
-const MAX_TRIES: usize = 4;
+const MAX_ATTEMPTS: usize = 4;
 
 /// A page, and the servers that have not answered.
-type Response = (Page, Vec<String>);
+type PageResponse = (Page, Vec<String>);
 
 /// Where a replay starts.
 #[derive(Debug, Clone, Copy)]
-pub enum Start {
+pub enum ReplayStart {
     /// After what a client has received, possibly from another server.
     After(Cursor),
     /// Exactly after a cursor that this server has just made.
@@ -51,22 +51,22 @@ pub enum Start {
     At(i64),
 }
 
-impl Start {
+impl ReplayStart {
     /// Returns the id after which the replay starts.
     pub fn id(self) -> MessageId {
         match self {
-            Start::After(cursor) | Start::Exactly(cursor) => cursor.id,
-            Start::At(at_ms) => MessageId::before(at_ms),
+            ReplayStart::After(cursor) | ReplayStart::Exactly(cursor) => cursor.id,
+            ReplayStart::At(at_ms) => MessageId::before(at_ms),
         }
     }
 
     /// Returns the time from which there are messages after it, in milliseconds since the Unix epoch.
     pub(super) fn unix_ms(self) -> i64 {
         match self {
-            Start::After(Cursor { id, position }) | Start::Exactly(Cursor { id, position }) => {
+            ReplayStart::After(Cursor { id, position }) | ReplayStart::Exactly(Cursor { id, position }) => {
                 position.map_or(id, |position| id.min(MessageId::durable(position))).unix_ms()
             }
-            Start::At(at_ms) => at_ms,
+            ReplayStart::At(at_ms) => at_ms,
         }
     }
 }
@@ -85,24 +85,24 @@ pub enum ReplayMode {
 /// # Errors
 /// `too-many` above [`MAX_REPLAYED_PATTERNS`] wildcards, `not-allowed` if the caller may not read all channels, and `storage` if
 /// durable messages cannot be read.
-pub fn replay(asker: Asker<'_>, new: Vec<Subscription>, start: Start, mode: ReplayMode) -> Result<Outcome> {
-    if new.iter().filter(|new| new.pattern.is_wild()).count() > MAX_REPLAYED_PATTERNS {
+pub fn replay(ctx: RequestContext<'_>, subscriptions: Vec<Subscription>, start: ReplayStart, mode: ReplayMode) -> Result<Outcome> {
+    if subscriptions.iter().filter(|subscription| subscription.pattern.has_wildcards()).count() > MAX_REPLAYED_PATTERNS {
         let message = format!(
             "since works with at most {MAX_REPLAYED_PATTERNS} wildcard patterns at a time; subscribe to the others separately"
         );
-        return Err(Refusal::new(Code::TooMany, message));
+        return Err(ProtocolError::new(Code::TooMany, message));
     }
-    let mut replay = Replay::new(new, start, mode, asker.server);
-    in_parts(asker, move |asker| replay.resume(asker))
+    let mut replay = Replay::new(subscriptions, start, mode, ctx.server);
+    run_incrementally(ctx, move |ctx| replay.resume(ctx))
 }
 
 /// A subscription that is catching up.
 struct Replay {
     subscriptions: Vec<Subscription>,
     mode: ReplayMode,
-    start: Start,
+    start: ReplayStart,
     /// What the client has received, while the retention may pass it without a notice having been sent.
-    unchecked: Option<Cursor>,
+    gap_cursor: Option<Cursor>,
     /// Whether other servers may have accepted messages that the client lacks, with ids shortly before the start.
     has_skew: bool,
     /// The position up to which the durable messages were sent.
@@ -119,9 +119,9 @@ struct Replay {
     floor: MessageId,
     /// This server's part of the pages.
     local: MemoryPages,
-    response: Arc<Mutex<Option<Response>>>,
-    is_requested: bool,
-    tries: usize,
+    response: Arc<Mutex<Option<PageResponse>>>,
+    is_request_pending: bool,
+    attempts: usize,
     buffer: Option<Arc<ReplayBuffer>>,
     missing: BTreeSet<String>,
     /// Whether the database was unavailable, so that the durable messages after `position` were not sent.
@@ -129,28 +129,28 @@ struct Replay {
 }
 
 impl Replay {
-    fn new(subscriptions: Vec<Subscription>, start: Start, mode: ReplayMode, server: &Server) -> Replay {
+    fn new(subscriptions: Vec<Subscription>, start: ReplayStart, mode: ReplayMode, server: &Server) -> Replay {
         let (hub, id) = (&server.hub, start.id());
-        let is_foreign = id.position().is_none() && id.server != hub.channels.history.id(0).server;
-        let is_from_elsewhere =
-            matches!(start, Start::After(_)) && (is_foreign || server.cluster.peers.any());
-        let has_skew = is_from_elsewhere && !subscriptions.iter().all(|new| is_durable(&new.pattern, hub));
+        let is_peer_id = id.position().is_none() && id.server != hub.channels.history.id(0).server;
+        let may_be_from_peer =
+            matches!(start, ReplayStart::After(_)) && (is_peer_id || server.cluster.peers.has_links());
+        let has_skew = may_be_from_peer && !subscriptions.iter().all(|subscription| is_durable(&subscription.pattern, hub));
 
         let position = match start {
-            Start::After(Cursor { position: Some(position), .. })
-            | Start::Exactly(Cursor { position: Some(position), .. }) => position,
-            Start::After(_) if id.position().is_none() => {
-                let known = hub.channels.tail.lock().position_at(id.place);
-                let estimate = rewind(id).place;
-                known.map_or(estimate, |known| if is_from_elsewhere { known.min(estimate) } else { known })
+            ReplayStart::After(Cursor { position: Some(position), .. })
+            | ReplayStart::Exactly(Cursor { position: Some(position), .. }) => position,
+            ReplayStart::After(_) if id.position().is_none() => {
+                let recorded = hub.channels.tail.lock().position_at(id.hlc);
+                let estimate = rewind(id).hlc;
+                recorded.map_or(estimate, |recorded| if may_be_from_peer { recorded.min(estimate) } else { recorded })
             }
-            _ => id.place,
+            _ => id.hlc,
         };
         Replay {
             subscriptions,
             mode,
             start,
-            unchecked: if let Start::After(cursor) = start { Some(cursor) } else { None },
+            gap_cursor: if let ReplayStart::After(cursor) = start { Some(cursor) } else { None },
             has_skew,
             position,
             delivered: 0,
@@ -160,8 +160,8 @@ impl Replay {
             floor: if has_skew { rewind(id) } else { id },
             local: MemoryPages::default(),
             response: Arc::default(),
-            is_requested: false,
-            tries: 0,
+            is_request_pending: false,
+            attempts: 0,
             buffer: None,
             missing: BTreeSet::new(),
             is_lagging: false,
@@ -169,77 +169,77 @@ impl Replay {
     }
 
     /// Continues the replay. Returns the reply at its end, and `None` if it has to wait or to yield.
-    fn resume(&mut self, mut asker: Asker<'_>) -> Option<Result<Outcome>> {
-        let client = asker.caller.client.clone()?;
+    fn resume(&mut self, mut ctx: RequestContext<'_>) -> Option<Result<Outcome>> {
+        let client = ctx.caller.client.clone()?;
         // Rights may have changed in the meantime.
-        let done = asker
+        let result = ctx
             .server
-            .may_subscribe(&client, &self.subscriptions)
-            .and_then(|()| self.step(&client, &mut asker));
-        if done.is_err() {
-            for new in &self.subscriptions {
-                asker.server.hub.channels.unsubscribe(&client, &new.pattern);
+            .authorize_subscribe(&client, &self.subscriptions)
+            .and_then(|()| self.step(&client, &mut ctx));
+        if result.is_err() {
+            for subscription in &self.subscriptions {
+                ctx.server.hub.channels.unsubscribe(&client, &subscription.pattern);
             }
         }
-        done.transpose()
+        result.transpose()
     }
 
-    fn step(&mut self, client: &Arc<Client>, asker: &mut Asker<'_>) -> Result<Option<Outcome>> {
-        let hub = &asker.server.hub;
+    fn step(&mut self, client: &Arc<Client>, ctx: &mut RequestContext<'_>) -> Result<Option<Outcome>> {
+        let hub = &ctx.server.hub;
         loop {
             let response = self.response.lock().take();
             if let Some((mut page, missing)) = response {
-                self.is_requested = false;
-                if missing.iter().any(|name| name == DATABASE) {
-                    self.tries += 1;
-                    if self.tries < MAX_TRIES {
+                self.is_request_pending = false;
+                if missing.iter().any(|name| name == DATABASE_SOURCE) {
+                    self.attempts += 1;
+                    if self.attempts < MAX_ATTEMPTS {
                         continue;
                     }
                     self.skip_database(hub)?;
                     // The tail cannot get there either.
                     self.head = None;
                 }
-                self.tries = 0;
+                self.attempts = 0;
                 self.missing.extend(missing);
                 self.head = self.head.or(page.head);
-                self.unchecked.take_if(|cursor| report_evicted(&page, *cursor, client, hub, asker.batch));
+                self.gap_cursor.take_if(|cursor| report_evicted(&page, *cursor, client, hub, ctx.turn));
 
-                if let Some(count) = self.send_page(&page, client, hub, asker.batch) {
+                if let Some(count) = self.send_page(&page, client, hub, ctx.turn) {
                     // The rest is kept as far as memory allows: the history may have dropped it by the next read.
                     page.messages.drain(..count);
-                    page.cut(usize::MAX, memory::share() / 2);
+                    page.truncate(usize::MAX, memory::fair_share() / 2);
                     page.messages.shrink_to_fit();
                     *self.response.lock() = Some((page, Vec::new()));
                     return Ok(None);
                 }
                 if !self.is_lagging {
-                    let covered = page.until.map_or(u64::MAX, |until| until.place);
+                    let covered = page.until.map_or(u64::MAX, |until| until.hlc);
                     self.position = self.position.max(covered.min(self.delivered));
                 }
 
                 if !self.is_lagging && self.head.is_some_and(|head| self.delivered < head) {
                     hub.channels.tail.request_read();
                 } else if page.until.is_none() && self.mode == ReplayMode::Poll {
-                    self.report_missing(client, hub, asker.batch);
-                    return Ok(Some(Outcome::Later));
+                    self.report_missing(client, hub, ctx.turn);
+                    return Ok(Some(Outcome::Deferred));
                 } else if page.until.is_none()
                     && self.buffer.is_some()
-                    && self.go_live(client, hub, asker.batch)
+                    && self.switch_to_live(client, hub, ctx.turn)
                 {
-                    let patterns = self.subscriptions.iter().map(|new| &new.pattern);
-                    return Ok(Some(Outcome::Reply(subscribed(patterns, client, asker.server, asker.batch))));
+                    let patterns = self.subscriptions.iter().map(|subscription| &subscription.pattern);
+                    return Ok(Some(Outcome::Reply(subscribe_reply(patterns, client, ctx.server, ctx.turn))));
                 } else if page.until.is_none() && self.buffer.is_none() {
-                    self.start_buffering(client, asker.server, asker.batch)?;
+                    self.start_buffering(client, ctx.server, ctx.turn)?;
                 }
                 if let Some(until) = page.until {
                     self.after = self.after.max(until);
                     self.prune_sent();
                 }
             }
-            if self.is_requested || asker.batch.is_long() || client.outbox.is_filling() {
+            if self.is_request_pending || ctx.turn.should_yield() || client.outbox.is_backlogged() {
                 return Ok(None);
             }
-            self.request_page(client, asker.server, asker.batch);
+            self.request_page(client, ctx.server, ctx.turn);
         }
     }
 
@@ -248,12 +248,12 @@ impl Replay {
     /// # Errors
     /// `storage` if durable messages may be missing, and other messages would move the client's cursor past them.
     fn skip_database(&mut self, hub: &Hub) -> Result<()> {
-        let may_be_durable = |new: &Subscription| new.pattern.is_wild() || is_durable(&new.pattern, hub);
+        let may_be_durable = |subscription: &Subscription| subscription.pattern.has_wildcards() || is_durable(&subscription.pattern, hub);
         if self.position >= self.delivered || !self.subscriptions.iter().any(may_be_durable) {
             return Ok(());
         }
-        if !matches!(self.start, Start::After(Cursor { position: Some(_), .. })) {
-            return Err(unreadable());
+        if !matches!(self.start, ReplayStart::After(Cursor { position: Some(_), .. })) {
+            return Err(database_read_error());
         }
         self.is_lagging = true;
         Ok(())
@@ -273,73 +273,73 @@ impl Replay {
         page: &Page,
         client: &Arc<Client>,
         hub: &Hub,
-        batch: &mut Batch,
+        turn: &mut TurnContext,
     ) -> Option<usize> {
         let delivered = self.delivered;
         let is_live = |message: &Message| message.id.and_then(MessageId::position) > Some(delivered);
         let last = page.messages.iter().position(|message| {
-            !is_live(message) && self.send(message, client, hub, batch) && client.outbox.is_filling()
+            !is_live(message) && self.send(message, client, hub, turn) && client.outbox.is_backlogged()
         });
         last.map(|index| index + 1)
     }
 
     /// Collects this server's part of the next page until the batch is long, and then asks the database and the other servers.
-    fn request_page(&mut self, client: &Arc<Client>, server: &Server, batch: &mut Batch) {
+    fn request_page(&mut self, client: &Arc<Client>, server: &Server, turn: &mut TurnContext) {
         let hub = &server.hub;
-        let patterns: Vec<Pattern> = self.subscriptions.iter().map(|new| new.pattern.clone()).collect();
-        let place = lists::place_after(self.after, hub);
-        let Some(local) = self.local.after(&patterns, place, hub, &server.services, batch) else { return };
-        self.is_requested = true;
+        let patterns: Vec<Pattern> = self.subscriptions.iter().map(|subscription| subscription.pattern.clone()).collect();
+        let hlc = lists::resume_hlc(self.after, hub);
+        let Some(local) = self.local.page_after(&patterns, hlc, hub, &server.services, turn) else { return };
+        self.is_request_pending = true;
         self.delivered = hub.channels.tail.lock().position();
 
-        let is_all_stored = patterns.iter().all(|pattern| is_durable(pattern, hub));
-        let servers = if is_all_stored { Asked::default() } else { server.cluster.everyone() };
+        let all_durable = patterns.iter().all(|pattern| is_durable(pattern, hub));
+        let servers = if all_durable { GatherTargets::default() } else { server.cluster.all_targets() };
         let reads_database = server.services.archive.get().is_some() && !self.is_lagging;
-        let look_up = reads_database.then(|| LookUp::After {
+        let lookup = reads_database.then(|| Lookup::After {
             patterns: patterns.clone(),
-            place,
+            hlc,
             position: self.position,
-            finds_evicted: self.unchecked.is_some(),
+            include_evicted: self.gap_cursor.is_some(),
         });
-        let to = Asked { look_up, ..servers };
-        if to.is_nobody() {
-            *self.response.lock() = Some((Page::join([local]), to.missing));
+        let targets = GatherTargets { lookup, ..servers };
+        if targets.is_empty() {
+            *self.response.lock() = Some((Page::merge([local]), targets.missing));
             return;
         }
 
         // Each server publishes the events about all servers by itself.
-        let shared = patterns.iter().filter(|pattern| !is_servers_own(pattern.as_str()));
-        let question = Question::After { patterns: shared.map(Pattern::to_string).collect(), id: self.after };
-        let text = serde_json::to_string(&question).unwrap_or_default();
+        let shared = patterns.iter().filter(|pattern| !is_server_local(pattern.as_str()));
+        let request = PeerRequest::After { patterns: shared.map(Pattern::to_string).collect(), id: self.after };
+        let json = serde_json::to_string(&request).unwrap_or_default();
         let response = self.response.clone();
-        let finish = move |from: Answers<'_>| {
-            let mut missing = from.missing.clone();
-            let (page, has_failed) = lists::page(local, from);
-            missing.extend(has_failed.then(|| DATABASE.to_owned()));
+        let finish = move |gathered: GatheredResponses<'_>| {
+            let mut missing = gathered.missing.clone();
+            let (page, has_failed) = lists::merge_pages(local, gathered);
+            missing.extend(has_failed.then(|| DATABASE_SOURCE.to_owned()));
             *response.lock() = Some((page, missing));
-            Ok(Finished::GoesOn)
+            Ok(GatherOutcome::Deferred)
         };
-        let within = question.deadline(server.cluster.peer_timeout);
+        let timeout = request.timeout(server.cluster.peer_timeout);
         let reply_to = ReplyTo::Client(client.clone(), None);
-        let new = NewQuestion { question: &text, to, within, reply_to, finish: Box::new(finish) };
-        server.services.ask(hub, new, batch);
+        let scatter = GatherRequest { query: &json, targets, timeout, reply_to, on_complete: Box::new(finish) };
+        server.services.scatter_gather(hub, scatter, turn);
     }
 
     /// Subscribes the client with a buffer, and rewinds to read what was published just before.
-    fn start_buffering(&mut self, client: &Arc<Client>, server: &Server, batch: &mut Batch) -> Result<()> {
+    fn start_buffering(&mut self, client: &Arc<Client>, server: &Server, turn: &mut TurnContext) -> Result<()> {
         // An overflow costs another read, not the connection.
         let buffer = Arc::new(ReplayBuffer { max_bytes: client.outbox.max() / 4, state: Mutex::default() });
-        let buffered = |new: &Subscription| Subscription { handler: Some(buffer.clone()), ..new.clone() };
-        server.subscribe(client, &self.subscriptions.iter().map(buffered).collect::<Vec<_>>(), batch)?;
-        server.cluster.peers.tell_changes(&server.hub, batch);
+        let buffered = |subscription: &Subscription| Subscription { handler: Some(buffer.clone()), ..subscription.clone() };
+        server.subscribe(client, &self.subscriptions.iter().map(buffered).collect::<Vec<_>>(), turn)?;
+        server.cluster.peers.replicate_changes(&server.hub, turn);
         self.buffer = Some(buffer);
-        self.unchecked = None;
+        self.gap_cursor = None;
         self.after = rewind(self.after).max(self.floor);
         Ok(())
     }
 
     /// Flushes the buffer and switches to live delivery. Returns false if the buffer has overflowed, so that there is more to read.
-    fn go_live(&mut self, client: &Arc<Client>, hub: &Hub, batch: &mut Batch) -> bool {
+    fn switch_to_live(&mut self, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) -> bool {
         let Some(buffer) = self.buffer.clone() else { return true };
         // Held throughout, so that the patterns switch at the same position.
         let mut tail = hub.channels.tail.lock();
@@ -353,27 +353,27 @@ impl Replay {
         for subscription in &self.subscriptions.clone() {
             let flush = || {
                 for message in buffer.take_messages() {
-                    self.send(&message, client, hub, batch);
+                    self.send(&message, client, hub, turn);
                 }
             };
             hub.channels.remove_handler(client, &subscription.pattern, flush);
         }
-        self.report_missing(client, hub, batch);
+        self.report_missing(client, hub, turn);
         true
     }
 
     /// Sends the notice `gap` if a server or the database has not answered.
-    fn report_missing(&self, client: &Arc<Client>, hub: &Hub, batch: &mut Batch) {
+    fn report_missing(&self, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) {
         if !self.missing.is_empty() {
             let missing: Vec<&str> = self.missing.iter().map(String::as_str).collect();
             let notice =
                 format!("{} did not answer; its earlier messages may be missing", missing.join(", "));
-            hub.tell(client, &Out::Notice("gap", &notice), 0, batch);
+            hub.send(client, &Outgoing::Notice("gap", &notice), 0, turn);
         }
     }
 
     /// Sends a message, unless the client has it. Returns whether it was sent.
-    fn send(&mut self, message: &Message, client: &Arc<Client>, hub: &Hub, batch: &mut Batch) -> bool {
+    fn send(&mut self, message: &Message, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) -> bool {
         let Some(id) = message.id else { return false };
         match id.position() {
             Some(position) if self.is_lagging || position <= self.position => return false,
@@ -388,16 +388,16 @@ impl Replay {
             }
         }
         // Ids may be ahead of the clock, so for a time they only give a lower bound.
-        if matches!(self.start, Start::At(at_ms) if *message.at < *Stamp::of(at_ms).as_str()) {
+        if matches!(self.start, ReplayStart::At(at_ms) if *message.at < *Timestamp::from_unix_ms(at_ms).as_str()) {
             return false;
         }
 
-        self.unchecked = self.unchecked.map(|cursor| Cursor::advance(Some(cursor), id));
-        let covers = |new: &&Subscription| new.pattern.matches(&message.channel);
-        let by = self.subscriptions.iter().filter(covers).min_by_key(|new| new.pattern.is_wild());
-        let (pattern, number) = by.map_or((None, 0), |new| (Some(&new.pattern), new.number));
-        let via = pattern.filter(|pattern| pattern.is_wild()).map(Pattern::as_str);
-        deliver(message, via, number, client, hub, batch);
+        self.gap_cursor = self.gap_cursor.map(|cursor| Cursor::advance(Some(cursor), id));
+        let covers = |subscription: &&Subscription| subscription.pattern.matches(&message.channel);
+        let subscription = self.subscriptions.iter().filter(covers).min_by_key(|subscription| subscription.pattern.has_wildcards());
+        let (pattern, number) = subscription.map_or((None, 0), |subscription| (Some(&subscription.pattern), subscription.number));
+        let via = pattern.filter(|pattern| pattern.has_wildcards()).map(Pattern::as_str);
+        deliver(message, via, number, client, hub, turn);
         true
     }
 }
@@ -408,17 +408,17 @@ impl Replay {
 pub async fn check_database(server: &Server, caller: &Caller) -> Result<()> {
     let Ok(engine) = server.engine() else { return Ok(()) };
     let read = engine.store.query(server.tenant_of(caller).id, |sql| history::last_position(sql).map(drop));
-    rt::before(std::time::Instant::now() + DISK_DEADLINE, read).await.unwrap_or_else(|| Err(unreadable()))
+    rt::timeout_at(std::time::Instant::now() + DATABASE_TIMEOUT, read).await.unwrap_or_else(|| Err(database_read_error()))
 }
 
 /// Holds the live messages of a subscription until the older ones are sent.
 struct ReplayBuffer {
     max_bytes: usize,
-    state: Mutex<Buffered>,
+    state: Mutex<BufferState>,
 }
 
 #[derive(Default)]
-struct Buffered {
+struct BufferState {
     messages: Vec<Message>,
     /// The size of all messages that have arrived, including dropped ones.
     bytes: usize,
@@ -436,7 +436,7 @@ impl ReplayBuffer {
         let mut state = self.state.lock();
         state.is_closing = state.bytes <= self.max_bytes;
         if !state.is_closing {
-            *state = Buffered::default();
+            *state = BufferState::default();
         }
         state.is_closing
     }
@@ -447,30 +447,30 @@ impl ReplayBuffer {
 }
 
 impl Handler for ReplayBuffer {
-    fn take<'a>(
+    fn on_messages<'a>(
         &self,
         messages: &mut dyn ExactSizeIterator<Item = MessageRef<'a>>,
         _: Option<u64>,
-        batch: &mut Batch,
-    ) -> Take {
+        turn: &mut TurnContext,
+    ) -> HandlerAction {
         let mut state = self.state.lock();
         for message in messages {
             if state.bytes > self.max_bytes && !state.is_closing {
                 state.messages = Vec::new();
                 break;
             }
-            let Some(message) = Message::of(&message) else { continue };
+            let Some(message) = Message::from_ref(&message) else { continue };
             let bytes = message_bytes(&message);
-            batch.worked(bytes);
+            turn.consume_budget(bytes);
             state.bytes += bytes;
             state.messages.push(message);
         }
-        Take::Queued
+        HandlerAction::Handled
     }
 }
 
 /// Sends the notice `gap` if the retention has deleted messages after a cursor. Returns whether it has.
-fn report_evicted(page: &Page, cursor: Cursor, client: &Arc<Client>, hub: &Hub, batch: &mut Batch) -> bool {
+fn report_evicted(page: &Page, cursor: Cursor, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) -> bool {
     let channels: BTreeSet<&str> = page
         .evicted
         .iter()
@@ -478,19 +478,19 @@ fn report_evicted(page: &Page, cursor: Cursor, client: &Arc<Client>, hub: &Hub, 
         .map(|(channel, _)| channel.as_str())
         .collect();
     let Some(first) = channels.first() else { return false };
-    let others = if channels.len() > 1 {
+    let suffix = if channels.len() > 1 {
         format!(" and {} other channels", channels.len() - 1)
     } else {
         String::new()
     };
-    let notice = format!("messages of {first}{others} may be missing: they are beyond the retention");
-    hub.tell(client, &Out::Notice("gap", &notice), 0, batch);
+    let notice = format!("messages of {first}{suffix} may be missing: they are beyond the retention");
+    hub.send(client, &Outgoing::Notice("gap", &notice), 0, turn);
     true
 }
 
 /// Returns whether a pattern is the name of a durable channel.
 fn is_durable(pattern: &Pattern, hub: &Hub) -> bool {
-    !pattern.is_wild() && is_shared(pattern.as_str(), hub)
+    !pattern.has_wildcards() && is_in_shared_database(pattern.as_str(), hub)
 }
 
 /// Returns an id before all that other servers have assigned at the same time as `id`.
@@ -505,11 +505,11 @@ pub(super) fn deliver(
     number: u64,
     client: &Arc<Client>,
     hub: &Hub,
-    batch: &mut Batch,
+    turn: &mut TurnContext,
 ) {
     let format = client.format();
     let message = MessageRef { id: message.id.filter(|_| format.has_ids), via, ..message.to_ref() };
-    if batch.write(client, 1, |out| (format.message)(&message, number, out)) {
+    if turn.write(client, 1, |out| (format.encode_message)(&message, number, out)) {
         hub.counters.messages_out.add(1);
     }
 }

@@ -1,19 +1,19 @@
 //! The commands that schedule, list and cancel messages, and the authorization of a schedule when it is due.
 //! [`crate::engine::schedules`] stores them.
 
-use super::context::{done, later, Asker, Call, Caller, Outcome, Result, Server};
-use super::publish::{message, Receipt};
+use super::context::{reply_done, spawn_then, RequestContext, Call, Caller, Outcome, Result, Server};
+use super::publish::{parse_message, PublishFuture};
 use crate::access::records::Token;
-use crate::access::{Access, View};
+use crate::access::{AccessControl, Visibility};
 use crate::engine::schedules::{scoped_key, Envelope, Schedule, Schedules, Sender};
 use chrono::{DateTime, Local};
 use hubbub_hub::quota::{network, Tenant};
-use hubbub_hub::{check_size, Batch, Now, Principal, Stamp, UNNAMED};
-use hubbub_shared::access::{Kind, Right};
-use hubbub_shared::limits::{MAX_LIST_ROWS, MAX_SCHEDULE_AHEAD, MAX_SCHEDULE_KEY};
+use hubbub_hub::{check_size, TurnContext, Now, Principal, Timestamp, ANONYMOUS_PREFIX};
+use hubbub_shared::access::{SubjectKind, Permission};
+use hubbub_shared::limits::{MAX_LIST_ROWS, MAX_SCHEDULE_AHEAD, MAX_SCHEDULE_KEY_BYTES};
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::names::{channel_str, is_inbox, quote, ClientName, Pattern};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::names::{validate_channel_name, is_inbox, quote, ClientName, Pattern};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::{Reply, ScheduleInfo, ScheduleReply, SchedulesReply};
 use hubbub_shared::{clock, duration};
 use hubbub_store::repository::queue::Lease;
@@ -23,7 +23,7 @@ use std::time::Duration;
 
 /// When a scheduled message is to be published.
 #[derive(Debug, Clone, Copy)]
-pub struct Due {
+pub struct DueTime {
     /// In milliseconds since the Unix epoch.
     pub at_ms: i64,
     /// How long from now, if the time was given that way.
@@ -31,33 +31,33 @@ pub struct Due {
 }
 
 pub(super) fn schedule(call: Call<'_>) -> Result<Outcome> {
-    let due = parse_due(&call.command.required("at")?, call.batch.now.unix_ms)?;
-    put(call, due, false)
+    let due = parse_due(&call.command.required("at")?, call.turn.now.unix_ms)?;
+    store_schedule(call, due, false)
 }
 
 /// Runs a `schedule` command for ntfy. A message without a key gets the schedule's id as its header `sequence`, so that the
 /// id in the reply also names the published notification.
-pub fn schedule_notification(call: Call<'_>, due: Due) -> Result<Outcome> {
-    super::check_rights(&call)?;
+pub fn schedule_notification(call: Call<'_>, due: DueTime) -> Result<Outcome> {
+    super::check_permissions(&call)?;
     super::check_quotas(&call)?;
-    put(call, due, true)
+    store_schedule(call, due, true)
 }
 
-fn put(call: Call<'_>, Due { at_ms, delay }: Due, adds_sequence: bool) -> Result<Outcome> {
-    let Call { server, caller, command, batch } = call;
-    let (client, now_ms) = (caller.client()?, batch.now.unix_ms);
+fn store_schedule(call: Call<'_>, DueTime { at_ms, delay }: DueTime, adds_sequence: bool) -> Result<Outcome> {
+    let Call { server, caller, command, turn } = call;
+    let (client, now_ms) = (caller.client()?, turn.now.unix_ms);
     let name = command.required("channel")?;
-    let channel = channel_str(&name)?;
+    let channel = validate_channel_name(&name)?;
     if is_inbox(channel) {
         let message = "nothing can be scheduled for an inbox: it ends with its client";
-        return Err(Refusal::new(Code::NotAllowed, message));
+        return Err(ProtocolError::new(Code::NotAllowed, message));
     }
-    caller.may(Right::Write, Kind::Channel, channel, &server.access)?;
+    caller.authorize(Permission::Write, SubjectKind::Channel, channel, &server.access)?;
     check_token_outlives(caller.principal(), at_ms, &server.access)?;
 
     let id = server.hub.channels.history.next_id(now_ms, 1);
     let key = command.text("key")?.map(|key| check_key(&key).map(str::to_owned)).transpose()?;
-    let mut message = message(command)?;
+    let mut message = parse_message(command)?;
     message.reply = message.reply.map(|reply| reply.trim_start_matches('#').to_owned().into());
     if adds_sequence && key.is_none() {
         message.headers.set("sequence", &id.to_string());
@@ -75,22 +75,22 @@ fn put(call: Call<'_>, Due { at_ms, delay }: Due, adds_sequence: bool) -> Result
         from: caller.name.to_string(),
         sender: sender.clone(),
     };
-    let new = Schedule::new(&server.key_scope(caller), channel, envelope, message);
+    let schedule = Schedule::new(&server.key_scope(caller), channel, envelope, message);
 
     let (schedules, access, tenant) = (server.schedules()?.clone(), server.access.clone(), client.tenant());
     let commit = async move {
-        let stored = schedules.put(new, delay, tenant).await?;
+        let stored = schedules.put(schedule, delay, tenant).await?;
         // A revocation that overtook the commit has not seen this schedule.
-        if let Err(refusal) = check_not_revoked(&sender, &access) {
+        if let Err(error) = check_not_revoked(&sender, &access) {
             schedules.delete_by_senders(&[sender]).await?;
-            return Err(refusal);
+            return Err(error);
         }
         Ok(stored)
     };
-    later(Asker { server, caller, id: command.id, batch }, commit, |asker, stored| {
+    spawn_then(RequestContext { server, caller, id: command.id, turn }, commit, |ctx, stored| {
         let (id, at_ms) = stored?;
-        let at = Stamp::of(at_ms).to_string();
-        let in_memory = asker.server.engine()?.store.is_in_memory;
+        let at = Timestamp::from_unix_ms(at_ms).to_string();
+        let in_memory = ctx.server.engine()?.store.is_in_memory;
         Ok(Outcome::Reply(Reply::Schedule(ScheduleReply { id, at, in_memory })))
     })
 }
@@ -99,46 +99,46 @@ fn put(call: Call<'_>, Due { at_ms, delay }: Due, adds_sequence: bool) -> Result
 ///
 /// # Errors
 /// `bad-argument` if the text is not a time, or the time is past or too far ahead.
-pub fn parse_due(text: &str, now_ms: i64) -> Result<Due> {
-    let wrong = |why: String| Err(Refusal::bad_argument(why));
+pub fn parse_due(text: &str, now_ms: i64) -> Result<DueTime> {
+    let invalid = |message: String| Err(ProtocolError::bad_argument(message));
     let delay = duration::parse(text).ok();
     let relative = delay.map(|delay| now_ms.saturating_add(delay.as_millis().try_into().unwrap_or(i64::MAX)));
     let rfc3339 = || Some(DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis());
     let unix = || text.parse::<i64>().ok().and_then(|seconds| seconds.checked_mul(1000));
-    let local = || Some(clock::read(text, &Local::now()).ok()?.timestamp_millis());
+    let local = || Some(clock::parse(text, &Local::now()).ok()?.timestamp_millis());
     let Some(due_ms) = relative.or_else(rfc3339).or_else(unix).or_else(local) else {
-        return wrong(format!(
+        return invalid(format!(
             "at must be a time such as 9:30 or 2026-05-01T09:30:00Z, or how long from now, such as 20m, not {}",
             quote(text)
         ));
     };
     if due_ms < now_ms {
-        return wrong(format!("{text} is over: it is {} now", Stamp::of(now_ms)));
+        return invalid(format!("{text} is over: it is {} now", Timestamp::from_unix_ms(now_ms)));
     }
     if due_ms - now_ms > MAX_SCHEDULE_AHEAD.as_millis() as i64 {
-        return wrong("a message can be scheduled up to a year ahead".to_owned());
+        return invalid("a message can be scheduled up to a year ahead".to_owned());
     }
-    Ok(Due { at_ms: due_ms, delay })
+    Ok(DueTime { at_ms: due_ms, delay })
 }
 
 /// Checks that a principal's token is still valid at `due_ms`. The schedules of a login session outlive it.
-fn check_token_outlives(principal: &Principal, due_ms: i64, access: &Access) -> Result<()> {
-    let is_session = |id| access.records().token(id).is_some_and(Token::is_session);
-    let expiry = access.expiry(principal).filter(|_| !principal.token().is_some_and(is_session));
+fn check_token_outlives(principal: &Principal, due_ms: i64, access: &AccessControl) -> Result<()> {
+    let is_session = |id| access.cache().token(id).is_some_and(Token::is_session);
+    let expiry = access.token_expiry(principal).filter(|_| !principal.token().is_some_and(is_session));
     let Some(expires_ms) = expiry.filter(|at_ms| *at_ms <= due_ms) else { return Ok(()) };
     let message = format!(
         "your token expires at {}; schedule an earlier time, or use a token that lasts longer",
-        Stamp::of(expires_ms)
+        Timestamp::from_unix_ms(expires_ms)
     );
-    Err(Refusal::new(Code::NotAllowed, message))
+    Err(ProtocolError::new(Code::NotAllowed, message))
 }
 
 fn check_key(key: &str) -> Result<&str> {
-    if (1..=MAX_SCHEDULE_KEY).contains(&key.len()) && key.bytes().all(|byte| byte.is_ascii_graphic()) {
+    if (1..=MAX_SCHEDULE_KEY_BYTES).contains(&key.len()) && key.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Ok(key);
     }
-    Err(Refusal::bad_argument(format!(
-        "key must have 1 to {MAX_SCHEDULE_KEY} printable ASCII characters and no spaces, not {}",
+    Err(ProtocolError::bad_argument(format!(
+        "key must have 1 to {MAX_SCHEDULE_KEY_BYTES} printable ASCII characters and no spaces, not {}",
         quote(key)
     )))
 }
@@ -146,26 +146,26 @@ fn check_key(key: &str) -> Result<&str> {
 pub(super) fn schedules(call: Call<'_>) -> Result<Outcome> {
     let Call { server, caller, command, .. } = &call;
     let pattern = command.text("match")?.map(|pattern| Pattern::parse(&pattern)).transpose()?;
-    let view = View::new(&server.access, caller.login.clone());
+    let visibility = Visibility::new(&server.access, caller.login.clone());
     let filter = move |channel: &str| {
-        pattern.as_ref().is_none_or(|pattern| pattern.matches(channel)) && view.shows(Kind::Channel, channel)
+        pattern.as_ref().is_none_or(|pattern| pattern.matches(channel)) && visibility.includes(SubjectKind::Channel, channel)
     };
     let client = caller.client()?;
     let list = list(
         server.schedules()?.clone(),
         filter,
-        client.outbox.room(),
+        client.outbox.reply_capacity(),
         client.tenant(),
         server.hub.name.clone(),
     );
-    later(call.asker(), list, |_, list| Ok(Outcome::Reply(Reply::Schedules(list?))))
+    spawn_then(call.into_context(), list, |_, list| Ok(Outcome::Reply(Reply::Schedules(list?))))
 }
 
 /// Lists the scheduled messages that subscriptions to `patterns` would receive, in half of the free room of the caller's outbox.
 ///
 /// # Errors
 /// `storage` if the database cannot be read.
-pub async fn scheduled_in(
+pub async fn list_scheduled(
     server: &Server,
     caller: &Caller,
     patterns: Vec<Pattern>,
@@ -175,16 +175,16 @@ pub async fn scheduled_in(
     let (client, access, login) = (caller.client()?, server.access.clone(), caller.login.clone());
     let filter = move |channel: &str| {
         patterns.iter().any(|pattern| pattern.matches(channel))
-            && access.may(login.as_deref(), None, Right::Read, Kind::Channel, channel).is_ok()
+            && access.authorize(login.as_deref(), None, Permission::Read, SubjectKind::Channel, channel).is_ok()
     };
-    list(schedules.clone(), filter, client.outbox.room() / 2, client.tenant(), server.hub.name.clone()).await
+    list(schedules.clone(), filter, client.outbox.reply_capacity() / 2, client.tenant(), server.hub.name.clone()).await
 }
 
 /// Lists the schedules whose channels `filter` accepts, in at most `room` bytes. Others count towards no limit.
 async fn list(
     schedules: Schedules,
     filter: impl Fn(&str) -> bool + Clone + Send + 'static,
-    mut room: usize,
+    mut capacity: usize,
     tenant: Tenant,
     server: String,
 ) -> Result<SchedulesReply> {
@@ -192,15 +192,15 @@ async fn list(
     const PAGE_BYTES: usize = 256 << 10;
     let (mut list, mut cursor) = (SchedulesReply::default(), Some((i64::MIN, 0)));
     while let Some(after) = cursor.filter(|_| !list.truncated) {
-        let (page, next) = schedules.page(after, filter.clone(), room.min(PAGE_BYTES), tenant).await?;
+        let (page, next) = schedules.page(after, filter.clone(), capacity.min(PAGE_BYTES), tenant).await?;
         cursor = next;
         for row in page.into_iter().filter_map(|schedule| row(schedule, &server)) {
             let bytes = 300 + row.channel.len() + row.data.get().len() + row.headers.bytes();
-            if bytes > room || list.schedules.len() == MAX_LIST_ROWS {
+            if bytes > capacity || list.schedules.len() == MAX_LIST_ROWS {
                 list.truncated = true;
                 break;
             }
-            room -= bytes;
+            capacity -= bytes;
             list.schedules.push(row);
         }
     }
@@ -216,13 +216,13 @@ fn row(schedule: Schedule, server: &str) -> Option<ScheduleInfo> {
     Some(ScheduleInfo {
         id,
         key,
-        at: Stamp::of(at_ms).to_string(),
+        at: Timestamp::from_unix_ms(at_ms).to_string(),
         channel: schedule.channel?,
         from,
         data: schedule.message.payload.get().to_json()?,
         headers: schedule.message.headers,
         reply: schedule.message.reply.map(Into::into),
-        created_at: Stamp::of(created_ms).to_string(),
+        created_at: Timestamp::from_unix_ms(created_ms).to_string(),
         server: server.to_owned(),
     })
 }
@@ -232,7 +232,7 @@ pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
     let (name, id, key) = match (command.text("schedule_id")?, command.text("key")?) {
         (Some(text), None) => {
             let id = text.parse().map_err(|_| {
-                Refusal::bad_argument(format!(
+                ProtocolError::bad_argument(format!(
                     "{} is not the id of a schedule; schedules lists all",
                     quote(&text)
                 ))
@@ -241,17 +241,17 @@ pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
         }
         (None, Some(key)) => {
             let channel = command.required("channel")?;
-            let channel = channel_str(&channel)?;
-            caller.may(Right::Write, Kind::Channel, channel, &server.access)?;
+            let channel = validate_channel_name(&channel)?;
+            caller.authorize(Permission::Write, SubjectKind::Channel, channel, &server.access)?;
             let scoped = scoped_key(&server.key_scope(caller), channel, check_key(&key)?);
             (format!("{key} in {channel}"), None, Some(scoped))
         }
-        _ => return Err(Refusal::bad_argument("cancel needs schedule_id, or else channel and key")),
+        _ => return Err(ProtocolError::bad_argument("cancel needs schedule_id, or else channel and key")),
     };
-    let cancellation = Canceller::new(server, caller)?.cancel(key, id, None);
-    later(call.asker(), cancellation, move |_, cancelled| match cancelled? {
-        Some(schedule) => done(format!("cancelled {}", schedule.id)),
-        None => Err(Refusal::bad_argument(format!("nothing is scheduled as {name}; schedules lists all"))),
+    let cancellation = CancelRequest::new(server, caller)?.cancel(key, id, None);
+    spawn_then(call.into_context(), cancellation, move |_, canceled| match canceled? {
+        Some(schedule) => reply_done(format!("cancelled {}", schedule.id)),
+        None => Err(ProtocolError::bad_argument(format!("nothing is scheduled as {name}; schedules lists all"))),
     })
 }
 
@@ -262,29 +262,29 @@ pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
 /// # Errors
 /// `not-allowed` if the caller may not write to the channel, or the id is that of another sender's schedule.
 pub fn cancel_notification(
-    asker: Asker<'_>,
+    ctx: RequestContext<'_>,
     channel: &str,
     sequence: &str,
-    finish: impl FnOnce(Asker<'_>, bool) -> Result<Outcome> + Send + Sync + 'static,
+    finish: impl FnOnce(RequestContext<'_>, bool) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Result<Outcome> {
-    let Asker { server, caller, .. } = asker;
-    let channel = channel_str(channel)?;
-    caller.may(Right::Write, Kind::Channel, channel, &server.access)?;
+    let RequestContext { server, caller, .. } = ctx;
+    let channel = validate_channel_name(channel)?;
+    caller.authorize(Permission::Write, SubjectKind::Channel, channel, &server.access)?;
     if server.schedules().is_err() {
-        return finish(asker, false);
+        return finish(ctx, false);
     }
 
     let (key, id) = (scoped_key(&server.key_scope(caller), channel, sequence), sequence.parse().ok());
-    let cancellation = Canceller::new(server, caller)?.cancel(Some(key), id, Some(channel.to_owned()));
-    later(asker, cancellation, move |asker, cancelled| {
-        finish(asker, cancelled?.is_some_and(|schedule| Some(schedule.id) == id))
+    let cancellation = CancelRequest::new(server, caller)?.cancel(Some(key), id, Some(channel.to_owned()));
+    spawn_then(ctx, cancellation, move |ctx, canceled| {
+        finish(ctx, canceled?.is_some_and(|schedule| Some(schedule.id) == id))
     })
 }
 
 /// A client that cancels a schedule.
-struct Canceller {
+struct CancelRequest {
     schedules: Schedules,
-    access: Arc<Access>,
+    access: Arc<AccessControl>,
     /// Its display name, which only tells anonymous clients apart.
     name: String,
     ip: IpAddr,
@@ -292,10 +292,10 @@ struct Canceller {
     tenant: Tenant,
 }
 
-impl Canceller {
-    fn new(server: &Server, caller: &Caller) -> Result<Canceller> {
+impl CancelRequest {
+    fn new(server: &Server, caller: &Caller) -> Result<CancelRequest> {
         let client = caller.client()?;
-        Ok(Canceller {
+        Ok(CancelRequest {
             schedules: server.schedules()?.clone(),
             access: server.access.clone(),
             name: caller.name.to_string(),
@@ -330,20 +330,20 @@ impl Canceller {
     fn authorize(&self, schedule: &Schedule) -> Result<()> {
         let (access, Envelope { sender, from, .. }) = (&self.access, &schedule.value);
         let login = access.login(self.principal.clone());
-        access.may(Some(&login), None, Right::Write, Kind::Channel, schedule.channel())?;
+        access.authorize(Some(&login), None, Permission::Write, SubjectKind::Channel, schedule.channel())?;
 
-        let is_own = match principal(sender, access) {
+        let is_owner = match sender_principal(sender, access) {
             Principal::Anonymous if access.has_accounts() => {
                 matches!(sender, Sender::Address(ip) if network(*ip) == network(self.ip))
             }
             // A generated name ends with its connection, so any writer may cancel these.
-            Principal::Anonymous => from.eq_ignore_ascii_case(&self.name) || from.starts_with(UNNAMED),
+            Principal::Anonymous => from.eq_ignore_ascii_case(&self.name) || from.starts_with(ANONYMOUS_PREFIX),
             owner => owner.namespace() == self.principal.namespace(),
         };
-        if is_own || access.is_admin(Some(&login)) {
+        if is_owner || access.is_admin(Some(&login)) {
             return Ok(());
         }
-        Err(Refusal::new(
+        Err(ProtocolError::new(
             Code::NotAllowed,
             format!("{from} has scheduled this; only {from} and admins can cancel it"),
         ))
@@ -355,13 +355,13 @@ impl Server {
     ///
     /// # Errors
     /// `not-allowed` if the sender was revoked or may no longer write to the channel, and those of [`Server::publish_message`].
-    pub fn publish_scheduled(&self, schedule: &Schedule, lease: Lease, batch: &mut Batch) -> Result<Receipt> {
+    pub fn publish_scheduled(&self, schedule: &Schedule, lease: Lease, turn: &mut TurnContext) -> Result<PublishFuture> {
         let (access, Envelope { sender, from, .. }) = (&self.access, &schedule.value);
         check_not_revoked(sender, access)?;
-        let login = access.login(principal(sender, access));
-        let caller = Caller::deferred(ClientName::parse(from)?, login.into(), access, batch.now.unix_ms)?;
-        batch.ran_command();
-        self.publish_message(&caller, schedule.channel(), &schedule.message, Some(lease), batch)
+        let login = access.login(sender_principal(sender, access));
+        let caller = Caller::deferred(ClientName::parse(from)?, login.into(), access, turn.now.unix_ms)?;
+        turn.record_command();
+        self.publish_message(&caller, schedule.channel(), &schedule.message, Some(lease), turn)
     }
 
     /// Deletes the schedules of revoked principals and of banned anonymous clients. Fails with `storage`.
@@ -390,18 +390,18 @@ impl Server {
     }
 }
 
-fn principal(sender: &Sender, access: &Access) -> Principal {
+fn sender_principal(sender: &Sender, access: &AccessControl) -> Principal {
     match sender {
         Sender::Address(_) => Principal::Anonymous,
         Sender::Principal(principal) => principal.clone(),
-        Sender::Name(name) => access.schedule_owner(name),
+        Sender::Name(name) => access.legacy_schedule_owner(name),
     }
 }
 
-fn check_not_revoked(sender: &Sender, access: &Access) -> Result<()> {
+fn check_not_revoked(sender: &Sender, access: &AccessControl) -> Result<()> {
     let now_ms = Now::read().unix_ms;
     match sender {
-        Sender::Address(ip) => access.may_connect(*ip, now_ms),
-        _ => access.check_not_revoked(&principal(sender, access), now_ms),
+        Sender::Address(ip) => access.check_address(*ip, now_ms),
+        _ => access.check_not_revoked(&sender_principal(sender, access), now_ms),
     }
 }

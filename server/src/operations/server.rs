@@ -1,38 +1,38 @@
 //! Commands about the server itself.
 
-use super::context::{done, in_parts, Call, Outcome, Result, Server};
+use super::context::{reply_done, run_incrementally, Call, Outcome, Result, Server};
 use hubbub_hub::memory;
-use hubbub_shared::command::{phrases, Spoken, Verb, VERBS};
-use hubbub_shared::refusal::Refusal;
-use hubbub_shared::reply::{HelpReply, HelpRow, PongReply, Reply, ServersReply, StatsReply};
+use hubbub_shared::command::{two_word_aliases, Encodings, CommandSpec, COMMANDS};
+use hubbub_shared::refusal::ProtocolError;
+use hubbub_shared::reply::{HelpReply, CommandHelp, PongReply, Reply, ServersReply, StatsReply};
 use std::time::Duration;
 
 /// How long a drain may take by default. A guess: enough for queues to empty.
-pub const DEFAULT_DRAIN: Duration = Duration::from_secs(5);
+pub const DEFAULT_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest drain that an operator may request. A guess.
-const MAX_DRAIN: Duration = Duration::from_secs(3600);
+const MAX_DRAIN_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub(super) fn help(call: Call<'_>) -> Result<Outcome> {
     let command = call.command;
-    let other = if call.caller.speaks_text() { Spoken::JsonOnly } else { Spoken::TextOnly };
-    let spoken = |verb: &&Verb| verb.spoken != other;
-    let row = |verb: &Verb| HelpRow {
-        name: verb.name.to_owned(),
-        aliases: verb.aliases.iter().map(|a| (*a).to_owned()).collect(),
-        usage: verb.usage.to_owned(),
-        about: verb.about.to_owned(),
-        arguments: verb.args.iter().map(|a| a.name.to_owned()).collect(),
+    let excluded = if call.caller.uses_text_protocol() { Encodings::JsonOnly } else { Encodings::TextOnly };
+    let is_available = |spec: &&CommandSpec| spec.encodings != excluded;
+    let row = |spec: &CommandSpec| CommandHelp {
+        name: spec.name.to_owned(),
+        aliases: spec.aliases.iter().map(|a| (*a).to_owned()).collect(),
+        usage: spec.usage.to_owned(),
+        about: spec.about.to_owned(),
+        arguments: spec.args.iter().map(|a| a.name.to_owned()).collect(),
     };
     let commands = match command.text("verb")?.unwrap_or_default().trim().trim_start_matches('/') {
-        "" => VERBS.iter().filter(spoken).map(row).collect(),
-        word if phrases(word).next().is_some() => phrases(word).map(|(_, verb)| row(verb)).collect(),
-        word => vec![row(Verb::find(word).ok_or_else(|| Verb::unknown(word))?)],
+        "" => COMMANDS.iter().filter(is_available).map(row).collect(),
+        word if two_word_aliases(word).next().is_some() => two_word_aliases(word).map(|(_, spec)| row(spec)).collect(),
+        word => vec![row(CommandSpec::find(word).ok_or_else(|| CommandSpec::unknown_command_error(word))?)],
     };
     Ok(Outcome::Reply(Reply::Help(HelpReply { commands })))
 }
 
 pub(super) fn servers(call: Call<'_>) -> Result<Outcome> {
-    let servers = call.server.cluster.list(&call.server.hub, call.batch.now);
+    let servers = call.server.cluster.list(&call.server.hub, call.turn.now);
     let store = call.server.store.as_ref().and_then(|store| store.health());
     Ok(Outcome::Reply(Reply::Servers(ServersReply { servers, store })))
 }
@@ -40,13 +40,13 @@ pub(super) fn servers(call: Call<'_>) -> Result<Outcome> {
 /// The reply says that everything before it is done, so it comes after messages that are on their way to the disk.
 pub(super) fn ping(call: Call<'_>) -> Result<Outcome> {
     // When it waits, it is pending itself.
-    let mut own = 0;
-    in_parts(call, move |asker| {
-        if asker.caller.client.as_ref().is_some_and(|client| client.pending_commands() > own) {
-            own = 1;
+    let mut own_pending = 0;
+    run_incrementally(call, move |ctx| {
+        if ctx.caller.client.as_ref().is_some_and(|client| client.pending_commands() > own_pending) {
+            own_pending = 1;
             return None;
         }
-        let server_time = asker.batch.stamp.to_string();
+        let server_time = ctx.turn.timestamp.to_string();
         Some(Ok(Outcome::Reply(Reply::Pong(PongReply { pong: true, server_time }))))
     })
 }
@@ -60,19 +60,19 @@ pub(super) fn stats(call: Call<'_>) -> Result<Outcome> {
         server: hub.name.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         pid: std::process::id(),
-        uptime_s: cluster.uptime_s(call.batch.now),
+        uptime_s: cluster.uptime_s(call.turn.now),
         clients: hub.clients.count() as u64,
         clients_total: counters.clients_total.get(),
-        clients_refused: counters.clients_refused.get(),
+        clients_refused: counters.clients_rejected.get(),
         channels: hub.channels.count() as u64,
-        subscriptions: hub.channels.subscriptions(),
+        subscriptions: hub.channels.subscription_count(),
         patterns: hub.channels.matcher.len(),
         messages_in: counters.messages_in.get(),
         messages_out: counters.messages_out.get(),
         bytes_in: counters.bytes_in.get(),
         bytes_out: counters.bytes_out.get(),
         slow_consumers: counters.slow_consumers.get(),
-        refusals: counters.refusals.get(),
+        refusals: counters.errors.get(),
         services,
         requests_open,
         requests_total,
@@ -87,12 +87,12 @@ pub(super) fn stats(call: Call<'_>) -> Result<Outcome> {
 }
 
 pub(super) fn drain(call: Call<'_>) -> Result<Outcome> {
-    let within = call.command.number("deadline_ms")?.map_or(DEFAULT_DRAIN, Duration::from_millis);
-    if within > MAX_DRAIN {
-        let message = format!("deadline_ms must be at most {}", MAX_DRAIN.as_millis());
-        return Err(Refusal::bad_argument(message));
+    let timeout = call.command.number("deadline_ms")?.map_or(DEFAULT_DRAIN_TIMEOUT, Duration::from_millis);
+    if timeout > MAX_DRAIN_TIMEOUT {
+        let message = format!("deadline_ms must be at most {}", MAX_DRAIN_TIMEOUT.as_millis());
+        return Err(ProtocolError::bad_argument(message));
     }
-    log::info!(by = call.caller.name.as_str(), within_ms = within.as_millis() as u64; "drain asked for");
-    call.server.ask_drain(within);
-    done(format!("draining within {} ms", within.as_millis()))
+    log::info!(by = call.caller.name.as_str(), within_ms = timeout.as_millis() as u64; "drain asked for");
+    call.server.request_drain(timeout);
+    reply_done(format!("draining within {} ms", timeout.as_millis()))
 }

@@ -1,103 +1,103 @@
 //! Commands about services: request, offer, respond.
 
-use super::context::{done, gather, payload, when_known, Call, Caller, Outcome, Result, Server};
-use crate::access::Access;
+use super::context::{reply_done, gather_list, payload, reply_after_sync, Call, Caller, Outcome, Result, Server};
+use crate::access::AccessControl;
 use crate::cluster::lists;
-use crate::cluster::questions::Question;
+use crate::cluster::questions::PeerRequest;
 use crate::services::{Authorizer, NewRequest};
-use hubbub_hub::{Batch, Client};
-use hubbub_shared::access::{Kind, Right};
+use hubbub_hub::{TurnContext, Client};
+use hubbub_shared::access::{SubjectKind, Permission};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::limits::{DEFAULT_REQUEST_TIMEOUT, MAX_REQUEST_TIMEOUT};
-use hubbub_shared::names::channel_str;
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::names::validate_channel_name;
+use hubbub_shared::refusal::ProtocolError;
 use hubbub_shared::reply::{Done, Reply, TextReply};
 use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) fn request(call: Call<'_>) -> Result<Outcome> {
-    let Call { server, caller, command, batch } = call;
+    let Call { server, caller, command, turn } = call;
     let service = command.required("service")?;
-    let nothing = if caller.speaks_text() { Payload::Text("") } else { Payload::Json("null") };
-    let payload = payload(command, "data").unwrap_or(nothing);
-    let within = match command.number("timeout_ms")? {
+    let empty = if caller.uses_text_protocol() { Payload::Text("") } else { Payload::Json("null") };
+    let payload = payload(command, "data").unwrap_or(empty);
+    let timeout = match command.number("timeout_ms")? {
         None => DEFAULT_REQUEST_TIMEOUT,
         Some(ms) => Some(Duration::from_millis(ms))
-            .filter(|within| *within <= MAX_REQUEST_TIMEOUT && !within.is_zero())
+            .filter(|timeout| *timeout <= MAX_REQUEST_TIMEOUT && !timeout.is_zero())
             .ok_or_else(|| {
-                let most = MAX_REQUEST_TIMEOUT.as_millis();
-                Refusal::bad_argument(format!("timeout_ms must be from 1 to {most}, not {ms}"))
+                let max_ms = MAX_REQUEST_TIMEOUT.as_millis();
+                ProtocolError::bad_argument(format!("timeout_ms must be from 1 to {max_ms}, not {ms}"))
             })?,
     };
-    let once = server.scoped_key(caller, channel_str(&service).unwrap_or(&service), command.text("once")?)?;
-    let once = once.as_deref();
-    let request = NewRequest { service: &service, payload, within, re: command.id, turn: None, once };
-    server.send_request(caller, &request, batch)?;
-    Ok(Outcome::Later)
+    let idempotency_key = server.scoped_key(caller, validate_channel_name(&service).unwrap_or(&service), command.text("once")?)?;
+    let idempotency_key = idempotency_key.as_deref();
+    let request = NewRequest { service: &service, payload, timeout, command_id: command.id, fairness_key: None, idempotency_key };
+    server.send_request(caller, &request, turn)?;
+    Ok(Outcome::Deferred)
 }
 
 impl Server {
     /// Sends a request to a service, for a protocol without commands. The reply goes to the client.
-    pub fn request(&self, client: &Arc<Client>, request: &NewRequest<'_>, batch: &mut Batch) -> Result<()> {
+    pub fn request(&self, client: &Arc<Client>, request: &NewRequest<'_>, turn: &mut TurnContext) -> Result<()> {
         let caller = Caller::new(client.clone());
-        caller.may(Right::Write, Kind::Service, request.service, &self.access)?;
-        self.send_request(&caller, request, batch)
+        caller.authorize(Permission::Write, SubjectKind::Service, request.service, &self.access)?;
+        self.send_request(&caller, request, turn)
     }
 
     /// Sends a request of a caller who may use the service.
-    fn send_request(&self, caller: &Caller, request: &NewRequest<'_>, batch: &mut Batch) -> Result<()> {
+    fn send_request(&self, caller: &Caller, request: &NewRequest<'_>, turn: &mut TurnContext) -> Result<()> {
         self.require_admitted(caller.client.as_ref())?;
-        caller.spend(1, || request.payload.len(), batch.now)?;
-        self.services.request(&self.hub, caller.client()?, request, batch)
+        caller.charge_rate_limit(1, || request.payload.len(), turn.now)?;
+        self.services.request(&self.hub, caller.client()?, request, turn)
     }
 }
 
 /// Returns the check for pending requests, whose caller or provider may have lost a right, or its login, since they were made.
-pub(super) fn authorizer(access: Arc<Access>) -> Authorizer {
-    Box::new(move |client, right, service, now_ms| {
-        if access.is_plain() {
+pub(super) fn authorizer(access: Arc<AccessControl>) -> Authorizer {
+    Box::new(move |client, permission, service, now_ms| {
+        if access.is_open() {
             return Ok(());
         }
         let login = client.login();
-        access.may_connect(client.ip(), now_ms)?;
+        access.check_address(client.ip(), now_ms)?;
         if let Some(login) = &login {
             access.check_not_revoked(&login.principal, now_ms)?;
         }
-        access.may(login.as_deref(), Some(client), right, Kind::Service, service)
+        access.authorize(login.as_deref(), Some(client), permission, SubjectKind::Service, service)
     })
 }
 
 pub(super) fn serve(call: Call<'_>) -> Result<Outcome> {
     let service = call.command.required("service")?;
-    let about = call.command.text("about")?.unwrap_or_default();
-    call.server.services.offer(call.caller.client()?, &service, about.trim(), None)?;
-    let said = format!("serving {}", channel_str(&service)?);
-    when_known(call.asker(), Reply::Done(Done { said }))
+    let description = call.command.text("about")?.unwrap_or_default();
+    call.server.services.offer(call.caller.client()?, &service, description.trim(), None)?;
+    let text = format!("serving {}", validate_channel_name(&service)?);
+    reply_after_sync(call.into_context(), Reply::Done(Done { summary: text }))
 }
 
 pub(super) fn unserve(call: Call<'_>) -> Result<Outcome> {
     let service = call.command.required("service")?;
     call.server.services.withdraw(call.caller.client()?, &service)?;
-    done(format!("no longer serving {}", channel_str(&service)?))
+    reply_done(format!("no longer serving {}", validate_channel_name(&service)?))
 }
 
 pub(super) fn respond(call: Call<'_>) -> Result<Outcome> {
-    let Call { server, caller, command, batch } = call;
+    let Call { server, caller, command, turn } = call;
     let request_id = command.required("request_id")?;
     let error = command.text("error")?;
-    let answer = match (&error, payload(command, "data")) {
+    let response = match (&error, payload(command, "data")) {
         (Some(text), None) => Err(&**text),
         (None, Some(payload)) => Ok(payload),
         (None, None) if command.id.is_none() => Ok(Payload::Text("")),
-        (None, None) => return Err(command.missing("data or error")),
-        (Some(_), Some(_)) => return Err(Refusal::bad_argument("respond takes data or error, not both")),
+        (None, None) => return Err(command.missing_argument("data or error")),
+        (Some(_), Some(_)) => return Err(ProtocolError::bad_argument("respond takes data or error, not both")),
     };
-    server.services.respond(caller.client()?, &request_id, answer, &server.hub, batch)?;
-    done(format!("responded to {request_id}"))
+    server.services.respond(caller.client()?, &request_id, response, &server.hub, turn)?;
+    reply_done(format!("responded to {request_id}"))
 }
 
 pub(super) fn services(call: Call<'_>) -> Result<Outcome> {
-    gather(call, Question::Services, lists::services, true, None)
+    gather_list(call, PeerRequest::Services, lists::services, true, None)
 }
 
 pub(super) fn reverse(call: Call<'_>) -> Result<Outcome> {

@@ -1,47 +1,47 @@
 //! Slow work for one client, done by the worker pool while the client's next commands wait. Passwords are hashed this way.
 
 use crate::rt;
-use crate::services::fair_queue::Turn;
-use crate::services::pool::{Pool, Ticket};
+use crate::services::fair_queue::Flow;
+use crate::services::pool::{WorkerPool, Ticket};
 use crate::supervisor;
 use futures::future::{abortable, AbortHandle, FutureExt};
 use hubbub_hub::{Client, PendingCommand};
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::refusal::ProtocolError;
 use parking_lot::Mutex;
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
 /// Work that somebody waits for. Dropping it cancels the work.
-pub struct Slow<T> {
+pub struct BlockingTask<T> {
     result: Arc<Mutex<Option<T>>>,
     _ticket: Ticket,
 }
 
-impl<T: Send + 'static> Slow<T> {
+impl<T: Send + 'static> BlockingTask<T> {
     /// Runs `work` on `pool`, which serves tenants round-robin. Fails with `too-many` if its queue is full.
     pub fn start(
-        pool: &Pool,
+        pool: &WorkerPool,
         client: &Arc<Client>,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<Slow<T>, Refusal> {
+    ) -> Result<BlockingTask<T>, ProtocolError> {
         /// Far from the numbers of requests.
-        static NEXT: AtomicU64 = AtomicU64::new(1 << 63);
-        let turn = Turn { caller: client.tenant().id, is_long: false };
+        static NEXT_ID: AtomicU64 = AtomicU64::new(1 << 63);
+        let scheduling = Flow { caller: client.tenant().id, is_long: false };
         let result = Arc::<Mutex<Option<T>>>::default();
-        let (done, pending) = (result.clone(), PendingCommand::new(client));
-        let ticket = pool.submit(turn, NEXT.fetch_add(1, Ordering::Relaxed), move |cancelled| {
+        let (slot, pending) = (result.clone(), PendingCommand::new(client));
+        let ticket = pool.submit(scheduling, NEXT_ID.fetch_add(1, Ordering::Relaxed), move |canceled| {
             // The result is delivered here, so the pool must not queue an outcome.
-            cancelled.set();
+            canceled.set();
             match supervisor::isolate(work) {
-                Some(value) => *done.lock() = Some(value),
+                Some(value) => *slot.lock() = Some(value),
                 // No result will come, so end the connection that waits for it.
                 None => pending.client().outbox.fail(),
             }
             drop(pending);
             Ok(String::new())
         })?;
-        Ok(Slow { result, _ticket: ticket })
+        Ok(BlockingTask { result, _ticket: ticket })
     }
 
     /// The result, once it is there.

@@ -7,16 +7,16 @@ pub mod mqtt;
 pub mod native;
 pub mod nats;
 
-use crate::config::Web;
+use crate::config::WebConfig;
 use crate::engine::attachments::Attachments;
-use crate::net::listener::{Detect, Port, Start};
+use crate::net::listener::{ProtocolDetector, Port, ProtocolFactory};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::rt;
 use futures::future::BoxFuture;
-use http::{Http, Site};
-use hubbub_hub::{format, Batch, Format, Now};
-use hubbub_shared::refusal::Refusal;
+use http::{HttpConnection, HttpContext};
+use hubbub_hub::{format, TurnContext, Format, Now};
+use hubbub_shared::refusal::ProtocolError;
 use legacy::{blob, fleet, persistent, points};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ use std::sync::Arc;
 pub struct Protocols {
     server: Arc<Server>,
     data_dir: PathBuf,
-    site: Arc<Site>,
+    site: Arc<HttpContext>,
     attachments: Option<Arc<Attachments>>,
     mqtt: Arc<mqtt::Mqtt>,
     nats: Arc<nats::Nats>,
@@ -34,24 +34,24 @@ pub struct Protocols {
 
 impl Protocols {
     /// The protocols of a server. Their files go to the data folder.
-    pub fn new(server: &Arc<Server>, web: &Web, data_dir: &Path) -> Protocols {
+    pub fn new(server: &Arc<Server>, web: &WebConfig, data_dir: &Path) -> Protocols {
         let attachments = server.engine().ok().map(|engine| {
             // A database in memory must keep room for everything else.
             let limit = if engine.store.is_in_memory { server.hub.limits.max_memory / 8 } else { usize::MAX };
-            Arc::new(Attachments::new(engine, web.files.min(limit)))
+            Arc::new(Attachments::new(engine, web.max_attachment_bytes.min(limit)))
         });
-        let files = attachments.clone().filter(|_| web.files > 0);
+        let files = attachments.clone().filter(|_| web.max_attachment_bytes > 0);
         let mqtt = mqtt::Mqtt::new(server);
         let nats = nats::Nats::new(server);
-        let sockets = vec![("mqtt", mqtt::start(&mqtt, true)), ("nats", nats::start(&nats, true))];
-        let site = Site {
-            requests: Default::default(),
+        let websocket_protocols = vec![("mqtt", mqtt::factory(&mqtt, true)), ("nats", nats::factory(&nats, true))];
+        let site = HttpContext {
+            request_count: Default::default(),
             server: server.clone(),
             web: web.clone(),
             files,
             metrics: Default::default(),
-            lines: native(server),
-            sockets,
+            native_protocol: native_factory(server),
+            websocket_protocols,
         };
         Protocols {
             server: server.clone(),
@@ -71,9 +71,9 @@ impl Protocols {
         &self,
         writer: &Arc<Writer>,
         addr_of: impl Fn(&str) -> Option<SocketAddr>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ProtocolError> {
         if let Some(attachments) = self.attachments.clone() {
-            rt::spawn(async move { attachments.clean_up().await });
+            rt::spawn(async move { attachments.run_cleanup().await });
         }
         self.nats.start(addr_of("nats"), writer);
         self.mqtt.start(writer).await
@@ -97,9 +97,9 @@ impl Protocols {
 
     /// The server is about to send its clients away.
     pub async fn drain(&self, writer: &Writer) {
-        let mut batch = Batch::new(Now::read());
-        self.nats.tell_all(&mut batch);
-        writer.finish(batch).await;
+        let mut turn = TurnContext::new(Now::read());
+        self.nats.broadcast_info(&mut turn);
+        writer.finish_turn(turn).await;
     }
 
     /// The client port: the native protocol, unless the first bytes show another one.
@@ -107,56 +107,56 @@ impl Protocols {
         let (server, site) = (self.server.clone(), self.site.clone());
         Port {
             format: &format::UNDECIDED,
-            detect: vec![
-                mqtt::detect(&self.mqtt),
+            detectors: vec![
+                mqtt::detector(&self.mqtt),
                 Box::new(move |client, bytes| http::detect(&site, client, bytes)),
                 Box::new(move |client, bytes| persistent::detect(&server, client, bytes)),
             ],
-            start: admitted(&self.server, native(&self.server)),
+            default_protocol: with_admission(&self.server, native_factory(&self.server)),
         }
     }
 
     /// The port of one protocol, or of an older system, by its name.
     pub fn port(&self, name: &str) -> Option<Port> {
         let site = self.site.clone();
-        let (format, start): (&'static Format, Start) = match name {
-            "http" => (&http::UNDECIDED, Box::new(move |client, _| Box::new(Http::new(&site, client)))),
-            "mqtt" => (&mqtt::UNDECIDED, mqtt::start(&self.mqtt, false)),
-            "nats" => (&nats::FORMAT, nats::start(&self.nats, false)),
+        let (format, factory): (&'static Format, ProtocolFactory) = match name {
+            "http" => (&http::UNDECIDED, Box::new(move |client, _| Box::new(HttpConnection::new(&site, client)))),
+            "mqtt" => (&mqtt::UNDECIDED, mqtt::factory(&self.mqtt, false)),
+            "nats" => (&nats::FORMAT, nats::factory(&self.nats, false)),
             _ => return legacy_port(name, &self.server, &self.data_dir),
         };
-        Some(Port { format, detect: Vec::new(), start: admitted(&self.server, start) })
+        Some(Port { format, detectors: Vec::new(), default_protocol: with_admission(&self.server, factory) })
     }
 }
 
-fn native(server: &Arc<Server>) -> Start {
+fn native_factory(server: &Arc<Server>) -> ProtocolFactory {
     let server = server.clone();
-    Box::new(move |client, batch| Box::new(native::Session::new(&server, client, batch.now)))
+    Box::new(move |client, turn| Box::new(native::Session::new(&server, client, turn.now)))
 }
 
 /// The port of an older system, by its name. Its files go to the data folder.
 fn legacy_port(name: &str, server: &Arc<Server>, data_dir: &Path) -> Option<Port> {
-    let (shared, data_dir) = (server.clone(), data_dir.to_owned());
-    let (format, start): (&'static Format, Start) = match name {
-        "blob" => (&blob::FRAMED, Box::new(move |client, _| Box::new(blob::Blob::new(&shared, client)))),
-        "points" => (&points::FORMAT, Box::new(move |client, batch| points::serve(&shared, client, batch))),
+    let (shared_server, data_dir) = (server.clone(), data_dir.to_owned());
+    let (format, factory): (&'static Format, ProtocolFactory) = match name {
+        "blob" => (&blob::FRAMED, Box::new(move |client, _| Box::new(blob::BlobConnection::new(&shared_server, client)))),
+        "points" => (&points::FORMAT, Box::new(move |client, turn| points::serve(&shared_server, client, turn))),
         "fleet" => {
             let fleet = fleet::Fleet::new(server.clone(), data_dir);
-            (&fleet::FORMAT, Box::new(move |client, _| Box::new(fleet::Tester::new(&fleet, client))))
+            (&fleet::FORMAT, Box::new(move |client, _| Box::new(fleet::FleetConnection::new(&fleet, client))))
         }
         _ => return None,
     };
-    let refusing = server.clone();
+    let detector_server = server.clone();
     // A web page can send HTTP requests to any port.
-    let detect: Vec<Detect> = vec![Box::new(move |client, bytes| http::refuse(&refusing, client, bytes))];
-    Some(Port { format, detect, start: admitted(server, start) })
+    let detectors: Vec<ProtocolDetector> = vec![Box::new(move |client, bytes| http::detect_and_reject(&detector_server, client, bytes))];
+    Some(Port { format, detectors, default_protocol: with_admission(server, factory) })
 }
 
 /// Looks at each client before its protocol starts.
-fn admitted(server: &Arc<Server>, start: Start) -> Start {
+fn with_admission(server: &Arc<Server>, factory: ProtocolFactory) -> ProtocolFactory {
     let server = server.clone();
-    Box::new(move |client, batch| {
-        server.admit(client, batch);
-        start(client, batch)
+    Box::new(move |client, turn| {
+        server.admit(client, turn);
+        factory(client, turn)
     })
 }

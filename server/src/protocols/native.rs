@@ -3,23 +3,23 @@
 
 mod once;
 
-use crate::net::connection::{Input, Protocol, LONG_UNIT};
+use crate::net::connection::{Input, Protocol, LARGE_FRAME_THRESHOLD};
 use crate::operations::{
-    self, done, short_text, Ack, Asker, Call, Caller, Grant, Messages, Ongoing, Outcome, Server,
+    self, reply_done, validate_short_text, PublishAck, RequestContext, Call, Caller, PublishGrant, Messages, CommandSlot, Outcome, Server,
 };
-use hubbub_hub::buffers::Received;
+use hubbub_hub::buffers::ReceiveBuffer;
 use hubbub_hub::check_size;
-use hubbub_hub::once::{Keys, Taken};
-use hubbub_hub::{format, Batch, Client, Farewell, Item, Now};
+use hubbub_hub::once::{IdempotencyKeys, PublishReceipt};
+use hubbub_hub::{format, TurnContext, Client, CloseReason, Item, Now};
 use hubbub_shared::command::{Command, Value};
-use hubbub_shared::encoding::{Decoder, Head, Misread, Out, Payload, PublishedRef, Step, Utf8Window};
-use hubbub_shared::limits::{MAX_HEARTBEAT_S, MAX_MISSED_HEARTBEATS, MAX_OPEN_QUESTIONS, MAX_WRONG_LOGINS};
+use hubbub_shared::encoding::{Decoder, PublishPrefix, ParseError, Outgoing, Payload, PublishedRef, Decoded, Utf8Window};
+use hubbub_shared::limits::{MAX_HEARTBEAT_S, MAX_MISSED_HEARTBEATS, MAX_PENDING_COMMANDS, MAX_FAILED_LOGINS};
 use hubbub_shared::message::Headers;
-use hubbub_shared::names::{channel_str, ClientName};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::names::{validate_channel_name, ClientName};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::{Done, Reply};
 use hubbub_shared::{Encoding, Op};
-use once::Keyed;
+use once::IdempotencyState;
 use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
@@ -32,61 +32,61 @@ pub struct Session {
     caller: Caller,
     decoder: Decoder,
     /// The channel of publishes that start with the remembered head, if known.
-    last_grant: Option<Grant>,
-    head: Head,
+    last_grant: Option<PublishGrant>,
+    prefix: PublishPrefix,
     /// Whether it receives its own publishes.
     echo: bool,
     /// Whether to leave out the `ok` lines for publishes. Text only.
     quiet: bool,
-    has_sent_line: bool,
+    received_line: bool,
     is_greeted: bool,
-    said_hello: bool,
+    received_hello: bool,
     /// Whether a complete command has arrived. After that, the client may be silent forever.
-    has_spoken: bool,
+    received_command: bool,
     /// Why it ends, once it does.
-    farewell: Option<Box<Farewell>>,
+    close_reason: Option<Box<CloseReason>>,
     /// Set by its first publish with a key.
-    keyed: Option<Box<Keyed>>,
-    ongoing: Ongoing,
+    idempotency: Option<Box<IdempotencyState>>,
+    command_slot: CommandSlot,
     /// Whether the last unit was long enough for keeping parts of it by reference.
-    sends_long_units: bool,
+    sends_large_frames: bool,
     /// The client asked for a ping after this much silence.
     heartbeat: Option<Duration>,
     missed_heartbeats: u8,
-    wrong_logins: u8,
+    failed_logins: u8,
     /// When the last data arrived, or the last ping was sent.
-    last_sign: Instant,
+    last_activity: Instant,
 }
 
 /// Consecutive publishes to one channel. They are counted, encoded and queued together.
 #[derive(Default)]
-struct Run<'b> {
-    grant: Option<Grant>,
+struct PendingBatch<'b> {
+    grant: Option<PublishGrant>,
     items: Vec<Item<'b>>,
     /// How many messages it may have.
-    most: usize,
+    max_len: usize,
     /// The ids of commands that have one, with the indexes of their messages.
     ids: Vec<(usize, &'b str)>,
     /// The keys of messages that may come again.
-    once: Vec<Keys<'b>>,
-    received: Option<&'b Received>,
+    idempotency_keys: Vec<IdempotencyKeys<'b>>,
+    receive_buffer: Option<&'b ReceiveBuffer>,
 }
 
-impl Run<'_> {
+impl PendingBatch<'_> {
     #[inline]
-    fn begin(&mut self, grant: Grant, server: &Server) {
-        self.most = server.max_run(&grant);
+    fn begin(&mut self, grant: PublishGrant, server: &Server) {
+        self.max_len = server.max_batch_len(&grant);
         self.grant = Some(grant);
     }
 }
 
 /// What to do after a command about the session.
-enum Next {
-    Go(Outcome),
+enum Action {
+    Continue(Outcome),
     /// Reply and close.
     Close(Reply),
     /// Refuse, and send the client to other servers.
-    Away(Refusal, Vec<String>),
+    Redirect(ProtocolError, Vec<String>),
 }
 
 /// Indexes of the arguments of `publish` in the table of commands.
@@ -106,21 +106,21 @@ impl Session {
             caller: Caller::new(client.clone()),
             decoder: Decoder::default(),
             last_grant: None,
-            head: Head::default(),
+            prefix: PublishPrefix::default(),
             echo: true,
             quiet: false,
-            has_sent_line: false,
+            received_line: false,
             is_greeted: false,
-            said_hello: false,
-            has_spoken: false,
-            farewell: None,
-            keyed: None,
-            ongoing: Ongoing::default(),
-            sends_long_units: false,
+            received_hello: false,
+            received_command: false,
+            close_reason: None,
+            idempotency: None,
+            command_slot: CommandSlot::default(),
+            sends_large_frames: false,
             heartbeat: None,
             missed_heartbeats: 0,
-            wrong_logins: 0,
-            last_sign: now.instant,
+            failed_logins: 0,
+            last_activity: now.instant,
         }
     }
 
@@ -130,74 +130,74 @@ impl Session {
 
     /// Whether a text client must still be greeted. The greeting follows the reply to its first line, because a
     /// script may read only that line.
-    fn owes_greeting(&self) -> bool {
-        self.has_sent_line
+    fn needs_greeting(&self) -> bool {
+        self.received_line
             && !self.is_greeted
-            && self.farewell.is_none()
+            && self.close_reason.is_none()
             && self.decoder.encoding() == Some(Encoding::Text)
             && !self.client.is_waiting()
     }
 
-    fn greet(&mut self, server: &Server, batch: &mut Batch) {
-        if self.owes_greeting() {
+    fn greet(&mut self, server: &Server, turn: &mut TurnContext) {
+        if self.needs_greeting() {
             self.is_greeted = true;
             let (hub, version, name) = (&server.hub.name, env!("CARGO_PKG_VERSION"), &self.caller.name);
             let line = format!(
                 "welcome to {hub}, a Hubbub hub ({version}); you are {name}; help lists the commands"
             );
-            self.notice(&line, server, batch);
+            self.send_welcome(&line, server, turn);
             let welcome = server.access.welcome();
-            self.notice(&welcome, server, batch);
+            self.send_welcome(&welcome, server, turn);
         }
     }
 
-    fn notice(&self, line: &str, server: &Server, batch: &mut Batch) {
+    fn send_welcome(&self, line: &str, server: &Server, turn: &mut TurnContext) {
         if !line.is_empty() {
-            server.hub.tell(&self.client, &Out::Notice("welcome", line), 0, batch);
+            server.hub.send(&self.client, &Outgoing::Notice("welcome", line), 0, turn);
         }
     }
 
     /// Ends the connection after this batch: removing a client with many subscriptions takes a while.
-    fn end(&mut self, farewell: Farewell) {
-        self.farewell.get_or_insert_with(|| Box::new(farewell));
+    fn close_after_turn(&mut self, reason: CloseReason) {
+        self.close_reason.get_or_insert_with(|| Box::new(reason));
     }
 
-    fn refuse(&self, id: Option<&str>, refusal: &Refusal, server: &Server, batch: &mut Batch) {
-        server.refuse(&self.client, id, refusal, batch);
+    fn reject(&self, id: Option<&str>, error: &ProtocolError, server: &Server, turn: &mut TurnContext) {
+        server.reject(&self.client, id, error, turn);
     }
 
-    fn command(&mut self, command: &Command<'_>, server: &Server, batch: &mut Batch) {
-        self.has_spoken = true;
-        server.hub.count(batch);
-        let next = match command.verb.op {
-            Op::Hello => self.hello(command, server, batch),
+    fn handle_command(&mut self, command: &Command<'_>, server: &Server, turn: &mut TurnContext) {
+        self.received_command = true;
+        server.hub.flush_counters(turn);
+        let action = match command.spec.op {
+            Op::Hello => self.handle_hello(command, server, turn),
             Op::Quiet => self.set_quiet(command),
-            Op::Close => Ok(Next::Close(Reply::Done(Done { said: "bye".to_owned() }))),
-            _ => operations::run(Call { server, caller: &mut self.caller, command, batch }).map(Next::Go),
+            Op::Close => Ok(Action::Close(Reply::Done(Done { summary: "bye".to_owned() }))),
+            _ => operations::run(Call { server, caller: &mut self.caller, command, turn }).map(Action::Continue),
         };
-        match next {
-            Ok(Next::Go(outcome)) => {
-                self.ongoing.settle(&self.client, command.id, outcome, server, batch);
-                if command.verb.op == Op::Hello {
+        match action {
+            Ok(Action::Continue(outcome)) => {
+                self.command_slot.handle_outcome(&self.client, command.id, outcome, server, turn);
+                if command.spec.op == Op::Hello {
                     let welcome = server.access.welcome();
-                    self.notice(&welcome, server, batch);
+                    self.send_welcome(&welcome, server, turn);
                 }
             }
-            Ok(Next::Away(refusal, to)) => {
-                self.refuse(command.id, &refusal, server, batch);
-                self.end(Farewell::Away(refusal, 0, to));
+            Ok(Action::Redirect(error, targets)) => {
+                self.reject(command.id, &error, server, turn);
+                self.close_after_turn(CloseReason::Reconnect(error, 0, targets));
             }
-            Ok(Next::Close(reply)) => {
-                server.hub.tell(&self.client, &Out::Ok(command.id, &reply), 0, batch);
-                self.end(Farewell::Left("closed by client"));
+            Ok(Action::Close(reply)) => {
+                server.hub.send(&self.client, &Outgoing::Ok(command.id, &reply), 0, turn);
+                self.close_after_turn(CloseReason::ByClient("closed by client"));
             }
-            Err(refusal) => {
-                self.refuse(command.id, &refusal, server, batch);
-                if matches!(command.verb.op, Op::Login | Op::Hello) && refusal.code == Code::NotAllowed {
-                    self.wrong_logins = self.wrong_logins.saturating_add(1);
-                    if self.wrong_logins >= MAX_WRONG_LOGINS {
+            Err(error) => {
+                self.reject(command.id, &error, server, turn);
+                if matches!(command.spec.op, Op::Login | Op::Hello) && error.code == Code::NotAllowed {
+                    self.failed_logins = self.failed_logins.saturating_add(1);
+                    if self.failed_logins >= MAX_FAILED_LOGINS {
                         let message = "too many failed logins";
-                        self.end(Farewell::Sent(Refusal::new(Code::NotAllowed, message)));
+                        self.close_after_turn(CloseReason::Error(ProtocolError::new(Code::NotAllowed, message)));
                     }
                 }
             }
@@ -205,12 +205,12 @@ impl Session {
     }
 
     /// Sets the client's name and options. Checks all arguments before it changes anything.
-    fn hello(&mut self, command: &Command<'_>, server: &Server, batch: &mut Batch) -> Result<Next, Refusal> {
+    fn handle_hello(&mut self, command: &Command<'_>, server: &Server, turn: &mut TurnContext) -> Result<Action, ProtocolError> {
         let (hub, cluster) = (&server.hub, &server.cluster);
         let name = command.text("name")?.map(|n| ClientName::parse(&n)).transpose()?;
-        let agent = command.text("client")?.map(|a| short_text(&a, "client")).transpose()?;
+        let agent = command.text("client")?.map(|a| validate_short_text(&a, "client")).transpose()?;
         let echo = command.flag("echo")?;
-        let follows = command.flag("follow")?.unwrap_or(false);
+        let follows_redirects = command.flag("follow")?.unwrap_or(false);
         let ids = command.flag("ids")?;
         let direct = command.flag("direct")?;
         let ordered = command.flag("ordered")?;
@@ -220,25 +220,25 @@ impl Session {
             Some(s @ 1..=MAX_HEARTBEAT_S) => Some(Duration::from_secs(s)),
             Some(_) => {
                 let message = format!("heartbeat must be seconds from 1 to {MAX_HEARTBEAT_S}, or 0 for none");
-                return Err(Refusal::bad_argument(message));
+                return Err(ProtocolError::bad_argument(message));
             }
         };
-        let is_first = !std::mem::replace(&mut self.said_hello, true);
-        if let Some(to) = (follows && is_first).then(|| cluster.place(hub.clients.count())).flatten() {
-            let (hub, others) = (&hub.name, to.join(" or "));
-            let message = format!("{hub} has more than its share of the clients; go on at {others}");
-            return Ok(Next::Away(Refusal::new(Code::TooMany, message), to));
+        let is_first = !std::mem::replace(&mut self.received_hello, true);
+        if let Some(targets) = (follows_redirects && is_first).then(|| cluster.redirect_targets(hub.clients.count())).flatten() {
+            let (hub, alternatives) = (&hub.name, targets.join(" or "));
+            let message = format!("{hub} has more than its share of the clients; go on at {alternatives}");
+            return Ok(Action::Redirect(ProtocolError::new(Code::TooMany, message), targets));
         }
         let secret = match (command.text("token")?, command.text("password")?, &name) {
             (None, None, _) => None,
             (Some(token), None, _) => Some((None, token)),
             (None, Some(password), Some(name)) => Some((Some(name.as_str()), password)),
-            _ => return Err(Refusal::bad_argument("hello takes a token, or a name and a password")),
+            _ => return Err(ProtocolError::bad_argument("hello takes a token, or a name and a password")),
         };
         // Whoever logs in may be given messages at once.
-        direct.into_iter().for_each(|direct| self.client.set_takes_direct(direct));
-        let check = match secret {
-            Some((name, secret)) => server.log_in(&self.client, name, &secret, batch)?,
+        direct.into_iter().for_each(|direct| self.client.set_accepts_direct(direct));
+        let pending_login = match secret {
+            Some((name, secret)) => server.log_in(&self.client, name, &secret, turn)?,
             None => None,
         };
         if let Some(agent) = agent {
@@ -253,23 +253,23 @@ impl Session {
         self.echo = echo.unwrap_or(self.echo);
         self.heartbeat = heartbeat;
         let client = self.client.clone();
-        let Some(mut check) = check else {
-            let reply = server.introduce(&client, name, batch);
+        let Some(mut pending_login) = pending_login else {
+            let reply = server.hello(&client, name, turn);
             // The login has taken effect even if the name was refused.
             self.caller.refresh();
-            return Ok(Next::Go(Outcome::Reply(reply?)));
+            return Ok(Action::Continue(Outcome::Reply(reply?)));
         };
-        Ok(Next::Go(Outcome::Unfinished(Box::new(move |Asker { server, batch, .. }| {
-            let checked = check.poll(server, &client, batch)?;
+        Ok(Action::Continue(Outcome::Suspended(Box::new(move |RequestContext { server, turn, .. }| {
+            let result = pending_login.poll(server, &client, turn)?;
             // It has the account's name already.
-            let reply = checked.and_then(|()| server.introduce(&client, None, batch));
+            let reply = result.and_then(|()| server.hello(&client, None, turn));
             Some(reply.map(Outcome::Reply))
         }))))
     }
 
-    fn set_quiet(&mut self, command: &Command<'_>) -> Result<Next, Refusal> {
+    fn set_quiet(&mut self, command: &Command<'_>) -> Result<Action, ProtocolError> {
         self.quiet = command.choice("state", &["on", "off"])? == Some("on");
-        done(if self.quiet { "quiet on" } else { "quiet off" }).map(Next::Go)
+        reply_done(if self.quiet { "quiet on" } else { "quiet off" }).map(Action::Continue)
     }
 
     /// Adds a publish to the run. A run is published when the channel changes. Returns false if the command must wait
@@ -277,13 +277,13 @@ impl Session {
     fn publish<'b>(
         &mut self,
         command: &Command<'b>,
-        run: &mut Run<'b>,
+        batch: &mut PendingBatch<'b>,
         server: &Server,
-        batch: &mut Batch,
-    ) -> Result<bool, Refusal> {
-        self.has_spoken = true;
+        turn: &mut TurnContext,
+    ) -> Result<bool, ProtocolError> {
+        self.received_command = true;
         if command.values[RESUME].is_some() && command.flag("resume")? == Some(true) {
-            self.flush_run(run, server, batch);
+            self.flush_batch(batch, server, turn);
             self.caller.fence = Some(Default::default());
         }
         let name = match command.values[CHANNEL] {
@@ -293,7 +293,7 @@ impl Session {
         let payload = match command.values[DATA] {
             Some(Value::Text(text)) => Payload::Text(text),
             Some(Value::Json(raw)) => Payload::Json(raw),
-            None => return Err(command.missing("data")),
+            None => return Err(command.missing_argument("data")),
         };
         let headers = match command.values[HEADERS] {
             None | Some(Value::Json("null")) => None,
@@ -303,66 +303,66 @@ impl Session {
         check_size(payload, headers, &server.hub.limits)?;
         let reply = if command.values[REPLY].is_some() { command.text("reply")? } else { None };
         if let Some(reply) = &reply {
-            channel_str(reply)?;
+            validate_channel_name(reply)?;
         }
-        let bare = name.strip_prefix('#').unwrap_or(&name);
-        if run.grant.as_ref().is_none_or(|grant| grant.name() != bare) {
-            if !self.flush_in_order(run, server, batch) {
+        let channel = name.strip_prefix('#').unwrap_or(&name);
+        if batch.grant.as_ref().is_none_or(|grant| grant.name() != channel) {
+            if !self.flush_in_order(batch, server, turn) {
                 return Ok(false);
             }
-            let grant = match self.last_grant.take().filter(|grant| grant.name() == bare) {
+            let grant = match self.last_grant.take().filter(|grant| grant.name() == channel) {
                 Some(last) => last,
-                None => server.authorize(&self.caller, &name, batch.now)?,
+                None => server.authorize_publish(&self.caller, &name, turn.now)?,
             };
-            run.begin(grant, server);
+            batch.begin(grant, server);
         }
-        if command.values[ONCE].is_some() && !self.check_once(command, run, server, batch)? {
+        if command.values[ONCE].is_some() && !self.check_idempotency_key(command, batch, server, turn)? {
             return Ok(true);
         }
         if let Some(id) = command.id {
-            run.ids.push((run.items.len(), id));
+            batch.ids.push((batch.items.len(), id));
         }
-        self.last_grant.clone_from(&run.grant);
-        self.add(Item { payload, headers, reply }, run, server, batch);
+        self.last_grant.clone_from(&batch.grant);
+        self.push_message(Item { payload, headers, reply }, batch, server, turn);
         Ok(true)
     }
 
     /// Adds a message to the run, which is published when it is long enough.
     #[inline]
-    fn add<'b>(&mut self, item: Item<'b>, run: &mut Run<'b>, server: &Server, batch: &mut Batch) {
-        run.items.push(item);
-        if run.items.len() >= run.most {
-            self.flush_run(run, server, batch);
+    fn push_message<'b>(&mut self, item: Item<'b>, batch: &mut PendingBatch<'b>, server: &Server, turn: &mut TurnContext) {
+        batch.items.push(item);
+        if batch.items.len() >= batch.max_len {
+            self.flush_batch(batch, server, turn);
         }
     }
 
     /// Fast path for a publish that looks like the last one, possibly to another channel. Returns whether it
     /// applied.
     #[inline]
-    fn publish_again<'b>(
+    fn try_fast_publish<'b>(
         &mut self,
         unit: &'b str,
-        run: &mut Run<'b>,
+        batch: &mut PendingBatch<'b>,
         server: &Server,
-        batch: &mut Batch,
+        turn: &mut TurnContext,
     ) -> bool {
         let encoding = self.encoding();
-        let (payload, grant) = if let Some(payload) = self.head.payload(encoding, unit) {
+        let (payload, grant) = if let Some(payload) = self.prefix.match_exact(encoding, unit) {
             let Some(last) = &self.last_grant else { return false };
-            let is_same = run.grant.as_ref().is_some_and(|grant| grant.is_for(last));
+            let is_same = batch.grant.as_ref().is_some_and(|grant| grant.is_same_channel(last));
             (payload, (!is_same).then(|| last.clone()))
         } else {
-            let find = |name: &str| match &run.grant {
+            let find = |name: &str| match &batch.grant {
                 Some(grant) if grant.name() == name => Some(None),
                 _ if name.starts_with('#') => None,
-                _ => server.authorize_existing(&self.caller, name).map(Some),
+                _ => server.authorize_publish_existing(&self.caller, name).map(Some),
             };
-            let Some((payload, grant)) = self.head.payload_elsewhere(encoding, unit, find) else {
-                return self.publish_next_key(unit, run, server, batch);
+            let Some((payload, grant)) = self.prefix.match_any_name(encoding, unit, find) else {
+                return self.try_fast_publish_with_key(unit, batch, server, turn);
             };
             // A channel is remembered from its second publish on.
-            if let (None, Some(grant)) = (&grant, &run.grant) {
-                self.head.rename(grant.name());
+            if let (None, Some(grant)) = (&grant, &batch.grant) {
+                self.prefix.set_name(grant.name());
                 self.last_grant = Some(grant.clone());
             }
             (payload, grant)
@@ -371,131 +371,131 @@ impl Session {
             return false;
         }
         if let Some(grant) = grant {
-            if !self.flush_in_order(run, server, batch) {
+            if !self.flush_in_order(batch, server, turn) {
                 return false;
             }
-            run.begin(grant, server);
+            batch.begin(grant, server);
         }
-        self.add(Item::new(payload), run, server, batch);
+        self.push_message(Item::new(payload), batch, server, turn);
         true
     }
 
     /// Publishes the run, and returns whether the next command may run. Text replies have no ids, so that command must
     /// wait if the run is answered after a commit.
     #[inline]
-    fn flush_in_order(&mut self, run: &mut Run<'_>, server: &Server, batch: &mut Batch) -> bool {
-        self.flush_run(run, server, batch);
+    fn flush_in_order(&mut self, batch: &mut PendingBatch<'_>, server: &Server, turn: &mut TurnContext) -> bool {
+        self.flush_batch(batch, server, turn);
         self.encoding() != Encoding::Text || !self.is_blocked()
     }
 
     /// Publishes the run, and replies to those of its commands that want a reply.
-    fn flush_run(&mut self, run: &mut Run<'_>, server: &Server, batch: &mut Batch) {
-        let Some(grant) = run.grant.take() else { return };
-        if run.items.is_empty() {
+    fn flush_batch(&mut self, batch: &mut PendingBatch<'_>, server: &Server, turn: &mut TurnContext) {
+        let Some(grant) = batch.grant.take() else { return };
+        if batch.items.is_empty() {
             return;
         }
-        let Run { items, ids, once, received, .. } = &*run;
-        let of = |part: &Range<usize>| {
-            let [from, to] = [part.start, part.end].map(|at| ids.partition_point(|(n, _)| *n < at));
+        let PendingBatch { items, ids, idempotency_keys, receive_buffer, .. } = &*batch;
+        let ids_in = |range: &Range<usize>| {
+            let [from, to] = [range.start, range.end].map(|at| ids.partition_point(|(n, _)| *n < at));
             &ids[from..to]
         };
         // For text, every message has one.
-        let wants_all = self.encoding() == Encoding::Text && !self.quiet;
-        let acks = |part: &Range<usize>| -> Vec<Ack> {
-            match wants_all {
-                true => (0..part.len()).map(|n| Ack { n, id: None }).collect(),
+        let ack_all = self.encoding() == Encoding::Text && !self.quiet;
+        let acks = |range: &Range<usize>| -> Vec<PublishAck> {
+            match ack_all {
+                true => (0..range.len()).map(|n| PublishAck { index: n, id: None }).collect(),
                 false => {
-                    of(part).iter().map(|(n, id)| Ack { n: n - part.start, id: Some((*id).into()) }).collect()
+                    ids_in(range).iter().map(|(n, id)| PublishAck { index: n - range.start, id: Some((*id).into()) }).collect()
                 }
             }
         };
         let caller = &self.caller;
-        let messages = Messages { echo: self.echo, received: *received, ..Messages::new(items) };
-        if once.is_empty() {
+        let messages = Messages { echo: self.echo, receive_buffer: *receive_buffer, ..Messages::new(items) };
+        if idempotency_keys.is_empty() {
             let all = 0..items.len();
-            let published = server.publish(caller, &grant, messages, || acks(&all), batch);
+            let published = server.publish(caller, &grant, messages, || acks(&all), turn);
             if let Some(published) = published.transpose() {
-                let taken = published.map(|published| Taken { origin: None, published });
-                self.answer(&grant, all, ids, taken, server, batch);
+                let receipt = published.map(|published| PublishReceipt { origin: None, published });
+                self.send_receipts(&grant, all, ids, receipt, server, turn);
             }
         } else {
-            for (part, taken) in server.publish_once(caller, &grant, messages, once, acks, batch) {
-                if let Some(taken) = taken.transpose() {
-                    self.answer(&grant, part.clone(), of(&part), taken, server, batch);
+            for (range, receipt) in server.publish_idempotent(caller, &grant, messages, idempotency_keys, acks, turn) {
+                if let Some(receipt) = receipt.transpose() {
+                    self.send_receipts(&grant, range.clone(), ids_in(&range), receipt, server, turn);
                 }
             }
         }
-        run.items.clear();
-        run.ids.clear();
-        run.once.clear();
+        batch.items.clear();
+        batch.ids.clear();
+        batch.idempotency_keys.clear();
     }
 
     /// Replies to the publishes of a part of a run.
-    fn answer(
+    fn send_receipts(
         &self,
-        grant: &Grant,
-        part: Range<usize>,
+        grant: &PublishGrant,
+        range: Range<usize>,
         ids: &[(usize, &str)],
-        taken: Result<Taken, Refusal>,
+        receipt: Result<PublishReceipt, ProtocolError>,
         server: &Server,
-        batch: &mut Batch,
+        turn: &mut TurnContext,
     ) {
-        match taken {
-            Ok(Taken { origin, published }) => {
+        match receipt {
+            Ok(PublishReceipt { origin, published }) => {
                 let (encoding, origin) = (self.encoding(), origin.as_deref().unwrap_or(&server.hub.origin));
                 let reply = |id, n: usize, out: &mut Vec<u8>| {
                     let published = PublishedRef {
                         origin,
-                        seq: published.first_seq + (n - part.start) as u64,
-                        id: published.first_id.after(n - part.start),
+                        seq: published.first_seq + (n - range.start) as u64,
+                        id: published.first_id.after(n - range.start),
                         subscribers: published.receivers,
                     };
-                    (self.client.format().push)(&Out::Published(id, grant.name(), published), out);
+                    (self.client.format().encode_output)(&Outgoing::Published(id, grant.name(), published), out);
                 };
                 if encoding == Encoding::Text && !self.quiet {
-                    batch.write(&self.client, 0, |out| part.clone().for_each(|n| reply(None, n, out)));
+                    turn.write(&self.client, 0, |out| range.clone().for_each(|n| reply(None, n, out)));
                 } else if !ids.is_empty() {
-                    batch.write(&self.client, 0, |out| {
+                    turn.write(&self.client, 0, |out| {
                         ids.iter().for_each(|(n, id)| reply(Some(*id), *n, out))
                     });
                 }
             }
-            Err(refusal) => {
+            Err(error) => {
                 let mut ids = ids.iter().peekable();
-                for n in part {
+                for n in range {
                     let id = ids.next_if(|(at, _)| *at == n).map(|(_, id)| *id);
-                    self.refuse(id, &refusal, server, batch);
+                    self.reject(id, &error, server, turn);
                 }
             }
         }
     }
 
     /// Handles one complete unit. Returns false if it must be handled again once the pending replies are sent.
-    fn unit<'b>(&mut self, unit: &'b [u8], run: &mut Run<'b>, server: &Server, batch: &mut Batch) -> bool {
+    fn handle_unit<'b>(&mut self, unit: &'b [u8], batch: &mut PendingBatch<'b>, server: &Server, turn: &mut TurnContext) -> bool {
         match self.encoding().parse(unit) {
             None => {}
-            Some(Ok(command)) if command.verb.op == Op::Publish => {
-                match self.publish(&command, run, server, batch) {
+            Some(Ok(command)) if command.spec.op == Op::Publish => {
+                match self.publish(&command, batch, server, turn) {
                     Ok(false) => return false,
                     Ok(true) => {
-                        self.head.learn(unit, &command);
-                        self.keyed.iter_mut().for_each(|keyed| keyed.head.learn_key(unit, &command));
+                        self.prefix.update(unit, &command);
+                        self.idempotency.iter_mut().for_each(|idempotency| idempotency.prefix.update_with_key(unit, &command));
                     }
-                    Err(refusal) => {
-                        self.head.forget();
-                        self.keyed.iter_mut().for_each(|keyed| keyed.head.forget());
-                        if !self.flush_in_order(run, server, batch) {
+                    Err(error) => {
+                        self.prefix.clear();
+                        self.idempotency.iter_mut().for_each(|idempotency| idempotency.prefix.clear());
+                        if !self.flush_in_order(batch, server, turn) {
                             return false;
                         }
-                        self.refuse(command.id, &refusal, server, batch);
+                        self.reject(command.id, &error, server, turn);
                     }
                 }
             }
-            Some(_) if !self.flush_in_order(run, server, batch) => return false,
-            Some(Ok(command)) => self.command(&command, server, batch),
-            Some(Err(Misread { refusal, id })) => self.refuse(id, &refusal, server, batch),
+            Some(_) if !self.flush_in_order(batch, server, turn) => return false,
+            Some(Ok(command)) => self.handle_command(&command, server, turn),
+            Some(Err(ParseError { error, id })) => self.reject(id, &error, server, turn),
         }
-        batch.ran_command();
+        turn.record_command();
         true
     }
 
@@ -506,33 +506,33 @@ impl Session {
 
 impl Protocol for Session {
     /// Stops early if the batch has become long, or if the client does not read its replies.
-    fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
+    fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         let (unread, server) = (input.unread(), self.server.clone());
-        if self.has_spoken {
-            self.last_sign = batch.now.instant;
+        if self.received_command {
+            self.last_activity = turn.now.instant;
         }
         self.caller.refresh();
         self.missed_heartbeats = 0;
         let undecided = self.decoder.encoding().is_none();
-        self.ongoing.go_on(&mut self.caller, &server, batch);
-        let mut used = 0;
-        let mut run = Run { received: input.received(), ..Run::default() };
-        let (mut limits, mut utf8) = (server.limits_of(&self.caller), Utf8Window::new(unread));
-        while self.farewell.is_none() && !batch.is_long() && !self.is_blocked() && self.ongoing.is_none() {
-            let step = self.decoder.step(&unread[used..], limits);
+        self.command_slot.resume(&mut self.caller, &server, turn);
+        let mut consumed = 0;
+        let mut batch = PendingBatch { receive_buffer: input.received(), ..PendingBatch::default() };
+        let (mut limits, mut utf8) = (server.limits_for(&self.caller), Utf8Window::new(unread));
+        while self.close_reason.is_none() && !turn.should_yield() && !self.is_blocked() && self.command_slot.is_empty() {
+            let decoded = self.decoder.decode(&unread[consumed..], limits);
             if let Some(encoding) = self.decoder.encoding().filter(|_| undecided) {
-                self.client.set_format(format::of(encoding));
-                let is_known = self.caller.login.as_ref().is_some_and(|login| login.is_somebody());
-                if !is_known && server.recognise(&self.client, batch) {
+                self.client.set_format(format::for_encoding(encoding));
+                let is_authenticated = self.caller.login.as_ref().is_some_and(|login| login.is_authenticated());
+                if !is_authenticated && server.log_in_with_certificate(&self.client, turn) {
                     self.caller.refresh();
                 }
             }
-            match step {
-                Step::More => break,
-                Step::Unit(unit, length) => {
-                    used += length;
-                    self.sends_long_units = length >= LONG_UNIT;
-                    if utf8.text(unit).is_some_and(|unit| self.publish_again(unit, &mut run, &server, batch))
+            match decoded {
+                Decoded::Incomplete => break,
+                Decoded::Unit(unit, length) => {
+                    consumed += length;
+                    self.sends_large_frames = length >= LARGE_FRAME_THRESHOLD;
+                    if utf8.text(unit).is_some_and(|unit| self.try_fast_publish(unit, &mut batch, &server, turn))
                     {
                         continue;
                     }
@@ -540,88 +540,88 @@ impl Protocol for Session {
                     if !self.client.outbox.is_open() {
                         break;
                     }
-                    self.stops_asking();
-                    let is_handled = self.unit(unit, &mut run, &server, batch);
-                    limits = server.limits_of(&self.caller);
-                    if !is_handled || self.is_asking() {
-                        used -= length;
+                    self.clear_awaiting_peers();
+                    let is_handled = self.handle_unit(unit, &mut batch, &server, turn);
+                    limits = server.limits_for(&self.caller);
+                    if !is_handled || self.is_awaiting_peers() {
+                        consumed -= length;
                     }
                 }
-                Step::Broken(refusal) => {
-                    self.flush_run(&mut run, &server, batch);
-                    self.refuse(None, &refusal, &server, batch);
-                    self.end(Farewell::Sent(refusal));
+                Decoded::Fatal(error) => {
+                    self.flush_batch(&mut batch, &server, turn);
+                    self.reject(None, &error, &server, turn);
+                    self.close_after_turn(CloseReason::Error(error));
                 }
             }
         }
-        self.flush_run(&mut run, &server, batch);
-        self.has_sent_line |= used > 0;
-        self.greet(&server, batch);
-        used
+        self.flush_batch(&mut batch, &server, turn);
+        self.received_line |= consumed > 0;
+        self.greet(&server, turn);
+        consumed
     }
 
     fn has_work(&self) -> bool {
-        self.owes_greeting() || !self.ongoing.is_none()
+        self.needs_greeting() || !self.command_slot.is_empty()
     }
 
     fn is_finished(&self) -> bool {
-        self.farewell.is_some()
+        self.close_reason.is_some()
     }
 
-    fn on_disconnect(&mut self, _: &'static str, batch: &mut Batch) {
-        if let Some(farewell) = self.farewell.take() {
-            self.server.hub.close(&self.client, *farewell, batch);
+    fn on_disconnect(&mut self, _: &'static str, turn: &mut TurnContext) {
+        if let Some(reason) = self.close_reason.take() {
+            self.server.hub.close(&self.client, *reason, turn);
         }
     }
 
     /// Text clients wait for pending replies before their next command runs, because text has no ids and replies
     /// must come in order. Other clients may have a few pending at once.
     fn is_blocked(&self) -> bool {
-        if !self.ongoing.is_none() {
-            return self.ongoing.is_blocked(&self.client);
+        if !self.command_slot.is_empty() {
+            return self.command_slot.is_blocked(&self.client);
         }
         let pending = self.client.pending_commands();
         pending > 0
-            && (self.encoding() == Encoding::Text || pending >= MAX_OPEN_QUESTIONS || self.is_asking())
+            && (self.encoding() == Encoding::Text || pending >= MAX_PENDING_COMMANDS || self.is_awaiting_peers())
     }
 
-    fn sends_long_units(&self) -> bool {
-        self.sends_long_units
+    fn sends_large_frames(&self) -> bool {
+        self.sends_large_frames
     }
 
-    fn send_keepalive(&mut self, batch: &mut Batch) {
+    fn send_keepalive(&mut self, turn: &mut TurnContext) {
         let message = "still waiting for the reply to your command";
-        self.server.hub.tell(&self.client, &Out::Notice("waiting", message), 0, batch);
+        self.server.hub.send(&self.client, &Outgoing::Notice("waiting", message), 0, turn);
     }
 
     fn deadline(&self) -> Option<Instant> {
-        if self.has_spoken {
-            self.heartbeat.map(|every| self.last_sign + every)
+        if self.received_command {
+            self.heartbeat.map(|interval| self.last_activity + interval)
         } else {
-            Some(self.last_sign + self.idle_timeout())
+            Some(self.last_activity + self.idle_timeout())
         }
     }
 
-    fn on_deadline(&mut self, batch: &mut Batch) {
-        let message = if !self.has_spoken {
+    fn on_deadline(&mut self, turn: &mut TurnContext) {
+        let message = if !self.received_command {
             format!("no command came within {} s", self.idle_timeout().as_secs())
         } else if self.missed_heartbeats == MAX_MISSED_HEARTBEATS {
             format!("{MAX_MISSED_HEARTBEATS} heartbeats stayed unanswered")
         } else {
             // The client gets the full interval after each ping, even if the server was suspended.
             self.missed_heartbeats += 1;
-            self.last_sign = batch.now.instant;
-            self.server.hub.tell(&self.client, &Out::Ping, 0, batch);
+            self.last_activity = turn.now.instant;
+            self.server.hub.send(&self.client, &Outgoing::Ping, 0, turn);
             return;
         };
-        self.end(Farewell::Sent(Refusal::new(Code::Timeout, message)));
+        self.close_after_turn(CloseReason::Error(ProtocolError::new(Code::Timeout, message)));
     }
 
     /// An incomplete unit is never run: the missing part could change its meaning.
-    fn on_eof(&mut self, unread: &[u8], batch: &mut Batch) {
+    fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
         if !unread.trim_ascii().is_empty() {
             let message = "the last line has no line feed, so it was not run";
-            self.refuse(None, &Refusal::new(Code::BadCommand, message), &self.server, batch);
+            self.reject(None, &ProtocolError::new(Code::BadCommand, message), &self.server, turn);
         }
     }
 }

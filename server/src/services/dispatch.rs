@@ -1,45 +1,45 @@
 //! The state that all services share, under one lock: providers, pending replies, and the choice of a provider for
 //! each request. Used only by [`super`].
 
-use super::fair_queue::Turn;
-use super::pending::{Answers, Finished, Pending, PendingReplies, ReplyTo, Request, What};
-use super::pool::Pool;
+use super::fair_queue::Flow;
+use super::pending::{GatheredResponses, GatherOutcome, Pending, PendingReplies, ReplyTo, Request, PendingKind};
+use super::pool::WorkerPool;
 use super::remote::{RemoteRequest, RemoteServer};
 use super::service::{Provider, Service};
-use super::{Authorizer, MAX_DEPARTED, POOL};
-use hubbub_builtin::{Builtin, Cancelled, Effort, Task, BUILTINS};
-use hubbub_hub::{Batch, Client, Hub, Remote};
-use hubbub_shared::access::Right;
-use hubbub_shared::encoding::{json, Out, Payload};
-use hubbub_shared::refusal::{Code, Refusal};
+use super::{Authorizer, MAX_DEPARTED, POOL_KEY};
+use hubbub_builtin::{Builtin, CancellationFlag, Cost, Task, BUILTINS};
+use hubbub_hub::{TurnContext, Client, Hub, Remote};
+use hubbub_shared::access::Permission;
+use hubbub_shared::encoding::{json, Outgoing, Payload};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Instant;
 
 /// The built-in services. Tests add some that fail or never end.
-const TABLES: &[&[Builtin]] = &[
+const BUILTIN_TABLES: &[&[Builtin]] = &[
     BUILTINS,
     #[cfg(test)]
     super::tests::BUILTINS,
 ];
 
 pub(super) fn builtins() -> impl Iterator<Item = &'static Builtin> {
-    TABLES.iter().copied().flatten()
+    BUILTIN_TABLES.iter().copied().flatten()
 }
 
-pub(super) fn builtin(name: &str) -> Option<&'static Builtin> {
+pub(super) fn find_builtin(name: &str) -> Option<&'static Builtin> {
     builtins().find(|builtin| builtin.name == name)
 }
 
 /// All services and pending replies.
-pub(super) struct Dispatch {
+pub(super) struct Dispatcher {
     pub services: BTreeMap<Arc<str>, Service>,
     /// Services whose providers here changed since other servers were last told; `None` while there are no other
     /// servers.
     pub changed: Option<BTreeSet<Arc<str>>>,
     pub pending: PendingReplies,
-    pub pool: Arc<Pool>,
+    pub pool: Arc<WorkerPool>,
     pub requests: u64,
     /// Providers that have gone and still have requests, with when that was.
     pub orphaned: Vec<(u64, Instant)>,
@@ -50,35 +50,35 @@ pub(super) struct Dispatch {
     pub authorizer: Option<Authorizer>,
 }
 
-impl Dispatch {
+impl Dispatcher {
     /// Checks that a client still has a right to the service of a pending request.
     pub fn reauthorize(
         &self,
         client: &Client,
-        right: Right,
+        permission: Permission,
         pending: &Pending,
-        batch: &Batch,
-    ) -> Result<(), Refusal> {
-        match (&self.authorizer, &pending.what) {
-            (Some(authorize), What::Request(request)) => {
-                authorize(client, right, &request.service, batch.now.unix_ms)
+        turn: &TurnContext,
+    ) -> Result<(), ProtocolError> {
+        match (&self.authorizer, &pending.kind) {
+            (Some(authorize), PendingKind::Request(request)) => {
+                authorize(client, permission, &request.service, turn.now.unix_ms)
             }
             _ => Ok(()),
         }
     }
 
-    /// Like [`Dispatch::pass_on`] for a request that a provider has left unanswered. Fails it if its caller has lost the right.
-    pub fn redeliver(&mut self, pending: Box<Pending>, hub: &Hub, batch: &mut Batch) {
+    /// Like [`Dispatcher::route`] for a request that a provider has left unanswered. Fails it if its caller has lost the right.
+    pub fn redeliver(&mut self, pending: Box<Pending>, hub: &Hub, turn: &mut TurnContext) {
         if let ReplyTo::Client(caller, _) = &pending.reply_to {
-            if let Err(refusal) = self.reauthorize(caller, Right::Write, &pending, batch) {
-                return self.fail(pending, &refusal, hub, batch);
+            if let Err(error) = self.reauthorize(caller, Permission::Write, &pending, turn) {
+                return self.fail(pending, &error, hub, turn);
             }
         }
-        self.pass_on(pending, hub, batch);
+        self.route(pending, hub, turn);
     }
 
     /// Records that the providers of a service here have changed.
-    pub fn note(&mut self, name: &Arc<str>) {
+    pub fn mark_changed(&mut self, name: &Arc<str>) {
         if let Some(changed) = &mut self.changed {
             changed.insert(name.clone());
         }
@@ -86,20 +86,20 @@ impl Dispatch {
 
     pub fn remove_provider(&mut self, name: &str, key: u64) {
         let Some(service) = self.services.get_mut(name) else { return };
-        service.providers.retain(|p| p.key != key);
+        service.providers.retain(|provider| provider.key != key);
         service.aliases.remove(&key);
         service.leases.remove(&key);
-        if let Some(builtin) = builtin(name).filter(|_| service.providers.is_empty()) {
+        if let Some(builtin) = find_builtin(name).filter(|_| service.providers.is_empty()) {
             service.about = builtin.about.to_owned();
         }
-        self.note(&name.into());
+        self.mark_changed(&name.into());
         self.remove_if_unused(name);
     }
 
     pub fn remove_if_unused(&mut self, name: &str) {
-        if self.services.get(name).is_some_and(|service| !service.is_offered()) && builtin(name).is_none() {
+        if self.services.get(name).is_some_and(|service| !service.is_offered()) && find_builtin(name).is_none() {
             self.services.remove(name);
-            self.departed.retain(|gone| **gone != *name);
+            self.departed.retain(|departed| **departed != *name);
             self.departed.push_back(name.into());
             if self.departed.len() > MAX_DEPARTED {
                 self.departed.pop_front();
@@ -109,30 +109,30 @@ impl Dispatch {
 
     /// Gives a request to a provider that has not had it yet. If there is none, the pool handles it if the service
     /// is built in; otherwise the request fails.
-    pub fn pass_on(&mut self, mut pending: Box<Pending>, hub: &Hub, batch: &mut Batch) {
-        let What::Request(request) = &mut pending.what else { return };
-        let builtin = builtin(&request.service);
-        let may_leave = matches!(pending.reply_to, ReplyTo::Client(..));
-        let is_offered = builtin.is_none_or(|builtin| builtin.replaceable);
-        let next = self.services.get_mut(&request.service).filter(|_| is_offered);
-        let Some(provider) = next.and_then(|service| service.next(&request.tried, may_leave)) else {
+    pub fn route(&mut self, mut pending: Box<Pending>, hub: &Hub, turn: &mut TurnContext) {
+        let PendingKind::Request(request) = &mut pending.kind else { return };
+        let builtin = find_builtin(&request.service);
+        let may_forward = matches!(pending.reply_to, ReplyTo::Client(..));
+        let allows_providers = builtin.is_none_or(|builtin| builtin.replaceable);
+        let next = self.services.get_mut(&request.service).filter(|_| allows_providers);
+        let Some(provider) = next.and_then(|service| service.next_provider(&request.tried, may_forward)) else {
             return match builtin {
                 // Other servers handle requests to their built-in services themselves.
-                Some(builtin) if may_leave => self.work_on(builtin, pending, hub, batch),
+                Some(builtin) if may_forward => self.submit_to_pool(builtin, pending, hub, turn),
                 _ => {
                     let message = format!("all providers of {} are gone without an answer", request.service);
-                    self.fail(pending, &Refusal::new(Code::NoResponders, message), hub, batch)
+                    self.fail(pending, &ProtocolError::new(Code::NoResponders, message), hub, turn)
                 }
             };
         };
         request.tried.push(provider.key());
-        let (id, pending) = self.pending.add(pending);
-        let (deadline, What::Request(request)) = (pending.deadline, &pending.what) else { return };
+        let (id, pending) = self.pending.insert(pending);
+        let (deadline, PendingKind::Request(request)) = (pending.deadline, &pending.kind) else { return };
         match provider {
             Provider::Client(client, alias) => {
                 let (id, service) = (format!("{id:x}"), alias.as_ref().unwrap_or(&request.service));
-                let request = Out::Request(&id, service, request.from.as_str(), request.payload.get());
-                hub.tell(&client, &request, 1, batch);
+                let request = Outgoing::Request(&id, service, request.from.as_str(), request.payload.get());
+                hub.send(&client, &request, 1, turn);
             }
             Provider::Server(server) => {
                 let request = RemoteRequest {
@@ -140,53 +140,53 @@ impl Dispatch {
                     service: &request.service,
                     from: request.from.as_str(),
                     payload: request.payload.get(),
-                    within: deadline.saturating_duration_since(batch.now.instant),
+                    timeout: deadline.saturating_duration_since(turn.now.instant),
                 };
                 let remote: Arc<dyn Remote> = server.clone();
-                batch.write_to(&remote, |out| server.push_request(&request, out));
+                turn.write_to_peer(&remote, |out| server.push_request(&request, out));
             }
         }
     }
 
     /// Has the pool handle a request to a built-in service.
-    fn work_on(
+    fn submit_to_pool(
         &mut self,
         builtin: &'static Builtin,
         mut pending: Box<Pending>,
         hub: &Hub,
-        batch: &mut Batch,
+        turn: &mut TurnContext,
     ) {
-        let What::Request(request) = &mut pending.what else { return };
-        request.tried.push(POOL);
+        let PendingKind::Request(request) = &mut pending.kind else { return };
+        request.tried.push(POOL_KEY);
         let (payload, limits) = (request.payload.clone(), hub.limits.clone());
-        let work = move |cancelled: &Cancelled| {
-            (builtin.answer)(&Task { payload: payload.get(), limits: &limits, cancelled })
+        let work = move |cancelled: &CancellationFlag| {
+            (builtin.handler)(&Task { payload: payload.get(), limits: &limits, cancellation: cancelled })
         };
         let task = Task::new(request.payload.get(), &hub.limits);
-        let turn = Turn { caller: request.turn, is_long: (builtin.effort)(&task) == Effort::Long };
-        let (id, pending) = self.pending.add(pending);
-        match (self.pool.submit(turn, id, work), &mut pending.what) {
-            (Ok(ticket), What::Request(request)) => request.ticket = Some(ticket),
+        let flow = Flow { caller: request.fairness_key, is_long: (builtin.cost)(&task) == Cost::Long };
+        let (id, pending) = self.pending.insert(pending);
+        match (self.pool.submit(flow, id, work), &mut pending.kind) {
+            (Ok(ticket), PendingKind::Request(request)) => request.ticket = Some(ticket),
             (Ok(_), _) => {}
-            (Err(refusal), _) => {
-                if let Some(pending) = self.pending.take(id, POOL) {
-                    self.fail(pending, &refusal, hub, batch);
+            (Err(error), _) => {
+                if let Some(pending) = self.pending.take(id, POOL_KEY) {
+                    self.fail(pending, &error, hub, turn);
                 }
             }
         }
     }
 
     /// Counts a finished request.
-    pub fn ended(&mut self, pending: &Pending, is_ok: bool, batch: &Batch) {
-        let What::Request(request) = &pending.what else { return };
+    pub fn record_completion(&mut self, pending: &Pending, is_ok: bool, turn: &TurnContext) {
+        let PendingKind::Request(request) = &pending.kind else { return };
         if let Some(service) = self.services.get_mut(&request.service) {
-            service.finished(batch.now.instant.saturating_duration_since(pending.started), is_ok);
+            service.record_completion(turn.now.instant.saturating_duration_since(pending.started), is_ok);
         }
     }
 
-    pub fn fail(&mut self, pending: Box<Pending>, refusal: &Refusal, hub: &Hub, batch: &mut Batch) {
-        self.ended(&pending, false, batch);
-        reply(pending, Err(refusal), hub, batch);
+    pub fn fail(&mut self, pending: Box<Pending>, error: &ProtocolError, hub: &Hub, turn: &mut TurnContext) {
+        self.record_completion(&pending, false, turn);
+        reply(pending, Err(error), hub, turn);
     }
 }
 
@@ -195,49 +195,49 @@ impl Dispatch {
 #[allow(clippy::boxed_local)] // unboxing would copy it
 pub(super) fn reply(
     pending: Box<Pending>,
-    result: Result<Payload<'_>, &Refusal>,
+    result: Result<Payload<'_>, &ProtocolError>,
     hub: &Hub,
-    batch: &mut Batch,
+    turn: &mut TurnContext,
 ) {
-    let Pending { reply_to, what, .. } = *pending;
-    match what {
-        What::Request(Request { service, weight, once, .. }) => match &reply_to {
-            ReplyTo::Client(client, re) => {
+    let Pending { reply_to, kind, .. } = *pending;
+    match kind {
+        PendingKind::Request(Request { service, charged_bytes, idempotency_key, .. }) => match &reply_to {
+            ReplyTo::Client(client, command_id) => {
                 // What was refused may be tried again, unless the service itself did that.
                 let is_final =
-                    result.as_ref().map_or_else(|refusal| refusal.code == Code::Internal, |_| true);
-                if let Some(key) = once.filter(|_| is_final) {
+                    result.as_ref().map_or_else(|error| error.code == Code::Internal, |_| true);
+                if let Some(key) = idempotency_key.filter(|_| is_final) {
                     let mut text = Vec::new();
-                    let answer = result.map(|payload| json::push_payload(payload, &mut text));
-                    let answer = answer.map(|()| String::from_utf8_lossy(&text));
-                    hub.once.lock().answered(
+                    let response = result.map(|payload| json::push_payload(payload, &mut text));
+                    let response = response.map(|()| String::from_utf8_lossy(&text));
+                    hub.dedup.lock().record_response(
                         &key,
-                        answer.as_deref().map_err(|refusal| *refusal),
-                        batch.now.instant,
+                        response.as_deref().map_err(|error| *error),
+                        turn.now.instant,
                     );
                 }
                 match result {
                     Ok(payload) => {
-                        hub.tell(client, &Out::Answered(re.as_deref(), &service, payload), 0, batch)
+                        hub.send(client, &Outgoing::Response(command_id.as_deref(), &service, payload), 0, turn)
                     }
-                    Err(refusal) => hub.tell(client, &Out::Error(re.as_deref(), refusal), 0, batch),
+                    Err(error) => hub.send(client, &Outgoing::Error(command_id.as_deref(), error), 0, turn),
                 };
-                client.pending_bytes.fetch_sub(weight, Ordering::Release);
+                client.pending_bytes.fetch_sub(charged_bytes, Ordering::Release);
             }
-            ReplyTo::Server(server, id) => push_reply(server, *id, result, batch),
+            ReplyTo::Server(server, id) => push_reply(server, *id, result, turn),
         },
-        What::Question(question) => {
-            let finished = result.map_err(Clone::clone).and_then(|_| {
-                let (answers, mut missing) = (question.answers, question.missing);
+        PendingKind::ScatterGather(gather) => {
+            let outcome = result.map_err(Clone::clone).and_then(|_| {
+                let (responses, mut missing) = (gather.responses, gather.missing);
                 missing.sort();
-                (question.finish)(Answers { hub, answers, missing, batch: &mut *batch })
+                (gather.on_complete)(GatheredResponses { hub, responses, missing, turn: &mut *turn })
             });
-            match (&reply_to, finished) {
-                (ReplyTo::Client(client, re), Ok(Finished::Reply(reply))) => {
-                    hub.tell(client, &Out::Ok(re.as_deref(), &reply), 0, batch);
+            match (&reply_to, outcome) {
+                (ReplyTo::Client(client, command_id), Ok(GatherOutcome::Reply(reply))) => {
+                    hub.send(client, &Outgoing::Ok(command_id.as_deref(), &reply), 0, turn);
                 }
-                (ReplyTo::Client(client, re), Err(refusal)) => {
-                    hub.refuse(client, re.as_deref(), &refusal, batch);
+                (ReplyTo::Client(client, command_id), Err(error)) => {
+                    hub.send_error(client, command_id.as_deref(), &error, turn);
                 }
                 _ => {}
             }
@@ -245,16 +245,16 @@ pub(super) fn reply(
     }
     if let ReplyTo::Client(client, _) = &reply_to {
         hub.counters.replies.add(1);
-        client.task.wake();
+        client.waker.wake();
     }
 }
 
 fn push_reply(
     server: &Arc<dyn RemoteServer>,
     id: u64,
-    result: Result<Payload<'_>, &Refusal>,
-    batch: &mut Batch,
+    result: Result<Payload<'_>, &ProtocolError>,
+    turn: &mut TurnContext,
 ) {
     let remote: Arc<dyn Remote> = server.clone();
-    batch.write_to(&remote, |out| server.push_reply(id, result, out));
+    turn.write_to_peer(&remote, |out| server.push_reply(id, result, out));
 }

@@ -9,26 +9,26 @@ pub mod pool;
 mod remote;
 mod service;
 
-pub use pending::{Answers, Finished, ReplyTo};
+pub use pending::{GatheredResponses, GatherOutcome, ReplyTo};
 pub use remote::{
-    message_bytes, unreadable, Archive, Asked, LookUp, NewQuestion, Offer, Page, RemoteRequest, RemoteServer,
-    RetentionWindow, ASK_SERVER, DATABASE, DISK_DEADLINE,
+    message_bytes, database_read_error, Archive, GatherTargets, Lookup, GatherRequest, Offer, Page, RemoteRequest, RemoteServer,
+    RetentionWindow, PEER_QUERY_SERVICE, DATABASE_SOURCE, DATABASE_TIMEOUT,
 };
 
-use dispatch::{builtin, builtins, reply, Dispatch};
+use dispatch::{find_builtin, builtins, reply, Dispatcher};
 use event_listener::Event;
-use hubbub_builtin::{Builtin, Effort, Task};
+use hubbub_builtin::{Builtin, Cost, Task};
 use hubbub_hub::check_size;
-use hubbub_hub::{memory, Batch, Client, Hub, Observer, NANOSECONDS_A_UNIT};
-use hubbub_shared::access::Right;
-use hubbub_shared::encoding::{Out, Payload};
-use hubbub_shared::limits::{MAX_SERVICES_PER_CLIENT, MAX_SHORT_TEXT};
-use hubbub_shared::names::{channel_str, is_hubs_own};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_hub::{memory, TurnContext, Client, Hub, Observer, NANOS_PER_WORK_UNIT};
+use hubbub_shared::access::Permission;
+use hubbub_shared::encoding::{Outgoing, Payload};
+use hubbub_shared::limits::{MAX_SERVICES_PER_CLIENT, MAX_SHORT_TEXT_BYTES};
+use hubbub_shared::names::{validate_channel_name, is_system_channel};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::{ClientInfo, ServiceInfo};
 use parking_lot::{Mutex, MutexGuard};
-use pending::{Pending, PendingReplies, Request, What};
-use pool::{Outcome, Pool};
+use pending::{Pending, PendingReplies, Request, PendingKind};
+use pool::{Outcome, WorkerPool};
 use service::Service;
 use std::collections::{HashMap, VecDeque};
 use std::ops::Bound;
@@ -37,14 +37,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// Bytes that a pending request counts in addition to its payload. A guess at its share of the tables.
-const REQUEST_WEIGHT: u64 = 768;
+const REQUEST_OVERHEAD: u64 = 768;
 
 /// How long a request with a key goes on without its client, which may come back and ask again. A guess: clients reconnect
 /// within seconds.
-const MAY_COME_AGAIN: Duration = Duration::from_secs(30);
+const RETRY_WINDOW: Duration = Duration::from_secs(30);
 
 /// The work of ending a pending reply or passing it on, in the batch's unit. A guess at two microseconds.
-const PENDING: usize = 512;
+const PENDING_REPLY_COST: usize = 512;
 
 /// Memory that a service takes. A guess, with a long description.
 const SERVICE_BYTES: usize = 4 << 10;
@@ -54,9 +54,9 @@ const SERVICE_BYTES: usize = 4 << 10;
 const MAX_DEPARTED: usize = 1_000;
 
 /// The pool's key, among the keys of clients and servers.
-const POOL: u64 = u64::MAX;
+const POOL_KEY: u64 = u64::MAX;
 /// The same for the disk.
-const ARCHIVE: u64 = u64::MAX - 1;
+const ARCHIVE_KEY: u64 = u64::MAX - 1;
 
 /// A request from a client.
 pub struct NewRequest<'a> {
@@ -65,30 +65,30 @@ pub struct NewRequest<'a> {
     /// The payload.
     pub payload: Payload<'a>,
     /// The timeout.
-    pub within: Duration,
+    pub timeout: Duration,
     /// The id of its command.
-    pub re: Option<&'a str>,
+    pub command_id: Option<&'a str>,
     /// Whose turn the request counts for in the pool, if not the client's: some protocols open a connection per
     /// request.
-    pub turn: Option<u64>,
+    pub fairness_key: Option<u64>,
     /// Its key, if it may come again.
-    pub once: Option<&'a str>,
+    pub idempotency_key: Option<&'a str>,
 }
 
 /// Checks a client's right to the named service at a time, in milliseconds since 1970: `Write` to use it, `Read` to offer it.
-pub type Authorizer = Box<dyn Fn(&Client, Right, &str, i64) -> Result<(), Refusal> + Send>;
+pub type Authorizer = Box<dyn Fn(&Client, Permission, &str, i64) -> Result<(), ProtocolError> + Send>;
 
 /// All services of one server.
 pub struct Services {
-    dispatch: Mutex<Dispatch>,
+    dispatch: Mutex<Dispatcher>,
     /// Notified when a pending reply has an earlier deadline than all others.
-    pub alarm: Event,
+    pub deadline_changed: Event,
     /// Notified while the server drains, after each batch in which a pending reply was completed.
-    pub settled: Event,
+    pub reply_sent: Event,
     /// How many replies had been sent at the last batch of a drain.
     replies: AtomicU64,
     /// Runs slow requests to built-in services.
-    pub pool: Arc<Pool>,
+    pub pool: Arc<WorkerPool>,
     /// The disk, if the server has a database.
     pub archive: OnceLock<Arc<dyn Archive>>,
 }
@@ -96,9 +96,9 @@ pub struct Services {
 impl Default for Services {
     /// Only the built-in services.
     fn default() -> Self {
-        let pool = Arc::<Pool>::default();
-        let dispatch = Dispatch {
-            services: builtins().map(|own| (own.name.into(), Service::new(own.about))).collect(),
+        let pool = Arc::<WorkerPool>::default();
+        let dispatch = Dispatcher {
+            services: builtins().map(|builtin| (builtin.name.into(), Service::new(builtin.about))).collect(),
             changed: None,
             pending: PendingReplies::default(),
             pool: pool.clone(),
@@ -110,8 +110,8 @@ impl Default for Services {
         };
         Services {
             dispatch: Mutex::new(dispatch),
-            alarm: Event::new(),
-            settled: Event::new(),
+            deadline_changed: Event::new(),
+            reply_sent: Event::new(),
             replies: AtomicU64::new(0),
             pool,
             archive: OnceLock::new(),
@@ -127,31 +127,31 @@ impl Services {
         name: &str,
         about: &str,
         alias: Option<&str>,
-    ) -> Result<(), Refusal> {
-        let name = check_name(name)?;
-        if builtin(name).is_some_and(|own| !own.replaceable) {
+    ) -> Result<(), ProtocolError> {
+        let name = validate_name(name)?;
+        if find_builtin(name).is_some_and(|builtin| !builtin.replaceable) {
             let message = format!("{name} is a service of the hub; choose another name");
-            return Err(Refusal::new(Code::NotAllowed, message));
+            return Err(ProtocolError::new(Code::NotAllowed, message));
         }
-        if about.len() > MAX_SHORT_TEXT {
-            let message = format!("a description may have at most {MAX_SHORT_TEXT} bytes");
-            return Err(Refusal::new(Code::TooLarge, message));
+        if about.len() > MAX_SHORT_TEXT_BYTES {
+            let message = format!("a description may have at most {MAX_SHORT_TEXT_BYTES} bytes");
+            return Err(ProtocolError::new(Code::TooLarge, message));
         }
         let name: Arc<str> = name.into();
         let lease = client.lease_memory(SERVICE_BYTES)?;
         let mut dispatch = self.dispatch.lock();
         // If the client leaves right after this check, its removal waits for this lock, and finds the new service.
-        if client.is_gone() {
+        if client.is_closed() {
             return Ok(());
         }
         let offered = dispatch.offered.entry(client.key).or_default();
         if !offered.contains(&name) {
             if !memory::may_hold(offered.len() * SERVICE_BYTES) {
-                return Err(memory::refusal());
+                return Err(memory::exhausted_error());
             }
             if offered.len() >= MAX_SERVICES_PER_CLIENT {
                 let message = format!("a client may offer at most {MAX_SERVICES_PER_CLIENT} services");
-                return Err(Refusal::new(Code::TooMany, message));
+                return Err(ProtocolError::new(Code::TooMany, message));
             }
             offered.push(name.clone());
         }
@@ -159,25 +159,25 @@ impl Services {
         if !about.is_empty() {
             service.about = about.to_owned();
         }
-        if !service.providers.iter().any(|p| p.key == client.key) {
+        if !service.providers.iter().any(|provider| provider.key == client.key) {
             service.providers.push(client.clone());
             service.leases.insert(client.key, lease);
         }
         service.aliases.extend(alias.map(|alias| (client.key, alias.into())));
-        dispatch.note(&name);
+        dispatch.mark_changed(&name);
         Ok(())
     }
 
     /// Removes a client as a provider of a service. It may still answer the requests that it has.
-    pub fn withdraw(&self, client: &Client, name: &str) -> Result<(), Refusal> {
-        let name = check_name(name)?;
+    pub fn withdraw(&self, client: &Client, name: &str) -> Result<(), ProtocolError> {
+        let name = validate_name(name)?;
         let mut dispatch = self.dispatch.lock();
         let offered = dispatch.offered.get_mut(&client.key);
-        let at = offered.as_ref().and_then(|offered| offered.iter().position(|n| **n == *name));
-        let (Some(offered), Some(at)) = (offered, at) else {
-            return Err(Refusal::new(Code::NoSuchService, format!("you do not offer {name}")));
+        let index = offered.as_ref().and_then(|offered| offered.iter().position(|offered_name| **offered_name == *name));
+        let (Some(offered), Some(index)) = (offered, index) else {
+            return Err(ProtocolError::new(Code::NoSuchService, format!("you do not offer {name}")));
         };
-        offered.swap_remove(at);
+        offered.swap_remove(index);
         if offered.is_empty() {
             dispatch.offered.remove(&client.key);
         }
@@ -186,12 +186,12 @@ impl Services {
     }
 
     /// Whether there is such a service, on any server.
-    pub fn has(&self, name: &str) -> bool {
+    pub fn contains(&self, name: &str) -> bool {
         self.dispatch.lock().services.contains_key(name)
     }
 
     /// Returns the description of a service, if clients on any server offer it.
-    pub fn offered_as(&self, name: &str) -> Option<String> {
+    pub fn description(&self, name: &str) -> Option<String> {
         let dispatch = self.dispatch.lock();
         dispatch
             .services
@@ -207,14 +207,14 @@ impl Services {
 
     /// Whether a client waits for a reply or owes one.
     pub fn is_busy(&self, client: &Client) -> bool {
-        client.is_waiting() || self.dispatch.lock().pending.is_awaited(client.key)
+        client.is_waiting() || self.dispatch.lock().pending.has_assigned(client.key)
     }
 
     /// Refuses all pending requests of clients here.
-    pub fn give_up(&self, why: &Refusal, hub: &Hub, batch: &mut Batch) {
+    pub fn fail_all(&self, error: &ProtocolError, hub: &Hub, turn: &mut TurnContext) {
         let mut dispatch = self.dispatch.lock();
-        for pending in dispatch.pending.take_of_clients() {
-            dispatch.fail(pending, why, hub, batch);
+        for pending in dispatch.pending.take_local() {
+            dispatch.fail(pending, error, hub, turn);
         }
     }
 
@@ -224,78 +224,78 @@ impl Services {
         hub: &Hub,
         caller: &Arc<Client>,
         request: &NewRequest<'_>,
-        batch: &mut Batch,
-    ) -> Result<(), Refusal> {
-        let NewRequest { payload, within, re, turn, .. } = *request;
+        turn: &mut TurnContext,
+    ) -> Result<(), ProtocolError> {
+        let NewRequest { payload, timeout, command_id, fairness_key, .. } = *request;
         check_size(payload, None, &hub.limits)?;
-        let name = check_name(request.service)?;
-        if let Some(key) = request.once {
-            let deadline = batch.now.instant + within;
+        let name = validate_name(request.service)?;
+        if let Some(key) = request.idempotency_key {
+            let deadline = turn.now.instant + timeout;
             let mut dispatch = self.dispatch.lock();
-            self.wake_before(deadline, &dispatch);
-            if dispatch.pending.readdress(key, caller, re, deadline) {
+            self.notify_if_earliest(deadline, &dispatch);
+            if dispatch.pending.reattach(key, caller, command_id, deadline) {
                 return Ok(());
             }
             drop(dispatch);
-            if let Some(answer) = hub.once.lock().answer(key, batch.now.instant) {
-                hub.tell(caller, &Out::Answered(re, name, Payload::Json(&answer?)), 0, batch);
+            if let Some(response) = hub.dedup.lock().response(key, turn.now.instant) {
+                hub.send(caller, &Outgoing::Response(command_id, name, Payload::Json(&response?)), 0, turn);
                 return Ok(());
             }
         }
         if hub.is_draining() {
-            return Err(hub.stops());
+            return Err(hub.draining_error());
         }
-        let own = builtin(name);
-        if let Some(own) = own.filter(|own| !own.replaceable || !self.is_offered(own.name)) {
+        let builtin = find_builtin(name);
+        if let Some(builtin) = builtin.filter(|builtin| !builtin.replaceable || !self.is_offered(builtin.name)) {
             let task = Task::new(payload, &hub.limits);
-            if (own.effort)(&task) == Effort::Inline {
-                let answer = self.answer_at_once(own, &task, batch)?;
-                hub.tell(caller, &Out::Answered(re, name, Payload::Json(&answer)), 0, batch);
+            if (builtin.cost)(&task) == Cost::Inline {
+                let response = self.run_inline(builtin, &task, turn)?;
+                hub.send(caller, &Outgoing::Response(command_id, name, Payload::Json(&response)), 0, turn);
                 return Ok(());
             }
         }
-        let weight = REQUEST_WEIGHT + payload.len() as u64;
+        let charged_bytes = REQUEST_OVERHEAD + payload.len() as u64;
         // The pending requests of a caller may take as much memory as its outbox.
-        let pending = caller.pending_bytes.load(Ordering::Relaxed) + weight;
-        if !memory::may_hold(pending as usize) {
-            return Err(memory::refusal());
+        let pending_bytes = caller.pending_bytes.load(Ordering::Relaxed) + charged_bytes;
+        if !memory::may_hold(pending_bytes as usize) {
+            return Err(memory::exhausted_error());
         }
-        if pending > hub.limits.max_queue as u64 {
+        if pending_bytes > hub.limits.max_queue as u64 {
             let message = "too many of your requests are pending; wait for some of the replies";
-            return Err(Refusal::new(Code::TooMany, message));
+            return Err(ProtocolError::new(Code::TooMany, message));
         }
-        let (lease, tenant) = (caller.lease_memory(weight as usize)?, caller.tenant());
+        let (lease, tenant) = (caller.lease_memory(charged_bytes as usize)?, caller.tenant());
         let from = caller.name();
         let mut dispatch = self.dispatch.lock();
         if !caller.outbox.is_open() {
             return Ok(()); // it is being closed, and nothing would remove the request
         }
         let Some((service, _)) = dispatch.services.get_key_value(name) else {
-            let (code, message) = if dispatch.departed.iter().any(|gone| **gone == *name) {
+            let (code, message) = if dispatch.departed.iter().any(|departed| **departed == *name) {
                 (Code::NoResponders, format!("all providers of {name} are gone"))
             } else {
                 (Code::NoSuchService, format!("there is no service {name}; the command services lists all"))
             };
-            return Err(Refusal::new(code, message));
+            return Err(ProtocolError::new(code, message));
         };
         let pending = Box::new(Pending {
-            reply_to: ReplyTo::Client(caller.clone(), re.map(Into::into)),
-            started: batch.now.instant,
-            deadline: batch.now.instant + within,
-            what: What::Request(Request {
+            reply_to: ReplyTo::Client(caller.clone(), command_id.map(Into::into)),
+            started: turn.now.instant,
+            deadline: turn.now.instant + timeout,
+            kind: PendingKind::Request(Request {
                 from,
                 service: service.clone(),
                 payload: payload.to_buf().into(),
-                weight,
+                charged_bytes,
                 _lease: lease,
-                turn: if tenant.is_limited() { tenant.id } else { turn.unwrap_or(caller.key) },
+                fairness_key: if tenant.is_limited() { tenant.id } else { fairness_key.unwrap_or(caller.key) },
                 tried: Vec::new(),
-                once: request.once.map(Box::from),
+                idempotency_key: request.idempotency_key.map(Box::from),
                 ticket: None,
             }),
         });
-        caller.pending_bytes.fetch_add(weight, Ordering::Relaxed);
-        self.give(&mut dispatch, pending, hub, batch);
+        caller.pending_bytes.fetch_add(charged_bytes, Ordering::Relaxed);
+        self.start_request(&mut dispatch, pending, hub, turn);
         Ok(())
     }
 
@@ -305,18 +305,18 @@ impl Services {
     }
 
     /// Runs a built-in service right here, and counts the request.
-    fn answer_at_once(&self, own: &Builtin, task: &Task<'_>, batch: &mut Batch) -> Result<String, Refusal> {
+    fn run_inline(&self, builtin: &Builtin, task: &Task<'_>, turn: &mut TurnContext) -> Result<String, ProtocolError> {
         let started = Instant::now();
-        let answer = pool::guarded(|| (own.answer)(task));
-        let took = started.elapsed();
-        batch.worked(took.as_nanos() as usize / NANOSECONDS_A_UNIT);
+        let response = pool::catch_panic(|| (builtin.handler)(task));
+        let elapsed = started.elapsed();
+        turn.consume_budget(elapsed.as_nanos() as usize / NANOS_PER_WORK_UNIT);
         let mut dispatch = self.dispatch.lock();
         dispatch.requests += 1;
-        if let Some(service) = dispatch.services.get_mut(own.name) {
+        if let Some(service) = dispatch.services.get_mut(builtin.name) {
             service.requests += 1;
-            service.finished(took, answer.is_ok());
+            service.record_completion(elapsed, response.is_ok());
         }
-        answer
+        response
     }
 
     /// Whether clients offer a service, on any server.
@@ -325,11 +325,11 @@ impl Services {
     }
 
     /// Handles the pool's result for a request. The caller may be gone by now.
-    pub fn worked(&self, outcome: &Outcome, hub: &Hub, batch: &mut Batch) {
-        let result = outcome.answer.as_ref().map(|answer| Payload::Json(answer));
+    pub fn on_pool_outcome(&self, outcome: &Outcome, hub: &Hub, turn: &mut TurnContext) {
+        let result = outcome.response.as_ref().map(|response| Payload::Json(response));
         let mut dispatch = self.dispatch.lock();
-        if let Some(pending) = dispatch.pending.take(outcome.request, POOL) {
-            Self::complete(dispatch, pending, result, hub, batch);
+        if let Some(pending) = dispatch.pending.take(outcome.request, POOL_KEY) {
+            Self::complete(dispatch, pending, result, hub, turn);
         }
     }
 
@@ -338,32 +338,32 @@ impl Services {
     /// A reply may be long, so the lock is released first, unless the request has an idempotency key: a retry must find it
     /// either pending or answered.
     fn complete(
-        mut dispatch: MutexGuard<'_, Dispatch>,
+        mut dispatch: MutexGuard<'_, Dispatcher>,
         pending: Box<Pending>,
-        result: Result<Payload<'_>, &Refusal>,
+        result: Result<Payload<'_>, &ProtocolError>,
         hub: &Hub,
-        batch: &mut Batch,
+        turn: &mut TurnContext,
     ) {
-        dispatch.ended(&pending, result.is_ok(), batch);
-        let _guard = pending.has_key().then_some(dispatch);
-        reply(pending, result, hub, batch);
+        dispatch.record_completion(&pending, result.is_ok(), turn);
+        let _guard = pending.has_idempotency_key().then_some(dispatch);
+        reply(pending, result, hub, turn);
     }
 
     /// Counts a new request, and gives it to a provider.
-    fn give(&self, dispatch: &mut Dispatch, pending: Box<Pending>, hub: &Hub, batch: &mut Batch) {
-        let What::Request(request) = &pending.what else { return };
+    fn start_request(&self, dispatch: &mut Dispatcher, pending: Box<Pending>, hub: &Hub, turn: &mut TurnContext) {
+        let PendingKind::Request(request) = &pending.kind else { return };
         dispatch.requests += 1;
         if let Some(service) = dispatch.services.get_mut(&request.service) {
             service.requests += 1;
         }
-        self.wake_before(pending.deadline, dispatch);
-        dispatch.pass_on(pending, hub, batch);
+        self.notify_if_earliest(pending.deadline, dispatch);
+        dispatch.route(pending, hub, turn);
     }
 
     /// Wakes the task that waits for deadlines if this one is earlier than all others.
-    fn wake_before(&self, deadline: Instant, dispatch: &Dispatch) {
+    fn notify_if_earliest(&self, deadline: Instant, dispatch: &Dispatcher) {
         if dispatch.pending.next_deadline().is_none_or(|next| deadline < next) {
-            self.alarm.notify(1);
+            self.deadline_changed.notify(1);
         }
     }
 
@@ -372,29 +372,29 @@ impl Services {
         &self,
         provider: &Client,
         request_id: &str,
-        answer: Result<Payload<'_>, &str>,
+        response: Result<Payload<'_>, &str>,
         hub: &Hub,
-        batch: &mut Batch,
-    ) -> Result<(), Refusal> {
-        check_size(answer.unwrap_or_else(Payload::Text), None, &hub.limits)?;
+        turn: &mut TurnContext,
+    ) -> Result<(), ProtocolError> {
+        check_size(response.unwrap_or_else(Payload::Text), None, &hub.limits)?;
         let id = u64::from_str_radix(request_id, 16).ok();
         let mut dispatch = self.dispatch.lock();
         let Some(pending) = id.and_then(|id| dispatch.pending.take(id, provider.key)) else {
             let message = "you have no such request; it may have timed out or been given to another provider";
-            return Err(Refusal::bad_argument(message));
+            return Err(ProtocolError::bad_argument(message));
         };
-        if let Err(refusal) = dispatch.reauthorize(provider, Right::Read, &pending, batch) {
-            dispatch.redeliver(pending, hub, batch);
-            return Err(refusal);
+        if let Err(error) = dispatch.reauthorize(provider, Permission::Read, &pending, turn) {
+            dispatch.redeliver(pending, hub, turn);
+            return Err(error);
         }
 
-        let result = answer.map_err(|text| match &pending.what {
-            What::Request(Request { service, .. }) => {
-                Refusal::new(Code::Internal, format!("{service}: {text}"))
+        let result = response.map_err(|text| match &pending.kind {
+            PendingKind::Request(Request { service, .. }) => {
+                ProtocolError::new(Code::Internal, format!("{service}: {text}"))
             }
-            What::Question(_) => Refusal::new(Code::Internal, text.to_owned()),
+            PendingKind::ScatterGather(_) => ProtocolError::new(Code::Internal, text.to_owned()),
         });
-        Self::complete(dispatch, pending, result.as_ref().copied(), hub, batch);
+        Self::complete(dispatch, pending, result.as_ref().copied(), hub, turn);
         Ok(())
     }
 
@@ -406,100 +406,100 @@ impl Services {
 
     /// Ends pending replies whose deadline has passed, and goes on without those who have gone, until the batch is long.
     /// What is left is due at once.
-    pub fn expire(&self, hub: &Hub, batch: &mut Batch) {
-        let next = |batch: &mut Batch| {
-            if batch.is_long() {
+    pub fn expire(&self, hub: &Hub, turn: &mut TurnContext) {
+        let next = |turn: &mut TurnContext| {
+            if turn.should_yield() {
                 return None;
             }
             let mut dispatch = self.dispatch.lock();
-            let pending = dispatch.pending.take_expired(batch.now.instant)?;
-            dispatch.ended(&pending, false, batch);
+            let pending = dispatch.pending.take_expired(turn.now.instant)?;
+            dispatch.record_completion(&pending, false, turn);
             // The answers so far will be merged.
-            let answers = match &pending.what {
-                What::Question(question) => question.answers.iter().flatten().map(String::len).sum(),
-                What::Request(_) => 0,
+            let response_bytes = match &pending.kind {
+                PendingKind::ScatterGather(gather) => gather.responses.iter().flatten().map(String::len).sum(),
+                PendingKind::Request(_) => 0,
             };
-            batch.worked(PENDING + answers);
-            let waits =
-                matches!(&pending.what, What::Request(Request { ticket: Some(t), .. }) if t.is_waiting());
-            Some((pending, waits))
+            turn.consume_budget(PENDING_REPLY_COST + response_bytes);
+            let is_queued =
+                matches!(&pending.kind, PendingKind::Request(Request { ticket: Some(ticket), .. }) if ticket.is_waiting());
+            Some((pending, is_queued))
         };
         // All of them first: a reply ends its work, and a worker then takes the next.
-        let expired: Vec<(Box<Pending>, bool)> = std::iter::from_fn(|| next(batch)).collect();
-        for (mut pending, waits) in expired {
+        let expired: Vec<(Box<Pending>, bool)> = std::iter::from_fn(|| next(turn)).collect();
+        for (mut pending, is_queued) in expired {
             let ms = pending.deadline.saturating_duration_since(pending.started).as_millis();
-            match &mut pending.what {
-                What::Request(Request { service, .. }) => {
-                    let refusal = if waits {
+            match &mut pending.kind {
+                PendingKind::Request(Request { service, .. }) => {
+                    let error = if is_queued {
                         let message =
                             format!("{service} did not start within {ms} ms, because the server is busy");
-                        Refusal::new(Code::TooMany, message)
+                        ProtocolError::new(Code::TooMany, message)
                     } else {
-                        Refusal::new(Code::Timeout, format!("{service} did not answer within {ms} ms"))
+                        ProtocolError::new(Code::Timeout, format!("{service} did not answer within {ms} ms"))
                     };
-                    reply(pending, Err(&refusal), hub, batch);
+                    reply(pending, Err(&error), hub, turn);
                 }
-                What::Question(question) => {
-                    for (key, name) in question.waiting.drain(..) {
-                        if key == ARCHIVE {
-                            question.answers.push(Err(unreadable()));
+                PendingKind::ScatterGather(gather) => {
+                    for (key, name) in gather.waiting.drain(..) {
+                        if key == ARCHIVE_KEY {
+                            gather.responses.push(Err(database_read_error()));
                         } else {
-                            question.missing.push(name.to_string());
+                            gather.missing.push(name.to_string());
                         }
                     }
-                    reply(pending, Ok(Payload::Json("null")), hub, batch);
+                    reply(pending, Ok(Payload::Json("null")), hub, turn);
                 }
             }
         }
-        self.pass_on_orphans(hub, batch);
+        self.reassign_orphans(hub, turn);
     }
 
     /// Goes on without the clients and servers that have gone: gives their requests to others, until the batch is long.
-    fn pass_on_orphans(&self, hub: &Hub, batch: &mut Batch) {
-        while !batch.is_long() {
+    fn reassign_orphans(&self, hub: &Hub, turn: &mut TurnContext) {
+        while !turn.should_yield() {
             let mut dispatch = self.dispatch.lock();
-            let Some((gone, _)) = dispatch.orphaned.last().copied() else { return };
-            let Some(id) = dispatch.pending.first_owed_by(gone) else {
+            let Some((key, _)) = dispatch.orphaned.last().copied() else { return };
+            let Some(id) = dispatch.pending.first_assigned_to(key) else {
                 dispatch.orphaned.pop();
                 continue;
             };
-            batch.worked(PENDING);
-            if let Some(What::Question(question)) = dispatch.pending.get(id, gone).map(|one| &mut one.what) {
-                let name = question.waiting.iter().find(|(waiting, _)| *waiting == gone);
-                question.missing.extend(name.map(|(_, name)| name.to_string()));
-                let ended = dispatch.pending.settle(id, gone);
+            turn.consume_budget(PENDING_REPLY_COST);
+            if let Some(PendingKind::ScatterGather(gather)) = dispatch.pending.get(id, key).map(|pending| &mut pending.kind) {
+                let name = gather.waiting.iter().find(|(waiting, _)| *waiting == key);
+                gather.missing.extend(name.map(|(_, name)| name.to_string()));
+                let completed = dispatch.pending.mark_responded(id, key);
                 drop(dispatch);
-                ended.into_iter().for_each(|pending| reply(pending, Ok(Payload::Json("null")), hub, batch));
-            } else if let Some(pending) = dispatch.pending.take(id, gone) {
-                dispatch.redeliver(pending, hub, batch);
+                completed.into_iter().for_each(|pending| reply(pending, Ok(Payload::Json("null")), hub, turn));
+            } else if let Some(pending) = dispatch.pending.take(id, key) {
+                dispatch.redeliver(pending, hub, turn);
             }
         }
-        self.alarm.notify(1);
+        self.deadline_changed.notify(1);
     }
 
     /// A client or server that must answer something has gone.
-    fn orphan(&self, key: u64, hub: &Hub, batch: &mut Batch) {
-        self.dispatch.lock().orphaned.push((key, batch.now.instant));
-        self.pass_on_orphans(hub, batch);
+    fn on_responder_lost(&self, key: u64, hub: &Hub, turn: &mut TurnContext) {
+        self.dispatch.lock().orphaned.push((key, turn.now.instant));
+        self.reassign_orphans(hub, turn);
     }
 
     /// The next services in alphabetical order, with their rows of `services`. Those that only other servers offer
     /// have none.
-    pub fn after(&self, name: &str, most: usize) -> Vec<(Arc<str>, Option<ServiceInfo>)> {
+    pub fn list_after(&self, name: &str, limit: usize) -> Vec<(Arc<str>, Option<ServiceInfo>)> {
         let dispatch = self.dispatch.lock();
         let row = |name: &Arc<str>, service: &Service| ServiceInfo {
             name: name.to_string(),
             about: service.about.clone(),
-            providers: service.providers.len() as u64 + u64::from(is_hubs_to_answer(name, service)),
+            providers: service.providers.len() as u64 + u64::from(is_served_by_builtin(name, service)),
             requests: service.requests,
             errors: service.errors,
-            p50_us: service.times.value_at_quantile(0.5),
-            p99_us: service.times.value_at_quantile(0.99),
+            p50_us: service.latencies.value_at_quantile(0.5),
+            p99_us: service.latencies.value_at_quantile(0.99),
         };
-        let is_here =
-            |name: &str, service: &Service| !service.providers.is_empty() || builtin(name).is_some();
-        let next = dispatch.services.range::<str, _>((Bound::Excluded(name), Bound::Unbounded)).take(most);
-        next.map(|(name, service)| (name.clone(), is_here(name, service).then(|| row(name, service))))
+        let is_local =
+            |name: &str, service: &Service| !service.providers.is_empty() || find_builtin(name).is_some();
+        let next = dispatch.services.range::<str, _>((Bound::Excluded(name), Bound::Unbounded)).take(limit);
+        next.map(|(name, service)| (name.clone(), is_local(name, service).then(|| row(name, service))))
             .collect()
     }
 
@@ -513,45 +513,45 @@ impl Services {
 impl Observer for Services {
     /// Removes its services, gives its requests to other providers, and drops the requests that it made, unless they may
     /// come again.
-    fn client_closed(&self, hub: &Hub, client: &Arc<Client>, _: &ClientInfo, batch: &mut Batch) {
+    fn client_closed(&self, hub: &Hub, client: &Arc<Client>, _: &ClientInfo, turn: &mut TurnContext) {
         let mut dispatch = self.dispatch.lock();
         for name in dispatch.offered.remove(&client.key).unwrap_or_default() {
             dispatch.remove_provider(&name, client.key);
         }
-        let until = batch.now.instant + MAY_COME_AGAIN;
-        drop(dispatch.pending.take_of_client(client.key, until));
+        let until = turn.now.instant + RETRY_WINDOW;
+        drop(dispatch.pending.detach_client(client.key, until));
         if dispatch.pending.next_deadline() == Some(until) {
-            self.alarm.notify(1);
+            self.deadline_changed.notify(1);
         }
-        let is_awaited = dispatch.pending.is_awaited(client.key);
+        let has_assigned = dispatch.pending.has_assigned(client.key);
         drop(dispatch);
-        if is_awaited {
-            self.orphan(client.key, hub, batch);
+        if has_assigned {
+            self.on_responder_lost(client.key, hub, turn);
         }
     }
 
     /// A draining server waits for pending replies.
-    fn batch_ends(&self, hub: &Hub, _: &mut Batch) {
+    fn turn_ended(&self, hub: &Hub, _: &mut TurnContext) {
         if hub.is_draining() {
             let replies = hub.counters.replies.get();
             if self.replies.swap(replies, Ordering::Relaxed) != replies {
-                self.settled.notify(usize::MAX);
+                self.reply_sent.notify(usize::MAX);
             }
         }
     }
 }
 
 /// Whether the server itself handles requests to a service now.
-fn is_hubs_to_answer(name: &str, service: &Service) -> bool {
-    builtin(name).is_some_and(|own| !own.replaceable || !service.is_offered())
+fn is_served_by_builtin(name: &str, service: &Service) -> bool {
+    find_builtin(name).is_some_and(|builtin| !builtin.replaceable || !service.is_offered())
 }
 
-fn check_name(name: &str) -> Result<&str, Refusal> {
-    let name = channel_str(name).map_err(|refusal| {
-        Refusal::new(refusal.code, format!("{}; service names follow the same rules", refusal.message))
+fn validate_name(name: &str) -> Result<&str, ProtocolError> {
+    let name = validate_channel_name(name).map_err(|error| {
+        ProtocolError::new(error.code, format!("{}; service names follow the same rules", error.message))
     })?;
-    if is_hubs_own(name) {
-        return Err(Refusal::new(Code::NotAllowed, "names that start with $ belong to the hub"));
+    if is_system_channel(name) {
+        return Err(ProtocolError::new(Code::NotAllowed, "names that start with $ belong to the hub"));
     }
     Ok(name)
 }

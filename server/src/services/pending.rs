@@ -3,13 +3,13 @@
 //! exactly once. Used only by [`super`], under its lock.
 
 use super::pool::Ticket;
-use super::{RemoteServer, ARCHIVE, DISK_DEADLINE};
+use super::{RemoteServer, ARCHIVE_KEY, DATABASE_TIMEOUT};
 use hubbub_hub::quota::Lease;
-use hubbub_hub::{Batch, Client, Hub, PendingCommand};
+use hubbub_hub::{TurnContext, Client, Hub, PendingCommand};
 use hubbub_shared::encoding::PayloadBuf;
-use hubbub_shared::limits::MAX_REQUESTS_LEFT;
+use hubbub_shared::limits::MAX_ORPHANED_REQUEST_BYTES;
 use hubbub_shared::names::ClientName;
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::refusal::ProtocolError;
 use hubbub_shared::reply::Reply;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::Ordering;
@@ -43,22 +43,22 @@ pub struct Pending {
     /// When it times out.
     pub deadline: Instant,
     /// What it waits for.
-    pub what: What,
+    pub kind: PendingKind,
 }
 
 impl Pending {
     /// Whether it is a request with an idempotency key.
-    pub fn has_key(&self) -> bool {
-        matches!(&self.what, What::Request(request) if request.once.is_some())
+    pub fn has_idempotency_key(&self) -> bool {
+        matches!(&self.kind, PendingKind::Request(request) if request.idempotency_key.is_some())
     }
 }
 
 /// What a reply waits for.
-pub enum What {
+pub enum PendingKind {
     /// One provider of a service. If that one goes, the next.
     Request(Request),
     /// Several servers.
-    Question(Question),
+    ScatterGather(ScatterGather),
 }
 
 /// A request to a service.
@@ -70,64 +70,64 @@ pub struct Request {
     /// Kept for the next provider in case this one goes.
     pub payload: Arc<PayloadBuf<'static>>,
     /// How much it counts towards the caller's limit.
-    pub weight: u64,
+    pub charged_bytes: u64,
     /// The charge of `weight` to the quota of the caller's tenant.
     pub _lease: Lease,
     /// Whose turn it counts for in the pool.
-    pub turn: u64,
+    pub fairness_key: u64,
     /// The keys of all providers that have had it, the current one last.
     pub tried: Vec<u64>,
     /// Its key, if it may come again.
-    pub once: Option<Box<str>>,
+    pub idempotency_key: Option<Box<str>>,
     /// The work in the pool, if the service is built in. Dropping it cancels the work.
     pub ticket: Option<Ticket>,
 }
 
 /// A question to several servers.
-pub struct Question {
+pub struct ScatterGather {
     /// The keys and names of servers that have not answered yet.
     pub waiting: Vec<(u64, Arc<str>)>,
     /// The names of servers that will not answer.
     pub missing: Vec<String>,
     /// The answers so far, as JSON.
-    pub answers: Vec<Result<String, Refusal>>,
+    pub responses: Vec<Result<String, ProtocolError>>,
     /// Builds the reply.
-    pub finish: Finish,
+    pub on_complete: GatherCallback,
     /// Makes the client that asks wait.
-    pub _pending: Option<PendingCommand>,
+    pub _pending_command: Option<PendingCommand>,
 }
 
 /// Uses the answers to a question.
-pub type Finish = Box<dyn FnOnce(Answers<'_>) -> Result<Finished, Refusal> + Send>;
+pub type GatherCallback = Box<dyn FnOnce(GatheredResponses<'_>) -> Result<GatherOutcome, ProtocolError> + Send>;
 
 /// What follows from the answers to a question.
-pub enum Finished {
+pub enum GatherOutcome {
     /// The reply to a client.
     Reply(Reply),
     /// Nothing is sent: the command goes on with them.
-    GoesOn,
+    Deferred,
 }
 
 /// The result of a question.
-pub struct Answers<'a> {
+pub struct GatheredResponses<'a> {
     /// The hub.
     pub hub: &'a Hub,
     /// The answers as JSON, in order of arrival.
-    pub answers: Vec<Result<String, Refusal>>,
+    pub responses: Vec<Result<String, ProtocolError>>,
     /// The names of the servers that did not answer.
     pub missing: Vec<String>,
     /// The current batch.
-    pub batch: &'a mut Batch,
+    pub turn: &'a mut TurnContext,
 }
 
-impl What {
+impl PendingKind {
     /// The keys of those that must answer.
-    fn awaited(&self) -> impl Iterator<Item = u64> + '_ {
-        let (one, several) = match self {
-            What::Request(request) => (request.tried.last().copied(), [].as_slice()),
-            What::Question(question) => (None, question.waiting.as_slice()),
+    fn responders(&self) -> impl Iterator<Item = u64> + '_ {
+        let (provider, peers) = match self {
+            PendingKind::Request(request) => (request.tried.last().copied(), [].as_slice()),
+            PendingKind::ScatterGather(gather) => (None, gather.waiting.as_slice()),
         };
-        one.into_iter().chain(several.iter().map(|(key, _)| *key))
+        provider.into_iter().chain(peers.iter().map(|(key, _)| *key))
     }
 }
 
@@ -140,96 +140,96 @@ pub struct PendingReplies {
     /// Boxed, because they are moved several times.
     by_id: HashMap<u64, Box<Pending>, foldhash::fast::RandomState>,
     /// The requests with a key.
-    by_key: HashMap<Box<str>, u64>,
-    by_asker: BTreeSet<(u64, u64)>,
-    by_awaited: BTreeSet<(u64, u64)>,
+    by_idempotency_key: HashMap<Box<str>, u64>,
+    by_caller: BTreeSet<(u64, u64)>,
+    by_responder: BTreeSet<(u64, u64)>,
     by_deadline: BTreeSet<(Instant, u64)>,
     /// Requests whose clients have gone, but may come again, the oldest first; and how much they count.
-    left: BTreeSet<u64>,
-    left_weight: u64,
+    detached: BTreeSet<u64>,
+    detached_bytes: u64,
 }
 
 impl PendingReplies {
     /// Adds one.
-    pub fn add(&mut self, pending: Box<Pending>) -> (u64, &mut Pending) {
+    pub fn insert(&mut self, pending: Box<Pending>) -> (u64, &mut Pending) {
         self.last_id += 1;
         let id = self.last_id;
-        if let What::Request(request) = &pending.what {
+        if let PendingKind::Request(request) = &pending.kind {
             self.requests += 1;
-            self.by_key.extend(request.once.clone().map(|key| (key, id)));
+            self.by_idempotency_key.extend(request.idempotency_key.clone().map(|key| (key, id)));
         }
-        self.by_asker.insert((pending.reply_to.key(), id));
-        self.by_awaited.extend(pending.what.awaited().map(|key| (key, id)));
+        self.by_caller.insert((pending.reply_to.key(), id));
+        self.by_responder.extend(pending.kind.responders().map(|key| (key, id)));
         self.by_deadline.insert((pending.deadline, id));
-        if let (What::Request(request), ReplyTo::Client(client, _)) = (&pending.what, &pending.reply_to) {
+        if let (PendingKind::Request(request), ReplyTo::Client(client, _)) = (&pending.kind, &pending.reply_to) {
             // Its provider has gone too, and it goes to the next one.
-            if request.once.is_some() && client.is_gone() {
-                self.left.insert(id);
-                self.left_weight += request.weight;
+            if request.idempotency_key.is_some() && client.is_closed() {
+                self.detached.insert(id);
+                self.detached_bytes += request.charged_bytes;
             }
         }
         (id, self.by_id.entry(id).or_insert(pending))
     }
 
     /// The pending reply with this id, if this client or server must answer it.
-    pub fn get(&mut self, id: u64, awaited: u64) -> Option<&mut Pending> {
+    pub fn get(&mut self, id: u64, responder: u64) -> Option<&mut Pending> {
         self.by_id
             .get_mut(&id)
             .map(|pending| &mut **pending)
-            .filter(|pending| pending.what.awaited().any(|key| key == awaited))
+            .filter(|pending| pending.kind.responders().any(|key| key == responder))
     }
 
     /// Removes the pending reply with this id, if this client or server must answer it.
-    pub fn take(&mut self, id: u64, awaited: u64) -> Option<Box<Pending>> {
-        self.get(id, awaited)?;
+    pub fn take(&mut self, id: u64, responder: u64) -> Option<Box<Pending>> {
+        self.get(id, responder)?;
         self.remove(id)
     }
 
     /// Records that a server has answered a question, or never will. Removes the question after the last one.
-    pub fn settle(&mut self, id: u64, server: u64) -> Option<Box<Pending>> {
-        self.by_awaited.remove(&(server, id));
-        let What::Question(question) = &mut self.by_id.get_mut(&id)?.what else { return None };
-        question.waiting.retain(|(key, _)| *key != server);
-        question.waiting.is_empty().then(|| self.remove(id))?
+    pub fn mark_responded(&mut self, id: u64, server: u64) -> Option<Box<Pending>> {
+        self.by_responder.remove(&(server, id));
+        let PendingKind::ScatterGather(gather) = &mut self.by_id.get_mut(&id)?.kind else { return None };
+        gather.waiting.retain(|(key, _)| *key != server);
+        gather.waiting.is_empty().then(|| self.remove(id))?
     }
 
     /// The first reply that a client or server must answer.
-    pub fn first_owed_by(&self, key: u64) -> Option<u64> {
-        self.by_awaited.range((key, 0)..=(key, u64::MAX)).next().map(|(_, id)| *id)
+    pub fn first_assigned_to(&self, key: u64) -> Option<u64> {
+        self.by_responder.range((key, 0)..=(key, u64::MAX)).next().map(|(_, id)| *id)
     }
 
     /// Whether a client or server must answer anything.
-    pub fn is_awaited(&self, key: u64) -> bool {
-        self.first_owed_by(key).is_some()
+    pub fn has_assigned(&self, key: u64) -> bool {
+        self.first_assigned_to(key).is_some()
     }
 
     /// Removes everything that a client or server has asked.
     #[allow(clippy::vec_box)] // they are boxed already
-    pub fn take_of_asker(&mut self, asker: u64) -> Vec<Box<Pending>> {
-        of(&self.by_asker, asker).into_iter().filter_map(|id| self.remove(id)).collect()
+    pub fn take_by_caller(&mut self, caller: u64) -> Vec<Box<Pending>> {
+        ids_for_key(&self.by_caller, caller).into_iter().filter_map(|id| self.remove(id)).collect()
     }
 
     /// The same, except requests to clients that may come again on another connection, until some deadline. If too many
     /// wait for that, the oldest are removed.
     #[allow(clippy::vec_box)] // they are boxed already
-    pub fn take_of_client(&mut self, client: u64, until: Instant) -> Vec<Box<Pending>> {
-        let mut taken = Vec::new();
-        for id in of(&self.by_asker, client) {
-            match self.by_id.get(&id).map(|pending| &pending.what) {
-                Some(What::Request(request)) if request.once.is_some() && request.ticket.is_none() => {
-                    if self.left.insert(id) {
-                        self.left_weight += request.weight;
+    pub fn detach_client(&mut self, client: u64, retry_deadline: Instant) -> Vec<Box<Pending>> {
+        let mut removed = Vec::new();
+        for id in ids_for_key(&self.by_caller, client) {
+            match self.by_id.get(&id).map(|pending| &pending.kind) {
+                Some(PendingKind::Request(request)) if request.idempotency_key.is_some() && request.ticket.is_none() => {
+                    if self.detached.insert(id) {
+                        self.detached_bytes += request.charged_bytes;
                     }
-                    self.set_deadline(id, |deadline| deadline.min(until));
+                    self.set_deadline(id, |deadline| deadline.min(retry_deadline));
                 }
-                _ => taken.extend(self.remove(id)),
+                _ => removed.extend(self.remove(id)),
             }
         }
-        while self.left_weight > MAX_REQUESTS_LEFT {
-            let Some(oldest) = self.left.first().copied() else { break };
-            taken.extend(self.remove(oldest));
+        while self.detached_bytes > MAX_ORPHANED_REQUEST_BYTES {
+            let Some(oldest) = self.detached.first().copied() else { break };
+            removed.extend(self.remove(oldest));
         }
-        taken
+        removed
     }
 
     fn set_deadline(&mut self, id: u64, change: impl FnOnce(Instant) -> Instant) {
@@ -241,35 +241,35 @@ impl PendingReplies {
 
     /// A request has come again: the reply goes to its new connection, until a new deadline. Returns false if none is
     /// pending with this key.
-    pub fn readdress(
+    pub fn reattach(
         &mut self,
         key: &str,
         client: &Arc<Client>,
-        re: Option<&str>,
+        command_id: Option<&str>,
         deadline: Instant,
     ) -> bool {
-        let Some(id) = self.by_key.get(key).copied() else { return false };
+        let Some(id) = self.by_idempotency_key.get(key).copied() else { return false };
         self.set_deadline(id, |_| deadline);
         let Some(pending) = self.by_id.get_mut(&id) else { return false };
-        if let (What::Request(request), ReplyTo::Client(before, _)) = (&pending.what, &pending.reply_to) {
-            before.pending_bytes.fetch_sub(request.weight, Ordering::Release);
-            before.task.wake();
-            client.pending_bytes.fetch_add(request.weight, Ordering::Relaxed);
-            if self.left.remove(&id) {
-                self.left_weight -= request.weight;
+        if let (PendingKind::Request(request), ReplyTo::Client(previous, _)) = (&pending.kind, &pending.reply_to) {
+            previous.pending_bytes.fetch_sub(request.charged_bytes, Ordering::Release);
+            previous.waker.wake();
+            client.pending_bytes.fetch_add(request.charged_bytes, Ordering::Relaxed);
+            if self.detached.remove(&id) {
+                self.detached_bytes -= request.charged_bytes;
             }
         }
-        self.by_asker.remove(&(pending.reply_to.key(), id));
-        pending.reply_to = ReplyTo::Client(client.clone(), re.map(Into::into));
-        self.by_asker.insert((client.key, id));
+        self.by_caller.remove(&(pending.reply_to.key(), id));
+        pending.reply_to = ReplyTo::Client(client.clone(), command_id.map(Into::into));
+        self.by_caller.insert((client.key, id));
         true
     }
 
     /// Removes everything that clients of this server have asked.
     #[allow(clippy::vec_box)] // they are boxed already
-    pub fn take_of_clients(&mut self) -> Vec<Box<Pending>> {
-        let of_clients = self.by_id.iter().filter(|(_, one)| matches!(one.reply_to, ReplyTo::Client(..)));
-        let ids: BTreeSet<u64> = of_clients.map(|(id, _)| *id).collect();
+    pub fn take_local(&mut self) -> Vec<Box<Pending>> {
+        let local = self.by_id.iter().filter(|(_, pending)| matches!(pending.reply_to, ReplyTo::Client(..)));
+        let ids: BTreeSet<u64> = local.map(|(id, _)| *id).collect();
         ids.into_iter().filter_map(|id| self.remove(id)).collect()
     }
 
@@ -285,18 +285,18 @@ impl PendingReplies {
 
     /// If a question waits for the database, and that has time left, makes it wait for nothing else. Returns whether it does.
     fn extend_for_archive(&mut self, id: u64, now: Instant) -> bool {
-        let Some(Pending { started, what: What::Question(question), .. }) = self.get(id, ARCHIVE) else {
+        let Some(Pending { started, kind: PendingKind::ScatterGather(gather), .. }) = self.get(id, ARCHIVE_KEY) else {
             return false;
         };
-        let deadline = *started + DISK_DEADLINE;
+        let deadline = *started + DATABASE_TIMEOUT;
         if deadline <= now {
             return false;
         }
 
-        let late: Vec<_> = question.waiting.extract_if(.., |(key, _)| *key != ARCHIVE).collect();
-        question.missing.extend(late.iter().map(|(_, name)| name.to_string()));
+        let late: Vec<_> = gather.waiting.extract_if(.., |(key, _)| *key != ARCHIVE_KEY).collect();
+        gather.missing.extend(late.iter().map(|(_, name)| name.to_string()));
         for (key, _) in late {
-            self.by_awaited.remove(&(key, id));
+            self.by_responder.remove(&(key, id));
         }
         self.set_deadline(id, |_| deadline);
         true
@@ -309,18 +309,18 @@ impl PendingReplies {
 
     fn remove(&mut self, id: u64) -> Option<Box<Pending>> {
         let pending = self.by_id.remove(&id)?;
-        if let What::Request(request) = &pending.what {
+        if let PendingKind::Request(request) = &pending.kind {
             self.requests -= 1;
-            if let Some(key) = &request.once {
-                self.by_key.remove(key);
+            if let Some(key) = &request.idempotency_key {
+                self.by_idempotency_key.remove(key);
             }
-            if self.left.remove(&id) {
-                self.left_weight -= request.weight;
+            if self.detached.remove(&id) {
+                self.detached_bytes -= request.charged_bytes;
             }
         }
-        self.by_asker.remove(&(pending.reply_to.key(), id));
-        pending.what.awaited().for_each(|key| {
-            self.by_awaited.remove(&(key, id));
+        self.by_caller.remove(&(pending.reply_to.key(), id));
+        pending.kind.responders().for_each(|key| {
+            self.by_responder.remove(&(key, id));
         });
         self.by_deadline.remove(&(pending.deadline, id));
         Some(pending)
@@ -328,6 +328,6 @@ impl PendingReplies {
 }
 
 /// The ids that belong to a key.
-fn of(set: &BTreeSet<(u64, u64)>, key: u64) -> Vec<u64> {
+fn ids_for_key(set: &BTreeSet<(u64, u64)>, key: u64) -> Vec<u64> {
     set.range((key, 0)..=(key, u64::MAX)).map(|(_, id)| *id).collect()
 }

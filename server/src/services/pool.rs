@@ -5,10 +5,10 @@
 //! executor, which replies. Threads start when there is work for the first time. Dropping a [`Ticket`] cancels its
 //! work, even after it has started.
 
-use super::fair_queue::{FairQueue, Place, Turn};
+use super::fair_queue::{FairQueue, EntryKey, Flow};
 use crate::supervisor;
-use hubbub_builtin::Cancelled;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_builtin::CancellationFlag;
+use hubbub_shared::refusal::{Code, ProtocolError};
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 
@@ -33,32 +33,32 @@ pub struct Outcome {
     /// The request's id in the table of pending replies.
     pub request: u64,
     /// The reply.
-    pub answer: Result<String, Refusal>,
+    pub response: Result<String, ProtocolError>,
 }
 
 /// One job, waiting or running. Dropping the ticket cancels it.
 pub struct Ticket {
     shared: Arc<Shared>,
-    place: Place,
-    cancelled: Arc<Cancelled>,
+    key: EntryKey,
+    cancelled: Arc<CancellationFlag>,
 }
 
 impl Ticket {
     /// Whether the work has not started.
     pub fn is_waiting(&self) -> bool {
-        self.shared.queue.lock().waiting.contains(self.place)
+        self.shared.queue.lock().waiting.contains(self.key)
     }
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
         self.cancelled.set();
-        self.shared.queue.lock().waiting.take(self.place);
+        self.shared.queue.lock().waiting.remove(self.key);
     }
 }
 
 /// The threads and their queue.
-pub struct Pool {
+pub struct WorkerPool {
     shared: Arc<Shared>,
     outcomes: async_channel::Receiver<Outcome>,
 }
@@ -66,16 +66,16 @@ pub struct Pool {
 struct Shared {
     priority: Priority,
     queue: Mutex<Queue>,
-    more: Condvar,
+    work_available: Condvar,
     outcomes: async_channel::Sender<Outcome>,
 }
 
 /// Computes the reply, as JSON.
-type Work = dyn FnOnce(&Cancelled) -> Result<String, Refusal> + Send;
+type Work = dyn FnOnce(&CancellationFlag) -> Result<String, ProtocolError> + Send;
 
 struct Job {
     work: Box<Work>,
-    cancelled: Arc<Cancelled>,
+    cancelled: Arc<CancellationFlag>,
 }
 
 /// The waiting jobs, and the state of the threads.
@@ -89,20 +89,20 @@ struct Queue {
     closed: bool,
 }
 
-impl Default for Pool {
+impl Default for WorkerPool {
     /// Creates a pool with one thread of low priority.
     fn default() -> Self {
-        Pool::new(Priority::Low)
+        WorkerPool::new(Priority::Low)
     }
 }
 
-impl Pool {
+impl WorkerPool {
     /// Creates a pool with one thread.
     pub fn new(priority: Priority) -> Self {
         let (sender, outcomes) = async_channel::bounded(MAX_OUTCOMES);
         let queue = Queue { max_threads: 1, ..Queue::default() };
-        let shared = Shared { priority, queue: Mutex::new(queue), more: Condvar::new(), outcomes: sender };
-        Pool { shared: Arc::new(shared), outcomes }
+        let shared = Shared { priority, queue: Mutex::new(queue), work_available: Condvar::new(), outcomes: sender };
+        WorkerPool { shared: Arc::new(shared), outcomes }
     }
 
     /// Sets how many threads there may be.
@@ -113,24 +113,24 @@ impl Pool {
     /// Queues a job for a request.
     pub fn submit(
         &self,
-        turn: Turn,
+        flow: Flow,
         request: u64,
-        work: impl FnOnce(&Cancelled) -> Result<String, Refusal> + Send + 'static,
-    ) -> Result<Ticket, Refusal> {
+        work: impl FnOnce(&CancellationFlag) -> Result<String, ProtocolError> + Send + 'static,
+    ) -> Result<Ticket, ProtocolError> {
         let mut queue = self.shared.queue.lock();
-        if !queue.waiting.has_room_for(turn) {
+        if !queue.waiting.has_capacity_for(flow) {
             let message = "the queue for this service is full; ask again in a moment";
-            return Err(Refusal::new(Code::TooMany, message));
+            return Err(ProtocolError::new(Code::TooMany, message));
         }
-        let is_short = queue.threads < queue.max_threads && queue.waiting.len() >= queue.idle;
-        if is_short && !self.start_thread(&mut queue) && queue.threads == 0 {
-            return Err(Refusal::new(Code::Internal, "no thread could be started for the work"));
+        let needs_thread = queue.threads < queue.max_threads && queue.waiting.len() >= queue.idle;
+        if needs_thread && !self.start_thread(&mut queue) && queue.threads == 0 {
+            return Err(ProtocolError::new(Code::Internal, "no thread could be started for the work"));
         }
-        let (place, cancelled) = ((turn, request), Arc::<Cancelled>::default());
-        queue.waiting.add(place, Job { work: Box::new(work), cancelled: cancelled.clone() });
+        let (key, cancelled) = ((flow, request), Arc::<CancellationFlag>::default());
+        queue.waiting.insert(key, Job { work: Box::new(work), cancelled: cancelled.clone() });
         drop(queue);
-        self.shared.more.notify_one();
-        Ok(Ticket { shared: self.shared.clone(), place, cancelled })
+        self.shared.work_available.notify_one();
+        Ok(Ticket { shared: self.shared.clone(), key, cancelled })
     }
 
     /// How many jobs have not started.
@@ -140,13 +140,13 @@ impl Pool {
     }
 
     /// Waits for the next outcome; `None` after the threads have ended.
-    pub async fn outcome(&self) -> Option<Outcome> {
+    pub async fn next_outcome(&self) -> Option<Outcome> {
         self.outcomes.recv().await.ok()
     }
 
     fn start_thread(&self, queue: &mut Queue) -> bool {
         let shared = self.shared.clone();
-        let started = std::thread::Builder::new().name("worker".to_owned()).spawn(move || shared.work());
+        let started = std::thread::Builder::new().name("worker".to_owned()).spawn(move || shared.run_worker());
         match started {
             Ok(_) => queue.threads += 1,
             Err(ref error) => log::warn!(error:%; "cannot start a thread for heavy work"),
@@ -155,39 +155,39 @@ impl Pool {
     }
 }
 
-impl Drop for Pool {
+impl Drop for WorkerPool {
     fn drop(&mut self) {
         self.shared.queue.lock().closed = true;
-        self.shared.more.notify_all();
+        self.shared.work_available.notify_all();
     }
 }
 
 /// Runs work that may panic. A panic ends only this request.
-pub fn guarded(work: impl FnOnce() -> Result<String, Refusal>) -> Result<String, Refusal> {
+pub fn catch_panic(work: impl FnOnce() -> Result<String, ProtocolError>) -> Result<String, ProtocolError> {
     supervisor::isolate(work).unwrap_or_else(|| {
-        Err(Refusal::new(Code::Internal, "the service failed on this request; see the hub's log"))
+        Err(ProtocolError::new(Code::Internal, "the service failed on this request; see the hub's log"))
     })
 }
 
 impl Shared {
-    fn work(&self) {
+    fn run_worker(&self) {
         if self.priority == Priority::Low {
             // On Linux this sets the priority of this thread only.
             if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
                 log::debug!(error:%; "cannot lower the priority of a worker thread");
             }
         }
-        while let Some((place, Job { work, cancelled })) = self.next() {
-            let answer = guarded(|| work(&cancelled));
+        while let Some((key, Job { work, cancelled })) = self.next_job() {
+            let response = catch_panic(|| work(&cancelled));
             if !cancelled.is_set()
-                && self.outcomes.send_blocking(Outcome { request: place.1, answer }).is_err()
+                && self.outcomes.send_blocking(Outcome { request: key.1, response }).is_err()
             {
                 return;
             }
         }
     }
 
-    fn next(&self) -> Option<(Place, Job)> {
+    fn next_job(&self) -> Option<(EntryKey, Job)> {
         let mut queue = self.queue.lock();
         loop {
             if queue.closed {
@@ -197,7 +197,7 @@ impl Shared {
                 return Some(next);
             }
             queue.idle += 1;
-            self.more.wait(&mut queue);
+            self.work_available.wait(&mut queue);
             queue.idle -= 1;
         }
     }
@@ -207,36 +207,36 @@ impl Shared {
 mod tests {
     use super::*;
 
-    fn turn(caller: u64) -> Turn {
-        Turn { caller, is_long: false }
+    fn flow(caller: u64) -> Flow {
+        Flow { caller, is_long: false }
     }
 
     #[test]
     fn cancelled_work_is_not_started() {
-        let pool = Pool::default();
+        let pool = WorkerPool::default();
         let (sender, receiver) = std::sync::mpsc::channel::<()>();
-        let first = pool.submit(turn(1), 1, move |_| {
-            receiver.recv().map(|()| "first".to_owned()).map_err(|e| Refusal::bad_argument(e.to_string()))
+        let first = pool.submit(flow(1), 1, move |_| {
+            receiver.recv().map(|()| "first".to_owned()).map_err(|e| ProtocolError::bad_argument(e.to_string()))
         });
-        let second = pool.submit(turn(1), 2, |_| panic!("it must not start"));
+        let second = pool.submit(flow(1), 2, |_| panic!("it must not start"));
         drop(second);
-        let third = pool.submit(turn(2), 3, |_| Ok("third".to_owned()));
+        let third = pool.submit(flow(2), 3, |_| Ok("third".to_owned()));
         sender.send(()).expect("the first job waits for it");
-        let outcomes = [(); 2].map(|()| futures::executor::block_on(pool.outcome()).expect("an outcome"));
-        let answers = outcomes.map(|outcome| (outcome.request, outcome.answer.unwrap_or_default()));
-        assert_eq!(answers, [(1, "first".to_owned()), (3, "third".to_owned())]);
+        let outcomes = [(); 2].map(|()| futures::executor::block_on(pool.next_outcome()).expect("an outcome"));
+        let responses = outcomes.map(|outcome| (outcome.request, outcome.response.unwrap_or_default()));
+        assert_eq!(responses, [(1, "first".to_owned()), (3, "third".to_owned())]);
         assert!(first.is_ok() && third.is_ok());
     }
 
     #[test]
-    fn the_threads_end_with_the_pool() {
-        let pool = Pool::default();
+    fn dropping_pool_stops_threads() {
+        let pool = WorkerPool::default();
         pool.set_max_threads(3);
-        let tickets: Vec<_> = (0..9).map(|n| pool.submit(turn(n), n, |_| Ok(String::new()))).collect();
+        let tickets: Vec<_> = (0..9).map(|n| pool.submit(flow(n), n, |_| Ok(String::new()))).collect();
         for _ in &tickets {
-            assert!(futures::executor::block_on(pool.outcome()).is_some());
+            assert!(futures::executor::block_on(pool.next_outcome()).is_some());
         }
-        let Pool { shared, .. } = &pool;
+        let WorkerPool { shared, .. } = &pool;
         assert!((1..=3).contains(&shared.queue.lock().threads));
         let shared = Arc::downgrade(shared);
         drop((tickets, pool));

@@ -20,11 +20,11 @@ pub(super) struct Service {
     pub leases: BTreeMap<u64, Lease>,
     /// Servers that have providers.
     pub servers: Vec<Arc<dyn RemoteServer>>,
-    turn: usize,
+    round_robin_index: usize,
     pub requests: u64,
     pub errors: u64,
     /// Response times, in microseconds. One significant digit is enough for the table.
-    pub times: Histogram<u32>,
+    pub latencies: Histogram<u32>,
 }
 
 /// Who handles a request.
@@ -47,43 +47,43 @@ impl Provider {
 impl Service {
     /// A service without providers.
     pub fn new(about: &str) -> Self {
-        let longest = hubbub_shared::limits::MAX_REQUEST_TIMEOUT.as_micros() as u64;
-        let times = Histogram::new_with_bounds(1, longest, 1).expect("the bounds are constants");
+        let max_latency_us = hubbub_shared::limits::MAX_REQUEST_TIMEOUT.as_micros() as u64;
+        let latencies = Histogram::new_with_bounds(1, max_latency_us, 1).expect("the bounds are constants");
         Service {
             about: about.to_owned(),
             providers: Vec::new(),
             aliases: BTreeMap::new(),
             leases: BTreeMap::new(),
             servers: Vec::new(),
-            turn: 0,
+            round_robin_index: 0,
             requests: 0,
             errors: 0,
-            times,
+            latencies,
         }
     }
 
     /// Counts a finished request.
-    pub fn finished(&mut self, took: Duration, ok: bool) {
-        self.errors += u64::from(!ok);
-        self.times.saturating_record((took.as_micros() as u64).max(1));
+    pub fn record_completion(&mut self, elapsed: Duration, is_ok: bool) {
+        self.errors += u64::from(!is_ok);
+        self.latencies.saturating_record((elapsed.as_micros() as u64).max(1));
     }
 
-    /// The next provider in turn that has not been tried: a client here, otherwise, if `may_leave`, the nearest
+    /// The next provider in turn that has not been tried: a client here, otherwise, if `may_forward`, the nearest
     /// server. Requests from other servers must stay here, so that they cannot travel in circles.
-    pub fn next(&mut self, tried: &[u64], may_leave: bool) -> Option<Provider> {
-        self.turn = self.turn.wrapping_add(1);
+    pub fn next_provider(&mut self, tried: &[u64], may_forward: bool) -> Option<Provider> {
+        self.round_robin_index = self.round_robin_index.wrapping_add(1);
         let count = self.providers.len();
-        let here = (0..count)
-            .map(|n| &self.providers[self.turn.wrapping_add(n) % count])
-            .find(|p| !tried.contains(&p.key) && p.outbox.is_open());
-        let there = || {
-            let open = self.servers.iter().filter(|server| may_leave && server.outbox().is_open());
+        let local = (0..count)
+            .map(|n| &self.providers[self.round_robin_index.wrapping_add(n) % count])
+            .find(|provider| !tried.contains(&provider.key) && provider.outbox.is_open());
+        let nearest_peer = || {
+            let open = self.servers.iter().filter(|server| may_forward && server.outbox().is_open());
             open.filter(|server| !tried.contains(&server.key()))
-                .min_by_key(|server| server.distance())
+                .min_by_key(|server| server.rtt_us())
                 .cloned()
         };
-        here.map(|client| Provider::Client(client.clone(), self.aliases.get(&client.key).cloned()))
-            .or_else(|| there().map(Provider::Server))
+        local.map(|client| Provider::Client(client.clone(), self.aliases.get(&client.key).cloned()))
+            .or_else(|| nearest_peer().map(Provider::Server))
     }
 
     /// Whether clients offer it, on any server.

@@ -1,8 +1,8 @@
 //! Built-in services: requests are answered at once or by the pool, and only while no client offers the service.
 
 use super::*;
-use hubbub_hub::outbox::Next;
-use hubbub_hub::{format, Farewell, Now};
+use hubbub_hub::outbox::NextWrite;
+use hubbub_hub::{format, CloseReason, Now};
 use hubbub_shared::limits::Limits;
 use std::net::SocketAddr;
 
@@ -10,296 +10,296 @@ pub(super) const BUILTINS: &[Builtin] = &[
     Builtin {
         name: "test.broken",
         about: "fails",
-        effort: |_| Effort::Long,
-        answer: |_| panic!("as it should"),
+        cost: |_| Cost::Long,
+        handler: |_| panic!("as it should"),
         replaceable: false,
     },
     Builtin {
         name: "test.stand-in",
         about: "the hub's own",
-        effort: |task| if task.payload.len() < 3 { Effort::Inline } else { Effort::Long },
-        answer: |task| Ok(format!("\"own {}\"", task.payload.to_str())),
+        cost: |task| if task.payload.len() < 3 { Cost::Inline } else { Cost::Long },
+        handler: |task| Ok(format!("\"own {}\"", task.payload.to_str())),
         replaceable: true,
     },
     Builtin {
         name: "test.endless",
         about: "works until it is cancelled",
-        effort: |_| Effort::Long,
-        answer: |task| loop {
-            task.cancelled.check()?;
+        cost: |_| Cost::Long,
+        handler: |task| loop {
+            task.cancellation.check()?;
             std::thread::yield_now();
         },
         replaceable: false,
     },
 ];
 
-struct World {
+struct Fixture {
     services: Arc<Services>,
     hub: Hub,
     now: Now,
 }
 
-impl World {
-    fn new() -> World {
+impl Fixture {
+    fn new() -> Fixture {
         let now = Now::read();
         let services = Arc::<Services>::default();
         let hub = Hub::new("alpha", "alpha-1", Limits::default(), vec![services.clone()]);
-        World { services, hub, now }
+        Fixture { services, hub, now }
     }
 
     fn client(&self) -> Arc<Client> {
         self.hub.clients.open(SocketAddr::from(([127, 0, 0, 1], 9)), None, &format::TEXT, self.now)
     }
 
-    fn request(&self, client: &Arc<Client>, service: &str, text: &str) -> Result<(), Refusal> {
-        self.request_once(client, service, text, None)
+    fn request(&self, client: &Arc<Client>, service: &str, text: &str) -> Result<(), ProtocolError> {
+        self.request_with_key(client, service, text, None)
     }
 
-    fn request_once(
+    fn request_with_key(
         &self,
         client: &Arc<Client>,
         service: &str,
         text: &str,
-        once: Option<&str>,
-    ) -> Result<(), Refusal> {
-        let within = Duration::from_secs(if once.is_some() { 3_600 } else { 5 });
+        idempotency_key: Option<&str>,
+    ) -> Result<(), ProtocolError> {
+        let timeout = Duration::from_secs(if idempotency_key.is_some() { 3_600 } else { 5 });
         let request =
-            NewRequest { service, payload: Payload::Text(text), within, re: None, turn: None, once };
-        let mut batch = Batch::new(self.now);
-        let asked = self.services.request(&self.hub, client, &request, &mut batch);
-        self.hub.settle(&mut batch);
-        asked
+            NewRequest { service, payload: Payload::Text(text), timeout, command_id: None, fairness_key: None, idempotency_key };
+        let mut turn = TurnContext::new(self.now);
+        let result = self.services.request(&self.hub, client, &request, &mut turn);
+        self.hub.finish_turn(&mut turn);
+        result
     }
 
     /// Waits for the pool, and sends the replies.
-    fn work(&self) {
-        let outcome = futures::executor::block_on(self.services.pool.outcome()).expect("an outcome");
-        let mut batch = Batch::new(self.now);
-        self.services.worked(&outcome, &self.hub, &mut batch);
-        self.hub.settle(&mut batch);
+    fn complete_pool_job(&self) {
+        let outcome = futures::executor::block_on(self.services.pool.next_outcome()).expect("an outcome");
+        let mut turn = TurnContext::new(self.now);
+        self.services.on_pool_outcome(&outcome, &self.hub, &mut turn);
+        self.hub.finish_turn(&mut turn);
     }
 
     fn expire(&self, after: Duration) {
         let instant = self.now.instant + after;
-        let mut batch = Batch::new(Now { instant, ..self.now });
-        self.services.expire(&self.hub, &mut batch);
-        self.hub.settle(&mut batch);
+        let mut turn = TurnContext::new(Now { instant, ..self.now });
+        self.services.expire(&self.hub, &mut turn);
+        self.hub.finish_turn(&mut turn);
     }
 
     fn close(&self, client: &Arc<Client>) {
-        let mut batch = Batch::new(self.now);
-        self.hub.close(client, Farewell::Left("left"), &mut batch);
-        self.hub.settle(&mut batch);
+        let mut turn = TurnContext::new(self.now);
+        self.hub.close(client, CloseReason::ByClient("left"), &mut turn);
+        self.hub.finish_turn(&mut turn);
     }
 
-    fn row(&self, name: &str) -> ServiceInfo {
-        let rows = self.services.after("", usize::MAX).into_iter().filter_map(|(_, row)| row);
+    fn service_info(&self, name: &str) -> ServiceInfo {
+        let rows = self.services.list_after("", usize::MAX).into_iter().filter_map(|(_, row)| row);
         rows.into_iter().find(|row| row.name == name).expect("the service is listed")
     }
 
-    fn open(&self) -> u64 {
+    fn pending_requests(&self) -> u64 {
         self.services.counts().1
     }
 }
 
 /// What a client received since the last call, line by line.
-fn heard(client: &Client) -> Vec<String> {
+fn received_lines(client: &Client) -> Vec<String> {
     let mut lines = Vec::new();
-    let mut next = client.outbox.next(Default::default());
-    while let Next::Chunk(chunk) = next {
+    let mut next = client.outbox.next_chunk(Default::default());
+    while let NextWrite::Chunk(chunk) = next {
         let bytes: Vec<u8> = chunk.slices().0.iter().flat_map(|slice| slice.to_vec()).collect();
         lines.extend(String::from_utf8(bytes).expect("text").lines().map(str::to_owned));
-        next = client.outbox.next(chunk);
+        next = client.outbox.next_chunk(chunk);
     }
     lines
 }
 
 #[test]
-fn a_database_that_hangs_has_its_own_deadline_and_then_fails() {
+fn hanging_database_fails_at_its_own_timeout() {
     struct Hanging;
     impl Archive for Hanging {
-        fn look_up(&self, _: u64, _: u64, _: LookUp) {}
+        fn lookup(&self, _: u64, _: u64, _: Lookup) {}
     }
-    let world = World::new();
-    let _ = world.services.archive.set(Arc::new(Hanging));
-    let client = world.client();
+    let fixture = Fixture::new();
+    let _ = fixture.services.archive.set(Arc::new(Hanging));
+    let client = fixture.client();
     let since = hubbub_hub::Since::Start;
-    let look_up = Some(LookUp::Last { channel: "ops".into(), since, limit: 1, window: None });
-    let new = NewQuestion {
-        question: "null",
-        to: Asked { look_up, ..Asked::default() },
-        within: Duration::from_secs(1),
+    let lookup = Some(Lookup::Last { channel: "ops".into(), since, limit: 1, window: None });
+    let gather = GatherRequest {
+        query: "null",
+        targets: GatherTargets { lookup, ..GatherTargets::default() },
+        timeout: Duration::from_secs(1),
         reply_to: ReplyTo::Client(client.clone(), None),
-        finish: Box::new(|from| {
-            from.answers.into_iter().try_for_each(|answer| answer.map(drop)).map(|()| Finished::GoesOn)
+        on_complete: Box::new(|gathered| {
+            gathered.responses.into_iter().try_for_each(|response| response.map(drop)).map(|()| GatherOutcome::Deferred)
         }),
     };
-    world.services.ask(&world.hub, new, &mut Batch::new(world.now));
+    fixture.services.scatter_gather(&fixture.hub, gather, &mut TurnContext::new(fixture.now));
 
-    world.expire(DISK_DEADLINE / 2);
-    assert_eq!((heard(&client).len(), client.pending_commands()), (0, 1));
-    world.expire(DISK_DEADLINE);
-    assert!(heard(&client).concat().starts_with("error storage: "));
+    fixture.expire(DATABASE_TIMEOUT / 2);
+    assert_eq!((received_lines(&client).len(), client.pending_commands()), (0, 1));
+    fixture.expire(DATABASE_TIMEOUT);
+    assert!(received_lines(&client).concat().starts_with("error storage: "));
 }
 
 #[test]
-fn light_requests_are_answered_at_once_and_heavy_ones_by_the_pool() {
-    let world = World::new();
-    let client = world.client();
-    world.request(&client, "factor", "75").expect("it is taken");
-    assert_eq!(heard(&client), ["ok factor: [3,5,5]"]);
-    world.request(&client, "fibonacci", "121212").expect("it is taken");
-    assert_eq!((heard(&client), world.open()), (vec![], 1));
+fn light_requests_run_inline_and_heavy_in_pool() {
+    let fixture = Fixture::new();
+    let client = fixture.client();
+    fixture.request(&client, "factor", "75").expect("it is taken");
+    assert_eq!(received_lines(&client), ["ok factor: [3,5,5]"]);
+    fixture.request(&client, "fibonacci", "121212").expect("it is taken");
+    assert_eq!((received_lines(&client), fixture.pending_requests()), (vec![], 1));
     assert!(client.pending_bytes.load(Ordering::Relaxed) > 0);
-    world.work();
-    assert_eq!(heard(&client)[0].len(), "ok fibonacci: ".len() + 25_332);
-    assert_eq!((world.open(), client.pending_bytes.load(Ordering::Relaxed)), (0, 0));
-    assert_eq!((world.row("fibonacci").requests, world.row("fibonacci").errors), (1, 0));
-    let refusal = world.request(&client, "factor", "many").expect_err("it is no number");
-    assert_eq!(refusal.code, Code::BadArgument);
-    assert_eq!(world.row("factor").errors, 1);
+    fixture.complete_pool_job();
+    assert_eq!(received_lines(&client)[0].len(), "ok fibonacci: ".len() + 25_332);
+    assert_eq!((fixture.pending_requests(), client.pending_bytes.load(Ordering::Relaxed)), (0, 0));
+    assert_eq!((fixture.service_info("fibonacci").requests, fixture.service_info("fibonacci").errors), (1, 0));
+    let error = fixture.request(&client, "factor", "many").expect_err("it is no number");
+    assert_eq!(error.code, Code::BadArgument);
+    assert_eq!(fixture.service_info("factor").errors, 1);
 }
 
 #[test]
-fn a_panic_is_answered_and_the_thread_continues() {
-    let world = World::new();
-    let client = world.client();
+fn panic_returns_error_and_worker_survives() {
+    let fixture = Fixture::new();
+    let client = fixture.client();
     for _ in 0..3 {
-        world.request(&client, "test.broken", "x").expect("it is taken");
-        world.work();
-        let lines = heard(&client);
+        fixture.request(&client, "test.broken", "x").expect("it is taken");
+        fixture.complete_pool_job();
+        let lines = received_lines(&client);
         assert!(lines.len() == 1 && lines[0].starts_with("error internal"), "{lines:?}");
     }
 }
 
 #[test]
-fn work_ends_at_its_timeout_and_frees_the_thread() {
-    let world = World::new();
-    let (client, other) = (world.client(), world.client());
-    world.request(&client, "test.endless", "x").expect("it is taken");
-    while world.services.pool.waiting() > 0 {
+fn timeout_cancels_work_and_frees_worker() {
+    let fixture = Fixture::new();
+    let (client, other) = (fixture.client(), fixture.client());
+    fixture.request(&client, "test.endless", "x").expect("it is taken");
+    while fixture.services.pool.waiting() > 0 {
         std::thread::yield_now();
     }
-    world.request(&other, "fibonacci", "5000").expect("it is taken");
-    world.expire(Duration::from_secs(4));
-    assert_eq!(heard(&client), [""; 0]);
-    world.request(&client, "test.endless", "not begun").expect("it is taken");
-    world.expire(Duration::from_secs(6));
-    let lines = heard(&client);
+    fixture.request(&other, "fibonacci", "5000").expect("it is taken");
+    fixture.expire(Duration::from_secs(4));
+    assert_eq!(received_lines(&client), [""; 0]);
+    fixture.request(&client, "test.endless", "not begun").expect("it is taken");
+    fixture.expire(Duration::from_secs(6));
+    let lines = received_lines(&client);
     assert!(lines.len() == 2 && lines[0].starts_with("error timeout: test.endless"), "{lines:?}");
     assert!(lines[1].starts_with("error too-many: test.endless did not start"), "{lines:?}");
     // The other client's request has timed out as well, so it asks again.
-    assert_eq!((heard(&other).len(), world.open()), (1, 0));
-    world.request(&other, "fibonacci", "5000").expect("it is taken");
-    world.work();
-    assert!(heard(&other)[0].starts_with("ok fibonacci: "));
+    assert_eq!((received_lines(&other).len(), fixture.pending_requests()), (1, 0));
+    fixture.request(&other, "fibonacci", "5000").expect("it is taken");
+    fixture.complete_pool_job();
+    assert!(received_lines(&other)[0].starts_with("ok fibonacci: "));
 }
 
 #[test]
-fn work_ends_when_its_caller_goes() {
-    let world = World::new();
-    let (client, other) = (world.client(), world.client());
+fn caller_disconnect_cancels_work() {
+    let fixture = Fixture::new();
+    let (client, other) = (fixture.client(), fixture.client());
     for _ in 0..10 {
-        world.request(&client, "test.endless", "x").expect("it is taken");
+        fixture.request(&client, "test.endless", "x").expect("it is taken");
     }
-    world.close(&client);
-    world.request(&other, "fibonacci", "5000").expect("it is taken");
-    world.work();
-    assert!(heard(&other)[0].starts_with("ok fibonacci: "));
-    assert_eq!(world.open(), 0);
+    fixture.close(&client);
+    fixture.request(&other, "fibonacci", "5000").expect("it is taken");
+    fixture.complete_pool_job();
+    assert!(received_lines(&other)[0].starts_with("ok fibonacci: "));
+    assert_eq!(fixture.pending_requests(), 0);
 }
 
 #[test]
-fn a_full_pool_refuses_greedy_callers_and_accepts_others() {
-    let world = World::new();
-    let (greedy, modest) = (world.client(), world.client());
-    let refused = (0..20_000)
+fn full_pool_rejects_only_greedy_caller() {
+    let fixture = Fixture::new();
+    let (greedy, modest) = (fixture.client(), fixture.client());
+    let rejected = (0..20_000)
         .filter(|_| {
-            world.request(&greedy, "test.endless", "x").expect("it is taken");
-            heard(&greedy).iter().any(|line| line.starts_with("error too-many"))
+            fixture.request(&greedy, "test.endless", "x").expect("it is taken");
+            received_lines(&greedy).iter().any(|line| line.starts_with("error too-many"))
         })
         .count();
-    assert!(refused > 10_000, "{refused} are refused");
-    world.request(&modest, "fibonacci", "5000").expect("it is taken");
-    assert_eq!(heard(&modest), [""; 0]);
-    world.close(&greedy);
-    world.work();
-    assert!(heard(&modest)[0].starts_with("ok fibonacci: "));
+    assert!(rejected > 10_000, "{rejected} are refused");
+    fixture.request(&modest, "fibonacci", "5000").expect("it is taken");
+    assert_eq!(received_lines(&modest), [""; 0]);
+    fixture.close(&greedy);
+    fixture.complete_pool_job();
+    assert!(received_lines(&modest)[0].starts_with("ok fibonacci: "));
 }
 
 #[test]
-fn requests_with_a_key_outlive_their_client_for_a_while() {
-    let world = World::new();
-    let worker = world.client();
-    world.services.offer(&worker, "slow", "", None).expect("it is free");
-    let ask = |text: &str, key: &str| {
-        let client = world.client();
-        world.request_once(&client, "slow", text, Some(key)).expect("it is taken");
+fn idempotent_request_outlives_caller_for_retry_window() {
+    let fixture = Fixture::new();
+    let worker = fixture.client();
+    fixture.services.offer(&worker, "slow", "", None).expect("it is free");
+    let send = |text: &str, key: &str| {
+        let client = fixture.client();
+        fixture.request_with_key(&client, "slow", text, Some(key)).expect("it is taken");
         client
     };
-    world.close(&ask("a", "k1"));
-    world.close(&ask("b", "k2"));
-    assert_eq!(world.open(), 2);
+    fixture.close(&send("a", "k1"));
+    fixture.close(&send("b", "k2"));
+    assert_eq!(fixture.pending_requests(), 2);
     // The first one is asked again, and has its whole time.
-    let again = ask("a", "k1");
-    assert_eq!((world.open(), heard(&worker).len()), (2, 2));
-    world.expire(MAY_COME_AGAIN);
-    assert_eq!((world.open(), heard(&again).len()), (1, 0));
+    let retrying_client = send("a", "k1");
+    assert_eq!((fixture.pending_requests(), received_lines(&worker).len()), (2, 2));
+    fixture.expire(RETRY_WINDOW);
+    assert_eq!((fixture.pending_requests(), received_lines(&retrying_client).len()), (1, 0));
 
     // Clients that come and go cannot fill the memory.
     let long = "x".repeat(1 << 20);
     for n in 0..40 {
-        world.close(&ask(&long, &format!("long{n}")));
-        heard(&worker);
+        fixture.close(&send(&long, &format!("long{n}")));
+        received_lines(&worker);
     }
-    assert_eq!(world.open(), 1 + 15);
-    world.close(&again);
-    world.expire(MAY_COME_AGAIN);
-    assert_eq!(world.open(), 0);
+    assert_eq!(fixture.pending_requests(), 1 + 15);
+    fixture.close(&retrying_client);
+    fixture.expire(RETRY_WINDOW);
+    assert_eq!(fixture.pending_requests(), 0);
 }
 
 #[test]
-fn the_hub_answers_until_a_client_offers_the_service() {
-    let world = World::new();
-    let (client, worker) = (world.client(), world.client());
-    let ask = |text: &str| world.request(&client, "test.stand-in", text).expect("it is taken");
-    ask("a");
-    assert_eq!(heard(&client), ["ok test.stand-in: own a"], "at once");
-    ask("heavy");
-    world.work();
-    assert_eq!(heard(&client), ["ok test.stand-in: own heavy"], "by the pool");
+fn builtin_serves_until_client_offers_service() {
+    let fixture = Fixture::new();
+    let (client, worker) = (fixture.client(), fixture.client());
+    let send = |text: &str| fixture.request(&client, "test.stand-in", text).expect("it is taken");
+    send("a");
+    assert_eq!(received_lines(&client), ["ok test.stand-in: own a"], "at once");
+    send("heavy");
+    fixture.complete_pool_job();
+    assert_eq!(received_lines(&client), ["ok test.stand-in: own heavy"], "by the pool");
     assert_eq!(
-        (world.row("test.stand-in").providers, world.row("test.stand-in").about.as_str()),
+        (fixture.service_info("test.stand-in").providers, fixture.service_info("test.stand-in").about.as_str()),
         (1, "the hub's own")
     );
 
-    world.services.offer(&worker, "test.stand-in", "better", None).expect("it may be replaced");
+    fixture.services.offer(&worker, "test.stand-in", "better", None).expect("it may be replaced");
     assert_eq!(
-        (world.row("test.stand-in").providers, world.row("test.stand-in").about.as_str()),
+        (fixture.service_info("test.stand-in").providers, fixture.service_info("test.stand-in").about.as_str()),
         (1, "better")
     );
-    ask("b");
-    let event = heard(&worker);
+    send("b");
+    let event = received_lines(&worker);
     assert!(event.len() == 1 && event[0].ends_with(": b"), "{event:?}");
-    assert_eq!(heard(&client), [""; 0]);
+    assert_eq!(received_lines(&client), [""; 0]);
     let id = event[0].split(' ').nth(1).expect("an id");
-    let mut batch = Batch::new(world.now);
-    let answer = Ok(Payload::Text("from the worker"));
-    world.services.respond(&worker, id, answer, &world.hub, &mut batch).expect("it has the request");
-    assert_eq!(heard(&client), ["ok test.stand-in: from the worker"]);
+    let mut turn = TurnContext::new(fixture.now);
+    let response = Ok(Payload::Text("from the worker"));
+    fixture.services.respond(&worker, id, response, &fixture.hub, &mut turn).expect("it has the request");
+    assert_eq!(received_lines(&client), ["ok test.stand-in: from the worker"]);
 
     // No request is lost when the worker leaves.
-    ask("c");
-    world.close(&worker);
-    world.work();
-    assert_eq!(heard(&client), ["ok test.stand-in: own c"]);
-    ask("d");
-    assert_eq!(heard(&client), ["ok test.stand-in: own d"]);
+    send("c");
+    fixture.close(&worker);
+    fixture.complete_pool_job();
+    assert_eq!(received_lines(&client), ["ok test.stand-in: own c"]);
+    send("d");
+    assert_eq!(received_lines(&client), ["ok test.stand-in: own d"]);
     assert_eq!(
-        (world.row("test.stand-in").requests, world.row("test.stand-in").about.as_str()),
+        (fixture.service_info("test.stand-in").requests, fixture.service_info("test.stand-in").about.as_str()),
         (5, "the hub's own")
     );
 
-    let refusal = world.services.offer(&client, "factor", "", None).expect_err("only the hub may offer it");
-    assert_eq!(refusal.code, Code::NotAllowed);
+    let error = fixture.services.offer(&client, "factor", "", None).expect_err("only the hub may offer it");
+    assert_eq!(error.code, Code::NotAllowed);
 }

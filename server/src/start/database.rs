@@ -9,22 +9,22 @@ use crate::upgrade;
 use anyhow::{anyhow, bail, Context};
 use hubbub_shared::run::RunFile;
 use hubbub_store::repository::has_acl;
-use hubbub_store::{Address, Database, Error, Kind, Postgres, Sqlite};
+use hubbub_store::{PostgresUrl, Database, Error, ErrorKind, Postgres, Sqlite};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// How long a server waits for PostgreSQL, for its own last run to be gone from there, or for another server's migration.
 /// A guess: they may have been started together.
-const WAIT_FOR_STORE: Duration = Duration::from_secs(30);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A database in memory may take this fraction of `--max-memory`, as a divisor.
-const MEMORY_SHARE: usize = 2;
+const MEMORY_DIVISOR: usize = 2;
 
 /// An open database.
-pub struct Opened {
+pub struct OpenDatabase {
     /// The write connection.
     pub database: Box<dyn Database>,
     /// The directory whose marker describes the database. `None` for one in memory.
-    pub home: Option<PathBuf>,
+    pub marker_dir: Option<PathBuf>,
     /// The value of [`hubbub_shared::run::Serving::database`].
     pub description: Option<String>,
 }
@@ -34,24 +34,24 @@ pub struct Opened {
 /// # Errors
 ///
 /// Fails with recovery instructions if the server would run without data that it had before.
-pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -> anyhow::Result<Opened> {
+pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -> anyhow::Result<OpenDatabase> {
     let cluster: Vec<_> =
-        running.iter().filter(|run| run.cluster.eq_ignore_ascii_case(&config.cluster.name)).collect();
+        running.iter().filter(|peer| peer.cluster.eq_ignore_ascii_case(&config.cluster.name)).collect();
     let location = check_location(config, data_dir)?;
 
     let mut opened = match &config.store {
         StoreConfig::Sqlite => {
-            let home = locate(config, data_dir, &cluster)?;
-            check_location(config, &home.directory)?;
-            restrict_permissions(&home.directory)?;
-            let must_exist = home.must_exist || has_own_database(&home.directory)?;
+            let sqlite = locate(config, data_dir, &cluster)?;
+            check_location(config, &sqlite.directory)?;
+            restrict_permissions(&sqlite.directory)?;
+            let must_exist = sqlite.must_exist || has_own_database(&sqlite.directory)?;
             let open = if must_exist { Sqlite::open_existing } else { Sqlite::open };
-            let database = retry(|| open(&home.directory))
-                .map_err(|error| with_recovery(error, &home.directory, None))?;
-            let description = home.directory.join(SQLITE_FILE).display().to_string();
-            let opened = prepare(Box::new(database), &home.directory, None, description)?;
+            let database = retry(|| open(&sqlite.directory))
+                .map_err(|error| with_recovery_hint(error, &sqlite.directory, None))?;
+            let description = sqlite.directory.join(SQLITE_FILE).display().to_string();
+            let opened = prepare(Box::new(database), &sqlite.directory, None, description)?;
             if !must_exist && config.database_dir.is_some() {
-                Marker::new(&home.directory).set(Flag::ClusterKnown)?;
+                Marker::new(&sqlite.directory).set(Flag::ClusterKnown)?;
             }
             opened
         }
@@ -61,11 +61,11 @@ pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -
                 true => Postgres::open_existing((**address).clone(), name),
                 false => Postgres::open((**address).clone(), name),
             };
-            let explain = |error| with_recovery(error, data_dir, Some(address));
-            let mut database = retry(open).map_err(explain)?;
+            let add_hint = |error| with_recovery_hint(error, data_dir, Some(address));
+            let mut database = retry(open).map_err(add_hint)?;
             if let Some((file, had_acl)) = unused_file(config, data_dir, location)? {
-                upgrade::run(&mut database).map_err(explain)?;
-                if had_acl && !has_acl(&database).map_err(explain)? {
+                upgrade::run(&mut database).map_err(add_hint)?;
+                if had_acl && !has_acl(&database).map_err(add_hint)? {
                     bail!(
                         "the accounts and rules in {} are not in PostgreSQL: run `hubbubd migrate --to` first",
                         file.display()
@@ -83,30 +83,30 @@ pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -
                     file.display()
                 );
             }
-            let mut database = Sqlite::in_memory(config.limits.max_memory / MEMORY_SHARE)?;
+            let mut database = Sqlite::in_memory(config.limits.max_memory / MEMORY_DIVISOR)?;
             upgrade::run(&mut database)?;
             let description = matches!(config.store, StoreConfig::Memory).then(|| config.store.to_string());
-            Opened { database: Box::new(database), home: None, description }
+            OpenDatabase { database: Box::new(database), marker_dir: None, description }
         }
     };
 
-    if let Some(home) = &opened.home {
+    if let Some(db_dir) = &opened.marker_dir {
         import_attachments(&mut *opened.database, data_dir);
-        if home != data_dir {
-            import_attachments(&mut *opened.database, home);
+        if db_dir != data_dir {
+            import_attachments(&mut *opened.database, db_dir);
         }
     }
 
     let is_postgres =
-        |database: &Option<String>| database.as_ref().is_some_and(|it| it.starts_with("postgres"));
-    for run in cluster {
+        |database: &Option<String>| database.as_ref().is_some_and(|url| url.starts_with("postgres"));
+    for peer in cluster {
         // Two addresses may name the same PostgreSQL.
-        let may_link = run.serving.database == opened.description
+        let may_link = peer.ready.database == opened.description
             && !matches!(config.store, StoreConfig::Memory)
-            || is_postgres(&run.serving.database) && is_postgres(&opened.description);
+            || is_postgres(&peer.ready.database) && is_postgres(&opened.description);
         if !may_link {
             log::warn!(
-                server = run.serving.name.as_str();
+                server = peer.ready.name.as_str();
                 "a server of this cluster will not be linked, because the two share no database: give both the same \
                  --store, and with --store memory the same --cluster-secret-file"
             );
@@ -132,24 +132,24 @@ fn check_location(config: &Config, directory: &Path) -> anyhow::Result<Option<Lo
 /// Imports the data of earlier versions, checks that no accounts were lost, and records the database in `home`.
 fn prepare(
     mut database: Box<dyn Database>,
-    home: &Path,
-    postgres: Option<&Address>,
+    db_dir: &Path,
+    postgres: Option<&PostgresUrl>,
     description: String,
-) -> anyhow::Result<Opened> {
-    let (marker, explain) = (Marker::new(home), |error| with_recovery(error, home, postgres));
-    let cannot_use_marker = || format!("cannot use {}", marker.path().display());
-    upgrade::run(&mut *database).map_err(explain)?;
+) -> anyhow::Result<OpenDatabase> {
+    let (marker, add_hint) = (Marker::new(db_dir), |error| with_recovery_hint(error, db_dir, postgres));
+    let marker_context = || format!("cannot use {}", marker.path().display());
+    upgrade::run(&mut *database).map_err(add_hint)?;
 
-    let has_acl = has_acl(&*database).map_err(explain)?;
-    if !has_acl && marker.has(Flag::HasAcl).with_context(cannot_use_marker)? {
-        return Err(explain(Error::new(Kind::Damaged, "the database has lost its accounts and rules")));
+    let has_acl = has_acl(&*database).map_err(add_hint)?;
+    if !has_acl && marker.has(Flag::HasAcl).with_context(marker_context)? {
+        return Err(add_hint(Error::new(ErrorKind::Corrupt, "the database has lost its accounts and rules")));
     }
     let location = postgres.map_or(Location::Own, |address| Location::Postgres(address.to_string()));
-    marker.set_location(&location).with_context(cannot_use_marker)?;
+    marker.set_location(&location).with_context(marker_context)?;
     if has_acl {
-        marker.set(Flag::HasAcl).with_context(cannot_use_marker)?;
+        marker.set(Flag::HasAcl).with_context(marker_context)?;
     }
-    Ok(Opened { database, home: Some(home.to_owned()), description: Some(description) })
+    Ok(OpenDatabase { database, marker_dir: Some(db_dir.to_owned()), description: Some(description) })
 }
 
 /// Imports the attachments of an earlier version. Only logs a failure: a full disk must not prevent the start.
@@ -169,31 +169,31 @@ fn unused_file(
     data_dir: &Path,
     location: Option<Location>,
 ) -> anyhow::Result<Option<(PathBuf, bool)>> {
-    let home = match (location, &config.database_dir) {
+    let db_dir = match (location, &config.database_dir) {
         (Some(Location::Postgres(_)), _) => return Ok(None),
         (Some(Location::Shared(directory)), _) => directory,
         (None, Some(directory)) if !has_own_database(data_dir)? => directory.clone(),
         _ => data_dir.to_owned(),
     };
-    let home = crate::data_dir::resolve(&home)?;
-    let (marker, file) = (Marker::new(&home), home.join(SQLITE_FILE));
+    let db_dir = crate::data_dir::resolve(&db_dir)?;
+    let (marker, file) = (Marker::new(&db_dir), db_dir.join(SQLITE_FILE));
     if let Some(Location::Postgres(_)) = marker.location()? {
         return Ok(None);
     }
     if marker.has(Flag::HasAcl)? {
         return Ok(Some((file, true)));
     }
-    if !file.exists() || !has_own_database(&home)? {
+    if !file.exists() || !has_own_database(&db_dir)? {
         return Ok(None);
     }
     // Earlier versions wrote no marker.
-    let had_acl = upgrade::file_has_acl(&home).map_err(|error| with_recovery(error, &home, None))?;
+    let had_acl = upgrade::file_has_acl(&db_dir).map_err(|error| with_recovery_hint(error, &db_dir, None))?;
     Ok(Some((file, had_acl)))
 }
 
 /// Stores the configured retention options, and fills in the omitted limits from earlier runs.
 pub fn load_retention(database: &mut dyn Database, config: &mut Config) -> Result<RetentionPolicy, Error> {
-    let mut policy = RetentionPolicy::load(database, &config.keep)?;
+    let mut policy = RetentionPolicy::load(database, &config.retention_rules)?;
     for (option, limit) in [
         ("history-messages", &mut config.limits.history_messages),
         ("history-bytes", &mut config.limits.history_bytes),
@@ -201,14 +201,14 @@ pub fn load_retention(database: &mut dyn Database, config: &mut Config) -> Resul
         ("history-disk-bytes", &mut config.limits.history_disk_bytes),
         ("max-channels", &mut config.limits.max_channels),
         ("max-job-bytes", &mut config.limits.max_job_bytes),
-        ("files", &mut config.web.files),
+        ("files", &mut config.web.max_attachment_bytes),
     ] {
         policy.resolve_limit(option, limit, config.explicit.contains(&option));
     }
     if matches!(config.store, StoreConfig::Memory) {
         // The rest of the database is for durable state.
         let budget = &mut config.limits.history_disk_bytes;
-        *budget = (*budget).min(config.limits.max_memory / MEMORY_SHARE / 4);
+        *budget = (*budget).min(config.limits.max_memory / MEMORY_DIVISOR / 4);
     }
     // A full disk must not prevent the start that frees space.
     if let Err(error) = policy.save(database) {
@@ -218,16 +218,16 @@ pub fn load_retention(database: &mut dyn Database, config: &mut Config) -> Resul
 }
 
 /// Adds recovery instructions to an error from opening or loading the database. `store` is `None` for SQLite.
-pub fn with_recovery(error: Error, data_dir: &Path, store: Option<&Address>) -> anyhow::Error {
+pub fn with_recovery_hint(error: Error, data_dir: &Path, store: Option<&PostgresUrl>) -> anyhow::Error {
     let (marker, file) = (Marker::new(data_dir), data_dir.join(SQLITE_FILE));
     let (marker, file) = (marker.path().display(), file.display());
     match (store, error.kind) {
-        (Some(store), Kind::Damaged) => anyhow!(
+        (Some(store), ErrorKind::Corrupt) => anyhow!(
             "cannot open {store}: {error}. Check --store, or restore a pg_dump backup into an empty database. To start an \
              empty hub without accounts instead, use an empty database and delete {marker}"
         ),
         (Some(store), _) => anyhow!("cannot open {store}: {error}"),
-        (None, Kind::Damaged | Kind::Other) => anyhow!(
+        (None, ErrorKind::Corrupt | ErrorKind::Other) => anyhow!(
             "cannot open the database: {error}. To restore a backup, move {file}* to another directory and copy the backup \
              to {file}. To start an empty hub without accounts instead, move those files, including the .lock file, and delete {marker}. To recover \
              without a backup, see docs/guides/retention.md"
@@ -237,14 +237,14 @@ pub fn with_recovery(error: Error, data_dir: &Path, store: Option<&Address>) -> 
 }
 
 fn retry<T>(open: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
-    let (deadline, mut has_warned) = (Instant::now() + WAIT_FOR_STORE, false);
+    let (deadline, mut has_warned) = (Instant::now() + OPEN_TIMEOUT, false);
     loop {
         match open() {
-            Err(error) if matches!(error.kind, Kind::Away | Kind::InUse) && Instant::now() < deadline => {
+            Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::InUse) && Instant::now() < deadline => {
                 if !std::mem::replace(&mut has_warned, true) {
-                    log::warn!("{error}; trying again for {} seconds", WAIT_FOR_STORE.as_secs());
+                    log::warn!("{error}; trying again for {} seconds", OPEN_TIMEOUT.as_secs());
                 }
-                std::thread::sleep(WAIT_FOR_STORE / 120);
+                std::thread::sleep(OPEN_TIMEOUT / 120);
             }
             opened => return opened,
         }

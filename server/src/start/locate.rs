@@ -8,7 +8,7 @@ use hubbub_shared::run::RunFile;
 use std::path::{Path, PathBuf};
 
 /// The directory of an SQLite file.
-pub struct Home {
+pub struct SqliteDir {
     /// Its canonical path.
     pub directory: PathBuf,
     /// Whether another server has created the file, so that it must exist.
@@ -20,11 +20,11 @@ pub struct Home {
 ///
 /// # Errors
 /// Fails if the server would split the cluster, or leave data of an earlier version behind.
-pub fn locate(config: &Config, data_dir: &Path, cluster: &[&RunFile]) -> anyhow::Result<Home> {
+pub fn locate(config: &Config, data_dir: &Path, cluster: &[&RunFile]) -> anyhow::Result<SqliteDir> {
     let marker = Marker::new(data_dir);
-    let in_use = cluster.iter().find_map(|run| {
-        let file = Path::new(run.serving.database.as_deref()?);
-        Some((&run.serving.name, file.parent().filter(|_| file.is_absolute())?))
+    let in_use = cluster.iter().find_map(|server| {
+        let file = Path::new(server.ready.database.as_deref()?);
+        Some((&server.ready.name, file.parent().filter(|_| file.is_absolute())?))
     });
 
     let (directory, must_exist) = match (&config.database_dir, marker.location()?, in_use) {
@@ -72,6 +72,6 @@ pub fn locate(config: &Config, data_dir: &Path, cluster: &[&RunFile]) -> anyhow:
             other = other.display(),
             own = directory.display(),
         ),
-        _ => Ok(Home { directory, must_exist }),
+        _ => Ok(SqliteDir { directory, must_exist }),
     }
 }

@@ -6,13 +6,13 @@
 //! a deny rule or a ban.
 
 use crate::access::records::{Account, Ban, Changes, Role, Token, Version, EVERYONE};
-use crate::access::{Access, AclCache};
+use crate::access::{AccessControl, AclCache};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::Principal;
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::names::fold;
+use hubbub_shared::names::fold_case;
 use hubbub_store::repository::{self, channels, inbox, lock_hub, queue};
-use hubbub_store::{Error, Kind, Param, Reader, Row, Sql, ToParam};
+use hubbub_store::{Error, ErrorKind, Param, Reader, Row, Sql, ToParam};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -23,31 +23,31 @@ const LOG_LENGTH: i64 = 1_000;
 const MAX_KEYS: usize = 2_500;
 
 /// The channels that a notification lists by name. A guess at a few lines.
-const MAX_LISTED: usize = 20;
+const MAX_LISTED_CHANNELS: usize = 20;
 
 /// The keys of changed rows.
 #[derive(Default, Serialize, Deserialize)]
-struct Keys {
+struct ChangedKeys {
     accounts: BTreeSet<String>,
     tokens: BTreeSet<String>,
     rules: BTreeSet<(String, String)>,
     bans: BTreeSet<String>,
 }
 
-impl Keys {
+impl ChangedKeys {
     fn len(&self) -> usize {
         self.accounts.len() + self.tokens.len() + self.rules.len() + self.bans.len()
     }
 }
 
-/// Fills the cache at startup. Fails with [`Kind::Damaged`] if any row is invalid.
-pub fn restore(reader: &mut dyn Reader, access: &Access) -> Result<(), Error> {
+/// Fills the cache at startup. Fails with [`ErrorKind::Corrupt`] if any row is invalid.
+pub fn restore(reader: &mut dyn Reader, access: &AccessControl) -> Result<(), Error> {
     reader.snapshot(&mut |sql| reload(sql, access))
 }
 
 /// Updates the cache if the database has changed. Updates of one cache must not overlap.
-pub fn refresh(reader: &mut dyn Reader, access: &Access) -> Result<(), Error> {
-    if version(reader)? == access.records().version() {
+pub fn refresh(reader: &mut dyn Reader, access: &AccessControl) -> Result<(), Error> {
+    if version(reader)? == access.cache().version() {
         return Ok(());
     }
     reader.snapshot(&mut |sql| catch_up(sql, access))
@@ -56,7 +56,7 @@ pub fn refresh(reader: &mut dyn Reader, access: &Access) -> Result<(), Error> {
 /// Excludes all other changes until the transaction ends, and updates the cache, which then equals the tables.
 ///
 /// The transaction must not have written to them.
-pub fn lock(sql: &mut dyn Sql, access: &Access) -> Result<(), Error> {
+pub fn lock(sql: &mut dyn Sql, access: &AccessControl) -> Result<(), Error> {
     lock_hub(sql)?;
     catch_up(sql, access)
 }
@@ -65,16 +65,16 @@ pub fn lock(sql: &mut dyn Sql, access: &Access) -> Result<(), Error> {
 pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
     let mut rows = read(sql, None)?;
     // The hub stays closed even if only the rules of an account are left.
-    for who in
-        rows.rules.keys().map(|(who, _)| who).chain(rows.accounts.keys()).filter(|who| *who != EVERYONE)
+    for grantee in
+        rows.rules.keys().map(|(grantee, _)| grantee).chain(rows.accounts.keys()).filter(|grantee| *grantee != EVERYONE)
     {
-        rows.names.entry(who.clone()).or_default();
+        rows.names.entry(grantee.clone()).or_default();
     }
 
     let state = sql.query_opt("SELECT had_acl, had_account FROM acl_state", &[])?;
     let flag = |index| state.as_ref().map_or(Ok(false), |row| row.get(index));
     if flag(1)? && rows.names.is_empty() {
-        return Err(Error::new(Kind::Damaged, "the database has lost its accounts"));
+        return Err(Error::new(ErrorKind::Corrupt, "the database has lost its accounts"));
     }
     Ok((AclCache::new(version(sql)?, rows), flag(0)?))
 }
@@ -91,10 +91,10 @@ pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Result<V
     }
     supersede_imported(sql, changes)?;
 
-    let keys = Keys {
+    let keys = ChangedKeys {
         accounts: changes.accounts.keys().chain(changes.names.keys()).cloned().collect(),
         tokens: changes.tokens.keys().cloned().collect(),
-        rules: changes.rules.keys().map(|(who, subject)| (who.clone(), subject.to_string())).collect(),
+        rules: changes.rules.keys().map(|(grantee, subject)| (grantee.clone(), subject.to_string())).collect(),
         bans: changes.bans.keys().cloned().collect(),
     };
     let keys = (keys.len() <= MAX_KEYS).then(|| to_json(&keys));
@@ -118,9 +118,9 @@ pub fn notify_admins(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> 
         if names.is_empty() {
             continue;
         }
-        if names.len() > MAX_LISTED {
-            let others = names.split_off(MAX_LISTED).len();
-            names.push(format!("and {others} more"));
+        if names.len() > MAX_LISTED_CHANNELS {
+            let omitted = names.split_off(MAX_LISTED_CHANNELS).len();
+            names.push(format!("and {omitted} more"));
         }
 
         let text = format!(
@@ -131,7 +131,7 @@ pub fn notify_admins(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> 
         let envelope = inbox::Envelope { from: "$hub".to_owned(), at_ms: repository::now_ms(sql)? };
         let message = (envelope, hubbub_hub::Item::new(Payload::Text(&text)).to_message());
         for admin in cache.accounts().filter(|other| other.role == Role::Admin) {
-            let key = fold(&admin.name);
+            let key = fold_case(&admin.name);
             if let Some(queue) = inbox::open(sql, &key, admin.serial)? {
                 inbox::push(sql, queue, Tenant::default().id, None, &message)?;
                 recipients.push(key.into());
@@ -142,11 +142,11 @@ pub fn notify_admins(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> 
 }
 
 /// Records that the database has had access control, or an account, and sets the welcome. Flags are never cleared.
-pub fn write_state(sql: &mut dyn Sql, acl: bool, account: bool, welcome: Option<&str>) -> Result<(), Error> {
+pub fn write_state(sql: &mut dyn Sql, has_acl: bool, has_account: bool, welcome: Option<&str>) -> Result<(), Error> {
     let upsert = "INSERT INTO acl_state (id, had_acl, had_account, welcome) VALUES (1, $1, $2, coalesce($3, ''))
         ON CONFLICT (id) DO UPDATE SET had_acl = acl_state.had_acl OR excluded.had_acl,
             had_account = acl_state.had_account OR excluded.had_account, welcome = coalesce($3, acl_state.welcome)";
-    sql.execute(upsert, &[&acl, &account, &welcome]).map(drop)
+    sql.execute(upsert, &[&has_acl, &has_account, &welcome]).map(drop)
 }
 
 /// Records when tokens were used, in milliseconds since the Unix epoch. Caches do not hold these times.
@@ -161,7 +161,7 @@ pub fn save_token_uses(sql: &mut dyn Sql, uses: &[(String, i64)]) -> Result<(), 
 pub fn token_uses(sql: &mut dyn Sql, account: Option<&str>) -> Result<HashMap<String, i64>, Error> {
     let rows = match account {
         Some(name) => {
-            sql.query("SELECT id, used_ms FROM token WHERE account = $1 AND used_ms > 0", &[&&*fold(name)])?
+            sql.query("SELECT id, used_ms FROM token WHERE account = $1 AND used_ms > 0", &[&&*fold_case(name)])?
         }
         None => sql.query("SELECT id, used_ms FROM token WHERE used_ms > 0", &[])?,
     };
@@ -169,11 +169,11 @@ pub fn token_uses(sql: &mut dyn Sql, account: Option<&str>) -> Result<HashMap<St
 }
 
 /// Returns the error for a row that cannot be decoded.
-pub fn damaged(table: &str, key: &str) -> Error {
+pub fn corrupt_row_error(table: &str, key: &str) -> Error {
     let message = format!(
         "the row {key:?} of the table {table} is damaged, or from a newer version: correct or delete it with SQL"
     );
-    Error::new(Kind::Damaged, message)
+    Error::new(ErrorKind::Corrupt, message)
 }
 
 fn version(sql: &mut dyn Sql) -> Result<Version, Error> {
@@ -185,12 +185,12 @@ fn decode_version(row: &Row) -> Result<Version, Error> {
     Ok(Version { number: row.get(0)?, nonce: row.get(1)? })
 }
 
-fn reload(sql: &mut dyn Sql, access: &Access) -> Result<(), Error> {
+fn reload(sql: &mut dyn Sql, access: &AccessControl) -> Result<(), Error> {
     load(sql).map(|(cache, has_acl)| access.replace(cache, has_acl))
 }
 
-fn catch_up(sql: &mut dyn Sql, access: &Access) -> Result<(), Error> {
-    let (cached, latest) = (access.records().version(), version(sql)?);
+fn catch_up(sql: &mut dyn Sql, access: &AccessControl) -> Result<(), Error> {
+    let (cached, latest) = (access.cache().version(), version(sql)?);
     if cached == latest {
         return Ok(());
     }
@@ -201,28 +201,28 @@ fn catch_up(sql: &mut dyn Sql, access: &Access) -> Result<(), Error> {
 }
 
 /// Returns the keys that have changed since a version, unless they are unknown or too many.
-fn changed_keys(sql: &mut dyn Sql, since: Version) -> Result<Option<Keys>, Error> {
+fn changed_keys(sql: &mut dyn Sql, since: Version) -> Result<Option<ChangedKeys>, Error> {
     let select = "SELECT version, nonce, keys FROM acl_change WHERE version >= $1 ORDER BY version";
     let log = sql.query(select, &[&since.number])?;
     if log.first().map(decode_version).transpose()? != Some(since) {
         return Ok(None);
     }
 
-    let mut all = Keys::default();
+    let mut merged = ChangedKeys::default();
     for row in &log[1..] {
-        let Some(keys) = row.get::<Option<&str>>(2)?.and_then(|json| from_json::<Keys>(json).ok()) else {
+        let Some(keys) = row.get::<Option<&str>>(2)?.and_then(|json| from_json::<ChangedKeys>(json).ok()) else {
             return Ok(None);
         };
-        all.accounts.extend(keys.accounts);
-        all.tokens.extend(keys.tokens);
-        all.rules.extend(keys.rules);
-        all.bans.extend(keys.bans);
+        merged.accounts.extend(keys.accounts);
+        merged.tokens.extend(keys.tokens);
+        merged.rules.extend(keys.rules);
+        merged.bans.extend(keys.bans);
     }
-    Ok((all.len() <= MAX_KEYS).then_some(all))
+    Ok((merged.len() <= MAX_KEYS).then_some(merged))
 }
 
 /// Reads the rows with these keys, of which the missing ones become deletions, or else all rows.
-fn read(sql: &mut dyn Sql, keys: Option<Keys>) -> Result<Changes, Error> {
+fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<Changes, Error> {
     /// Selects and decodes rows whose first column is their key.
     macro_rules! rows {
         ($table:literal, $select:literal, $column:literal, $keys:expr, $decode:expr) => {{
@@ -232,8 +232,8 @@ fn read(sql: &mut dyn Sql, keys: Option<Keys>) -> Result<Changes, Error> {
                 Some(keys) => sql.query(concat!($select, " WHERE ", $column, " = ANY($1)"), &[&keys])?,
             };
             let decode = |row: Row| {
-                let key: String = row.get(0).map_err(|_| damaged($table, "?"))?;
-                let value = $decode(&row).map_err(|_: Error| damaged($table, &key))?;
+                let key: String = row.get(0).map_err(|_| corrupt_row_error($table, "?"))?;
+                let value = $decode(&row).map_err(|_: Error| corrupt_row_error($table, &key))?;
                 Ok((key, value))
             };
             rows.into_iter().map(decode).collect::<Result<Vec<_>, Error>>()?
@@ -246,10 +246,10 @@ fn read(sql: &mut dyn Sql, keys: Option<Keys>) -> Result<Changes, Error> {
         changes.accounts.extend(keys.accounts.iter().map(|key| (key.clone(), None)));
         changes.tokens.extend(keys.tokens.iter().map(|key| (key.clone(), None)));
         changes.bans.extend(keys.bans.iter().map(|key| (key.clone(), None)));
-        for (who, subject) in &keys.rules {
+        for (grantee, subject) in &keys.rules {
             changes
                 .rules
-                .insert((who.clone(), subject.parse().map_err(|_| damaged("acl_change", who))?), None);
+                .insert((grantee.clone(), subject.parse().map_err(|_| corrupt_row_error("acl_change", grantee))?), None);
         }
     }
 
@@ -286,14 +286,14 @@ fn read(sql: &mut dyn Sql, keys: Option<Keys>) -> Result<Changes, Error> {
         "acl_rule",
         "SELECT who, subject, access FROM acl_rule",
         "who",
-        |keys| keys.rules.iter().map(|(who, _)| who.clone()).collect(),
+        |keys| keys.rules.iter().map(|(grantee, _)| grantee.clone()).collect(),
         |row: &Row| Ok((row.get::<String>(1)?, row.get::<String>(2)?))
     );
-    for (who, (subject, access)) in rules {
+    for (grantee, (subject, access)) in rules {
         let (Ok(parsed), Ok(access)) = (subject.parse(), access.parse()) else {
-            return Err(damaged("acl_rule", &format!("{who}/{subject}")));
+            return Err(corrupt_row_error("acl_rule", &format!("{grantee}/{subject}")));
         };
-        let key = (who, parsed);
+        let key = (grantee, parsed);
         if keys.is_none() || changes.rules.contains_key(&key) {
             changes.rules.insert(key, Some(access));
         }
@@ -307,7 +307,7 @@ fn decode_account(row: &Row) -> Result<Account, Error> {
     let role = match row.get::<&str>(3)? {
         "user" => Role::User,
         "admin" => Role::Admin,
-        other => return Err(Error::new(Kind::Damaged, other)),
+        other => return Err(Error::new(ErrorKind::Corrupt, other)),
     };
     Ok(Account {
         name: row.get(1)?,
@@ -327,7 +327,7 @@ fn decode_token(row: &Row) -> Result<Token, Error> {
         hash: row.get(3)?,
         label: row.get(4)?,
         expires_ms: row.get(5)?,
-        can: row.get::<Option<&str>>(6)?.map(from_json).transpose()?,
+        restrictions: row.get::<Option<&str>>(6)?.map(from_json).transpose()?,
         issued_by: row.get::<Option<&str>>(7)?.map(from_json).transpose()?,
         logged_out: row.get(8)?,
         created_ms: row.get(9)?,
@@ -354,7 +354,7 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Res
         "INSERT INTO account (key, name, serial, role, password, password_version, name_reused_ms, created_ms)
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8) ON CONFLICT (key) DO UPDATE
         SET role = excluded.role, password = excluded.password, password_version = excluded.password_version";
-    let rows = present(&changes.accounts).map(|(key, account)| {
+    let rows = upserted(&changes.accounts).map(|(key, account)| {
         vec![
             key.to_param(),
             account.name.to_param(),
@@ -376,10 +376,10 @@ fn write_tokens(sql: &mut dyn Sql, tokens: &BTreeMap<String, Option<Token>>) -> 
         "INSERT INTO token (id, account, hash, label, expires_ms, can, issued_by, logged_out, created_ms)
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
         ON CONFLICT (id) DO UPDATE SET issued_by = excluded.issued_by, logged_out = excluded.logged_out";
-    let encoded: Vec<_> = present(tokens)
-        .map(|(_, it)| (fold(&it.account), it.can.as_ref().map(to_json), it.issued_by.as_ref().map(to_json)))
+    let encoded: Vec<_> = upserted(tokens)
+        .map(|(_, token)| (fold_case(&token.account), token.restrictions.as_ref().map(to_json), token.issued_by.as_ref().map(to_json)))
         .collect();
-    let rows = present(tokens).zip(&encoded).map(|((id, token), (account, can, issued_by))| {
+    let rows = upserted(tokens).zip(&encoded).map(|((id, token), (account, can, issued_by))| {
         vec![
             id.to_param(),
             Param::Text(account),
@@ -396,24 +396,24 @@ fn write_tokens(sql: &mut dyn Sql, tokens: &BTreeMap<String, Option<Token>>) -> 
 }
 
 fn write_rules_and_bans(sql: &mut dyn Sql, Changes { rules, bans, .. }: &Changes) -> Result<(), Error> {
-    let old: Vec<_> = deleted(rules).map(|(who, subject)| [who.clone(), subject.to_string()]).collect();
+    let old: Vec<_> = deleted(rules).map(|(grantee, subject)| [grantee.clone(), subject.to_string()]).collect();
     let delete = "DELETE FROM acl_rule WHERE who = $1 AND subject = $2";
     execute_all(sql, delete, old.iter().map(|row| row.iter().map(String::to_param).collect()))?;
 
-    let new: Vec<_> = present(rules)
-        .map(|((who, subject), it)| [who.clone(), subject.to_string(), it.to_string()])
+    let new: Vec<_> = upserted(rules)
+        .map(|((grantee, subject), access)| [grantee.clone(), subject.to_string(), access.to_string()])
         .collect();
     let upsert = "INSERT INTO acl_rule (who, subject, access, account)
         VALUES ($1, $2, $3, (SELECT key FROM account WHERE key = $1))
         ON CONFLICT (who, subject) DO UPDATE SET access = excluded.access";
     execute_all(sql, upsert, new.iter().map(|row| row.iter().map(String::to_param).collect()))?;
 
-    execute_all(sql, "DELETE FROM ban WHERE whom = $1", deleted(bans).map(|whom| vec![whom.to_param()]))?;
+    execute_all(sql, "DELETE FROM ban WHERE whom = $1", deleted(bans).map(|target| vec![target.to_param()]))?;
     let upsert = "INSERT INTO ban (whom, until_ms, reason, account)
         VALUES ($1, $2, $3, (SELECT key FROM account WHERE key = $1))
         ON CONFLICT (whom) DO UPDATE SET until_ms = excluded.until_ms, reason = excluded.reason";
     let rows =
-        present(bans).map(|(whom, it)| vec![whom.to_param(), it.until_ms.to_param(), it.reason.to_param()]);
+        upserted(bans).map(|(target, ban)| vec![target.to_param(), ban.until_ms.to_param(), ban.reason.to_param()]);
     execute_all(sql, upsert, rows)
 }
 
@@ -421,8 +421,8 @@ fn write_rules_and_bans(sql: &mut dyn Sql, Changes { rules, bans, .. }: &Changes
 fn supersede_imported(sql: &mut dyn Sql, changes: &Changes) -> Result<(), Error> {
     let accounts = changes.accounts.iter().map(|(name, row)| (format!("account/{name}"), row.is_some()));
     let tokens = changes.tokens.iter().map(|(id, row)| (format!("token/{id}"), row.is_some()));
-    let rules = changes.rules.iter().map(|((who, what), row)| (format!("rule/{who}/{what}"), row.is_some()));
-    let bans = changes.bans.iter().map(|(whom, row)| (format!("ban/{whom}"), row.is_some()));
+    let rules = changes.rules.iter().map(|((grantee, subject), row)| (format!("rule/{grantee}/{subject}"), row.is_some()));
+    let bans = changes.bans.iter().map(|(target, row)| (format!("ban/{target}"), row.is_some()));
     let keys: Vec<_> = accounts.chain(tokens).chain(rules).chain(bans).collect();
 
     let rows =
@@ -442,7 +442,7 @@ fn execute_all<'a>(
     Ok(())
 }
 
-fn present<K, T>(rows: &BTreeMap<K, Option<T>>) -> impl Iterator<Item = (&K, &T)> {
+fn upserted<K, T>(rows: &BTreeMap<K, Option<T>>) -> impl Iterator<Item = (&K, &T)> {
     rows.iter().filter_map(|(key, row)| Some((key, row.as_ref()?)))
 }
 
@@ -455,5 +455,5 @@ fn to_json<T: Serialize>(value: &T) -> String {
 }
 
 fn from_json<T: DeserializeOwned>(json: &str) -> Result<T, Error> {
-    serde_json::from_str(json).map_err(|error| Error::new(Kind::Damaged, error.to_string()))
+    serde_json::from_str(json).map_err(|error| Error::new(ErrorKind::Corrupt, error.to_string()))
 }

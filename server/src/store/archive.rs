@@ -1,27 +1,27 @@
 //! Converts between stored messages and those that clients see: looks them up for [`crate::services`], and imports them.
 
-use super::{Store, Then};
-use crate::services::{unreadable, Archive, LookUp, Page, Services};
-use hubbub_hub::{is_servers_own, Hub, Since, Stamp};
+use super::{Store, Callback};
+use crate::services::{database_read_error, Archive, Lookup, Page, Services};
+use hubbub_hub::{is_server_local, Hub, Since, Timestamp};
 use hubbub_shared::encoding::{json, MessageRef, Payload};
 use hubbub_shared::event::Message;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::reply::HistoryReply;
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::repository::{channels, retention};
-use hubbub_store::{Error, Range, Reader, Record, Transaction};
+use hubbub_store::{Error, HlcRange, Reader, Record, Transaction};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
 /// Messages and bytes of one page. A guess at a millisecond.
-const PAGE: usize = 1_000;
+const PAGE_SIZE: usize = 1_000;
 const PAGE_BYTES: usize = 512 << 10;
 /// Bytes of a channel's history in one reply.
 const MAX_HISTORY_BYTES: usize = 4 << 20;
 
 /// The disk as the services see it.
-pub struct OnDisk {
+pub struct DatabaseArchive {
     /// The database.
     pub store: Arc<Store>,
     /// Who gets the answers.
@@ -32,30 +32,30 @@ pub struct OnDisk {
     pub is_failing: Arc<AtomicBool>,
 }
 
-impl Archive for OnDisk {
-    fn look_up(&self, question: u64, tenant: u64, what: LookUp) {
+impl Archive for DatabaseArchive {
+    fn lookup(&self, query_id: u64, tenant: u64, lookup: Lookup) {
         let (services, server, is_failing) = (self.services.clone(), self.server, self.is_failing.clone());
-        self.store.read_for(tenant, move |reader| -> Then {
-            if !services.awaits_archive(question) {
+        self.store.read_for(tenant, move |reader| -> Callback {
+            if !services.is_waiting_for_archive(query_id) {
                 return Box::new(|_, _| {});
             }
-            let answer = find(reader, &what, server);
-            let was_failing = is_failing.swap(answer.is_err(), Ordering::Relaxed);
-            let answer = answer.map_err(|error| {
+            let result = execute_lookup(reader, &lookup, server);
+            let was_failing = is_failing.swap(result.is_err(), Ordering::Relaxed);
+            let result = result.map_err(|error| {
                 let level = if was_failing { log::Level::Debug } else { log::Level::Error };
                 log::log!(level, "cannot read from the database: {error}");
-                unreadable()
+                database_read_error()
             });
-            Box::new(move |hub, batch| services.archive_answers(hub, question, answer, batch))
+            Box::new(move |hub, turn| services.on_archive_response(hub, query_id, result, turn))
         });
     }
 }
 
 /// Returns when a message was accepted, in milliseconds since the Unix epoch, and the place of its id. A message without an id
 /// gets the first place of its time. `None` if the time is invalid.
-pub fn time_and_place(message: &Message) -> Option<(i64, u64)> {
+pub fn timestamp_and_hlc(message: &Message) -> Option<(i64, u64)> {
     let at_ms = chrono::DateTime::parse_from_rfc3339(&message.at).ok()?.timestamp_millis();
-    Some((at_ms, message.id.map_or(MessageId::place_at(at_ms), |id| id.place)))
+    Some((at_ms, message.id.map_or(MessageId::hlc_at(at_ms), |id| id.hlc)))
 }
 
 /// Adds messages of an earlier time to `channels`, and returns how many were new.
@@ -65,22 +65,22 @@ pub fn import(
     messages: &[Message],
     hub: &Hub,
 ) -> Result<u64, Error> {
-    let (keep, server) = (hub.channels.history.keep, hub.channels.history.id(0).server);
+    let (cache_limits, server) = (hub.channels.history.limits, hub.channels.history.id(0).server);
     let limits = |channel: &str| {
-        hub.channels.retention(channel).is_none().then_some((keep.messages as u64, keep.bytes as u64))
+        hub.channels.retention(channel).is_none().then_some((cache_limits.messages as u64, cache_limits.bytes as u64))
     };
     channels.iter().try_for_each(|channel| transaction.flush_channel(channel))?;
 
     let mut added = 0;
     for message in messages {
         // Checked before.
-        let Some((at_ms, place)) = time_and_place(message) else { continue };
+        let Some((at_ms, hlc)) = timestamp_and_hlc(message) else { continue };
         if at_ms < hub.expired_before(&message.channel, hubbub_hub::Now::read()) {
             continue;
         }
-        let text = json::string(message.data.get());
+        let text = json::parse_string(message.data.get());
         let record = Record {
-            place,
+            hlc,
             seq: message.seq,
             origin: &message.origin,
             server: Some(message.id.map_or(server, |id| id.server)),
@@ -101,19 +101,19 @@ pub fn import(
 }
 
 /// Returns the id of a stored message. `server` is this server's number.
-fn id(record: &Record<'_>, server: u16) -> MessageId {
-    MessageId { place: record.place, server: record.server.unwrap_or(server) }
+fn message_id(record: &Record<'_>, server: u16) -> MessageId {
+    MessageId { hlc: record.hlc, server: record.server.unwrap_or(server) }
 }
 
 /// A message on disk, as clients see it. `server` is the number in its id.
-pub fn message(channel: &str, record: &Record<'_>, server: u16) -> Option<Message> {
-    Message::of(&MessageRef {
+pub fn to_message(channel: &str, record: &Record<'_>, server: u16) -> Option<Message> {
+    Message::from_ref(&MessageRef {
         channel,
         from: record.from,
         seq: record.seq,
-        id: Some(id(record, server)),
+        id: Some(message_id(record, server)),
         origin: record.origin,
-        at: Stamp::of(record.at_ms).as_str(),
+        at: Timestamp::from_unix_ms(record.at_ms).as_str(),
         payload: record.payload,
         via: None,
         headers: record.headers,
@@ -122,14 +122,14 @@ pub fn message(channel: &str, record: &Record<'_>, server: u16) -> Option<Messag
 }
 
 /// The answer, as JSON.
-fn find(reader: &mut dyn Reader, what: &LookUp, server: u16) -> Result<String, Error> {
+fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Result<String, Error> {
     let message = |(channel, record): (&str, Record<'_>)| {
         // Each server tells of all others, so in a shared database such events are there once for each.
-        let is_foreign = record.server != Some(server) && is_servers_own(channel);
-        message(channel, &record, server).filter(|_| !is_foreign)
+        let is_foreign = record.server != Some(server) && is_server_local(channel);
+        to_message(channel, &record, server).filter(|_| !is_foreign)
     };
-    let json = match what {
-        LookUp::Last { channel, since, limit, window } => {
+    let json = match lookup {
+        Lookup::Last { channel, since, limit, window } => {
             // Another server may have made the channel durable.
             let window = match window {
                 Some(window) if channels::get(reader, channel)?.metadata.retention.is_none() => Some(window),
@@ -138,46 +138,46 @@ fn find(reader: &mut dyn Reader, what: &LookUp, server: u16) -> Result<String, E
             let limit = window.map_or(*limit, |window| window.limits.messages.min(*limit));
             let after = match *since {
                 Since::Start | Since::AfterSeq(_) => 0,
-                Since::Time(at_ms) => MessageId::before(at_ms).place,
-                Since::AfterId(id) => id.place,
+                Since::Time(at_ms) => MessageId::before(at_ms).hlc,
+                Since::AfterId(id) => id.hlc,
             };
-            let range = Range { after, ..Range::ALL };
+            let range = HlcRange { after, ..HlcRange::ALL };
             let page = history::newest(reader, channel, range, limit, MAX_HISTORY_BYTES)?;
-            let size = |(_, record): (&str, Record<'_>)| (id(&record, server), record.bytes() as usize);
+            let size = |(_, record): (&str, Record<'_>)| (message_id(&record, server), record.bytes() as usize);
             let retained = window.map(|window| window.retained(page.iter().map(size)));
-            let is_wanted = |(_, record): &(&str, Record<'_>)| {
-                since.covers(record.seq, record.place, record.at_ms)
-                    && retained.as_ref().is_none_or(|retained| retained.contains(&id(record, server)))
+            let is_selected = |(_, record): &(&str, Record<'_>)| {
+                since.includes(record.seq, record.hlc, record.at_ms)
+                    && retained.as_ref().is_none_or(|retained| retained.contains(&message_id(record, server)))
             };
-            let mut messages: Vec<_> = page.iter().filter(is_wanted).filter_map(message).collect();
+            let mut messages: Vec<_> = page.iter().filter(is_selected).filter_map(message).collect();
             let mut truncated = page.has_more() && page.len() < limit;
             if let Some((window, retained)) = window.zip(retained) {
                 // The history has no holes, so it ends at a loss. This is read last, to see the saves that the page has seen.
-                let lost = window.evicted_place.max(history::evicted_place(reader, channel)?);
-                let before =
-                    messages.partition_point(|message| message.id.is_some_and(|id| id.place <= lost));
-                truncated |= before > 0 && retained.iter().filter(|id| id.place > lost).count() < limit;
-                messages.drain(..before);
+                let evicted_until = window.evicted_hlc.max(history::evicted_hlc(reader, channel)?);
+                let evicted_count =
+                    messages.partition_point(|message| message.id.is_some_and(|id| id.hlc <= evicted_until));
+                truncated |= evicted_count > 0 && retained.iter().filter(|id| id.hlc > evicted_until).count() < limit;
+                messages.drain(..evicted_count);
             }
             let reply = HistoryReply { messages, truncated, ..HistoryReply::default() };
             serde_json::to_string(&Some(reply).filter(|reply| truncated || !reply.messages.is_empty()))
         }
-        LookUp::After { patterns, place, position, finds_evicted } => {
+        Lookup::After { patterns, hlc, position, include_evicted } => {
             let head = Some(history::last_position(reader)?);
             let names: Option<Vec<&str>> =
-                patterns.iter().map(|pattern| (!pattern.is_wild()).then_some(pattern.as_str())).collect();
-            let is_wanted = |channel: &str| patterns.iter().any(|pattern| pattern.matches(channel));
-            let (after, position, names) = (Some(*place), *position, names.as_deref());
-            let query = Query { after, position, names, accept: &is_wanted, most: PAGE, bytes: PAGE_BYTES };
+                patterns.iter().map(|pattern| (!pattern.has_wildcards()).then_some(pattern.as_str())).collect();
+            let is_selected = |channel: &str| patterns.iter().any(|pattern| pattern.matches(channel));
+            let (after, position, names) = (Some(*hlc), *position, names.as_deref());
+            let query = Query { after, position, names, accept: &is_selected, max_messages: PAGE_SIZE, max_bytes: PAGE_BYTES };
             let page = history::read(reader, &query)?;
             let messages: Vec<_> = page.iter().filter_map(message).collect();
             // Whichever server the last message is from, all others of its place come before this id.
-            let until = page.resume_after().map(|place| MessageId { place, server: u16::MAX });
-            let evicted = if *finds_evicted {
+            let until = page.resume_after().map(|hlc| MessageId { hlc, server: u16::MAX });
+            let evicted = if *include_evicted {
                 // The watermark is read last, to cover the rows that are removed meanwhile.
-                let (known, patterns) =
+                let (recorded, patterns) =
                     (history::evictions(reader, &query)?, patterns.iter().map(|pattern| pattern.as_str()));
-                [page.expired, known, history::possible_evictions(reader, patterns, *place)?].concat()
+                [page.expired, recorded, history::possible_evictions(reader, patterns, *hlc)?].concat()
             } else {
                 Vec::new()
             };

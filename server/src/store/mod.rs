@@ -1,7 +1,7 @@
 //! The disk: keeps what the hub knows in the server's database ([`hubbub_store`]). One thread writes, another one reads.
 //! What waits for them returns to a task of the executor, which goes on with it in a batch.
 //!
-//! The writer commits what was submitted together, and only then says so ([`Job::finish`]). In between, it saves the
+//! The writer commits what was submitted together, and only then says so ([`WriteOp::finish`]). In between, it saves the
 //! channels that have changed ([`saver`]).
 
 pub mod acl;
@@ -11,22 +11,22 @@ mod policy;
 mod saver;
 mod transact;
 
-pub use archive::{import, message, time_and_place, OnDisk};
-pub use policy::{as_keep, as_retention, stored_rules, RetentionPolicy};
-pub use saver::as_stored;
+pub use archive::{import, to_message, timestamp_and_hlc, DatabaseArchive};
+pub use policy::{to_stored_retention, from_stored_retention, stored_rules, RetentionPolicy};
+pub use saver::to_stored_record;
 
 use crate::data_dir::{Flag, Marker};
-use crate::services::fair_queue::{FairQueue, Turn};
+use crate::services::fair_queue::{FairQueue, Flow};
 use futures::channel::oneshot;
 use futures::FutureExt;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{memory, Accepted, Batch, CommitReceipt, Hub, Restored};
-use hubbub_shared::refusal::Refusal;
+use hubbub_hub::{memory, AcceptedBatch, TurnContext, CommitReceipt, Hub, RestoredChannel};
+use hubbub_shared::refusal::ProtocolError;
 use hubbub_shared::reply::StoreInfo;
 use hubbub_store::repository::{channels, history};
-use hubbub_store::{Adds, Database, Durability, Error, Kind, Promise, Reader, Transaction};
+use hubbub_store::{WriteIntent, Database, Durability, Error, ErrorKind, Replication, Reader, Transaction};
 use parking_lot::{Condvar, Mutex};
-use saver::{NextSave, Saver};
+use saver::{NextTick, HistoryWriter};
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -34,22 +34,22 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 /// Jobs in one transaction, at the most, and their bytes. A guess at some ten milliseconds.
-const MAX_JOBS: usize = 4_096;
-const MAX_JOB_BYTES: usize = 8 << 20;
+const MAX_OPS_PER_COMMIT: usize = 4_096;
+const MAX_BYTES_PER_COMMIT: usize = 8 << 20;
 /// How often a shared database is tried while it is away. A guess.
-const AGAIN: Duration = Duration::from_millis(500);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Something to write that somebody waits for.
-pub trait Job: Send {
+pub trait WriteOp: Send {
     /// Its size in memory, in bytes.
     fn bytes(&self) -> usize;
     /// The messages that it adds, for a database with other writers.
-    fn adds(&self) -> Vec<Adds> {
+    fn channel_writes(&self) -> Vec<WriteIntent> {
         Vec::new()
     }
     /// Returns what its commit must survive.
     fn durability(&self) -> Durability {
-        Durability::Disk
+        Durability::Sync
     }
     /// Returns whether it writes an account, a rule or a ban, or revokes a token.
     fn writes_acl(&self) -> bool {
@@ -62,61 +62,61 @@ pub trait Job: Send {
     }
     /// Writes it. It is on disk when the transaction is committed.
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error>;
-    /// Calls `each` with the runs of durable messages that [`Job::write`] has added.
-    fn each_run(&self, _each: &mut dyn FnMut(&Accepted<'_>)) {}
+    /// Calls `each` with the runs of durable messages that [`WriteOp::write`] has added.
+    fn for_each_batch(&self, _visit: &mut dyn FnMut(&AcceptedBatch<'_>)) {}
     /// Nobody knows whether it was committed. Returns a job that finds out, if something follows from that.
-    fn doubt(&self) -> Option<Box<dyn Job>> {
+    fn in_doubt_check(&self) -> Option<Box<dyn WriteOp>> {
         None
     }
     /// It is on disk, or it is refused. Runs on the executor.
-    fn finish(self: Box<Self>, result: Result<(), Refusal>, hub: &Hub, batch: &mut Batch);
+    fn finish(self: Box<Self>, result: Result<(), ProtocolError>, hub: &Hub, turn: &mut TurnContext);
 }
 
 /// Stores copies of durable messages in their transaction. It runs on the writer thread.
 pub trait CommitHook: Send + Sync {
     /// Handles the runs of `jobs`, which are written and not yet committed. An error fails the transaction.
-    fn write(&self, transaction: &mut dyn Transaction, jobs: &[Box<dyn Job>]) -> Result<(), Error>;
+    fn write(&self, transaction: &mut dyn Transaction, ops: &[Box<dyn WriteOp>]) -> Result<(), Error>;
 }
 
 /// What follows when the disk is done. It runs on the executor.
-pub type Then = Box<dyn FnOnce(&Hub, &mut Batch) + Send>;
+pub type Callback = Box<dyn FnOnce(&Hub, &mut TurnContext) + Send>;
 
 /// Reads something, and returns what follows.
-type Read = Box<dyn FnOnce(&mut dyn Reader) -> Then + Send>;
+type ReadOp = Box<dyn FnOnce(&mut dyn Reader) -> Callback + Send>;
 
 /// Gives the hub what earlier runs of the server left in the database, and applies the `--keep` rules to the stored
 /// channels. Call it before any client comes.
 pub fn restore(database: &mut dyn Database, policy: &RetentionPolicy, hub: &Hub) -> Result<(), Error> {
-    let (mut reader, last_place) = (database.reader()?, database.last_place());
+    let (mut reader, last_hlc) = (database.reader()?, database.last_hlc());
     let server = database.server();
-    hub.channels.history.resume(server, last_place);
-    let (mut left_out, mut new_retention) = (0, Vec::new());
-    let read_at = channels::cursor(&mut *reader)?.version;
-    hub.channels.set_metadata_version(read_at);
+    hub.channels.history.resume(server, last_hlc);
+    let (mut skipped, mut new_retention) = (0, Vec::new());
+    let metadata_version = channels::cursor(&mut *reader)?.version;
+    hub.channels.set_metadata_version(metadata_version);
     reader.channels(&mut |row| {
         new_retention.extend(
-            policy.new_retention(&row, &hub.channels.history).map(|keep| (row.name.to_owned(), keep)),
+            policy.new_retention(&row, &hub.channels.history).map(|retention| (row.name.to_owned(), retention)),
         );
-        let restored = hub.channels.restore(Restored {
+        let restored = hub.channels.restore(RestoredChannel {
             name: row.name,
             created_ms: row.created_ms,
             last_seq: row.last_seq,
             messages: row.published,
-            is_on_disk: row.has_messages,
-            is_permanent: row.stays,
+            has_stored_messages: row.has_messages,
+            is_permanent: row.is_permanent,
         });
-        left_out += usize::from(!restored);
+        skipped += usize::from(!restored);
     })?;
     // A full disk must not prevent the start that frees space.
-    if let Err(error) = policy::store_retention(database, &new_retention, read_at) {
+    if let Err(error) = policy::store_retention(database, &new_retention, metadata_version) {
         log::warn!("cannot apply --keep to the stored channels: {error}");
     }
     let position = history::last_position(&mut *reader)?;
     hub.channels.history.observe(position);
     let now = hub.channels.history.next_id(hubbub_hub::Now::read().unix_ms, 1);
-    hub.channels.tail.start(database.origin(), position, now.place);
-    if left_out > 0 {
-        log::warn!(channels = left_out; "there is no room for all channels of the database");
+    hub.channels.tail.start(database.origin(), position, now.hlc);
+    if skipped > 0 {
+        log::warn!(channels = skipped; "there is no room for all channels of the database");
     }
     Ok(())
 }
@@ -130,34 +130,34 @@ pub struct Store {
     shared: Arc<Shared>,
     hub: Arc<Hub>,
     /// One item for each of [`Shared::reads`].
-    reads: async_channel::Sender<()>,
-    next_read: AtomicU64,
-    results: async_channel::Receiver<Vec<Then>>,
+    read_signal: async_channel::Sender<()>,
+    next_read_id: AtomicU64,
+    callbacks: async_channel::Receiver<Vec<Callback>>,
     threads: Mutex<Vec<JoinHandle<Result<(), Error>>>>,
 }
 
 /// The state that the two threads share with others.
 #[derive(Default)]
 struct Shared {
-    queue: Mutex<Queue>,
-    more: Condvar,
-    reads: Mutex<FairQueue<Read>>,
+    queue: Mutex<WriteQueue>,
+    wakeup: Condvar,
+    reads: Mutex<FairQueue<ReadOp>>,
     /// What a shared database says of itself.
-    promise: Mutex<Option<Promise>>,
+    replication: Mutex<Option<Replication>>,
     /// Whether the last transaction has failed.
     is_failing: AtomicBool,
     commit_hook: OnceLock<Arc<dyn CommitHook>>,
 }
 
 #[derive(Default)]
-struct Queue {
-    jobs: Vec<Box<dyn Job>>,
+struct WriteQueue {
+    ops: Vec<Box<dyn WriteOp>>,
     /// The size of all jobs in memory.
     bytes: usize,
     /// Whether a channel has changed since the writer found none.
     has_changes: bool,
     /// Whether a command has made messages obsolete.
-    wants_clean: bool,
+    cleanup_requested: bool,
     /// The pending calls of [`Store::flush`].
     flushes: Vec<oneshot::Sender<()>>,
     is_closing: bool,
@@ -171,27 +171,27 @@ impl Store {
         hub: &Arc<Hub>,
     ) -> Result<Store, Error> {
         let (shared, is_in_memory) = (Arc::new(Shared::default()), marker.is_none());
-        let (results, received) = async_channel::unbounded();
-        let (reads, to_read) = async_channel::unbounded();
+        let (callbacks, callback_receiver) = async_channel::unbounded();
+        let (read_signal, pending_reads) = async_channel::unbounded();
         let (mut reader, server) = (database.reader()?, database.server());
         let wake = shared.clone();
         hub.channels.history.on_change(Box::new(move || {
             wake.queue.lock().has_changes = true;
-            wake.more.notify_one();
+            wake.wakeup.notify_one();
         }));
-        let writer = Writer {
-            saver: Saver::new(database, hub, results.clone()),
+        let writer = WriterThread {
+            history_writer: HistoryWriter::new(database, hub, callbacks.clone()),
             shared: shared.clone(),
             marker,
-            doubts: Vec::new(),
-            results: results.clone(),
+            in_doubt: Vec::new(),
+            callbacks: callbacks.clone(),
         };
-        let (queue, reading_hub) = (shared.clone(), hub.clone());
+        let (queue, reader_hub) = (shared.clone(), hub.clone());
         let read = move || {
-            while to_read.recv_blocking().is_ok() {
+            while pending_reads.recv_blocking().is_ok() {
                 let Some((_, read)) = queue.reads.lock().pop() else { continue };
-                reader.set_expiry(saver::expiry(&reading_hub));
-                let _ = results.send_blocking(vec![read(&mut *reader)]);
+                reader.set_expiry(saver::expiry(&reader_hub));
+                let _ = callbacks.send_blocking(vec![read(&mut *reader)]);
             }
             Ok(())
         };
@@ -207,19 +207,19 @@ impl Store {
             server,
             shared,
             hub: hub.clone(),
-            reads,
-            next_read: AtomicU64::new(0),
-            results: received,
+            read_signal,
+            next_read_id: AtomicU64::new(0),
+            callbacks: callback_receiver,
             threads: Mutex::new(threads),
         })
     }
 
     /// Submits something to write.
-    pub fn write(&self, job: Box<dyn Job>) {
+    pub fn write(&self, op: Box<dyn WriteOp>) {
         let mut queue = self.shared.queue.lock();
-        queue.bytes += job.bytes();
-        queue.jobs.push(job);
-        self.shared.more.notify_one();
+        queue.bytes += op.bytes();
+        queue.ops.push(op);
+        self.shared.wakeup.notify_one();
     }
 
     /// Installs the hook for all later transactions. Only the first call has an effect.
@@ -228,16 +228,16 @@ impl Store {
     }
 
     /// Makes the writer delete obsolete messages now, instead of at its next interval.
-    pub fn clean_soon(&self) {
-        self.shared.queue.lock().wants_clean = true;
-        self.shared.more.notify_one();
+    pub fn request_cleanup(&self) {
+        self.shared.queue.lock().cleanup_requested = true;
+        self.shared.wakeup.notify_one();
     }
 
     /// Saves the buffered messages of non-durable channels now. Some remain if the database fails, or during a flood.
     pub fn flush(&self) -> impl Future<Output = ()> + Send + 'static {
         let (sender, receiver) = oneshot::channel();
         self.shared.queue.lock().flushes.push(sender);
-        self.shared.more.notify_one();
+        self.shared.wakeup.notify_one();
         receiver.map(drop)
     }
 
@@ -258,42 +258,42 @@ impl Store {
     }
 
     /// Whether there is memory for so many bytes more that wait to be written.
-    pub fn has_room(&self, bytes: usize) -> bool {
+    pub fn has_capacity(&self, bytes: usize) -> bool {
         memory::may_hold(self.queued_bytes() + bytes)
     }
 
     /// Returns what a commit survives right now. `None` for an SQLite database that works.
     pub fn health(&self) -> Option<StoreInfo> {
-        let promise = (*self.shared.promise.lock())?;
-        let is_failing = promise != Promise::NoReplica && self.shared.is_failing.load(Ordering::Relaxed);
-        health::describe(if is_failing { Promise::Unavailable } else { promise })
+        let replication = (*self.shared.replication.lock())?;
+        let is_failing = replication != Replication::ReplicaDown && self.shared.is_failing.load(Ordering::Relaxed);
+        health::describe(if is_failing { Replication::Unavailable } else { replication })
     }
 
     /// Records what a commit survives, and logs changes.
-    pub fn note_promise(&self, promise: Promise) {
-        let before = self.shared.promise.lock().replace(promise);
-        if let Some(info) = health::describe(promise).filter(|_| before != Some(promise)) {
-            let is_news = before.is_some() && promise != Promise::TwoMachines;
-            log::log!(if is_news { log::Level::Warn } else { log::Level::Info }, "{}", info.about);
+    pub fn set_replication(&self, replication: Replication) {
+        let previous = self.shared.replication.lock().replace(replication);
+        if let Some(info) = health::describe(replication).filter(|_| previous != Some(replication)) {
+            let is_degraded = previous.is_some() && replication != Replication::Sync;
+            log::log!(if is_degraded { log::Level::Warn } else { log::Level::Info }, "{}", info.about);
         }
     }
 
     /// Runs `read` on the reader thread, and then its result on the executor.
-    pub fn read(&self, read: impl FnOnce(&mut dyn Reader) -> Then + Send + 'static) {
+    pub fn read(&self, read: impl FnOnce(&mut dyn Reader) -> Callback + Send + 'static) {
         self.read_for(Tenant::default().id, read);
     }
 
     /// Like [`Store::read`], for the tenant with this id. The reader thread serves tenants round-robin.
-    fn read_for(&self, tenant: u64, read: impl FnOnce(&mut dyn Reader) -> Then + Send + 'static) {
-        let place = (Turn { caller: tenant, is_long: false }, self.next_read.fetch_add(1, Ordering::Relaxed));
-        self.shared.reads.lock().add(place, Box::new(read));
+    fn read_for(&self, tenant: u64, read: impl FnOnce(&mut dyn Reader) -> Callback + Send + 'static) {
+        let key = (Flow { caller: tenant, is_long: false }, self.next_read_id.fetch_add(1, Ordering::Relaxed));
+        self.shared.reads.lock().insert(key, Box::new(read));
         // The reader lives until the store is closed.
-        let _ = self.reads.try_send(());
+        let _ = self.read_signal.try_send(());
     }
 
     /// What follows from the next finished work. `None` after the store is closed.
-    pub async fn results(&self) -> Option<Vec<Then>> {
-        self.results.recv().await.ok()
+    pub async fn next_callbacks(&self) -> Option<Vec<Callback>> {
+        self.callbacks.recv().await.ok()
     }
 
     /// Saves everything, and waits for that. Blocks.
@@ -302,9 +302,9 @@ impl Store {
     /// Fails if changes are lost, because the database refused them or a thread has panicked.
     pub fn close(&self) -> Result<(), Error> {
         self.shared.queue.lock().is_closing = true;
-        self.shared.more.notify_one();
-        self.reads.close();
-        let panicked = || Error::new(Kind::Other, "a thread of the database has panicked");
+        self.shared.wakeup.notify_one();
+        self.read_signal.close();
+        let panicked = || Error::new(ErrorKind::Other, "a thread of the database has panicked");
         let join = |thread: JoinHandle<_>| thread.join().unwrap_or_else(|_| Err(panicked()));
         let results: Vec<_> = self.threads.lock().drain(..).map(join).collect();
         // A database in memory ends with the process anyway.
@@ -313,143 +313,143 @@ impl Store {
 }
 
 /// The writer's thread.
-struct Writer {
-    saver: Saver,
+struct WriterThread {
+    history_writer: HistoryWriter,
     marker: Option<Marker>,
     /// They go first in each transaction, until one is committed.
-    doubts: Vec<Box<dyn Job>>,
+    in_doubt: Vec<Box<dyn WriteOp>>,
     shared: Arc<Shared>,
-    results: async_channel::Sender<Vec<Then>>,
+    callbacks: async_channel::Sender<Vec<Callback>>,
 }
 
-impl Writer {
+impl WriterThread {
     fn run(mut self) -> Result<(), Error> {
-        let mut next = NextSave { at: Instant::now(), on_change: None };
+        let mut next = NextTick { at: Instant::now(), on_change: None };
         loop {
-            let (jobs, is_closing) = self.next_jobs(&mut next);
-            let is_idle = jobs.is_empty();
-            if !is_idle || self.is_waiting() {
-                self.commit(jobs);
+            let (ops, is_closing) = self.next_ops(&mut next);
+            let is_idle = ops.is_empty();
+            if !is_idle || self.is_recovering() {
+                self.commit(ops);
             }
             if is_closing && is_idle {
-                return self.saver.save_all();
+                return self.history_writer.flush_all();
             }
-            if *self.shared.promise.lock() == Some(Promise::NoReplica) {
+            if *self.shared.replication.lock() == Some(Replication::ReplicaDown) {
                 // Publishers cannot retry meanwhile, so their idempotency keys must not expire.
-                self.saver.next_clean = self.saver.next_clean.max(Instant::now() + AGAIN);
+                self.history_writer.next_cleanup = self.history_writer.next_cleanup.max(Instant::now() + RECONNECT_INTERVAL);
             }
             let flushes = std::mem::take(&mut self.shared.queue.lock().flushes);
             if !flushes.is_empty() {
-                self.saver.flush();
+                self.history_writer.flush();
             }
             for flush in flushes {
                 let _ = flush.send(());
             }
             if next.at <= Instant::now() {
-                next = self.saver.save();
+                next = self.history_writer.tick();
             }
-            self.shared.is_failing.store(self.saver.problem.is_some(), Ordering::Relaxed);
-            if self.is_waiting() {
-                next.at = next.at.min(Instant::now() + AGAIN);
+            self.shared.is_failing.store(self.history_writer.last_error.is_some(), Ordering::Relaxed);
+            if self.is_recovering() {
+                next.at = next.at.min(Instant::now() + RECONNECT_INTERVAL);
             }
         }
     }
 
     /// Whether it waits for a shared database to come back. It tries even if nobody publishes.
-    fn is_waiting(&self) -> bool {
-        !self.doubts.is_empty() || matches!(self.saver.problem, Some(Kind::Away | Kind::Unsure))
+    fn is_recovering(&self) -> bool {
+        !self.in_doubt.is_empty() || matches!(self.history_writer.last_error, Some(ErrorKind::Unavailable | ErrorKind::InDoubt))
     }
 
     /// Waits for jobs, or until channels are to be saved.
-    fn next_jobs(&mut self, next: &mut NextSave) -> (Vec<Box<dyn Job>>, bool) {
+    fn next_ops(&mut self, next: &mut NextTick) -> (Vec<Box<dyn WriteOp>>, bool) {
         let mut queue = self.shared.queue.lock();
         loop {
             if let Some(at) = next.on_change.take_if(|_| std::mem::take(&mut queue.has_changes)) {
                 next.at = next.at.min(at);
             }
-            if std::mem::take(&mut queue.wants_clean) {
+            if std::mem::take(&mut queue.cleanup_requested) {
                 next.at = Instant::now();
-                self.saver.next_clean = next.at;
+                self.history_writer.next_cleanup = next.at;
             }
-            if !queue.jobs.is_empty() || !queue.flushes.is_empty() || queue.is_closing {
+            if !queue.ops.is_empty() || !queue.flushes.is_empty() || queue.is_closing {
                 break;
             }
-            if self.shared.more.wait_until(&mut queue, next.at).timed_out() {
+            if self.shared.wakeup.wait_until(&mut queue, next.at).timed_out() {
                 break;
             }
         }
         let mut bytes = 0;
-        let fits = queue.jobs.iter().take(MAX_JOBS).take_while(|job| {
-            let fits = bytes < MAX_JOB_BYTES;
-            bytes += job.bytes();
+        let fits = queue.ops.iter().take(MAX_OPS_PER_COMMIT).take_while(|op| {
+            let fits = bytes < MAX_BYTES_PER_COMMIT;
+            bytes += op.bytes();
             fits
         });
         let count = fits.count();
-        let jobs: Vec<Box<dyn Job>> = queue.jobs.drain(..count).collect();
-        queue.bytes -= jobs.iter().map(|job| job.bytes()).sum::<usize>();
-        (jobs, queue.is_closing)
+        let ops: Vec<Box<dyn WriteOp>> = queue.ops.drain(..count).collect();
+        queue.bytes -= ops.iter().map(|op| op.bytes()).sum::<usize>();
+        (ops, queue.is_closing)
     }
 
     /// Writes the jobs in one transaction.
-    fn commit(&mut self, mut jobs: Vec<Box<dyn Job>>) {
-        let refusal = |job: &dyn Job| job.fence().and_then(CommitReceipt::failure).cloned();
-        let fenced: Vec<_> = jobs.extract_if(.., |job| refusal(&**job).is_some()).collect();
+    fn commit(&mut self, mut ops: Vec<Box<dyn WriteOp>>) {
+        let fence_error = |op: &dyn WriteOp| op.fence().and_then(CommitReceipt::failure).cloned();
+        let fenced: Vec<_> = ops.extract_if(.., |op| fence_error(&**op).is_some()).collect();
         if !fenced.is_empty() {
-            self.finish(fenced, |job| refusal(job).map_or(Ok(()), Err));
-            if jobs.is_empty() {
+            self.finish(fenced, |op| fence_error(op).map_or(Ok(()), Err));
+            if ops.is_empty() {
                 return;
             }
         }
 
-        let hub = self.saver.hub.clone();
-        let doubts = self.doubts.len();
-        jobs.splice(..0, self.doubts.drain(..));
-        let adds: Vec<Adds> = jobs.iter().flat_map(|job| job.adds()).collect();
-        let is_relaxed = !jobs.is_empty() && jobs.iter().all(|job| job.durability() == Durability::Soon);
-        let durability = if is_relaxed { Durability::Soon } else { Durability::Disk };
-        let written = if !is_relaxed && *self.shared.promise.lock() == Some(Promise::NoReplica) {
+        let hub = self.history_writer.hub.clone();
+        let in_doubt_count = self.in_doubt.len();
+        ops.splice(..0, self.in_doubt.drain(..));
+        let channel_writes: Vec<WriteIntent> = ops.iter().flat_map(|op| op.channel_writes()).collect();
+        let is_relaxed = !ops.is_empty() && ops.iter().all(|op| op.durability() == Durability::Relaxed);
+        let durability = if is_relaxed { Durability::Relaxed } else { Durability::Sync };
+        let written = if !is_relaxed && *self.shared.replication.lock() == Some(Replication::ReplicaDown) {
             // The commit would wait for ever, and hold its channels.
-            Err(Error { kind: Kind::Away, message: "the replica is away".to_owned() })
+            Err(Error { kind: ErrorKind::Unavailable, message: "the replica is away".to_owned() })
         } else {
-            self.saver.transact(durability, &adds, |transaction| {
-                jobs.iter_mut().try_for_each(|job| job.write(transaction, &hub))?;
-                self.shared.commit_hook.get().map_or(Ok(()), |hook| hook.write(transaction, &jobs))
+            self.history_writer.transact(durability, &channel_writes, |transaction| {
+                ops.iter_mut().try_for_each(|op| op.write(transaction, &hub))?;
+                self.shared.commit_hook.get().map_or(Ok(()), |hook| hook.write(transaction, &ops))
             })
         };
-        self.shared.is_failing.store(self.saver.problem.is_some(), Ordering::Relaxed);
+        self.shared.is_failing.store(self.history_writer.last_error.is_some(), Ordering::Relaxed);
         if let Err(error) = &written {
-            self.doubts.extend(jobs.drain(..doubts));
-            if matches!(error.kind, Kind::Other | Kind::Full) && jobs.len() > 1 {
+            self.in_doubt.extend(ops.drain(..in_doubt_count));
+            if matches!(error.kind, ErrorKind::Other | ErrorKind::Full) && ops.len() > 1 {
                 // One job may be at fault, or the others may fit. Bisect, so that it does not fail them all.
-                let second_half = jobs.split_off(jobs.len() / 2);
-                self.commit(jobs);
+                let second_half = ops.split_off(ops.len() / 2);
+                self.commit(ops);
                 return self.commit(second_half);
             }
-            self.doubts
-                .extend(jobs.iter().filter(|_| error.kind == Kind::Unsure).filter_map(|job| job.doubt()));
+            self.in_doubt
+                .extend(ops.iter().filter(|_| error.kind == ErrorKind::InDoubt).filter_map(|op| op.in_doubt_check()));
         }
-        if written.is_ok() && jobs.iter().any(|job| job.writes_acl()) {
+        if written.is_ok() && ops.iter().any(|op| op.writes_acl()) {
             // SQLite silently ignores a lost or damaged log, which must not undo a revocation.
-            if let Err(error) = self.saver.database.checkpoint() {
+            if let Err(error) = self.history_writer.database.checkpoint() {
                 log::warn!("cannot checkpoint the database: {error}");
             }
             if let Some(Err(error)) = self.marker.as_ref().map(|marker| marker.set(Flag::HasAcl)) {
                 log::warn!("cannot record in the data directory that the hub has accounts: {error}");
             }
         }
-        let result = written.map_err(|error| health::refusal(&error));
-        if let Err(refusal) = &result {
-            jobs.iter().filter_map(|job| job.fence()).for_each(|fence| fence.fail(refusal));
+        let result = written.map_err(|error| health::client_error(&error));
+        if let Err(error) = &result {
+            ops.iter().filter_map(|op| op.fence()).for_each(|fence| fence.fail(error));
         }
-        self.finish(jobs, |_| result.clone());
+        self.finish(ops, |_| result.clone());
     }
 
     /// Passes jobs to the executor with their results.
-    fn finish(&self, jobs: Vec<Box<dyn Job>>, result: impl Fn(&dyn Job) -> Result<(), Refusal>) {
-        let then = |job: Box<dyn Job>| -> Then {
-            let result = result(&*job);
-            Box::new(move |hub, batch| job.finish(result, hub, batch))
+    fn finish(&self, ops: Vec<Box<dyn WriteOp>>, result: impl Fn(&dyn WriteOp) -> Result<(), ProtocolError>) {
+        let to_callback = |op: Box<dyn WriteOp>| -> Callback {
+            let result = result(&*op);
+            Box::new(move |hub, turn| op.finish(result, hub, turn))
         };
-        let _ = self.results.send_blocking(jobs.into_iter().map(then).collect());
+        let _ = self.callbacks.send_blocking(ops.into_iter().map(to_callback).collect());
     }
 }

@@ -5,13 +5,13 @@
 use hubbub_hub::{History, Retention};
 use hubbub_shared::names::Pattern;
 use hubbub_store::repository::channels;
-use hubbub_store::{Adds, Channel, Database, Durability, Error, Keep, Sql};
+use hubbub_store::{WriteIntent, ChannelRow, Database, Durability, Error, RetentionLimits, Sql};
 use std::collections::HashMap;
 
 /// The prefix of their keys.
-const PREFIX: &str = "policy/";
+const KEY_PREFIX: &str = "policy/";
 /// Channels whose retention one transaction changes. A guess at ten milliseconds.
-const BATCH: usize = 1_000;
+const BATCH_SIZE: usize = 1_000;
 
 /// The retention options of this run and of earlier runs.
 pub struct RetentionPolicy {
@@ -27,7 +27,7 @@ impl RetentionPolicy {
         let mut stored = HashMap::new();
         let select = "SELECT key, entry FROM access WHERE key LIKE 'policy/%' AND entry IS NOT NULL";
         for row in database.reader()?.query(select, &[])? {
-            stored.insert(row.get::<&str>(0)?[PREFIX.len()..].to_owned(), row.get(1)?);
+            stored.insert(row.get::<&str>(0)?[KEY_PREFIX.len()..].to_owned(), row.get(1)?);
         }
         let configured =
             rules.iter().map(|(pattern, retention)| (rule_key(pattern, *retention), String::new())).collect();
@@ -53,26 +53,26 @@ impl RetentionPolicy {
         }
 
         // Not `Durability::Disk`: a server must be able to start while a synchronous replica is down.
-        let mut transaction = database.begin(Durability::Soon, &[])?;
+        let mut transaction = database.begin(Durability::Relaxed, &[])?;
         for (key, value) in &self.configured {
             let upsert = "INSERT INTO access (key, at_ms, entry) VALUES ($1, now_ms(), $2)
                 ON CONFLICT (key) DO UPDATE SET at_ms = excluded.at_ms, entry = excluded.entry";
-            transaction.execute(upsert, &[&format!("{PREFIX}{key}"), value])?;
+            transaction.execute(upsert, &[&format!("{KEY_PREFIX}{key}"), value])?;
         }
         transaction.commit()
     }
 
     /// Returns the retention that the rules of this run give to a stored channel, if that changes it.
-    pub(super) fn new_retention(&self, channel: &Channel<'_>, history: &History) -> Option<Keep> {
+    pub(super) fn new_retention(&self, channel: &ChannelRow<'_>, history: &History) -> Option<RetentionLimits> {
         let rule = history.rule(channel.name)?;
-        let applies = match channel.keep.map(as_retention) {
-            None => channel.stays || channel.has_messages,
+        let applies = match channel.retention.map(from_stored_retention) {
+            None => channel.is_permanent || channel.has_messages,
             Some(stored) if stored == rule => false,
             Some(stored) => {
                 Some(stored) == history.default_retention(channel.name) || self.replaces(channel.name, stored)
             }
         };
-        applies.then(|| as_keep(rule))
+        applies.then(|| to_stored_retention(rule))
     }
 
     /// Returns whether the first matching `--keep` rule replaces the stored retention of a channel.
@@ -89,30 +89,30 @@ impl RetentionPolicy {
     }
 }
 
-/// Stores the retention of channels, except for those that a command has changed since the version `read_at`.
+/// Stores the retention of channels, except for those that a command has changed since the version `metadata_version`.
 pub(super) fn store_retention(
     database: &mut dyn Database,
-    changes: &[(String, Keep)],
-    read_at: i64,
+    changes: &[(String, RetentionLimits)],
+    metadata_version: i64,
 ) -> Result<(), Error> {
-    for batch in changes.chunks(BATCH) {
-        let adds: Vec<_> =
-            batch.iter().map(|(name, _)| Adds { channel: name.clone(), keys: Vec::new() }).collect();
-        let batch: Vec<_> = batch.iter().map(|(name, keep)| (name.as_str(), *keep)).collect();
-        let mut transaction = database.begin(Durability::Soon, &adds)?;
-        channels::set_retention(&mut *transaction, &batch, read_at)?;
+    for batch in changes.chunks(BATCH_SIZE) {
+        let channel_writes: Vec<_> =
+            batch.iter().map(|(name, _)| WriteIntent { channel: name.clone(), keys: Vec::new() }).collect();
+        let batch: Vec<_> = batch.iter().map(|(name, retention)| (name.as_str(), *retention)).collect();
+        let mut transaction = database.begin(Durability::Relaxed, &channel_writes)?;
+        channels::set_retention(&mut *transaction, &batch, metadata_version)?;
         transaction.commit()?;
     }
     Ok(())
 }
 
 /// Converts a retention to its stored form.
-pub fn as_keep(Retention { seconds, bytes }: Retention) -> Keep {
-    Keep { ms: seconds.map(|seconds| seconds.saturating_mul(1000)), bytes }
+pub fn to_stored_retention(Retention { seconds, bytes }: Retention) -> RetentionLimits {
+    RetentionLimits { max_age_ms: seconds.map(|seconds| seconds.saturating_mul(1000)), max_bytes: bytes }
 }
 
 /// Converts a stored retention.
-pub fn as_retention(Keep { ms, bytes }: Keep) -> Retention {
+pub fn from_stored_retention(RetentionLimits { max_age_ms: ms, max_bytes: bytes }: RetentionLimits) -> Retention {
     Retention { seconds: ms.map(|ms| ms / 1000), bytes }
 }
 

@@ -3,47 +3,47 @@
 //! It takes its time: if more is published than the disk takes, some channels wait, and their older messages are out of
 //! date before they are saved.
 
-use super::Then;
+use super::Callback;
 use async_channel::Sender;
-use hubbub_hub::{Channel, Hub, Now, Past, SysEvent, Unsaved};
+use hubbub_hub::{Channel, Hub, Now, RecordBuffer, SysEvent, UnsavedState};
 use hubbub_store::repository::{history, retention};
-use hubbub_store::{Adds, Budget, Database, Durability, Error, Expiry, Kind, Record, Transaction};
+use hubbub_store::{WriteIntent, Budget, Database, Durability, Error, Expiry, ErrorKind, Record, Transaction};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How old a message is when it is saved, if the disk keeps up. A crash loses no more. Each commit writes some pages however
 /// little it has, so this bounds what a trickle of messages costs.
-const EVERY: Duration = Duration::from_secs(2);
+const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 /// After a quiet time, this many saves follow each other at the shorter interval.
-const BURST: u32 = 3;
-const BURST_EVERY: Duration = Duration::from_millis(200);
+const BURST_FLUSHES: u32 = 3;
+const BURST_INTERVAL: Duration = Duration::from_millis(200);
 /// Up to this many changed channels are a trickle, whose messages the database may stage. A guess.
-const MAX_STAGED: usize = 256;
+const MAX_STAGED_CHANNELS: usize = 256;
 /// How long it saves without a pause.
-const AT_A_TIME: Duration = Duration::from_millis(20);
+const TIME_SLICE: Duration = Duration::from_millis(20);
 /// How long a flush may hold up other writes. A guess.
-const MAX_FLUSH: Duration = Duration::from_millis(200);
+const MAX_FORCED_FLUSH: Duration = Duration::from_millis(200);
 /// How many times as long the pause is, by the messages per second that are published. A quiet server catches up quickly, a busy
 /// one gives a twentieth of a core, and a hundredth in a flood, most of which would be trimmed soon anyway.
-const PAUSES: [(f64, u32); 3] = [(1_000.0, 1), (50_000.0, 19), (f64::INFINITY, 99)];
+const PAUSE_FACTORS: [(f64, u32); 3] = [(1_000.0, 1), (50_000.0, 19), (f64::INFINITY, 99)];
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 /// Messages in one transaction. A guess at some ten milliseconds: others wait for it.
 const MAX_MESSAGES: usize = 2_000;
 /// When to try again after an error. A guess.
-const AFTER_ERROR: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// What was saved is certain to survive a power cut after this time. A guess: a sync may take some ten milliseconds.
-const SYNC_EVERY: Duration = Duration::from_secs(5);
+const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// How often old messages are looked for, and how many are deleted at a time.
-const IDLE: Duration = Duration::from_secs(10);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_DELETED: usize = 2_000;
 /// How many times as long as a scan of all channels the pause before the next one is.
-const SWEEP_PAUSE: u32 = 99;
+const SWEEP_PAUSE_FACTOR: u32 = 99;
 /// How often a transaction is tried that another server was in the way of.
-const MAX_TRIES: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 
-/// When to call [`Saver::save`] again.
-pub struct NextSave {
+/// When to call [`HistoryWriter::save`] again.
+pub struct NextTick {
     /// At this time.
     pub at: Instant,
     /// If something changes before, at this time.
@@ -51,90 +51,90 @@ pub struct NextSave {
 }
 
 /// Saves the channels of a hub.
-pub struct Saver {
+pub struct HistoryWriter {
     pub database: Box<dyn Database>,
     pub hub: Arc<Hub>,
-    results: Sender<Vec<Then>>,
+    callbacks: Sender<Vec<Callback>>,
     /// What is wrong with the disk, if it failed last time.
-    pub problem: Option<Kind>,
+    pub last_error: Option<ErrorKind>,
     /// When to save again, at the earliest.
-    next_save: Instant,
-    /// When the saves so far would have ended at one per [`EVERY`] (the generic cell rate algorithm).
+    next_flush: Instant,
+    /// When the saves so far would have ended at one per [`FLUSH_INTERVAL`] (the generic cell rate algorithm).
     paced_until: Instant,
     /// When it last saved, and how many messages had been published by then.
-    last_save: (Instant, u64),
+    last_flush: (Instant, u64),
     /// When it may scan the sizes of all channels again.
     next_sweep: Instant,
     /// The bytes that it has saved since the last scan. `None` if no channel can have grown, or got a lower limit.
-    unswept: Option<usize>,
+    unswept_bytes: Option<usize>,
     /// When to delete old messages again.
-    pub(super) next_clean: Instant,
+    pub(super) next_cleanup: Instant,
     /// When to sync what was saved, if it is not yet.
     next_sync: Option<Instant>,
 }
 
-impl Saver {
+impl HistoryWriter {
     /// Saves to this database.
-    pub fn new(database: Box<dyn Database>, hub: &Arc<Hub>, results: Sender<Vec<Then>>) -> Saver {
-        Saver {
+    pub fn new(database: Box<dyn Database>, hub: &Arc<Hub>, callbacks: Sender<Vec<Callback>>) -> HistoryWriter {
+        HistoryWriter {
             database,
             hub: hub.clone(),
-            results,
-            problem: None,
-            next_save: Instant::now(),
+            callbacks,
+            last_error: None,
+            next_flush: Instant::now(),
             paced_until: Instant::now(),
-            last_save: (Instant::now(), 0),
+            last_flush: (Instant::now(), 0),
             next_sweep: Instant::now(),
-            unswept: Some(0),
-            next_clean: Instant::now(),
+            unswept_bytes: Some(0),
+            next_cleanup: Instant::now(),
             next_sync: None,
         }
     }
 
     /// Saves what has changed, and deletes messages whose time is over. Returns when to do that again.
-    pub fn save(&mut self) -> NextSave {
+    pub fn tick(&mut self) -> NextTick {
         // First, because saving fails until this has made room on a full disk.
-        self.clean();
-        if self.next_save <= Instant::now() && self.hub.channels.history.changed() > 0 {
-            self.save_some();
+        self.cleanup();
+        if self.next_flush <= Instant::now() && self.hub.channels.history.changed_count() > 0 {
+            self.flush_slice();
         }
         self.sync();
-        if self.unswept.is_some_and(|bytes| bytes > self.hub.limits.history_disk_bytes / 8) {
-            self.next_clean = self.next_clean.min(self.next_sweep);
+        if self.unswept_bytes.is_some_and(|bytes| bytes > self.hub.limits.history_disk_bytes / 8) {
+            self.next_cleanup = self.next_cleanup.min(self.next_sweep);
         }
 
-        let later = self.next_sync.map_or(self.next_clean, |sync| sync.min(self.next_clean));
-        if self.hub.channels.history.await_change() {
-            NextSave { at: later.min(self.next_save), on_change: None }
+        let next_maintenance = self.next_sync.map_or(self.next_cleanup, |sync| sync.min(self.next_cleanup));
+        if self.hub.channels.history.request_notification() {
+            NextTick { at: next_maintenance.min(self.next_flush), on_change: None }
         } else {
-            NextSave { at: later, on_change: Some(self.next_save) }
+            NextTick { at: next_maintenance, on_change: Some(self.next_flush) }
         }
     }
 
     /// Saves for a moment, and decides how long to pause.
-    fn save_some(&mut self) {
+    fn flush_slice(&mut self) {
         let started = Instant::now();
-        let is_done = self.save_until(started + AT_A_TIME);
+        let is_done = self.flush_until(started + TIME_SLICE);
 
         let (now, published) = (Instant::now(), self.hub.counters.messages_in.get());
-        let (before, published_before) = std::mem::replace(&mut self.last_save, (now, published));
-        let rate = published.saturating_sub(published_before) as f64 / (now - before).as_secs_f64();
-        let factor = PAUSES.iter().find(|(max_rate, _)| rate <= *max_rate).map_or(1, |(_, factor)| *factor);
+        let (previous_time, previous_published) = std::mem::replace(&mut self.last_flush, (now, published));
+        let rate = published.saturating_sub(previous_published) as f64 / (now - previous_time).as_secs_f64();
+        let factor = PAUSE_FACTORS.iter().find(|(max_rate, _)| rate <= *max_rate).map_or(1, |(_, factor)| *factor);
         let pause = ((now - started) * factor).min(MAX_PAUSE);
-        self.next_save = match is_done {
-            Err(_) => now + AFTER_ERROR,
+        self.next_flush = match is_done {
+            Err(_) => now + RETRY_DELAY,
             Ok(false) => now + pause,
             Ok(true) => {
-                self.paced_until = self.paced_until.max(now) + EVERY;
-                now + pause.max(BURST_EVERY).max((self.paced_until - now).saturating_sub(EVERY * (BURST - 1)))
+                self.paced_until = self.paced_until.max(now) + FLUSH_INTERVAL;
+                now + pause.max(BURST_INTERVAL).max((self.paced_until - now).saturating_sub(FLUSH_INTERVAL * (BURST_FLUSHES - 1)))
             }
         };
     }
 
-    /// Saves what has changed, regardless of the pacing, for up to [`MAX_FLUSH`].
+    /// Saves what has changed, regardless of the pacing, for up to [`MAX_FORCED_FLUSH`].
     pub fn flush(&mut self) {
         // An error is logged, and the next save retries.
-        let _ = self.save_until(Instant::now() + MAX_FLUSH);
+        let _ = self.flush_until(Instant::now() + MAX_FORCED_FLUSH);
     }
 
     fn sync(&mut self) {
@@ -142,46 +142,46 @@ impl Saver {
             let synced = self.database.sync();
             // Success proves nothing: for PostgreSQL, this needs no connection.
             if synced.is_err() {
-                self.note(&synced);
+                self.record_result(&synced);
             }
         }
     }
 
     /// Deletes some messages, if that is due. Its work is proportional to what was written, so it may take half of the time.
-    fn clean(&mut self) {
+    fn cleanup(&mut self) {
         let started = Instant::now();
-        if self.next_clean > started {
+        if self.next_cleanup > started {
             return;
         }
 
-        let sweep = self.unswept.take_if(|_| self.next_sweep <= started);
+        let sweep = self.unswept_bytes.take_if(|_| self.next_sweep <= started);
         let limits = &self.hub.limits;
         let sweep =
             sweep.map(|_| Budget { bytes: limits.history_disk_bytes as u64, channels: limits.max_channels });
         let has_more = self.database.clean(expiry(&self.hub), sweep, MAX_DELETED);
         let now = Instant::now();
         if sweep.is_some() {
-            self.next_sweep = now + ((now - started) * SWEEP_PAUSE).min(IDLE);
+            self.next_sweep = now + ((now - started) * SWEEP_PAUSE_FACTOR).min(CLEANUP_INTERVAL);
         }
-        self.next_clean = match has_more {
+        self.next_cleanup = match has_more {
             Ok(true) => now + (now - started),
-            Ok(false) => now + IDLE,
+            Ok(false) => now + CLEANUP_INTERVAL,
             Err(error) => {
                 log::debug!("cannot delete old messages: {error}");
-                self.unswept = Some(0);
-                self.next_clean = now + AFTER_ERROR;
+                self.unswept_bytes = Some(0);
+                self.next_cleanup = now + RETRY_DELAY;
                 return;
             }
         };
-        if self.problem == Some(Kind::Full) {
-            self.note(&Ok(()));
+        if self.last_error == Some(ErrorKind::Full) {
+            self.record_result(&Ok(()));
         }
     }
 
     /// Saves everything, because the server stops. After an error, the remaining changes are lost.
-    pub fn save_all(&mut self) -> Result<(), Error> {
-        while self.hub.channels.history.changed() > 0 {
-            self.save_until(Instant::now() + Duration::from_secs(60))?;
+    pub fn flush_all(&mut self) -> Result<(), Error> {
+        while self.hub.channels.history.changed_count() > 0 {
+            self.flush_until(Instant::now() + Duration::from_secs(60))?;
         }
         if let Err(error) = self.database.finish() {
             log::warn!("{error}; what is in hubbub.db-wal belongs to the database");
@@ -190,26 +190,26 @@ impl Saver {
     }
 
     /// Saves the channels that have changed until now. Returns whether these are all.
-    fn save_until(&mut self, deadline: Instant) -> Result<bool, Error> {
+    fn flush_until(&mut self, deadline: Instant) -> Result<bool, Error> {
         let hub = self.hub.clone();
         let history = &hub.channels.history;
-        let mut left = history.changed();
-        let is_trickle = left <= MAX_STAGED;
-        while left > 0 {
+        let mut remaining = history.changed_count();
+        let may_stage = remaining <= MAX_STAGED_CHANNELS;
+        while remaining > 0 {
             let (mut channels, mut messages) = (Vec::new(), 0);
-            while left > 0 && messages < MAX_MESSAGES {
-                left -= 1;
+            while remaining > 0 && messages < MAX_MESSAGES {
+                remaining -= 1;
                 let Some(channel) = history.next_changed() else { break };
                 let unsaved = channel.unsaved();
-                messages += 1 + unsaved.new.as_deref().map_or(0, Past::len);
+                messages += 1 + unsaved.records.as_deref().map_or(0, RecordBuffer::len);
                 channels.push((channel, unsaved));
             }
-            let saved = self.write(&channels, is_trickle);
+            let saved = self.write(&channels, may_stage);
             for (channel, unsaved) in &channels {
                 match &saved {
-                    Ok(()) if unsaved.is_gone => history.eviction_saved(&channel.name, unsaved.last_seq),
-                    Ok(()) => history.saved(channel, unsaved.new.as_deref().map_or(0, Past::last_seq)),
-                    Err(_) => history.note_changed(channel),
+                    Ok(()) if unsaved.is_removed => history.eviction_saved(&channel.name, unsaved.last_seq),
+                    Ok(()) => history.mark_saved(channel, unsaved.records.as_deref().map_or(0, RecordBuffer::last_seq)),
+                    Err(_) => history.mark_changed(channel),
                 }
             }
             saved?;
@@ -217,22 +217,22 @@ impl Saver {
                 return Ok(true);
             }
             if Instant::now() > deadline {
-                return Ok(left == 0);
+                return Ok(remaining == 0);
             }
         }
         Ok(true)
     }
 
-    fn write(&mut self, channels: &[(Arc<Channel>, Unsaved)], is_trickle: bool) -> Result<(), Error> {
+    fn write(&mut self, channels: &[(Arc<Channel>, UnsavedState)], may_stage: bool) -> Result<(), Error> {
         let hub = self.hub.clone();
-        let name = |(channel, _): &(Arc<Channel>, Unsaved)| channel.name.to_string();
-        let add = |channel| Adds { channel, keys: Vec::new() };
-        let adds: Vec<Adds> = channels.iter().map(name).map(add).collect();
-        let is_spilled = |(channel, unsaved): &(Arc<Channel>, Unsaved)| {
-            unsaved.is_gone && !channel.is_discarded.load(Ordering::Relaxed)
+        let name = |(channel, _): &(Arc<Channel>, UnsavedState)| channel.name.to_string();
+        let add = |channel| WriteIntent { channel, keys: Vec::new() };
+        let channel_writes: Vec<WriteIntent> = channels.iter().map(name).map(add).collect();
+        let is_evicted = |(channel, unsaved): &(Arc<Channel>, UnsavedState)| {
+            unsaved.is_removed && !channel.is_discarded.load(Ordering::Relaxed)
         };
-        self.transact(Durability::Soon, &adds, |transaction| {
-            let is_full = channels.iter().any(is_spilled)
+        self.transact(Durability::Relaxed, &channel_writes, |transaction| {
+            let is_full = channels.iter().any(is_evicted)
                 && retention::exceeds_channels(transaction, hub.limits.max_channels)?;
             let mut losses = Vec::new();
             for (channel, unsaved) in channels {
@@ -241,8 +241,8 @@ impl Saver {
                     // The channel was deleted, and these messages with it. The cache follows soon.
                     continue;
                 }
-                if !unsaved.is_gone || channel.is_durable() {
-                    save(transaction, channel, unsaved, is_trickle, &hub)?;
+                if !unsaved.is_removed || channel.is_durable() {
+                    write_channel(transaction, channel, unsaved, may_stage, &hub)?;
                     continue;
                 }
 
@@ -251,16 +251,16 @@ impl Saver {
                 channel.is_discarded.fetch_or(is_full, Ordering::Relaxed);
                 let is_discarded =
                     channel.is_discarded.load(Ordering::Relaxed) && !hub.channels.is_in_use(name);
-                let stored = if is_discarded { transaction.forget_channel(name)? } else { 0 };
+                let stored = if is_discarded { transaction.evict_channel(name)? } else { 0 };
                 if stored > 0 || unsaved.dropped_until.is_some() {
                     losses.push((name, unsaved.dropped_until.unwrap_or(0), stored));
                 }
             }
             history::record_evicted_channels(transaction, &losses)
         })?;
-        let saved = channels.iter().filter_map(|(_, unsaved)| unsaved.new.as_deref());
-        *self.unswept.get_or_insert(0) += saved.map(Past::memory).sum::<usize>();
-        self.next_sync.get_or_insert_with(|| Instant::now() + SYNC_EVERY);
+        let saved = channels.iter().filter_map(|(_, unsaved)| unsaved.records.as_deref());
+        *self.unswept_bytes.get_or_insert(0) += saved.map(RecordBuffer::memory).sum::<usize>();
+        self.next_sync.get_or_insert_with(|| Instant::now() + SYNC_INTERVAL);
         Ok(())
     }
 
@@ -268,38 +268,38 @@ impl Saver {
     pub fn transact(
         &mut self,
         durability: Durability,
-        adds: &[Adds],
+        channel_writes: &[WriteIntent],
         mut write: impl FnMut(&mut dyn Transaction) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let (mut tries, began) = (0, Instant::now());
+        let (mut attempts, started) = (0, Instant::now());
         let written = loop {
-            let written = self.database.begin(durability, adds).and_then(|mut transaction| {
+            let written = self.database.begin(durability, channel_writes).and_then(|mut transaction| {
                 write(&mut *transaction)?;
                 transaction.commit()
             });
-            tries += 1;
-            if tries == MAX_TRIES || !matches!(&written, Err(error) if error.kind == Kind::InUse) {
+            attempts += 1;
+            if attempts == MAX_ATTEMPTS || !matches!(&written, Err(error) if error.kind == ErrorKind::InUse) {
                 break written;
             }
         };
-        self.hub.counters.commits.add(began.elapsed());
+        self.hub.counters.commit_latency.observe(started.elapsed());
         self.hub.counters.failed_commits.add(u64::from(written.is_err()));
-        if durability == Durability::Disk || !adds.is_empty() {
-            self.unswept.get_or_insert(0);
+        if durability == Durability::Sync || !channel_writes.is_empty() {
+            self.unswept_bytes.get_or_insert(0);
         }
-        self.note(&written);
+        self.record_result(&written);
         written
     }
 
     /// Tells the operator when the disk fails, and when it works again.
-    pub fn note(&mut self, result: &Result<(), Error>) {
-        if result.is_ok() && self.problem == Some(Kind::Full) && self.database.is_nearly_full() {
+    pub fn record_result(&mut self, result: &Result<(), Error>) {
+        if result.is_ok() && self.last_error == Some(ErrorKind::Full) && self.database.is_nearly_full() {
             // A small write has fitted.
             return;
         }
         let problem = result.as_ref().err().map(|error| error.message.clone());
-        let before = std::mem::replace(&mut self.problem, result.as_ref().err().map(|error| error.kind));
-        if problem.is_some() == before.is_some() {
+        let previous_error = std::mem::replace(&mut self.last_error, result.as_ref().err().map(|error| error.kind));
+        if problem.is_some() == previous_error.is_some() {
             return;
         }
         match &problem {
@@ -308,11 +308,11 @@ impl Saver {
             ),
             None => log::info!("the database works again"),
         }
-        let announce: Then = Box::new(move |hub, batch| {
+        let announce: Callback = Box::new(move |hub, turn| {
             let problem = problem.as_deref();
-            hub.announce(&SysEvent::ServerDisk { name: &hub.name, origin: &hub.origin, problem }, batch);
+            hub.announce(&SysEvent::ServerDisk { name: &hub.name, origin: &hub.origin, problem }, turn);
         });
-        let _ = self.results.send_blocking(vec![announce]);
+        let _ = self.callbacks.send_blocking(vec![announce]);
     }
 }
 
@@ -326,31 +326,31 @@ pub(super) fn expiry(hub: &Hub) -> Expiry {
 }
 
 /// Saves what has changed of a channel.
-fn save(
+fn write_channel(
     transaction: &mut dyn Transaction,
     channel: &Channel,
-    unsaved: &Unsaved,
-    is_trickle: bool,
+    unsaved: &UnsavedState,
+    may_stage: bool,
     hub: &Hub,
 ) -> Result<(), Error> {
-    let (name, keep) = (&*channel.name, hub.channels.history.keep);
-    let new = unsaved.new.iter().flat_map(|new| new.iter()).collect::<Vec<_>>();
-    let records: Vec<_> = new.iter().map(|(seq, record)| as_stored(*seq, &hub.origin, record)).collect();
-    let limits = (keep.messages as u64, keep.bytes as u64);
+    let (name, cache_limits) = (&*channel.name, hub.channels.history.limits);
+    let new = unsaved.records.iter().flat_map(|new| new.iter()).collect::<Vec<_>>();
+    let records: Vec<_> = new.iter().map(|(seq, record)| to_stored_record(*seq, &hub.origin, record)).collect();
+    let limits = (cache_limits.messages as u64, cache_limits.bytes as u64);
     let is_complete = records.last().is_some_and(|last| last.seq == unsaved.last_seq);
-    if is_trickle
+    if may_stage
         && is_complete
         && unsaved.dropped_until.is_none()
         && !channel.is_durable()
-        && transaction.stage(name, &records, unsaved.messages, limits)?
+        && transaction.stage(name, &records, unsaved.message_count, limits)?
     {
         return Ok(());
     }
 
-    transaction.count(name, unsaved.last_seq, unsaved.messages, channel.created_ms)?;
+    transaction.update_counters(name, unsaved.last_seq, unsaved.message_count, channel.created_ms)?;
     records.iter().try_for_each(|record| transaction.save(name, record))?;
-    if let Some(place) = unsaved.dropped_until {
-        history::record_eviction(transaction, name, place)?;
+    if let Some(hlc) = unsaved.dropped_until {
+        history::record_eviction(transaction, name, hlc)?;
     }
     if channel.is_durable() {
         return Ok(());
@@ -359,10 +359,10 @@ fn save(
 }
 
 /// A message, as the database has it.
-pub fn as_stored<'a>(seq: u64, origin: &'a str, record: &'a hubbub_hub::Record<'_>) -> Record<'a> {
-    let hubbub_hub::Record { place, at_ms, from, item } = record;
+pub fn to_stored_record<'a>(seq: u64, origin: &'a str, record: &'a hubbub_hub::Record<'_>) -> Record<'a> {
+    let hubbub_hub::Record { hlc, at_ms, from, item } = record;
     Record {
-        place: *place,
+        hlc: *hlc,
         seq,
         origin,
         server: None,
@@ -383,7 +383,7 @@ mod tests {
     use hubbub_store::Sqlite;
 
     #[test]
-    fn channels_that_are_evicted_for_memory_keep_their_rows_up_to_the_limit() {
+    fn evicted_channels_retain_rows_up_to_channel_limit() {
         let hub = Arc::new(Hub::new(
             "alpha",
             "alpha-1",
@@ -391,21 +391,21 @@ mod tests {
             Vec::new(),
         ));
         hub.channels.history.resume(7, 0);
-        let mut saver =
-            Saver::new(Box::new(Sqlite::in_memory(1 << 24).unwrap()), &hub, async_channel::unbounded().0);
+        let mut writer =
+            HistoryWriter::new(Box::new(Sqlite::in_memory(1 << 24).unwrap()), &hub, async_channel::unbounded().0);
         for n in 0..9 {
             let channel = hub.channels.open(&format!("c{n}"), Now::read()).unwrap();
-            hub.channels.history.note_changed(&channel);
-            saver.save_all().unwrap();
-            channel.retire(true, &Default::default());
-            hub.channels.history.note_changed(&channel);
+            hub.channels.history.mark_changed(&channel);
+            writer.flush_all().unwrap();
+            channel.try_evict(true, &Default::default());
+            hub.channels.history.mark_changed(&channel);
             // This removes a retired channel.
             hub.channels.set_metadata(&channel.name, Metadata::default(), 0, Now::read());
-            saver.save_all().unwrap();
+            writer.flush_all().unwrap();
         }
 
         let mut names = Vec::new();
-        saver
+        writer
             .database
             .reader()
             .unwrap()

@@ -1,10 +1,10 @@
 //! Transactions and queries as futures.
 
-use super::{Job, Store};
+use super::{WriteOp, Store};
 use futures::channel::oneshot;
-use hubbub_hub::{Batch, Hub};
-use hubbub_shared::refusal::{Code, Refusal};
-use hubbub_store::{Adds, Durability, Error, Reader, Transaction};
+use hubbub_hub::{TurnContext, Hub};
+use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_store::{WriteIntent, Durability, Error, Reader, Transaction};
 use std::future::Future;
 
 impl Store {
@@ -16,12 +16,12 @@ impl Store {
     ///
     /// # Errors
     /// `storage` if the commit failed or its outcome is unknown.
-    pub fn transact<T, W>(&self, work: W) -> impl Future<Output = Result<T, Refusal>> + Send + 'static
+    pub fn transact<T, W>(&self, work: W) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
     where
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
-        self.submit(Durability::Disk, Vec::new(), work, |_| false)
+        self.submit(Durability::Sync, Vec::new(), work, |_| false)
     }
 
     /// Like [`Store::transact`], with channels locked from the start of the transaction.
@@ -29,34 +29,34 @@ impl Store {
         &self,
         channels: Vec<String>,
         work: W,
-    ) -> impl Future<Output = Result<T, Refusal>> + Send + 'static
+    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
     where
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
-        self.submit(Durability::Disk, channels, work, |_| false)
+        self.submit(Durability::Sync, channels, work, |_| false)
     }
 
-    /// Like [`Store::transact`], for a change to access control. `writes_acl` is [`Job::writes_acl`] for its result.
+    /// Like [`Store::transact`], for a change to access control. `writes_acl` is [`WriteOp::writes_acl`] for its result.
     pub fn transact_acl<T, W>(
         &self,
         work: W,
         writes_acl: fn(&T) -> bool,
-    ) -> impl Future<Output = Result<T, Refusal>> + Send + 'static
+    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
     where
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
-        self.submit(Durability::Disk, Vec::new(), work, writes_acl)
+        self.submit(Durability::Sync, Vec::new(), work, writes_acl)
     }
 
     /// Like [`Store::transact`], without an fsync. The commit survives a crash of the server, but not a power failure.
-    pub fn transact_relaxed<T, W>(&self, work: W) -> impl Future<Output = Result<T, Refusal>> + Send + 'static
+    pub fn transact_relaxed<T, W>(&self, work: W) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
     where
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
-        self.submit(Durability::Soon, Vec::new(), work, |_| false)
+        self.submit(Durability::Relaxed, Vec::new(), work, |_| false)
     }
 
     /// Runs `work` on the reader thread, which serves tenants round-robin. It sees every transaction that has completed.
@@ -69,7 +69,7 @@ impl Store {
         &self,
         tenant: u64,
         work: W,
-    ) -> impl Future<Output = Result<T, Refusal>> + Send + 'static
+    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
     where
         T: Send + 'static,
         W: FnOnce(&mut dyn Reader) -> Result<T, Error> + Send + 'static,
@@ -79,13 +79,13 @@ impl Store {
             if !sender.is_canceled() {
                 let result = work(reader).map_err(|error| {
                     log::debug!("cannot read from the database: {error}");
-                    crate::services::unreadable()
+                    crate::services::database_read_error()
                 });
                 let _ = sender.send(result);
             }
             Box::new(|_, _| {})
         });
-        received(receiver)
+        await_result(receiver)
     }
 
     fn submit<T, W>(
@@ -94,39 +94,39 @@ impl Store {
         channels: Vec<String>,
         work: W,
         writes_acl: fn(&T) -> bool,
-    ) -> impl Future<Output = Result<T, Refusal>> + Send + 'static
+    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
     where
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
         let (sender, receiver) = oneshot::channel();
-        self.write(Box::new(Transact { work, durability, channels, writes_acl, output: None, sender }));
-        received(receiver)
+        self.write(Box::new(TransactionOp { work, durability, channels, writes_acl, output: None, sender }));
+        await_result(receiver)
     }
 }
 
-async fn received<T>(receiver: oneshot::Receiver<Result<T, Refusal>>) -> Result<T, Refusal> {
+async fn await_result<T>(receiver: oneshot::Receiver<Result<T, ProtocolError>>) -> Result<T, ProtocolError> {
     receiver
         .await
-        .unwrap_or_else(|_| Err(Refusal::new(Code::Storage, "this server is stopping; try another one")))
+        .unwrap_or_else(|_| Err(ProtocolError::new(Code::Storage, "this server is stopping; try another one")))
 }
 
-struct Transact<T, W> {
+struct TransactionOp<T, W> {
     work: W,
     durability: Durability,
     channels: Vec<String>,
     writes_acl: fn(&T) -> bool,
     output: Option<T>,
-    sender: oneshot::Sender<Result<T, Refusal>>,
+    sender: oneshot::Sender<Result<T, ProtocolError>>,
 }
 
-impl<T: Send, W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send> Job for Transact<T, W> {
+impl<T: Send, W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send> WriteOp for TransactionOp<T, W> {
     fn bytes(&self) -> usize {
         0
     }
 
-    fn adds(&self) -> Vec<Adds> {
-        self.channels.iter().map(|channel| Adds { channel: channel.clone(), keys: Vec::new() }).collect()
+    fn channel_writes(&self) -> Vec<WriteIntent> {
+        self.channels.iter().map(|channel| WriteIntent { channel: channel.clone(), keys: Vec::new() }).collect()
     }
 
     fn durability(&self) -> Durability {
@@ -142,8 +142,8 @@ impl<T: Send, W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send> Job for
         Ok(())
     }
 
-    fn finish(self: Box<Self>, result: Result<(), Refusal>, _: &Hub, _: &mut Batch) {
-        let Transact { output, sender, .. } = *self;
+    fn finish(self: Box<Self>, result: Result<(), ProtocolError>, _: &Hub, _: &mut TurnContext) {
+        let TransactionOp { output, sender, .. } = *self;
         let _ = sender.send(result.map(|()| output.expect("committed work has run")));
     }
 }

@@ -3,11 +3,11 @@
 
 mod names;
 
-pub use names::{group, Naming, SUBJECTS, TOPICS};
+pub use names::{group_name, NameSyntax, SUBJECTS, TOPICS};
 
 use hubbub_shared::limits::MAX_HEADERS;
 use hubbub_shared::message::{Headers, BASE64};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 
 /// The headers of a message that has only [`BASE64`].
 pub const ONLY_BASE64: &str = r#"{"encoding":"base64"}"#;
@@ -32,17 +32,17 @@ impl<'a> HeadersBuilder<'a> {
     }
 
     /// Adds a header of the publisher. If its name is taken, it gets a number: `tag#2`.
-    pub fn add(&mut self, name: &'a str, value: &str) -> Result<(), Refusal> {
+    pub fn add(&mut self, name: &'a str, value: &str) -> Result<(), ProtocolError> {
         /// The protocols need up to so many.
-        const OWN: usize = 8;
-        if self.names.len() + OWN >= MAX_HEADERS {
-            let message = format!("a message may have at most {} headers", MAX_HEADERS - OWN);
-            return Err(Refusal::new(Code::TooMany, message));
+        const RESERVED_HEADERS: usize = 8;
+        if self.names.len() + RESERVED_HEADERS >= MAX_HEADERS {
+            let message = format!("a message may have at most {} headers", MAX_HEADERS - RESERVED_HEADERS);
+            return Err(ProtocolError::new(Code::TooMany, message));
         }
-        let earlier = self.names.iter().filter(|known| **known == name).count();
+        let occurrences = self.names.iter().filter(|existing| **existing == name).count();
         self.names.push(name);
-        match earlier > 0 || name == BASE64.0 || publishers_name(name) != Some(name) {
-            true => self.set(&format!("{name}#{}", earlier + 1), value),
+        match occurrences > 0 || name == BASE64.0 || original_header_name(name) != Some(name) {
+            true => self.set(&format!("{name}#{}", occurrences + 1), value),
             false => self.set(name, value),
         }
         Ok(())
@@ -50,7 +50,7 @@ impl<'a> HeadersBuilder<'a> {
 }
 
 /// The name that the publisher gave to a header. `None` for those of the protocols themselves.
-pub fn publishers_name(name: &str) -> Option<&str> {
+pub fn original_header_name(name: &str) -> Option<&str> {
     match name.rsplit_once('#') {
         Some((bare, number)) if number.parse::<u8>().is_ok() => Some(bare),
         _ => Some(name).filter(|name| !name.starts_with("mqtt-") && *name != "nats-status"),
@@ -70,20 +70,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_and_headers_come_out_as_they_went_in(
+        fn payload_and_headers_round_trip(
             payload in prop_oneof![prop::collection::vec(any::<u8>(), 0..9), Just(b"aGk=".to_vec())],
-            given in prop::collection::vec(("a|a#2|a#1|encoding|mqtt-qos|[\"\\\\\n#ü]{0,3}", "base64|.{0,4}"), 0..6),
+            expected in prop::collection::vec(("a|a#2|a#1|encoding|mqtt-qos|[\"\\\\\n#ü]{0,3}", "base64|.{0,4}"), 0..6),
         ) {
             let mut headers = HeadersBuilder::default();
             headers.set("mqtt-qos", "1");
-            given.iter().for_each(|(name, value)| headers.add(name, value).expect("they are few"));
-            let (draft, mut found) = (Message::from_bytes(&payload, headers.headers, None), Vec::new());
-            let item = draft.item();
+            expected.iter().for_each(|(name, value)| headers.add(name, value).expect("they are few"));
+            let (message, mut unpacked) = (Message::from_bytes(&payload, headers.headers, None), Vec::new());
+            let item = message.item();
             prop_assert!(item.headers.is_some_and(|json| Headers::parse(json).is_ok()));
             let bytes = unpack(item.payload, item.headers, |name, value| {
-                found.extend(publishers_name(name).map(|name| (name.to_owned(), value.to_owned())));
+                unpacked.extend(original_header_name(name).map(|name| (name.to_owned(), value.to_owned())));
             });
-            prop_assert_eq!((&*bytes, &found), (&*payload, &given));
+            prop_assert_eq!((&*bytes, &unpacked), (&*payload, &expected));
         }
     }
 }

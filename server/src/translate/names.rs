@@ -5,31 +5,31 @@
 //! percent-encoded there. A level that merely looks like such an escape gets one more `25`: the text `%2F` is `%252F`.
 
 use super::is_printable;
-use hubbub_shared::names::{channel_str, client_str, token, Pattern, OWN_PREFIXES};
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::names::{validate_channel_name, validate_client_name, token, Pattern, SYSTEM_PREFIXES};
+use hubbub_shared::refusal::ProtocolError;
 use sha2::{Digest, Sha256};
 use std::borrow::Cow;
 use std::sync::Arc;
 
 /// The syntax of names in a protocol.
-pub struct Naming {
+pub struct NameSyntax {
     separator: char,
     /// The wildcards for one level and for all that follow.
     wildcards: [&'static str; 2],
     /// The printable characters that a level cannot contain.
     reserved: &'static [char],
     /// Whether a level may be empty, unless it is the only one.
-    has_empty_levels: bool,
+    allows_empty_levels: bool,
 }
 
 /// MQTT topics.
-pub const TOPICS: Naming =
-    Naming { separator: '/', wildcards: ["+", "#"], reserved: &['/', '+', '#'], has_empty_levels: true };
+pub const TOPICS: NameSyntax =
+    NameSyntax { separator: '/', wildcards: ["+", "#"], reserved: &['/', '+', '#'], allows_empty_levels: true };
 /// NATS subjects.
-pub const SUBJECTS: Naming =
-    Naming { separator: '.', wildcards: ["*", ">"], reserved: &['.', ' '], has_empty_levels: false };
+pub const SUBJECTS: NameSyntax =
+    NameSyntax { separator: '.', wildcards: ["*", ">"], reserved: &['.', ' '], allows_empty_levels: false };
 
-impl Naming {
+impl NameSyntax {
     /// Returns the channel of a name. It may be too long, or invalid if the name is.
     #[inline]
     pub fn channel<'a>(&self, name: &'a str) -> Cow<'a, str> {
@@ -40,27 +40,27 @@ impl Naming {
     }
 
     /// Returns the channel of a name. Fails with `bad-channel` if it is invalid or too long.
-    pub fn valid_channel<'a>(&self, name: &'a str) -> Result<Cow<'a, str>, Refusal> {
+    pub fn valid_channel<'a>(&self, name: &'a str) -> Result<Cow<'a, str>, ProtocolError> {
         let channel = self.channel(name);
-        channel_str(&channel)?;
+        validate_channel_name(&channel)?;
         Ok(channel)
     }
 
     /// Returns the pattern of a name with wildcards. Fails with `bad-channel` if it is invalid or too long.
-    pub fn pattern(&self, name: &str) -> Result<Pattern, Refusal> {
+    pub fn pattern(&self, name: &str) -> Result<Pattern, ProtocolError> {
         Pattern::parse(&self.encode(name, true))
     }
 
-    fn encode(&self, name: &str, is_wild: bool) -> String {
-        let allows_empty = self.has_empty_levels && name.contains(self.separator);
+    fn encode(&self, name: &str, allow_wildcards: bool) -> String {
+        let allows_empty = self.allows_empty_levels && name.contains(self.separator);
         let mut out = String::with_capacity(name.len() + 1);
         for (index, level) in name.split(self.separator).enumerate() {
             match level {
                 // The empty token makes the name invalid.
                 "" if !allows_empty => {}
-                _ if index == 0 && OWN_PREFIXES.contains(&level) => out.push_str(level),
-                _ if is_wild && level == self.wildcards[0] => out.push('*'),
-                _ if is_wild && level == self.wildcards[1] => out.push('>'),
+                _ if index == 0 && SYSTEM_PREFIXES.contains(&level) => out.push_str(level),
+                _ if allow_wildcards && level == self.wildcards[0] => out.push('*'),
+                _ if allow_wildcards && level == self.wildcards[1] => out.push('>'),
                 _ => token::encode(&self.unescape(level, allows_empty), index == 0, &mut out),
             }
             out.push('.');
@@ -82,7 +82,7 @@ impl Naming {
 
     /// Returns the name of a channel.
     pub fn name(&self, channel: &str) -> String {
-        let allows_empty = self.has_empty_levels && channel.contains('.');
+        let allows_empty = self.allows_empty_levels && channel.contains('.');
         let mut out = String::with_capacity(channel.len() + 1);
         for token in channel.split('.') {
             self.escape(token::decode(token).as_deref().unwrap_or(token), allows_empty, &mut out);
@@ -106,7 +106,7 @@ impl Naming {
         }
     }
 
-    /// Reverses [`Naming::escape`].
+    /// Reverses [`NameSyntax::escape`].
     fn unescape<'a>(&self, level: &'a str, allows_empty: bool) -> Cow<'a, str> {
         if !level.contains('%') {
             return Cow::Borrowed(level);
@@ -130,11 +130,11 @@ impl Naming {
         let digits = after_percent.trim_start_matches("25");
         // A character has up to four bytes, of which the first has lost its `%`.
         let decoded = [2, 5, 8, 11].into_iter().find_map(|length| {
-            let written = format!("%{}", digits.get(..length)?);
-            let ch = token::decode(&written)?.chars().next().filter(|ch| self.is_reserved(*ch))?;
+            let escaped = format!("%{}", digits.get(..length)?);
+            let ch = token::decode(&escaped)?.chars().next().filter(|ch| self.is_reserved(*ch))?;
             let mut canonical = String::new();
             token::push_escaped(ch, &mut canonical);
-            (canonical == written).then_some((ch, written.len()))
+            (canonical == escaped).then_some((ch, escaped.len()))
         })?;
         Some(if digits.len() < after_percent.len() { ('%', 3) } else { decoded })
     }
@@ -150,10 +150,10 @@ fn is_escaped_empty(text: &str) -> bool {
 }
 
 /// The hub's name for a group. A name that it does not allow becomes a hash.
-pub fn group(name: &str) -> Arc<str> {
+pub fn group_name(name: &str) -> Arc<str> {
     let hash =
         |_| Sha256::digest(name)[..16].iter().map(|byte| format!("{byte:02x}")).collect::<String>().into();
-    client_str(name).map_or_else(hash, Arc::from)
+    validate_client_name(name).map_or_else(hash, Arc::from)
 }
 
 #[cfg(test)]
@@ -162,7 +162,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn one_channel_has_a_name_in_each_protocol() {
+    fn topics_and_subjects_map_to_same_channel() {
         for (topic, channel, subject) in [
             ("home/kitchen/temp", "home.kitchen.temp", "home.kitchen.temp"),
             ("v1.2/living room", "v1%2E2.living room", "v1%2E2.living%20room"),
@@ -176,40 +176,40 @@ mod tests {
             ("$sys/client/opened", "$sys.client.opened", "$sys.client.opened"),
         ] {
             assert_eq!([TOPICS.channel(topic), SUBJECTS.channel(subject)], [channel; 2]);
-            assert_eq!([pushed(&TOPICS, channel), pushed(&SUBJECTS, channel)], [topic, subject]);
+            assert_eq!([name_of(&TOPICS, channel), name_of(&SUBJECTS, channel)], [topic, subject]);
         }
     }
 
-    fn pushed(naming: &Naming, channel: &str) -> String {
+    fn name_of(syntax: &NameSyntax, channel: &str) -> String {
         let mut out = Vec::new();
-        naming.push(channel, &mut out);
+        syntax.push(channel, &mut out);
         String::from_utf8(out).expect("names are UTF-8")
     }
 
     proptest! {
         #[test]
-        fn a_topic_comes_back_as_it_was(topic in "([a/.%$*> ü😀\u{308}\u{200b}]|%2F|%2E|%2f|25|%00|%C2|%85|\\$sys){1,12}") {
-            prop_assert_eq!(&pushed(&TOPICS, &TOPICS.valid_channel(&topic).expect("a channel")), &topic);
+        fn topic_round_trips(topic in "([a/.%$*> ü😀\u{308}\u{200b}]|%2F|%2E|%2f|25|%00|%C2|%85|\\$sys){1,12}") {
+            prop_assert_eq!(&name_of(&TOPICS, &TOPICS.valid_channel(&topic).expect("a channel")), &topic);
         }
 
         #[test]
-        fn a_subject_comes_back_as_it_was(tokens in prop::collection::vec("([a/+#%$*>ü]|%2F|%2E|%20|25){1,4}", 1..4)) {
+        fn subject_round_trips(tokens in prop::collection::vec("([a/+#%$*>ü]|%2F|%2E|%20|25){1,4}", 1..4)) {
             let subject = tokens.join(".");
-            prop_assert_eq!(&pushed(&SUBJECTS, &SUBJECTS.valid_channel(&subject).expect("a channel")), &subject);
+            prop_assert_eq!(&name_of(&SUBJECTS, &SUBJECTS.valid_channel(&subject).expect("a channel")), &subject);
         }
 
         #[test]
-        fn every_channel_has_a_valid_name_of_its_own(texts in prop::collection::vec("([a/+#%. \0\u{85}]|25|2F|20|C2%85){0,4}", 1..3)) {
+        fn every_channel_has_unique_valid_name(texts in prop::collection::vec("([a/+#%. \0\u{85}]|25|2F|20|C2%85){0,4}", 1..3)) {
             let encode = |text: &String| {
                 let mut token = String::new();
                 token::encode(text, false, &mut token);
                 token
             };
             let channel = texts.iter().map(encode).collect::<Vec<_>>().join(".");
-            for naming in [TOPICS, SUBJECTS] {
-                let name = pushed(&naming, &channel);
-                prop_assert!(!name.is_empty() && name.chars().all(|ch| ch == naming.separator || !naming.is_reserved(ch)));
-                prop_assert_eq!(naming.channel(&name), &*channel);
+            for syntax in [TOPICS, SUBJECTS] {
+                let name = name_of(&syntax, &channel);
+                prop_assert!(!name.is_empty() && name.chars().all(|ch| ch == syntax.separator || !syntax.is_reserved(ch)));
+                prop_assert_eq!(syntax.channel(&name), &*channel);
             }
         }
     }

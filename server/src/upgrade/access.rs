@@ -9,13 +9,13 @@ use crate::store::acl;
 use hubbub_shared::access::{Access, Subject};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::{Item, Message};
-use hubbub_shared::names::fold;
+use hubbub_shared::names::fold_case;
 use hubbub_store::repository::{inbox, queue};
 use hubbub_store::{Error, Row, Sql, Transaction};
 use serde::Deserialize;
 
 /// Rows per query. PostgreSQL ends a transaction that is idle while too many are decoded.
-const PAGE: usize = 5_000;
+const PAGE_ROWS: usize = 5_000;
 
 /// Selects the rows to import. The excluded prefixes have their own importers.
 macro_rules! pending {
@@ -47,7 +47,7 @@ enum Entry {
 enum Record {
     Account(String, Option<Account>),
     Token(String, Option<Token>),
-    Used(String),
+    TokenUse(String),
     Rule(String, Subject, Option<Access>),
     Ban(String, Option<Ban>),
     Message { account: String, id: String, message: Option<(u64, (inbox::Envelope, Message<'static>))> },
@@ -68,7 +68,7 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
 
     // Each step is planned against the result of the previous one.
     let (mut cache, _) = acl::load(sql)?;
-    for plan in [account_deletions, accounts, dependents] {
+    for plan in [plan_account_deletions, plan_accounts, plan_dependents] {
         let mut changes = plan(&records, &cache);
         cache.revoke_orphans(&mut changes);
         let version = acl::write(sql, &cache, &changes)?;
@@ -87,7 +87,7 @@ fn read_pending(sql: &mut dyn Sql) -> Result<Vec<(i64, Record)>, Error> {
         concat!("SELECT key, at_ms, entry FROM access", pending!(), " AND key > $1 ORDER BY key LIMIT $2");
     let (mut records, mut after) = (Vec::new(), String::new());
     loop {
-        let rows = sql.query(select, &[&after, &PAGE])?;
+        let rows = sql.query(select, &[&after, &PAGE_ROWS])?;
         let Some(last) = rows.last() else { break };
         after = last.get(0)?;
         for row in &rows {
@@ -104,7 +104,7 @@ fn decode(row: &Row) -> Result<(i64, Record), Error> {
         let entry = entry.map(serde_json::from_str::<Entry>).transpose().ok()?;
         let (kind, rest) = key.split_once('/').unwrap_or((key, ""));
         let (name, pair) = (rest.to_owned(), rest.split_once('/'));
-        let rule = pair.and_then(|(who, subject)| Some((who.to_owned(), subject.parse().ok()?)));
+        let rule = pair.and_then(|(grantee, subject)| Some((grantee.to_owned(), subject.parse().ok()?)));
         let message = |message| {
             pair.map(|(account, id)| Record::Message {
                 account: account.to_owned(),
@@ -113,7 +113,7 @@ fn decode(row: &Row) -> Result<(i64, Record), Error> {
             })
         };
         Some(match (kind, entry, rule) {
-            ("account", Some(Entry::Account(account)), _) if *fold(&account.name) == name => {
+            ("account", Some(Entry::Account(account)), _) if *fold_case(&account.name) == name => {
                 Record::Account(name, Some(account))
             }
             ("account", None, _) => Record::Account(name, None),
@@ -121,11 +121,11 @@ fn decode(row: &Row) -> Result<(i64, Record), Error> {
                 Record::Token(name, Some(Token { created_ms: at_ms, ..token }))
             }
             ("token", None, _) => Record::Token(name, None),
-            ("used", Some(Entry::Used), _) => Record::Used(name),
-            ("rule", Some(Entry::Rule(access)), Some((who, subject))) => {
-                Record::Rule(who, subject, Some(access))
+            ("used", Some(Entry::Used), _) => Record::TokenUse(name),
+            ("rule", Some(Entry::Rule(access)), Some((grantee, subject))) => {
+                Record::Rule(grantee, subject, Some(access))
             }
-            ("rule", None, Some((who, subject))) => Record::Rule(who, subject, None),
+            ("rule", None, Some((grantee, subject))) => Record::Rule(grantee, subject, None),
             ("ban", Some(Entry::Ban(ban)), _) => Record::Ban(name, Some(ban)),
             ("ban", None, _) => Record::Ban(name, None),
             ("inbox", Some(Entry::Message { from, sender, payload, is_json }), _) => {
@@ -138,7 +138,7 @@ fn decode(row: &Row) -> Result<(i64, Record), Error> {
             _ => return None,
         })
     };
-    Ok((at_ms, decode().ok_or_else(|| acl::damaged("access", key))?))
+    Ok((at_ms, decode().ok_or_else(|| acl::corrupt_row_error("access", key))?))
 }
 
 /// Returns the account with this name, unless it was created after the record of `at_ms`.
@@ -147,7 +147,7 @@ fn account_at<'a>(cache: &'a AclCache, name: &str, at_ms: i64) -> Option<&'a Acc
 }
 
 /// Deletes the accounts that a record deletes, or replaces with another account of the same name.
-fn account_deletions(records: &[(i64, Record)], cache: &AclCache) -> Changes {
+fn plan_account_deletions(records: &[(i64, Record)], cache: &AclCache) -> Changes {
     let mut changes = Changes::default();
     for (at_ms, record) in records {
         let Record::Account(name, new) = record else { continue };
@@ -163,7 +163,7 @@ fn account_deletions(records: &[(i64, Record)], cache: &AclCache) -> Changes {
     changes
 }
 
-fn accounts(records: &[(i64, Record)], cache: &AclCache) -> Changes {
+fn plan_accounts(records: &[(i64, Record)], cache: &AclCache) -> Changes {
     let mut changes = Changes::default();
     for (at_ms, record) in records {
         match record {
@@ -179,8 +179,8 @@ fn accounts(records: &[(i64, Record)], cache: &AclCache) -> Changes {
                 }
             }
             // The hub stays closed even if only the rules of an account are left.
-            Record::Rule(who, ..) if who != EVERYONE && !cache.was_account(who) => {
-                changes.names.entry(who.clone()).or_default();
+            Record::Rule(grantee, ..) if grantee != EVERYONE && !cache.was_account(grantee) => {
+                changes.names.entry(grantee.clone()).or_default();
             }
             _ => {}
         }
@@ -189,7 +189,7 @@ fn accounts(records: &[(i64, Record)], cache: &AclCache) -> Changes {
 }
 
 /// Plans the tokens, rules and bans. An import never undoes a logout, or replaces a deny rule with an allow rule.
-fn dependents(records: &[(i64, Record)], cache: &AclCache) -> Changes {
+fn plan_dependents(records: &[(i64, Record)], cache: &AclCache) -> Changes {
     let mut changes = Changes::default();
     for (at_ms, record) in records {
         match record {
@@ -197,7 +197,7 @@ fn dependents(records: &[(i64, Record)], cache: &AclCache) -> Changes {
                 changes.tokens.insert(id.clone(), None);
             }
             Record::Token(id, Some(token)) => {
-                let Some(account) = cache.account(&token.account).filter(|it| it.serial == token.serial)
+                let Some(account) = cache.account(&token.account).filter(|owner| owner.serial == token.serial)
                 else {
                     continue;
                 };
@@ -205,15 +205,15 @@ fn dependents(records: &[(i64, Record)], cache: &AclCache) -> Changes {
                 let token = Token { account: account.name.clone(), logged_out, ..token.clone() };
                 changes.tokens.insert(id.clone(), Some(token));
             }
-            Record::Rule(who, subject, access) => {
-                let has_owner = who == EVERYONE || account_at(cache, who, *at_ms).is_some();
-                if has_owner && (access.is_none() || cache.rule(who, subject) != Some(Access::None)) {
-                    changes.rules.insert((who.clone(), subject.clone()), *access);
+            Record::Rule(grantee, subject, access) => {
+                let has_owner = grantee == EVERYONE || account_at(cache, grantee, *at_ms).is_some();
+                if has_owner && (access.is_none() || cache.rule(grantee, subject) != Some(Access::None)) {
+                    changes.rules.insert((grantee.clone(), subject.clone()), *access);
                 }
             }
-            Record::Ban(whom, None) if cache.ban(whom).is_none() => {}
-            Record::Ban(whom, ban) if cache.account(whom).is_none_or(|it| it.created_ms < *at_ms) => {
-                changes.bans.insert(whom.clone(), ban.clone());
+            Record::Ban(target, None) if cache.ban(target).is_none() => {}
+            Record::Ban(target, ban) if cache.account(target).is_none_or(|owner| owner.created_ms < *at_ms) => {
+                changes.bans.insert(target.clone(), ban.clone());
             }
             _ => {}
         }
@@ -229,7 +229,7 @@ fn import_uses_and_messages(
     let mut uses = Vec::new();
     for (at_ms, record) in records {
         match record {
-            Record::Used(id) => uses.push((id.clone(), *at_ms)),
+            Record::TokenUse(id) => uses.push((id.clone(), *at_ms)),
             Record::Message { account, id, message } => {
                 let Some(Account { serial, .. }) = account_at(cache, account, *at_ms) else { continue };
                 let Some(queue) = inbox::open(sql, account, *serial)? else { continue };

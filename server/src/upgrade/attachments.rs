@@ -4,8 +4,8 @@ use crate::engine::attachments::{self, MIN_CHARGE, RETENTION_MS};
 use anyhow::Context;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::Now;
-use hubbub_shared::limits::MAX_FILE;
-use hubbub_store::repository::attachment::{self, NewAttachment, CHUNK};
+use hubbub_shared::limits::MAX_ATTACHMENT_BYTES;
+use hubbub_store::repository::attachment::{self, NewAttachment, CHUNK_BYTES};
 use hubbub_store::{Database, Durability, Error, Sql};
 use std::collections::HashMap;
 use std::path::Path;
@@ -38,15 +38,15 @@ pub fn import_files(database: &mut dyn Database, data_dir: &Path) -> anyhow::Res
     Ok(imported)
 }
 
-struct File {
+struct LegacyFile {
     name: String,
     age: Duration,
     owner: Tenant,
 }
 
 /// Lists the unexpired attachments, oldest first. An empty file `NAME@TENANT` records the owner of `NAME`.
-fn scan(directory: &Path) -> io::Result<Vec<File>> {
-    let is_word = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric());
+fn scan(directory: &Path) -> io::Result<Vec<LegacyFile>> {
+    let is_alphanumeric = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric());
     let (mut files, mut owners) = (Vec::new(), HashMap::new());
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -54,12 +54,12 @@ fn scan(directory: &Path) -> io::Result<Vec<File>> {
         let age = metadata.modified()?.elapsed().unwrap_or_default();
         if let Some((name, owner)) = name.split_once('@') {
             owners.extend(Tenant::parse(owner).map(|owner| (name.to_owned(), owner)));
-        } else if name.split_once('.').is_some_and(|(id, extension)| is_word(id) && is_word(extension))
+        } else if name.split_once('.').is_some_and(|(id, extension)| is_alphanumeric(id) && is_alphanumeric(extension))
             && metadata.is_file()
-            && metadata.len() <= MAX_FILE as u64
+            && metadata.len() <= MAX_ATTACHMENT_BYTES as u64
             && age.as_millis() < RETENTION_MS as u128
         {
-            files.push(File { name, age, owner: Tenant::default() });
+            files.push(LegacyFile { name, age, owner: Tenant::default() });
         }
     }
 
@@ -71,8 +71,8 @@ fn scan(directory: &Path) -> io::Result<Vec<File>> {
 }
 
 /// Imports one file, in one transaction per chunk because other servers may be running.
-fn import(database: &mut dyn Database, file: &File, content: &[u8]) -> anyhow::Result<()> {
-    let new = NewAttachment {
+fn import(database: &mut dyn Database, file: &LegacyFile, content: &[u8]) -> anyhow::Result<()> {
+    let metadata = NewAttachment {
         name: &file.name,
         filename: None,
         channel: None,
@@ -84,12 +84,12 @@ fn import(database: &mut dyn Database, file: &File, content: &[u8]) -> anyhow::R
     };
     let id = transact(database, |sql| {
         attachment::delete_by_name(sql, &file.name)?;
-        attachment::create(sql, new)
+        attachment::create(sql, metadata)
     })?;
-    for (n, chunk) in content.chunks(CHUNK).enumerate() {
-        transact(database, |sql| attachment::write_chunk(sql, id, n * CHUNK, chunk))?;
+    for (n, chunk) in content.chunks(CHUNK_BYTES).enumerate() {
+        transact(database, |sql| attachment::write_chunk(sql, id, n * CHUNK_BYTES, chunk))?;
     }
-    let created_ms = new.created_ms - file.age.as_millis() as i64;
+    let created_ms = metadata.created_ms - file.age.as_millis() as i64;
     let is_complete = transact(database, |sql| attachment::complete_import(sql, id, created_ms))?;
     anyhow::ensure!(is_complete, "another process has deleted the incomplete copy");
     Ok(())
@@ -99,7 +99,7 @@ fn transact<T>(
     database: &mut dyn Database,
     work: impl FnOnce(&mut dyn Sql) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let mut transaction = database.begin(Durability::Soon, &[])?;
+    let mut transaction = database.begin(Durability::Relaxed, &[])?;
     let output = work(&mut *transaction)?;
     transaction.commit()?;
     Ok(output)

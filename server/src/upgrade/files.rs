@@ -24,9 +24,9 @@ pub fn file_has_acl(directory: &Path) -> Result<bool, Error> {
 }
 
 /// Returns the default data directories of named servers below `home` that still have a file of their own.
-pub fn unmerged_directories(home: &Path) -> io::Result<Vec<PathBuf>> {
+pub fn unmerged_directories(db_dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(home)? {
+    for entry in fs::read_dir(db_dir)? {
         let entry = entry?;
         // Those with `@` have the files of other clusters.
         let is_server = entry.file_name().to_str().is_some_and(|name| !name.starts_with(['@', '.']));
@@ -43,31 +43,31 @@ pub fn unmerged_directories(home: &Path) -> io::Result<Vec<PathBuf>> {
 ///
 /// # Errors
 /// Fails with instructions if there are other files to merge.
-pub fn adopt_default_directories(home: &Path, data_dir: &Path) -> anyhow::Result<()> {
-    let has_home = has_own_database(home)?;
+pub fn adopt_default_directories(db_dir: &Path, data_dir: &Path) -> anyhow::Result<()> {
+    let has_cluster_file = has_own_database(db_dir)?;
     // The first server of any cluster has the directory in which the default cluster has its file. See `check_default_file`.
-    let is_default_home = home.parent() == Some(data_dir) && !Sqlite::is_legacy(data_dir).unwrap_or(false);
-    let has_own = data_dir != home && !is_default_home && has_own_database(data_dir)?;
+    let is_default_cluster_dir = db_dir.parent() == Some(data_dir) && !Sqlite::is_legacy(data_dir).unwrap_or(false);
+    let has_own_file = data_dir != db_dir && !is_default_cluster_dir && has_own_database(data_dir)?;
 
     // Once the cluster's file is upgraded, the file of another server concerns only that server.
-    let is_upgraded = has_home && !Sqlite::is_legacy(home).unwrap_or(false);
-    let mut sources = if is_upgraded { Vec::new() } else { unmerged_directories(home)? };
-    if has_own && !sources.iter().any(|source| source == data_dir) {
+    let is_upgraded = has_cluster_file && !Sqlite::is_legacy(db_dir).unwrap_or(false);
+    let mut sources = if is_upgraded { Vec::new() } else { unmerged_directories(db_dir)? };
+    if has_own_file && !sources.iter().any(|source| source == data_dir) {
         sources.push(data_dir.to_owned());
     }
 
     match &sources[..] {
         [] => Ok(()),
         // The file of another server may belong to another cluster.
-        [source] if !has_home && source == data_dir => copy(source, home).with_context(|| {
-            format!("cannot copy the database in {} to {}", source.display(), home.display())
+        [source] if !has_cluster_file && source == data_dir => copy(source, db_dir).with_context(|| {
+            format!("cannot copy the database in {} to {}", source.display(), db_dir.display())
         }),
         _ => {
             let sources: Vec<_> = sources.iter().map(|source| source.display().to_string()).collect();
             bail!(
                 "the servers of a machine now share one database, but earlier files are left. Stop all servers, and merge them \
                  with `hubbubd migrate --data-dir {} {}`. Move away those that belong to another cluster first",
-                home.display(),
+                db_dir.display(),
                 sources.join(" ")
             )
         }
@@ -81,40 +81,40 @@ pub fn adopt_default_directories(home: &Path, data_dir: &Path) -> anyhow::Result
 ///
 /// # Errors
 /// Fails with instructions until the operator has said which cluster that file belongs to.
-pub fn check_default_file(base: &Path, home: &Path, data_dir: &Path) -> anyhow::Result<()> {
+pub fn check_default_file(base: &Path, db_dir: &Path, data_dir: &Path) -> anyhow::Result<()> {
     let marker = Marker::new(base);
     let has_adopted = matches!(Marker::new(data_dir).location()?, Some(Location::Shared(_)));
-    if base == home || has_adopted || !has_own_database(base)? || marker.has(Flag::ClusterKnown)? {
+    if base == db_dir || has_adopted || !has_own_database(base)? || marker.has(Flag::ClusterKnown)? {
         return Ok(());
     }
     bail!(
         "{file} was written by an earlier version, and may have the data and accounts of this cluster. If so, stop all \
-         servers, and move {file}* and {marker} to {home}. If it belongs to the default cluster, append the line `{flag}` to \
+         servers, and move {file}* and {marker} to {db_dir}. If it belongs to the default cluster, append the line `{flag}` to \
          {marker}",
         file = base.join(SQLITE_FILE).display(),
         marker = marker.path().display(),
-        home = home.display(),
+        db_dir = db_dir.display(),
         flag = Flag::ClusterKnown.as_str(),
     )
 }
 
 /// Copies a database to a directory that has none, and makes the source point to the copy.
-fn copy(source: &Path, home: &Path) -> anyhow::Result<()> {
-    let _stopped = Sqlite::lock_stopped(source)?;
-    let partial = home.join("partial-copy.db");
+fn copy(source: &Path, db_dir: &Path) -> anyhow::Result<()> {
+    let _lock = Sqlite::lock_exclusive(source)?;
+    let partial = db_dir.join("partial-copy.db");
     let _ = fs::remove_file(&partial);
     SqliteReader::open(source)?.backup(&partial)?;
-    fs::rename(&partial, home.join(SQLITE_FILE))?;
+    fs::rename(&partial, db_dir.join(SQLITE_FILE))?;
 
-    super::import_files(&mut Sqlite::open_existing(home)?, source)?;
+    super::import_files(&mut Sqlite::open_existing(db_dir)?, source)?;
 
-    let marker = Marker::new(home);
+    let marker = Marker::new(db_dir);
     marker.set_location(&Location::Own)?;
     marker.set(Flag::ClusterKnown)?;
     if Marker::new(source).has(Flag::HasAcl)? {
         marker.set(Flag::HasAcl)?;
     }
-    Marker::new(source).set_location(&Location::Shared(home.canonicalize()?))?;
-    log::info!(from:% = source.display(), to:% = home.display(); "copied the database; the original is no longer used");
+    Marker::new(source).set_location(&Location::Shared(db_dir.canonicalize()?))?;
+    log::info!(from:% = source.display(), to:% = db_dir.display(); "copied the database; the original is no longer used");
     Ok(())
 }

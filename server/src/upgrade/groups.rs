@@ -5,14 +5,14 @@ use hubbub_hub::{Item, Now, Principal};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::event::Message;
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::names::respell;
+use hubbub_shared::names::migrate_spelling;
 use hubbub_store::repository::groups;
 use hubbub_store::repository::queue::QueueId;
 use hubbub_store::{Error, Sql, Transaction};
 use std::collections::HashMap;
 
 /// Jobs that are converted at a time. Each may have a megabyte.
-const PAGE: usize = 100;
+const PAGE_ROWS: usize = 100;
 
 /// Merges the queues of each group into one, and sets the owners.
 pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
@@ -27,8 +27,8 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
         import_jobs(sql, id, group.queue)?;
 
         // After a crash, the messages after `seen` are only in the history.
-        let after = row.get::<u64>(4)?.max(MessageId::before(row.get(3)?).place);
-        groups::add_backfill(sql, &group, row.get(5)?, after, MessageId::place_at(Now::read().unix_ms))?;
+        let after = row.get::<u64>(4)?.max(MessageId::before(row.get(3)?).hlc);
+        groups::add_backfill(sql, &group, row.get(5)?, after, MessageId::hlc_at(Now::read().unix_ms))?;
         sql.execute("DELETE FROM legacy_job WHERE queue = $1", &[&id])?;
         sql.execute("DELETE FROM legacy_queue WHERE id = $1", &[&id])?;
     }
@@ -39,7 +39,7 @@ fn import_jobs(sql: &mut dyn Transaction, legacy: i64, group: QueueId) -> Result
     let select = "SELECT place, attempt, message FROM legacy_job WHERE queue = $1 AND place > $2 ORDER BY place LIMIT $3";
     let mut after = -1_i64;
     loop {
-        let rows = sql.query(select, &[&legacy, &after, &PAGE])?;
+        let rows = sql.query(select, &[&legacy, &after, &PAGE_ROWS])?;
         let Some(last) = rows.last() else { return Ok(()) };
         after = last.get(0)?;
 
@@ -62,7 +62,7 @@ fn convert(message: &str, attempts: u32) -> Option<GroupJob> {
         Item { payload: Payload::Json(data.get()), headers: headers.as_json(), reply: reply.map(Into::into) };
 
     let envelope = Envelope { id: id?, origin, seq, at_ms, from, failure: None };
-    let mut job = GroupJob::encode(&respell(&message.channel), &envelope, item);
+    let mut job = GroupJob::encode(&migrate_spelling(&message.channel), &envelope, item);
     (job.due_ms, job.attempts) = (Some(at_ms.min(Now::read().unix_ms)), attempts);
     Some(job)
 }
@@ -82,7 +82,7 @@ fn import_owners(sql: &mut dyn Sql) -> Result<(), Error> {
         let key = format!("group/{}/{}", group.name, group.pattern);
         let Some(Some(entry)) = entries.get(key.as_str()) else { continue };
         // An unreadable owner must not open the group to others.
-        let owner = serde_json::from_str(entry).map_or(Principal::Operator, |Entry::GroupOwner(it)| it);
+        let owner = serde_json::from_str(entry).map_or(Principal::Operator, |Entry::GroupOwner(principal)| principal);
         let owner = owner.to_json();
         groups::set_owner(sql, group.queue, Some(&owner))?;
     }

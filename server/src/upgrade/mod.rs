@@ -29,7 +29,7 @@ const IMPORTERS: &[Importer] = &[
 /// Runs all importers. Call it at every start, before anything else reads the database.
 pub fn run(database: &mut dyn Database) -> Result<(), Error> {
     // Not `Durability::Disk`: a server must be able to start while a synchronous replica is down.
-    let mut transaction = database.begin(Durability::Soon, &[])?;
+    let mut transaction = database.begin(Durability::Relaxed, &[])?;
     repository::lock_hub(&mut *transaction)?;
     hubbub_store::check_complete(&mut *transaction)?;
     for import in IMPORTERS {

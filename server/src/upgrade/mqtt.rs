@@ -6,7 +6,7 @@ use hubbub_shared::message::Message;
 use hubbub_store::repository::queue::NewJob;
 use hubbub_store::repository::retained::{self, Retained};
 use hubbub_store::repository::session_queue::{self, Writes};
-use hubbub_store::repository::sessions::{self, Attach, Change, Identity, SessionId, Subscription};
+use hubbub_store::repository::sessions::{self, AttachRequest, Change, Identity, SessionId, Subscription};
 use hubbub_store::{Error, Row, Transaction};
 use serde::Deserialize;
 use serde_json::{json, Value};
@@ -27,7 +27,7 @@ impl<T> Charged<T> {
 }
 
 pub(super) fn import_retained(sql: &mut dyn Transaction) -> Result<(), Error> {
-    for row in take(sql, "value/mqtt/retained/")? {
+    for row in take_rows(sql, "value/mqtt/retained/")? {
         let (channel, at_ms) = (row.get::<&str>(0)?, row.get(1)?);
         let message = row.get::<Option<&str>>(2)?.and_then(parse::<Charged<Message<'_>>>).map(|stored| {
             let expires_ms = stored.value.headers.get("mqtt-expires").and_then(|at_ms| at_ms.parse().ok());
@@ -90,7 +90,7 @@ struct Entry {
 
 /// Imports sessions and their queues. A session that the database has already is kept, and gets the queued messages.
 pub(super) fn import_sessions(sql: &mut dyn Transaction) -> Result<(), Error> {
-    for row in take(sql, "value/mqtt/session/")? {
+    for row in take_rows(sql, "value/mqtt/session/")? {
         let (key, at_ms): (&str, i64) = (row.get(0)?, row.get(1)?);
         match (row.get::<Option<&str>>(2)?, sessions::find(sql, key)?) {
             (Some(json), None) => parse(json).map_or(Ok(()), |session| import_session(sql, key, session))?,
@@ -101,7 +101,7 @@ pub(super) fn import_sessions(sql: &mut dyn Transaction) -> Result<(), Error> {
         }
     }
 
-    let mut entries = take(sql, "value/mqtt/queue/")?;
+    let mut entries = take_rows(sql, "value/mqtt/queue/")?;
     // The keys are SESSION/MESSAGE/SUBSCRIPTION, and message ids sort by time.
     entries.sort_by(|a, b| a.get::<&str>(0).ok().cmp(&b.get::<&str>(0).ok()));
     for row in entries {
@@ -111,7 +111,7 @@ pub(super) fn import_sessions(sql: &mut dyn Transaction) -> Result<(), Error> {
         }
     }
     // What is left are the addresses for NATS.
-    take(sql, "value/").map(drop)
+    take_rows(sql, "value/").map(drop)
 }
 
 fn import_session(sql: &mut dyn Transaction, key: &str, stored: Charged<Session>) -> Result<(), Error> {
@@ -126,7 +126,7 @@ fn import_session(sql: &mut dyn Transaction, key: &str, stored: Charged<Session>
     let principal = principal.to_string();
     let identity = Identity { key: key.to_owned(), name, principal, owner, expiry_s, ..Identity::default() };
     let attached =
-        sessions::attach(sql, &Attach { identity, expected: None, is_clean: true, may_expire: false })?;
+        sessions::attach(sql, &AttachRequest { identity, expected: None, is_clean: true, may_expire: false })?;
     let Some(fence) = attached.and_then(|attached| attached.fence) else { return Ok(()) };
 
     let subscriptions = filters.into_iter().map(|Filter { text, options, id, number, lacks_retained }| {
@@ -153,18 +153,19 @@ fn import_entry(
     write(Writes { remove: vec![key.to_owned()], ..Writes::default() })?;
     let Some(Entry { delivery, message, is_released }) = entry else { return Ok(()) };
 
-    let (channel, draft) = (message.as_ref().map(|it| &*it.0), message.as_ref().map(|it| &it.1));
+    let channel = message.as_ref().map(|(channel, _)| channel.as_str());
+    let message = message.as_ref().map(|(_, message)| message);
     let (headers, reply) =
-        draft.map(|draft| (draft.headers.as_json(), draft.reply.as_deref())).unwrap_or_default();
+        message.map(|message| (message.headers.as_json(), message.reply.as_deref())).unwrap_or_default();
     let metadata =
         json!({ "delivery": delivery, "is_released": is_released, "headers": headers, "reply": reply });
-    let (metadata, payload) = (metadata.to_string(), draft.map(Message::to_bytes).unwrap_or_default());
+    let (metadata, payload) = (metadata.to_string(), message.map(Message::to_bytes).unwrap_or_default());
     let job = NewJob { key: Some(key), channel, metadata: &metadata, payload: &payload, ..NewJob::default() };
     write(Writes { add: vec![job], ..Writes::default() })
 }
 
 /// Deletes the rows whose keys have a prefix. Returns the rest of each key, its time and its entry.
-fn take(sql: &mut dyn Transaction, prefix: &str) -> Result<Vec<Row>, Error> {
+fn take_rows(sql: &mut dyn Transaction, prefix: &str) -> Result<Vec<Row>, Error> {
     let delete = "DELETE FROM access WHERE substr(key, 1, length(CAST($1 AS TEXT))) = $1
         RETURNING substr(key, length(CAST($1 AS TEXT)) + 1), at_ms, entry";
     sql.query(delete, &[&prefix])

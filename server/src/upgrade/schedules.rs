@@ -4,7 +4,7 @@ use crate::engine::schedules::{Envelope, Schedule, Sender};
 use hubbub_hub::{Item, Principal};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::names::respell;
+use hubbub_shared::names::migrate_spelling;
 use hubbub_store::repository::{queue, schedule};
 use hubbub_store::{Error, Row, Transaction};
 
@@ -34,7 +34,7 @@ fn convert(row: &Row) -> Result<Schedule, Error> {
     let principal = serde_json::from_str(row.get(6)?).unwrap_or(Some(Principal::Anonymous));
     let scope = principal.as_ref().map(Principal::namespace).unwrap_or_default();
     let envelope = Envelope {
-        id: MessageId { server: row.get(0)?, place: row.get(1)? },
+        id: MessageId { server: row.get(0)?, hlc: row.get(1)? },
         key: None,
         at_ms: row.get(2)?,
         created_ms: row.get(3)?,
@@ -42,6 +42,6 @@ fn convert(row: &Row) -> Result<Schedule, Error> {
         from,
     };
     let payload = if row.get(7)? { Payload::Json(row.get(8)?) } else { Payload::Text(row.get(8)?) };
-    let item = Item { payload, headers: row.get(9)?, reply: row.get::<Option<&str>>(10)?.map(respell) };
-    Ok(Schedule::new(&scope, &respell(row.get(4)?), envelope, item.to_message()))
+    let item = Item { payload, headers: row.get(9)?, reply: row.get::<Option<&str>>(10)?.map(migrate_spelling) };
+    Ok(Schedule::new(&scope, &migrate_spelling(row.get(4)?), envelope, item.to_message()))
 }

@@ -5,7 +5,7 @@
 
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::repository::retention;
-use hubbub_store::{Database, Durability, Payload, Range, Record, Sqlite};
+use hubbub_store::{Database, Durability, Payload, HlcRange, Record, Sqlite};
 use std::time::{Duration, Instant};
 
 const NOW_MS: i64 = 1_797_532_800_000;
@@ -14,28 +14,28 @@ const NOW_MS: i64 = 1_797_532_800_000;
 struct Publisher {
     database: Sqlite,
     names: Vec<String>,
-    place: u64,
+    hlc: u64,
     seq: u64,
     payload: String,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 impl Publisher {
     fn new(channels: usize) -> Publisher {
-        let folder = tempfile::tempdir().unwrap();
-        let database = Sqlite::open(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let database = Sqlite::open(dir.path()).unwrap();
         let names = (0..channels).map(|n| format!("builds.{n}")).collect();
-        let place = (NOW_MS as u64) << 13;
-        Publisher { database, names, place, seq: 0, payload: "x".repeat(128), _folder: folder }
+        let hlc = (NOW_MS as u64) << 13;
+        Publisher { database, names, hlc, seq: 0, payload: "x".repeat(128), _dir: dir }
     }
 
     /// The next message.
-    fn record<'a>(place: &mut u64, seq: u64, payload: &'a str) -> Record<'a> {
-        *place += 7;
-        let at_ms = (*place >> 13) as i64;
+    fn record<'a>(hlc: &mut u64, seq: u64, payload: &'a str) -> Record<'a> {
+        *hlc += 7;
+        let at_ms = (*hlc >> 13) as i64;
         let payload = Payload::Text(payload);
         Record {
-            place: *place,
+            hlc: *hlc,
             seq,
             origin: "alpha-b67c13",
             at_ms,
@@ -52,31 +52,31 @@ impl Publisher {
         let mut transaction = self.database.begin(durability, &[]).unwrap();
         for _ in 0..batch {
             self.seq += 1;
-            let record = Self::record(&mut self.place, 0, &self.payload);
+            let record = Self::record(&mut self.hlc, 0, &self.payload);
             transaction.append(&self.names[self.seq as usize % self.names.len()], 0, &record).unwrap();
         }
         transaction.commit().unwrap();
     }
 
     /// Saves `new` messages of each channel, and keeps 100.
-    fn save(&mut self, new: u64) {
-        let mut transaction = self.database.begin(Durability::Soon, &[]).unwrap();
+    fn save(&mut self, count: u64) {
+        let mut transaction = self.database.begin(Durability::Relaxed, &[]).unwrap();
         for name in &self.names {
-            for seq in 0..new {
-                let record = Self::record(&mut self.place, self.seq + seq, &self.payload);
+            for seq in 0..count {
+                let record = Self::record(&mut self.hlc, self.seq + seq, &self.payload);
                 transaction.save(name, &record).unwrap();
             }
             retention::trim(&mut *transaction, name, (100, 256 << 10)).unwrap();
         }
-        self.seq += new;
+        self.seq += count;
         transaction.commit().unwrap();
     }
 }
 
 /// Prepares and measures something, unless the command line asks for another name.
 fn measure<T>(name: &str, messages: usize, rounds: usize, prepare: impl FnOnce() -> T, run: impl Fn(&mut T)) {
-    let wanted = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));
-    if wanted.is_some_and(|wanted| !name.contains(&wanted)) {
+    let filter = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));
+    if filter.is_some_and(|filter| !name.contains(&filter)) {
         return;
     }
     let mut prepared = prepare();
@@ -106,12 +106,12 @@ fn cpu_time() -> Duration {
 fn main() {
     println!("{:<44} {:>10} {:>10} {:>12} {:>13}", "", "median", "slowest", "messages", "CPU of one");
     for (durability, batch, rounds) in [
-        (Durability::Soon, 1, 2000),
-        (Durability::Soon, 100, 1000),
-        (Durability::Soon, 1000, 200),
-        (Durability::Disk, 1, 200),
-        (Durability::Disk, 100, 200),
-        (Durability::Disk, 1000, 200),
+        (Durability::Relaxed, 1, 2000),
+        (Durability::Relaxed, 100, 1000),
+        (Durability::Relaxed, 1000, 200),
+        (Durability::Sync, 1, 200),
+        (Durability::Sync, 100, 200),
+        (Durability::Sync, 1000, 200),
     ] {
         let name = format!("append {batch} over 100 channels, {durability:?}");
         measure(
@@ -122,20 +122,20 @@ fn main() {
             |publisher| publisher.append(durability, batch),
         );
     }
-    for (channels, new, rounds) in [(1000, 100, 10), (1000, 10, 50), (1000, 1, 50), (100_000, 1, 3)] {
-        let name = format!("save {new} new of 100 in {channels} channels");
+    for (channels, count, rounds) in [(1000, 100, 10), (1000, 10, 50), (1000, 1, 50), (100_000, 1, 3)] {
+        let name = format!("save {count} new of 100 in {channels} channels");
         let prepare = || {
             let mut publisher = Publisher::new(channels);
             publisher.save(if channels > 1000 { 1 } else { 100 });
             publisher
         };
-        measure(&name, channels * new as usize, rounds, prepare, |publisher| publisher.save(new));
+        measure(&name, channels * count as usize, rounds, prepare, |publisher| publisher.save(count));
     }
 
     let prepare = || {
         let mut publisher = Publisher::new(1_000_000);
-        let mut transaction = publisher.database.begin(Durability::Soon, &[]).unwrap();
-        publisher.names.iter().for_each(|name| transaction.count(name, 1, 1, NOW_MS).unwrap());
+        let mut transaction = publisher.database.begin(Durability::Relaxed, &[]).unwrap();
+        publisher.names.iter().for_each(|name| transaction.update_counters(name, 1, 1, NOW_MS).unwrap());
         transaction.commit().unwrap();
         (publisher.database.reader().unwrap(), publisher)
     };
@@ -147,21 +147,21 @@ fn main() {
 
     let prepare = || {
         let mut publisher = Publisher::new(1000);
-        (0..300).for_each(|_| publisher.append(Durability::Soon, 1000));
+        (0..300).for_each(|_| publisher.append(Durability::Relaxed, 1000));
         (publisher.database.reader().unwrap(), publisher)
     };
     let middle = ((NOW_MS as u64) << 13) + 150_000 * 7;
-    let query = |accept, most| Query {
+    let query = |accept, max_messages| Query {
         after: Some(middle),
         position: middle,
         names: None,
         accept,
-        most,
-        bytes: 1 << 20,
+        max_messages,
+        max_bytes: 1 << 20,
     };
     let (all, one) = (query(&|_| true, 1000), query(&|name| name == "builds.7", 100));
     measure("read the newest 100 of a channel", 100, 1000, prepare, |(reader, _)| {
-        assert_eq!(history::newest(&mut **reader, "builds.7", Range::ALL, 100, 1 << 20).unwrap().len(), 100);
+        assert_eq!(history::newest(&mut **reader, "builds.7", HlcRange::ALL, 100, 1 << 20).unwrap().len(), 100);
     });
     measure("replay 1000 of 1000 channels", 1000, 100, prepare, |(reader, _)| {
         assert_eq!(history::read(&mut **reader, &all).unwrap().len(), 1000);

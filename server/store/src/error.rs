@@ -8,61 +8,61 @@ use std::io;
 #[error("{message}")]
 pub struct Error {
     /// For the program.
-    pub kind: Kind,
+    pub kind: ErrorKind,
     /// For the operator.
     pub message: String,
 }
 
 /// The kinds of errors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Kind {
+pub enum ErrorKind {
     /// The disk is full.
     Full,
     /// The disk or the file system failed, or refuses access.
     Io,
     /// The database is damaged or missing.
-    Damaged,
+    Corrupt,
     /// Another process uses the database.
     InUse,
     /// Nobody answers, or nobody who accepts writes. Nothing was written.
-    Away,
+    Unavailable,
     /// The same, but something may have been written.
-    Unsure,
+    InDoubt,
     /// Anything else, such as a file of a newer version.
     Other,
 }
 
 impl Error {
     /// Creates an error with a message for the operator.
-    pub fn new(kind: Kind, message: impl Into<String>) -> Error {
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Error {
         Error { kind, message: message.into() }
     }
 
     /// An error of the file system while doing something, such as "cannot lock FILE".
-    pub(crate) fn io(doing: String, error: io::Error) -> Error {
-        let kind = if error.kind() == io::ErrorKind::StorageFull { Kind::Full } else { Kind::Io };
-        Error::new(kind, format!("{doing}: {error}"))
+    pub(crate) fn io(context: String, error: io::Error) -> Error {
+        let kind = if error.kind() == io::ErrorKind::StorageFull { ErrorKind::Full } else { ErrorKind::Io };
+        Error::new(kind, format!("{context}: {error}"))
     }
 }
 
 impl From<rusqlite::Error> for Error {
     fn from(error: rusqlite::Error) -> Error {
         use rusqlite::Error::{FromSqlConversionFailure, InvalidColumnType, Utf8Error};
-        let (kind, what) = match (&error, error.sqlite_error_code()) {
-            (_, Some(ErrorCode::DiskFull)) => (Kind::Full, "the disk of the database is full"),
-            (_, Some(ErrorCode::SystemIoFailure)) => (Kind::Io, "the disk of the database failed"),
+        let (kind, summary) = match (&error, error.sqlite_error_code()) {
+            (_, Some(ErrorCode::DiskFull)) => (ErrorKind::Full, "the disk of the database is full"),
+            (_, Some(ErrorCode::SystemIoFailure)) => (ErrorKind::Io, "the disk of the database failed"),
             (_, Some(ErrorCode::CannotOpen | ErrorCode::PermissionDenied | ErrorCode::ReadOnly)) => {
-                (Kind::Io, "the database cannot be opened or written")
+                (ErrorKind::Io, "the database cannot be opened or written")
             }
             (_, Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase))
             | (FromSqlConversionFailure(..) | InvalidColumnType(..) | Utf8Error(..), _) => {
-                (Kind::Damaged, "the database is damaged")
+                (ErrorKind::Corrupt, "the database is damaged")
             }
             (_, Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked)) => {
-                (Kind::InUse, "another program is writing to the database")
+                (ErrorKind::InUse, "another program is writing to the database")
             }
-            _ => (Kind::Other, "the database refused"),
+            _ => (ErrorKind::Other, "the database refused"),
         };
-        Error::new(kind, format!("{what}: {error}"))
+        Error::new(kind, format!("{summary}: {error}"))
     }
 }

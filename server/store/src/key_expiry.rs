@@ -38,7 +38,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_outlive_a_restart_and_a_pause() {
+    fn keys_survive_restart_and_outage() {
         let mut expiry = KeyExpiry::default();
         assert_eq!(seconds_until_expiry(&mut expiry, 1_000_000), Some(150));
         assert_eq!(expiry.cutoff_ms(1_160_000), 1_010_000);

@@ -3,7 +3,7 @@
 //! This crate is plain functions that block: it knows no async runtime. The server
 //! calls [`Database`] from the one thread that writes, and any number of [`Reader`]s from threads for blocking work.
 //!
-//! Whatever is written is borrowed ([`Record`], [`Channel`], …), so that a message costs no allocation here.
+//! Whatever is written is borrowed ([`Record`], [`ChannelRow`], …), so that a message costs no allocation here.
 //!
 //! ```
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -38,15 +38,15 @@ pub mod sql;
 mod sqlite;
 mod traits;
 
-pub use copy::{check_complete, copy, Copied};
-pub use error::{Error, Kind};
+pub use copy::{check_complete, copy, CopyStats};
+pub use error::{Error, ErrorKind};
 pub use hubbub_shared::encoding::Payload;
 pub use page::Page;
-pub use postgres::{Address, Postgres};
+pub use postgres::{PostgresUrl, Postgres};
 pub use repository::retention::{Budget, Expiry};
 pub use sql::{Param, Row, Sql, ToParam, Value};
-pub use sqlite::{check, Report, Sqlite, SqliteReader};
-pub use traits::{Adds, Database, Durability, Promise, Range, Reader, Transaction, Watch};
+pub use sqlite::{check, CheckReport, Sqlite, SqliteReader};
+pub use traits::{WriteIntent, Database, Durability, Replication, HlcRange, Reader, Transaction, Watch};
 
 use hubbub_shared::message::Item;
 
@@ -54,7 +54,7 @@ use hubbub_shared::message::Item;
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Record<'a> {
     /// Its place in time: the first part of its id. No two messages of one server have the same.
-    pub place: u64,
+    pub hlc: u64,
     /// Its number in the channel.
     pub seq: u64,
     /// The id of the server run that accepted it.
@@ -76,8 +76,8 @@ pub struct Record<'a> {
 impl Default for Record<'_> {
     fn default() -> Self {
         let payload = Payload::Text("");
-        let (place, seq, at_ms) = (0, 0, 0);
-        Record { place, seq, origin: "", server: None, at_ms, from: "", payload, headers: None, reply: None }
+        let (hlc, seq, at_ms) = (0, 0, 0);
+        Record { hlc, seq, origin: "", server: None, at_ms, from: "", payload, headers: None, reply: None }
     }
 }
 
@@ -89,15 +89,15 @@ impl<'a> Record<'a> {
 
     /// What the message counts towards a limit in bytes: its payload, headers, publisher and reply channel.
     pub fn bytes(&self) -> u64 {
-        let others = [Some(self.from), self.headers, self.reply];
-        let others: usize = others.iter().flatten().map(|text| text.len()).sum();
-        (self.payload.len() + others) as u64
+        let metadata = [Some(self.from), self.headers, self.reply];
+        let metadata_len: usize = metadata.iter().flatten().map(|text| text.len()).sum();
+        (self.payload.len() + metadata_len) as u64
     }
 }
 
 /// What is known of a channel.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub struct Channel<'a> {
+pub struct ChannelRow<'a> {
     /// Its name.
     pub name: &'a str,
     /// When it was first used, in milliseconds since 1970.
@@ -107,9 +107,9 @@ pub struct Channel<'a> {
     /// How many messages were ever published to it.
     pub published: u64,
     /// Whether somebody created or described it, so that it stays.
-    pub stays: bool,
+    pub is_permanent: bool,
     /// The rule of a kept channel.
-    pub keep: Option<Keep>,
+    pub retention: Option<RetentionLimits>,
     /// Whether any server has stored messages in it.
     pub has_messages: bool,
 }
@@ -129,16 +129,16 @@ pub struct ChannelState {
 
 /// How long a channel keeps its messages. [`Database::clean`] deletes what is beyond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Keep {
+pub struct RetentionLimits {
     /// For so many milliseconds; `None` is for ever.
-    pub ms: Option<u64>,
+    pub max_age_ms: Option<u64>,
     /// At most so many bytes, as [`Record::bytes`] counts them.
-    pub bytes: Option<u64>,
+    pub max_bytes: Option<u64>,
 }
 
 /// Messages that were published with consecutive keys: a stem and a number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Taken {
+pub struct DedupRecord {
     /// The number of the first key.
     pub number: u64,
     /// How many messages.
@@ -146,7 +146,7 @@ pub struct Taken {
     /// The number of the first message in its channel.
     pub seq: u64,
     /// The place of the first message.
-    pub place: u64,
+    pub hlc: u64,
     /// The number of the server that accepted them, if that was another one.
     pub server: Option<u16>,
 }

@@ -37,7 +37,7 @@ pub(crate) const SHARED: &[&str] = &[
 const UNICODE_NAMES: &str = include_str!("../migrations/023_unicode_names.sql");
 
 /// Returns whether [`crate::respell`] must run after this migration, in the same transaction.
-pub(crate) fn respells_names(migration: &str) -> bool {
+pub(crate) fn needs_name_conversion(migration: &str) -> bool {
     migration.lines().next() == UNICODE_NAMES.lines().next()
 }
 
@@ -73,10 +73,10 @@ pub(crate) const TABLES: &[&str] = &[
 ];
 
 /// Returns the statements of [`SHARED`] for the database `sqlite` or `postgres`.
-pub(crate) fn shared(database: &'static str) -> impl Iterator<Item = String> {
+pub(crate) fn shared(backend: &'static str) -> impl Iterator<Item = String> {
     SHARED.iter().map(move |migration| {
         let mut sections = migration.split("\n-- only ");
         let common = sections.next();
-        common.into_iter().chain(sections.filter_map(|section| section.strip_prefix(database))).collect()
+        common.into_iter().chain(sections.filter_map(|section| section.strip_prefix(backend))).collect()
     })
 }

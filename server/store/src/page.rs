@@ -62,7 +62,7 @@ impl Page {
     /// Adds a row of [`select_messages`]. Fails with [`crate::Kind::Damaged`] if it is not a message.
     pub(crate) fn push(&mut self, row: Row) -> Result<(), Error> {
         let (channel, record) = decode(&row)?;
-        let id = MessageId { place: record.place, server: row.get(3)? };
+        let id = MessageId { hlc: record.hlc, server: row.get(3)? };
         if row.get(1)? {
             self.rows.push((id, row));
         } else {
@@ -72,15 +72,15 @@ impl Page {
     }
 
     /// Sorts the messages, and keeps the last `most`.
-    pub(crate) fn finish(&mut self, most: usize) {
+    pub(crate) fn finish(&mut self, limit: usize) {
         self.rows.sort_by_key(|(id, _)| *id);
-        self.rows.drain(..self.rows.len().saturating_sub(most));
+        self.rows.drain(..self.rows.len().saturating_sub(limit));
     }
 }
 
 fn decode(row: &Row) -> Result<(&str, Record<'_>), Error> {
     let record = Record {
-        place: row.get(2)?,
+        hlc: row.get(2)?,
         server: row.get(3)?,
         seq: row.get(4)?,
         origin: row.get(5)?,

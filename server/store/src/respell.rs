@@ -1,15 +1,15 @@
 //! The data migration to Unicode channel names. Earlier versions percent-encoded spaces and all characters beyond ASCII.
 //!
-//! Messages keep their `reply` and their headers, so readers that publish them again must call [`respell`].
+//! Messages keep their `reply` and their headers, so readers that publish them again must call [`migrate_spelling`].
 
 use crate::{Error, Param, Sql, ToParam, Value};
-use hubbub_shared::access::Kind;
-use hubbub_shared::names::respell;
+use hubbub_shared::access::SubjectKind;
+use hubbub_shared::names::migrate_spelling;
 use serde_json::value::{to_raw_value, RawValue};
 use std::collections::{BTreeMap, HashSet};
 
 /// The rows that are updated in one round trip.
-const BATCH: usize = 1_000;
+const BATCH_SIZE: usize = 1_000;
 
 /// A column that contains channel names.
 struct Column {
@@ -51,52 +51,52 @@ macro_rules! column {
 }
 
 const COLUMNS: &[Column] = &[
-    column!("channel", "name", "0", name),
-    column!("queue", "name", "0", key),
-    column!("consumer_group", "pattern", "name", name),
-    column!("job", "channel", "id", name),
-    column!("job", "key", "queue", schedule_key),
-    column!("job", "metadata", "id", json),
-    column!("attachment", "channel", "id", name),
-    column!("acl_rule", "subject", "who", subject),
-    column!("token", "can", "id", rules),
-    column!("mqtt_retained", "reply", "channel", name),
-    column!("mqtt_retained", "channel", "0", name),
-    column!("legacy_queue", "pattern", "group_name", name),
-    column!("access", "entry", "key", json),
-    column!("access", "key", "0", key),
+    column!("channel", "name", "0", convert_name),
+    column!("queue", "name", "0", convert_key),
+    column!("consumer_group", "pattern", "name", convert_name),
+    column!("job", "channel", "id", convert_name),
+    column!("job", "key", "queue", convert_schedule_key),
+    column!("job", "metadata", "id", convert_json),
+    column!("attachment", "channel", "id", convert_name),
+    column!("acl_rule", "subject", "who", convert_subject),
+    column!("token", "can", "id", convert_rules),
+    column!("mqtt_retained", "reply", "channel", convert_name),
+    column!("mqtt_retained", "channel", "0", convert_name),
+    column!("legacy_queue", "pattern", "group_name", convert_name),
+    column!("access", "entry", "key", convert_json),
+    column!("access", "key", "0", convert_key),
 ];
 
-const INCOMING: Column = column!("incoming", "channel", "id", name);
+const INCOMING: Column = column!("incoming", "channel", "id", convert_name);
 
 /// Gives all stored names their current spelling. Only PostgreSQL has the table `incoming`.
 pub(crate) fn run(sql: &mut dyn Sql, has_incoming: bool) -> Result<(), Error> {
-    COLUMNS.iter().chain(has_incoming.then_some(&INCOMING)).try_for_each(|column| convert(sql, column))
+    COLUMNS.iter().chain(has_incoming.then_some(&INCOMING)).try_for_each(|column| convert_column(sql, column))
 }
 
-fn convert(sql: &mut dyn Sql, column: &Column) -> Result<(), Error> {
+fn convert_column(sql: &mut dyn Sql, column: &Column) -> Result<(), Error> {
     let rows = sql.query(column.select, &[])?;
     let id = |scope: &Value, value: &str| format!("{scope:?}{value}");
-    let mut taken = HashSet::new();
+    let mut used_names = HashSet::new();
     for row in &rows {
-        taken.insert(id(&row.0[0], row.get(1)?));
+        used_names.insert(id(&row.0[0], row.get(1)?));
     }
 
-    for batch in rows.chunks(BATCH) {
+    for batch in rows.chunks(BATCH_SIZE) {
         let mut changes = Vec::new();
         for row in batch {
             let (scope, old) = (&row.0[0], row.get::<&str>(1)?);
             let Some(mut new) = (column.convert)(old).filter(|new| new != old) else { continue };
             // Only names with a literal `%` can collide: `50%` and `50%25` were two channels.
-            while new.contains('%') && !taken.insert(id(scope, &new)) {
+            while new.contains('%') && !used_names.insert(id(scope, &new)) {
                 new = new.replacen('%', "~%", 1);
                 log::warn!(old = old, new = new.as_str(); "renamed a channel whose new spelling is taken");
                 // The rules for its new spelling must also protect its history.
-                let copy =
+                let copy_rules =
                     "INSERT INTO acl_rule SELECT who, $1, access, account FROM acl_rule WHERE subject = $2
                     ON CONFLICT DO NOTHING";
                 if column.select == COLUMNS[0].select {
-                    sql.execute(copy, &[&new, &old])?;
+                    sql.execute(copy_rules, &[&new, &old])?;
                 }
             }
             changes.push((new, scope, old));
@@ -110,66 +110,66 @@ fn convert(sql: &mut dyn Sql, column: &Column) -> Result<(), Error> {
     Ok(())
 }
 
-fn name(old: &str) -> Option<String> {
-    Some(respell(old).into_owned())
+fn convert_name(old: &str) -> Option<String> {
+    Some(migrate_spelling(old).into_owned())
 }
 
 /// Converts the subject of an ACL rule.
-fn subject(old: &str) -> Option<String> {
+fn convert_subject(old: &str) -> Option<String> {
     let prefix =
-        [Kind::Service, Kind::Person].map(Kind::prefix).into_iter().find(|prefix| old.starts_with(prefix));
+        [SubjectKind::Service, SubjectKind::Person].map(SubjectKind::prefix).into_iter().find(|prefix| old.starts_with(prefix));
     let prefix = prefix.unwrap_or_default();
-    Some(format!("{prefix}{}", respell(&old[prefix.len()..])))
+    Some(format!("{prefix}{}", migrate_spelling(&old[prefix.len()..])))
 }
 
 /// Converts a JSON array of rules such as `read=SUBJECT`.
-fn rules(old: &str) -> Option<String> {
+fn convert_rules(old: &str) -> Option<String> {
     let convert = |rule: &String| {
         let (access, old) = rule.split_once('=')?;
-        Some(format!("{access}={}", subject(old)?))
+        Some(format!("{access}={}", convert_subject(old)?))
     };
     let rules: Vec<String> = serde_json::from_str(old).ok()?;
     serde_json::to_string(&rules.iter().map(convert).collect::<Option<Vec<_>>>()?).ok()
 }
 
 /// Converts the name of a queue, or a key of the table `access`.
-fn key(old: &str) -> Option<String> {
+fn convert_key(old: &str) -> Option<String> {
     if let Some(channel) = old.strip_prefix("value/mqtt/retained/") {
-        return Some(format!("value/mqtt/retained/{}", respell(channel)));
+        return Some(format!("value/mqtt/retained/{}", migrate_spelling(channel)));
     }
     if let Some(rule) = old.strip_prefix("policy/keep/") {
         let (pattern, limits) = rule.rsplit_once('=')?;
-        return Some(format!("policy/keep/{}={limits}", respell(pattern)));
+        return Some(format!("policy/keep/{}={limits}", migrate_spelling(pattern)));
     }
     match old.splitn(3, '/').collect::<Vec<_>>()[..] {
-        ["group", group, pattern] => Some(format!("group/{group}/{}", respell(pattern))),
-        ["rule", who, old] => Some(format!("rule/{who}/{}", subject(old)?)),
+        ["group", group, pattern] => Some(format!("group/{group}/{}", migrate_spelling(pattern))),
+        ["rule", principal, old] => Some(format!("rule/{principal}/{}", convert_subject(old)?)),
         _ => None,
     }
 }
 
-fn schedule_key(old: &str) -> Option<String> {
+fn convert_schedule_key(old: &str) -> Option<String> {
     let [scope, channel, key] = old.splitn(3, '\t').collect::<Vec<_>>()[..] else { return None };
-    Some(format!("{scope}\t{}\t{key}", respell(channel)))
+    Some(format!("{scope}\t{}\t{key}", migrate_spelling(channel)))
 }
 
 /// Converts the names in a JSON record, and leaves the publisher's payload and headers as they are.
-fn json(old: &str) -> Option<String> {
-    let string = |old: &str| serde_json::to_string(&respell(&serde_json::from_str::<String>(old).ok()?)).ok();
+fn convert_json(old: &str) -> Option<String> {
+    let convert_string = |old: &str| serde_json::to_string(&migrate_spelling(&serde_json::from_str::<String>(old).ok()?)).ok();
     let raw = |new: String| RawValue::from_string(new).ok();
 
     // A queued MQTT message of version 0.2.0 is its channel and its content.
     if let Ok([channel, message]) = serde_json::from_str::<[&RawValue; 2]>(old) {
-        return Some(format!("[{},{}]", string(channel.get())?, json(message.get())?));
+        return Some(format!("[{},{}]", convert_string(channel.get())?, convert_json(message.get())?));
     }
     let mut fields: BTreeMap<String, Box<RawValue>> = serde_json::from_str(old).ok()?;
     let mut is_changed = false;
     for (key, value) in &mut fields {
         let new = match key.as_str() {
             "data" | "payload" | "headers" => None,
-            "channel" | "reply" => string(value.get()),
-            "can" => rules(value.get()),
-            _ => json(value.get()),
+            "channel" | "reply" => convert_string(value.get()),
+            "can" => convert_rules(value.get()),
+            _ => convert_json(value.get()),
         };
         if let Some(new) = new.filter(|new| new != value.get()).and_then(raw) {
             (*value, is_changed) = (new, true);
@@ -190,18 +190,18 @@ mod tests {
             ("policy/keep/b%C3%BCro.*=60/", "policy/keep/büro.*=60/"),
             ("value/mqtt/retained/b%C3%BCro", "value/mqtt/retained/büro"),
         ] {
-            assert_eq!(key(old).as_deref(), Some(new));
+            assert_eq!(convert_key(old).as_deref(), Some(new));
         }
     }
 
     #[test]
-    fn names_in_records_are_converted_but_not_in_payloads() {
+    fn record_names_are_converted_except_in_payloads() {
         let record = |name: &str| {
             let message = format!(r#"{{"data":{{"channel":"a%20b"}},"reply":"{name}"}}"#);
             format!(
                 r#"{{"Token":{{"can":["read={name}"]}},"message":["{name}",{message}],"will":{{"channel":"{name}"}}}}"#
             )
         };
-        assert_eq!(json(&record("a%20b")), Some(record("a b")));
+        assert_eq!(convert_json(&record("a%20b")), Some(record("a b")));
     }
 }

@@ -14,7 +14,7 @@
 //! PostgreSQL runs transactions at `READ COMMITTED`, so lock the rows that a decision depends on. It also needs a cast
 //! around sums, `CAST(sum(x) AS BIGINT)`, and cannot store U+0000 in text: store payloads as bytes.
 
-use crate::{Error, Kind};
+use crate::{Error, ErrorKind};
 
 /// Runs SQL statements on a connection, or inside a transaction. After an error, a transaction can only be rolled back.
 pub trait Sql {
@@ -26,10 +26,10 @@ pub trait Sql {
 
     /// Runs a statement once per parameter list, in one round trip, and returns the rows changed by each run.
     fn execute_many(&mut self, sql: &'static str, rows: &[Vec<Param<'_>>]) -> Result<Vec<u64>, Error> {
-        let run = |row: &Vec<Param<'_>>| {
+        let execute_one = |row: &Vec<Param<'_>>| {
             self.execute(sql, &row.iter().map(|param| param as &dyn ToParam).collect::<Vec<_>>())
         };
-        rows.iter().map(run).collect()
+        rows.iter().map(execute_one).collect()
     }
 
     /// Runs a statement and returns its first row, if any.
@@ -37,10 +37,10 @@ pub trait Sql {
         Ok(self.query(sql, params)?.into_iter().next())
     }
 
-    /// Runs a statement and returns its first row. Fails with [`Kind::Damaged`] if there is none.
+    /// Runs a statement and returns its first row. Fails with [`ErrorKind::Corrupt`] if there is none.
     fn query_one(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Row, Error> {
         let row = self.query_opt(sql, params)?;
-        row.ok_or_else(|| Error::new(Kind::Damaged, format!("a required row is missing: {sql}")))
+        row.ok_or_else(|| Error::new(ErrorKind::Corrupt, format!("a required row is missing: {sql}")))
     }
 }
 
@@ -136,11 +136,11 @@ impl Row {
     /// Returns a column by its index, starting at 0.
     ///
     /// # Errors
-    /// [`Kind::Damaged`] if the column is missing, or has another type or range.
+    /// [`ErrorKind::Corrupt`] if the column is missing, or has another type or range.
     pub fn get<'a, T: FromValue<'a>>(&'a self, index: usize) -> Result<T, Error> {
         self.0.get(index).and_then(T::from_value).ok_or_else(|| {
             let message = format!("column {index} of a row is not a valid {}", std::any::type_name::<T>());
-            Error::new(Kind::Damaged, message)
+            Error::new(ErrorKind::Corrupt, message)
         })
     }
 }

@@ -2,35 +2,35 @@
 //! several.
 
 use crate::repository::queue::{NewJob, QueueId};
-use crate::{Budget, Channel, ChannelState, Error, Expiry, Record, Sql, Taken};
+use crate::{Budget, ChannelRow, ChannelState, Error, Expiry, Record, Sql, DedupRecord};
 use std::time::Duration;
 
 /// What a commit survives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
     /// It is on disk when `commit` returns: it survives a power cut.
-    Disk,
+    Sync,
     /// It survives a killed process. A power cut may take the last seconds, but nothing older.
-    Soon,
+    Relaxed,
 }
 
 /// The places between two others, without these.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Range {
-    /// Only later places. For a time, that is one less than `MessageId::place_at`.
+pub struct HlcRange {
+    /// Only later places. For a time, that is one less than `MessageId::hlc_at`.
     pub after: u64,
     /// Only earlier places.
     pub before: u64,
 }
 
-impl Range {
+impl HlcRange {
     /// All places.
-    pub const ALL: Range = Range { after: 0, before: u64::MAX };
+    pub const ALL: HlcRange = HlcRange { after: 0, before: u64::MAX };
 }
 
 /// Messages that a transaction will add to a channel. A database with other writers wants to know before.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Adds {
+pub struct WriteIntent {
     /// The channel.
     pub channel: String,
     /// The keys of the messages: a stem, and numbers.
@@ -42,7 +42,7 @@ pub trait Database: Send {
     /// The number of this server, for the ids of its messages. It was chosen at random when the server first came.
     fn server(&self) -> u16;
     /// The largest place ever written. New ones must be larger, even if the clock went back.
-    fn last_place(&self) -> u64;
+    fn last_hlc(&self) -> u64;
     /// Returns the `origin` of the messages that all servers number together, those of durable channels.
     fn origin(&self) -> &str;
     /// Opens a reader. It works beside this writer, on any thread.
@@ -53,9 +53,9 @@ pub trait Database: Send {
     fn begin<'a>(
         &'a mut self,
         durability: Durability,
-        adds: &[Adds],
+        intents: &[WriteIntent],
     ) -> Result<Box<dyn Transaction + 'a>, Error>;
-    /// Writes everything to disk that was committed [`Durability::Soon`].
+    /// Writes everything to disk that was committed [`Durability::Relaxed`].
     fn sync(&mut self) -> Result<(), Error>;
     /// Deletes expired messages and those of deleted channels: about `most` in one transaction, and fewer if they are large.
     /// Returns whether there is more to do: call it again then.
@@ -63,7 +63,7 @@ pub trait Database: Send {
     /// With a `budget`, it also scans all channels, and this and the following calls delete the oldest messages of those that
     /// are too large: of durable ones beyond their byte limit, and of the largest others until all these together are within the
     /// budget.
-    fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, most: usize) -> Result<bool, Error>;
+    fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, limit: usize) -> Result<bool, Error>;
     /// Returns whether the disk had next to no room for messages at the last transaction, as far as that is known.
     fn is_nearly_full(&self) -> bool {
         false
@@ -86,12 +86,12 @@ pub trait Transaction: Sql {
     /// `MessageId::DURABLE` advances it.
     fn last_position(&mut self) -> Result<u64, Error>;
     /// The place of a channel's last message, or 0. A new one must have a later place.
-    fn last_place_of(&mut self, channel: &str) -> Result<u64, Error>;
+    fn last_hlc_of(&mut self, channel: &str) -> Result<u64, Error>;
     /// Makes the common sequence numbers of a channel continue after `seq`, unless they have begun.
-    fn continue_after(&mut self, channel: &str, seq: u64) -> Result<(), Error>;
+    fn init_durable_seq(&mut self, channel: &str, seq: u64) -> Result<(), Error>;
     /// Adds a message to a recent channel. It has its number already. Does nothing if the place is there.
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error>;
-    /// Does what [`Transaction::save`] for each of a channel's latest messages, [`Transaction::count`] and
+    /// Does what [`Transaction::save`] for each of a channel's latest messages, [`Transaction::update_counters`] and
     /// [`crate::repository::retention::trim`] with `limits` do, if the database has a way to write less for so few. Returns false
     /// if it has not added them.
     fn stage(
@@ -105,7 +105,7 @@ pub trait Transaction: Sql {
     }
     /// Records the last number of a recent channel, and how many messages were ever published to it: most may never be
     /// saved.
-    fn count(&mut self, channel: &str, last_seq: u64, published: u64, now_ms: i64) -> Result<(), Error>;
+    fn update_counters(&mut self, channel: &str, last_seq: u64, published: u64, now_ms: i64) -> Result<(), Error>;
     /// Returns the state of a channel, which no other transaction can change before this one ends.
     fn channel_state(&mut self, name: &str) -> Result<ChannelState, Error>;
     /// Writes and discards the cached copy of a channel's row. Call it before changing the row with SQL.
@@ -115,16 +115,16 @@ pub trait Transaction: Sql {
     fn reset_channel(&mut self, name: &str) -> Result<(), Error>;
     /// Removes an evicted channel, unless it is permanent or durable, was deleted, or is used by other servers.
     /// If it may have been removed, returns the place of its last message, and otherwise 0.
-    fn forget_channel(&mut self, name: &str) -> Result<u64, Error>;
+    fn evict_channel(&mut self, name: &str) -> Result<u64, Error>;
     /// Messages of a channel that were taken under these keys before: those with the stem and one of the numbers.
-    fn taken(
+    fn find_dedup_records(
         &mut self,
         channel: &str,
-        stem: &str,
+        prefix: &str,
         numbers: std::ops::Range<u64>,
-    ) -> Result<Vec<Taken>, Error>;
+    ) -> Result<Vec<DedupRecord>, Error>;
     /// Remembers for some minutes under which keys messages were taken.
-    fn note_taken(&mut self, channel: &str, stem: &str, taken: &Taken, now_ms: i64) -> Result<(), Error>;
+    fn save_dedup_record(&mut self, channel: &str, prefix: &str, record: &DedupRecord, now_ms: i64) -> Result<(), Error>;
     /// Returns [`crate::repository::groups::version`], as of the start of the transaction or later.
     fn groups_version(&mut self) -> Result<i64, Error>;
     /// Returns the version of [`crate::repository::sessions::changes`], as of the start of the transaction or later. It is read
@@ -141,9 +141,9 @@ pub trait Transaction: Sql {
     fn take_incoming(
         &mut self,
         _channels: &[&str],
-        _most: usize,
-        _bytes: usize,
-        _each: &mut dyn FnMut(&str, Record<'_>),
+        _max_messages: usize,
+        _max_bytes: usize,
+        _visit: &mut dyn FnMut(&str, Record<'_>),
     ) -> Result<(), Error> {
         Ok(())
     }
@@ -151,7 +151,7 @@ pub trait Transaction: Sql {
     fn advance_sequences(&mut self) -> Result<(), Error> {
         Ok(())
     }
-    /// Commits. After any error but [`crate::Kind::Unsure`], nothing of the transaction is there, and no number is used up.
+    /// Commits. After any error but [`crate::Kind::InDoubt`], nothing of the transaction is there, and no number is used up.
     fn commit(self: Box<Self>) -> Result<(), Error>;
 }
 
@@ -168,32 +168,32 @@ pub trait Reader: Sql + Send {
     /// Returns what was last passed to [`Reader::set_expiry`], or [`Expiry::NEVER`].
     fn expiry(&self) -> Expiry;
     /// Calls `each` for every channel, also for the deleted ones.
-    fn channels(&mut self, each: &mut dyn FnMut(Channel<'_>)) -> Result<(), Error>;
+    fn channels(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error>;
 }
 
 /// What a shared database can promise for a new message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Promise {
+pub enum Replication {
     /// Nothing: it does not answer, or refuses.
     Unavailable,
     /// Nothing: a commit would wait for a replica that is away.
-    NoReplica,
+    ReplicaDown,
     /// It survives a crash, but not the loss of the SQLite file.
     LocalFile,
     /// It survives a crash, but not the loss of the database's disk.
-    OneMachine,
+    Standalone,
     /// It survives the loss of one of two machines, except in its first moments.
-    TwoMachinesSoon,
+    Async,
     /// It survives the loss of one of two machines.
-    TwoMachines,
+    Sync,
 }
 
 /// Looks at what others do in a shared database.
 pub trait Watch: Send {
     /// Returns when an application may have published something, and after this time in any case.
-    fn wait(&mut self, most: Duration) -> Result<(), Error>;
+    fn wait(&mut self, timeout: Duration) -> Result<(), Error>;
     /// The channels of the first messages that applications have published, if this server is to take them.
-    fn incoming(&mut self, most: usize) -> Result<Vec<String>, Error>;
+    fn incoming(&mut self, limit: usize) -> Result<Vec<String>, Error>;
     /// What a commit survives right now.
-    fn promise(&mut self) -> Result<Promise, Error>;
+    fn replication(&mut self) -> Result<Replication, Error>;
 }

@@ -4,7 +4,7 @@
 
 use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::history;
-use hubbub_store::{check, Database, Durability, Payload, Range, Record, Sqlite, SqliteReader};
+use hubbub_store::{check, Database, Durability, Payload, HlcRange, Record, Sqlite, SqliteReader};
 use hubbub_testkit::prerequisite;
 use std::path::Path;
 use std::process::Command;
@@ -12,14 +12,14 @@ use std::process::Command;
 const NOW_MS: i64 = 1_797_532_800_000;
 
 /// A database with two channels.
-fn filled(folder: &Path) -> Sqlite {
-    let mut database = Sqlite::open(folder).unwrap();
-    let mut transaction = database.begin(Durability::Disk, &[]).unwrap();
+fn create_database(dir: &Path) -> Sqlite {
+    let mut database = Sqlite::open(dir).unwrap();
+    let mut transaction = database.begin(Durability::Sync, &[]).unwrap();
     for (n, channel) in ["ops", "dev", "ops"].into_iter().enumerate() {
         let at_ms = NOW_MS + 7 * n as i64;
         let payload = [Payload::Text("it's up"), Payload::Json("[1]")][n % 2];
         let record = Record {
-            place: MessageId::place_at(at_ms) + n as u64,
+            hlc: MessageId::hlc_at(at_ms) + n as u64,
             origin: "alpha-1",
             at_ms,
             from: "ann",
@@ -41,21 +41,21 @@ fn sqlite3(path: &Path, statement: &str) -> Vec<String> {
 }
 
 #[test]
-fn people_read_the_history_with_sqlite3() {
+fn history_view_is_readable_with_sqlite3() {
     let Some(_) = prerequisite::program("sqlite3") else { return };
-    let folder = tempfile::tempdir().unwrap();
-    let database = filled(folder.path());
-    let path = folder.path().join("hubbub.db");
-    let places = [MessageId::place_at(NOW_MS), MessageId::place_at(NOW_MS + 14) + 2];
-    let [first, last] = places.map(|place| MessageId { place, server: database.server() });
+    let dir = tempfile::tempdir().unwrap();
+    let database = create_database(dir.path());
+    let path = dir.path().join("hubbub.db");
+    let hlcs = [MessageId::hlc_at(NOW_MS), MessageId::hlc_at(NOW_MS + 14) + 2];
+    let [first, last] = hlcs.map(|hlc| MessageId { hlc, server: database.server() });
     assert_eq!(
         sqlite3(&path, "SELECT * FROM history WHERE channel = 'ops' ORDER BY id"),
         [
             format!(
                 "{first}|2026-12-17T18:40:00.000Z|ops|ann|it's up|{{\"a\":\"b\"}}||42|alpha-1|{}",
-                first.place
+                first.hlc
             ),
-            format!("{last}|2026-12-17T18:40:00.014Z|ops|ann|it's up|||43|alpha-1|{}", last.place),
+            format!("{last}|2026-12-17T18:40:00.014Z|ops|ann|it's up|||43|alpha-1|{}", last.hlc),
         ]
     );
     let plan = "EXPLAIN QUERY PLAN SELECT * FROM history WHERE channel = 'ops' ORDER BY place DESC LIMIT 9";
@@ -67,37 +67,37 @@ fn people_read_the_history_with_sqlite3() {
 }
 
 #[test]
-fn ids_in_the_history_are_those_of_the_protocol() {
+fn history_view_ids_match_protocol_ids() {
     let Some(_) = prerequisite::program("sqlite3") else { return };
-    let folder = tempfile::tempdir().unwrap();
-    let mut database = Sqlite::open(folder.path()).unwrap();
-    let mut transaction = database.begin(Durability::Soon, &[]).unwrap();
-    let places: Vec<u64> = (0..1000).map(|n| 1 + n * n * n * 28_000_017 + n).collect();
-    for place in &places {
-        transaction.append("ops", 0, &Record { place: *place, ..Record::default() }).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut database = Sqlite::open(dir.path()).unwrap();
+    let mut transaction = database.begin(Durability::Relaxed, &[]).unwrap();
+    let hlcs: Vec<u64> = (0..1000).map(|n| 1 + n * n * n * 28_000_017 + n).collect();
+    for hlc in &hlcs {
+        transaction.append("ops", 0, &Record { hlc: *hlc, ..Record::default() }).unwrap();
     }
     transaction.commit().unwrap();
-    let found = sqlite3(&folder.path().join("hubbub.db"), "SELECT id FROM history ORDER BY id");
+    let ids = sqlite3(&dir.path().join("hubbub.db"), "SELECT id FROM history ORDER BY id");
     let server = database.server();
-    assert!(found.into_iter().eq(places.iter().map(|place| MessageId { place: *place, server }.to_string())));
+    assert!(ids.into_iter().eq(hlcs.iter().map(|hlc| MessageId { hlc: *hlc, server }.to_string())));
 }
 
 #[test]
-fn a_check_counts_what_is_there_while_a_server_runs() {
+fn check_reports_contents_of_open_database() {
     let Some(_) = prerequisite::program("sqlite3") else { return };
-    let folder = tempfile::tempdir().unwrap();
-    let database = filled(folder.path());
-    let report = check(folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let database = create_database(dir.path());
+    let report = check(dir.path()).unwrap();
     assert_eq!((report.channels, report.messages, report.bytes), (2, 3, 7 + 3 + 9 + 3 + 3 + 7 + 3));
     assert_eq!((report.oldest_ms, report.newest_ms), (Some(NOW_MS), Some(NOW_MS + 14)));
-    assert_eq!((report.damage, report.oddities), (vec![], vec![]));
+    assert_eq!((report.corruption, report.inconsistencies), (vec![], vec![]));
 
-    let path = folder.path().join("hubbub.db");
+    let path = dir.path().join("hubbub.db");
     sqlite3(&path, "DELETE FROM message WHERE seq = 42");
-    let report = check(folder.path()).unwrap();
-    assert_eq!(report.damage, [""; 0]);
+    let report = check(dir.path()).unwrap();
+    assert_eq!(report.corruption, [""; 0]);
     assert_eq!(
-        report.oddities,
+        report.inconsistencies,
         [
             "dev has 0 messages of 0 bytes, but counts 1 of 6",
             "ops has 1 messages of 10 bytes, but counts 2 of 29"
@@ -107,21 +107,21 @@ fn a_check_counts_what_is_there_while_a_server_runs() {
 }
 
 #[test]
-fn a_backup_is_whole_and_replaces_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut database = filled(folder.path());
-    let copies = tempfile::tempdir().unwrap();
-    let copy = copies.path().join("hubbub.db");
-    SqliteReader::open(folder.path()).unwrap().backup(&copy).unwrap();
-    let error = SqliteReader::open(folder.path()).unwrap().backup(&copy).unwrap_err();
+fn backup_is_complete_and_never_overwrites() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut database = create_database(dir.path());
+    let backup_dir = tempfile::tempdir().unwrap();
+    let copy = backup_dir.path().join("hubbub.db");
+    SqliteReader::open(dir.path()).unwrap().backup(&copy).unwrap();
+    let error = SqliteReader::open(dir.path()).unwrap().backup(&copy).unwrap_err();
     assert!(error.message.contains("exists"), "{error}");
-    let mut transaction = database.begin(Durability::Disk, &[]).unwrap();
+    let mut transaction = database.begin(Durability::Sync, &[]).unwrap();
     hubbub_store::repository::channels::delete(&mut *transaction, "ops").unwrap();
     transaction.commit().unwrap();
 
-    let page = history::newest(&mut SqliteReader::open(copies.path()).unwrap(), "ops", Range::ALL, 10, 1000)
+    let page = history::newest(&mut SqliteReader::open(backup_dir.path()).unwrap(), "ops", HlcRange::ALL, 10, 1000)
         .unwrap();
     assert_eq!(page.len(), 2);
-    let restored = Sqlite::open(copies.path()).unwrap();
-    assert_eq!((restored.server(), restored.last_place()), (database.server(), database.last_place()));
+    let restored = Sqlite::open(backup_dir.path()).unwrap();
+    assert_eq!((restored.server(), restored.last_hlc()), (database.server(), database.last_hlc()));
 }

@@ -6,7 +6,7 @@ use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::channels;
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::repository::retention;
-use hubbub_store::{check, Database, Durability, Expiry, Page, Payload, Range, Record, Sqlite, Transaction};
+use hubbub_store::{check, Database, Durability, Expiry, Page, Payload, HlcRange, Record, Sqlite, Transaction};
 
 const NOW_MS: i64 = 1_797_532_800_000;
 const TEXT: &str =
@@ -15,12 +15,12 @@ const TEXT: &str =
 /// Returns the `n`th message of all, which has a sequence number in its channel.
 fn record(n: u64, seq: u64) -> Record<'static> {
     let at_ms = NOW_MS + 100 * n as i64;
-    let (place, payload) = (MessageId::place_at(at_ms), Payload::Text(TEXT));
-    Record { place, seq, origin: "alpha-1", at_ms, from: "sensor", payload, ..Record::default() }
+    let (hlc, payload) = (MessageId::hlc_at(at_ms), Payload::Text(TEXT));
+    Record { hlc, seq, origin: "alpha-1", at_ms, from: "sensor", payload, ..Record::default() }
 }
 
 fn commit(database: &mut Sqlite, work: impl FnOnce(&mut dyn Transaction)) {
-    let mut transaction = database.begin(Durability::Soon, &[]).unwrap();
+    let mut transaction = database.begin(Durability::Relaxed, &[]).unwrap();
     work(&mut *transaction);
     transaction.commit().unwrap();
 }
@@ -29,7 +29,7 @@ fn commit(database: &mut Sqlite, work: impl FnOnce(&mut dyn Transaction)) {
 fn save(transaction: &mut dyn Transaction, channel: &str, record: Record<'_>, max_messages: u64) -> bool {
     let is_staged = transaction.stage(channel, &[record], record.seq, (max_messages, 4 << 20)).unwrap();
     if !is_staged {
-        transaction.count(channel, record.seq, record.seq, NOW_MS).unwrap();
+        transaction.update_counters(channel, record.seq, record.seq, NOW_MS).unwrap();
         transaction.save(channel, &record).unwrap();
         retention::trim(transaction, channel, (max_messages, 4 << 20)).unwrap();
     }
@@ -42,12 +42,12 @@ fn seqs(page: &Page) -> Vec<u64> {
 
 #[test]
 fn staged_messages_are_read_restored_deleted_and_expired() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut database = Sqlite::open(folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut database = Sqlite::open(dir.path()).unwrap();
     let mut reader = database.reader().unwrap();
-    let mut other = database.reader().unwrap();
+    let mut newest_reader = database.reader().unwrap();
     let mut newest =
-        |channel| seqs(&history::newest(&mut *other, channel, Range::ALL, 100, 1 << 20).unwrap());
+        |channel| seqs(&history::newest(&mut *newest_reader, channel, HlcRange::ALL, 100, 1 << 20).unwrap());
     commit(&mut database, |transaction| {
         for n in 0..12 {
             let (channel, record) = (["a", "b"][n as usize % 2], record(n, n / 2 + 1));
@@ -59,18 +59,18 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
         }
     });
     assert_eq!(newest("a"), [1, 2, 3, 4, 5, 6]);
-    assert_eq!(check(folder.path()).unwrap().messages, 12);
+    assert_eq!(check(dir.path()).unwrap().messages, 12);
     for (names, expected) in
         [(None, &[1, 1, 2, 2, 3, 3, 4, 4, 5, 5, 6, 6][..]), (Some(&["a"][..]), &[1, 2, 3, 4, 5, 6])]
     {
-        let (mut found, mut after) = (Vec::new(), Some(0));
+        let (mut actual, mut after) = (Vec::new(), Some(0));
         while after.is_some() {
-            let query = Query { after, position: 0, names, accept: &|_| true, most: 2, bytes: 1 << 20 };
+            let query = Query { after, position: 0, names, accept: &|_| true, max_messages: 2, max_bytes: 1 << 20 };
             let page = history::read(&mut *reader, &query).unwrap();
-            found.extend(seqs(&page));
+            actual.extend(seqs(&page));
             after = page.resume_after();
         }
-        assert_eq!(found, expected);
+        assert_eq!(actual, expected);
     }
 
     commit(&mut database, |transaction| channels::delete(transaction, "b").unwrap());
@@ -78,27 +78,27 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
     assert_eq!(newest("b"), [0; 0]);
 
     drop(database);
-    let mut database = Sqlite::open(folder.path()).unwrap();
+    let mut database = Sqlite::open(dir.path()).unwrap();
     let mut counts = Vec::new();
     reader
         .channels(&mut |channel| counts.push((channel.name.to_owned(), channel.last_seq, channel.published)))
         .unwrap();
     counts.sort();
     assert_eq!(counts, [("a".to_owned(), 6, 6), ("b".to_owned(), 6, 0)]);
-    assert_eq!(database.last_place(), record(11, 6).place);
+    assert_eq!(database.last_hlc(), record(11, 6).hlc);
 
     commit(&mut database, |transaction| assert!(save(transaction, "a", record(12, 7), 100)));
     while database.clean(Expiry { now_ms: NOW_MS + 60_000, max_age_ms: 1_000 }, None, 100).unwrap() {}
-    let report = check(folder.path()).unwrap();
-    assert_eq!((report.messages, report.oddities), (0, vec![]));
+    let report = check(dir.path()).unwrap();
+    assert_eq!((report.messages, report.inconsistencies), (0, vec![]));
 }
 
 #[test]
-fn an_evicted_channel_loses_its_staged_messages_too() {
+fn channel_eviction_includes_staged_messages() {
     let mut database = Sqlite::in_memory(1 << 24).unwrap();
     commit(&mut database, |transaction| {
         assert_eq!([1, 2].map(|seq| save(transaction, "a", record(seq, seq), 100)), [false, true]);
-        assert_eq!(transaction.forget_channel("a").unwrap(), record(2, 2).place);
+        assert_eq!(transaction.evict_channel("a").unwrap(), record(2, 2).hlc);
     });
 }
 
@@ -109,7 +109,7 @@ fn staged_messages_are_trimmed() {
         commit(&mut database, |transaction| {
             save(transaction, "a", record(seq, seq), 20);
         });
-        let stored = history::newest(&mut *database.reader().unwrap(), "a", Range::ALL, 200, 1 << 20)
+        let stored = history::newest(&mut *database.reader().unwrap(), "a", HlcRange::ALL, 200, 1 << 20)
             .unwrap()
             .len() as u64;
         assert!((seq.min(20)..=30).contains(&stored), "{stored} of {seq}");
@@ -119,42 +119,42 @@ fn staged_messages_are_trimmed() {
 /// Ten messages a second over 200 channels that are at their limit, committed every two seconds, through one merge.
 #[test]
 #[cfg(target_os = "linux")]
-fn a_trickle_writes_under_two_kilobytes_per_message() {
-    const KEPT: u64 = 600;
-    const MEASURED: u64 = 24_020;
-    let written = || -> u64 {
+fn low_rate_writes_under_two_kilobytes_per_message() {
+    const HISTORY_LIMIT: u64 = 600;
+    const MEASURED_MESSAGES: u64 = 24_020;
+    let bytes_written = || -> u64 {
         let io = std::fs::read_to_string("/proc/thread-self/io").unwrap();
         io.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
     };
-    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
-    let mut database = Sqlite::open(folder.path()).unwrap();
+    let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+    let mut database = Sqlite::open(dir.path()).unwrap();
     let message = |n: u64| (format!("z.{}", n * 37 % 200), record(n, n / 200 + 1));
     commit(&mut database, |transaction| {
         // In the order in which earlier merges have left them.
-        let mut all: Vec<_> = (0..200 * KEPT).map(message).collect();
-        all.sort_by_key(|(channel, record)| ((record.seq - 1) / 120, channel.clone()));
-        all.iter().for_each(|(channel, record)| transaction.save(channel, record).unwrap());
+        let mut messages: Vec<_> = (0..200 * HISTORY_LIMIT).map(message).collect();
+        messages.sort_by_key(|(channel, record)| ((record.seq - 1) / 120, channel.clone()));
+        messages.iter().for_each(|(channel, record)| transaction.save(channel, record).unwrap());
     });
     database.checkpoint().unwrap();
 
-    let before = written();
-    for first in (200 * KEPT..).step_by(20).take(MEASURED as usize / 20) {
+    let before = bytes_written();
+    for first in (200 * HISTORY_LIMIT..).step_by(20).take(MEASURED_MESSAGES as usize / 20) {
         commit(&mut database, |transaction| {
             for (channel, record) in (first..first + 20).map(message) {
-                save(transaction, &channel, record, KEPT);
+                save(transaction, &channel, record, HISTORY_LIMIT);
             }
         });
     }
     database.checkpoint().unwrap();
 
-    let each = (written() - before) / MEASURED;
-    println!("{each} bytes per message");
+    let bytes_per_message = (bytes_written() - before) / MEASURED_MESSAGES;
+    println!("{bytes_per_message} bytes per message");
     let merged = database.reader().unwrap().query_one("SELECT sum(messages) FROM channel", &[]).unwrap();
-    assert!(merged.get::<u64>(0).unwrap() <= 200 * KEPT + 20);
+    assert!(merged.get::<u64>(0).unwrap() <= 200 * HISTORY_LIMIT + 20);
     assert!(
-        history::newest(&mut *database.reader().unwrap(), "z.0", Range::ALL, 1_000, 1 << 20).unwrap().len()
+        history::newest(&mut *database.reader().unwrap(), "z.0", HlcRange::ALL, 1_000, 1 << 20).unwrap().len()
             as u64
-            <= KEPT + 1
+            <= HISTORY_LIMIT + 1
     );
-    assert!(each < 2_000, "{each} bytes per message");
+    assert!(bytes_per_message < 2_000, "{bytes_per_message} bytes per message");
 }

@@ -15,16 +15,16 @@ const JSON: Payload<'_> = Payload::Json("1");
 
 /// Decodes each form of a message after an envelope's `fields`, and checks that it is encoded in the current form.
 #[track_caller]
-fn check<T: Serialize + DeserializeOwned>(fields: &str) {
+fn check_round_trip<T: Serialize + DeserializeOwned>(fields: &str) {
     let reply = Item { headers: Some(r#"{"a":"b"}"#), reply: Some("r".into()), ..Item::new(TEXT) };
-    let rest = r#","kind":"text","headers":"{\"a\":\"b\"}","reply":"r""#;
+    let with_headers = r#","kind":"text","headers":"{\"a\":\"b\"}","reply":"r""#;
     for (stored, current, item) in [
         ("", r#","kind":"text""#, Item::new(TEXT)),
         (r#","is_json":false"#, r#","kind":"text""#, Item::new(TEXT)),
         (r#","is_json":true"#, r#","kind":"json""#, Item::new(JSON)),
         (r#","kind":"json""#, r#","kind":"json""#, Item::new(JSON)),
         (r#","kind":"bytes""#, r#","kind":"bytes""#, Item::new(Payload::Bytes(b"\xff"))),
-        (rest, rest, reply),
+        (with_headers, with_headers, reply),
     ] {
         let job = Job {
             lease: Lease { job: 1, fence: 1 },
@@ -45,16 +45,16 @@ fn check<T: Serialize + DeserializeOwned>(fields: &str) {
 }
 
 #[test]
-fn jobs_and_dead_letters() {
+fn job_and_dead_letter_formats_are_stable() {
     let job = r#""id":"VeuDAV4000Kk","origin":"alpha-3acd07","seq":1,"at_ms":1798283229830,"from":"bob""#;
-    check::<engine::Envelope>(job);
-    check::<engine::Envelope>(&format!(
+    check_round_trip::<engine::Envelope>(job);
+    check_round_trip::<engine::Envelope>(&format!(
         r#"{job},"failure":{{"group":"workers","reason":"no","attempts":2}}"#
     ));
 }
 
 #[test]
-fn schedules() {
+fn schedule_format_is_stable() {
     for sender in [
         r#"{"Principal":{"Account":[{"name":"bob","serial":18446744073709551615},{"Token":"819f1256f6a8"}]}}"#,
         r#"{"Principal":"Operator"}"#,
@@ -62,17 +62,17 @@ fn schedules() {
         r#"{"Name":"bob"}"#,
     ] {
         let fields = r#""id":"VeuDAW8000Kk","key":"k","at_ms":2,"created_ms":1,"from":"bob""#;
-        check::<schedules::Envelope>(&format!(r#"{fields},"sender":{sender}"#));
+        check_round_trip::<schedules::Envelope>(&format!(r#"{fields},"sender":{sender}"#));
     }
 }
 
 #[test]
-fn offline_messages() {
-    check::<inbox::Envelope>(r#""from":"bob","at_ms":1798283229910"#);
+fn offline_message_format_is_stable() {
+    check_round_trip::<inbox::Envelope>(r#""from":"bob","at_ms":1798283229910"#);
 }
 
 #[test]
-fn the_message_of_a_will() {
+fn mqtt_will_format_is_stable() {
     let stored = r#"{"payload":"/w==","headers":"{\"encoding\":\"base64\"}","reply":"r"}"#;
     let message: hubbub_shared::message::Message<'_> = serde_json::from_str(stored).unwrap();
     assert_eq!((&*message.to_bytes(), message.reply.as_deref()), (&b"\xff"[..], Some("r")));

@@ -3,8 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use futures::executor::block_on;
-use hubbub_hub::{Batch, Hub, Now, Principal, Retention};
-use hubbub_server::access::Access;
+use hubbub_hub::{TurnContext, Hub, Now, Principal, Retention};
+use hubbub_server::access::AccessControl;
 use hubbub_server::cluster::ServerManager;
 use hubbub_server::engine::{self, Engine, Seek};
 use hubbub_server::net::writer::Writer;
@@ -24,7 +24,7 @@ use std::time::Duration;
 
 /// Starts a server without a listener, whose channels are all durable.
 fn start() -> (Server, Arc<Writer>) {
-    let (services, access) = (Arc::<Services>::default(), Access::for_all().into());
+    let (services, access) = (Arc::<Services>::default(), AccessControl::allow_all().into());
     let cluster = ServerManager::new("alpha", uuid::Uuid::now_v7(), Now::read(), services.clone(), access);
     let hub = Arc::new(Hub::new("alpha", "alpha-1", Limits::default(), Vec::new()));
     hub.channels.history.set_rules(vec![(Pattern::parse(">").unwrap(), Retention::default())]);
@@ -34,7 +34,7 @@ fn start() -> (Server, Arc<Writer>) {
     store::restore(&mut database, &policy, &hub).unwrap();
     let store = Arc::new(Store::start(Box::new(database), None, &hub).unwrap());
     let writer = Writer::start(hub.clone());
-    let completions = engine::run_completions(store.clone(), writer.clone());
+    let completions = engine::run_store_callbacks(store.clone(), writer.clone());
     std::thread::spawn(|| block_on(completions));
     (Server::new(hub, services, cluster.into(), Some(store)), writer)
 }
@@ -47,14 +47,14 @@ fn read_all(engine: &Engine, filter: &str, seek: Seek) -> Vec<(MessageId, Messag
 }
 
 #[test]
-fn a_task_publishes_and_reads_in_both_directions() {
+fn task_publishes_and_reads_history_in_both_directions() {
     let (server, writer) = start();
     let (name, login) = (ClientName::parse("task").unwrap(), server.access.login(Principal::Anonymous));
     let caller = Caller::deferred(name, login.into(), &server.access, 0).unwrap();
     let publish = |channel: &str, message: &Message<'_>| {
-        let mut batch = Batch::new(Now::read());
-        let receipt = server.publish_message(&caller, channel, message, None, &mut batch);
-        block_on(writer.finish(batch));
+        let mut turn = TurnContext::new(Now::read());
+        let receipt = server.publish_message(&caller, channel, message, None, &mut turn);
+        block_on(writer.finish_turn(turn));
         block_on(receipt?).map(|published| published.unwrap().first_id)
     };
 
@@ -67,25 +67,25 @@ fn a_task_publishes_and_reads_in_both_directions() {
     assert_eq!(publish("$sys.forged", &sent[0].1).unwrap_err().code, Code::NotAllowed);
 
     let engine = server.engine().unwrap();
-    assert_eq!(read_all(engine, "photos.*", Seek::after_place(0)), sent);
+    assert_eq!(read_all(engine, "photos.*", Seek::after_hlc(0)), sent);
     assert_eq!(read_all(engine, "photos.new", Seek::After(sent[0].0.into())), sent[1..]);
     assert!(read_all(engine, "photos.new", Seek::NEWEST).iter().eq(sent.iter().rev()));
     assert_eq!(read_all(engine, "photos.new", Seek::Before(sent[1].0)), sent[..1]);
 }
 
 #[test]
-fn paging_skips_no_message_that_shares_its_place_with_those_of_other_servers() {
+fn paging_includes_messages_with_equal_hlc() {
     let engine = start().0.engine().unwrap().clone();
-    let (at_ms, first) = (Now::read().unix_ms, MessageId::place_at(Now::read().unix_ms));
+    let (at_ms, first) = (Now::read().unix_ms, MessageId::hlc_at(Now::read().unix_ms));
     let ids =
-        [(0, 1), (1, 1), (1, 2), (1, 3), (2, 2)].map(|(n, server)| MessageId { place: first + n, server });
+        [(0, 1), (1, 1), (1, 2), (1, 3), (2, 2)].map(|(n, server)| MessageId { hlc: first + n, server });
     let import = engine.store.transact(move |transaction| {
-        for MessageId { place, server } in ids {
+        for MessageId { hlc, server } in ids {
             let (origin, server) = (&format!("server-{server}"), Some(server));
             history::import(
                 transaction,
                 "ops",
-                Record { place, server, origin, at_ms, ..Record::default() },
+                Record { hlc, server, origin, at_ms, ..Record::default() },
                 None,
             )?;
         }
@@ -94,14 +94,14 @@ fn paging_skips_no_message_that_shares_its_place_with_those_of_other_servers() {
     block_on(import).unwrap();
 
     let read = |seek| read_all(&engine, "ops", seek).into_iter().map(|(id, _)| id).collect::<Vec<_>>();
-    assert_eq!(read(Seek::after_place(0)), ids);
+    assert_eq!(read(Seek::after_hlc(0)), ids);
     assert_eq!(read(Seek::After(ids[2].into())), ids[3..]);
     assert!(read(Seek::NEWEST).iter().eq(ids.iter().rev()));
     assert_eq!(read(Seek::Before(ids[2])), [ids[1], ids[0]]);
 }
 
 #[test]
-fn a_task_consumes_a_queue_and_retries_a_failed_job() {
+fn task_consumes_queue_and_retries_failed_job() {
     let engine = start().0.engine().unwrap().clone();
     let attempts = block_on(async {
         let queue = engine.queue("thumbnails");

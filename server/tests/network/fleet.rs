@@ -1,7 +1,7 @@
 //! The memberships of many servers on one simulated network. Servers start, stand still, die and restart; each
 //! records its events with the time.
 
-use super::{Network, Weather};
+use super::{Network, Conditions};
 use hubbub_hub::Now;
 use hubbub_server::cluster::membership::{Effect, Event, Membership, Settings, State};
 use hubbub_server::cluster::sealed::KeyRing;
@@ -16,7 +16,7 @@ use uuid::Uuid;
 pub const EPOCH_MS: i64 = 1_777_627_800_000;
 
 /// One server: an address, and the current run there.
-pub struct Server {
+pub struct SimServer {
     /// Its membership; `None` if it died.
     pub membership: Option<Membership>,
     /// Its address, the same for every run.
@@ -24,23 +24,23 @@ pub struct Server {
     /// Its events, with the time since the start.
     pub events: Vec<(Duration, Event)>,
     /// How far its wall clock is off, in milliseconds.
-    pub clock_off_ms: i64,
-    stands_still: bool,
-    socket: Vec<(SocketAddr, Vec<u8>)>,
+    pub clock_skew_ms: i64,
+    suspended: bool,
+    socket_buffer: Vec<(SocketAddr, Vec<u8>)>,
     deadline: Option<Instant>,
 }
 
 /// Servers on a network.
-pub struct Fleet {
+pub struct SimCluster {
     /// The network between them.
     pub network: Network,
     /// The servers, by number.
-    pub servers: Vec<Server>,
+    pub servers: Vec<SimServer>,
     /// The last packets sent, if they are wanted: `(from, to, packet)`.
     pub captured: Option<Vec<(SocketAddr, SocketAddr, Vec<u8>)>>,
     seed: u64,
-    runs: u64,
-    begin: Instant,
+    incarnations: u64,
+    start: Instant,
     time: Duration,
     deadlines: BinaryHeap<Reverse<(Instant, usize)>>,
 }
@@ -55,69 +55,69 @@ pub fn keys() -> KeyRing {
     KeyRing::new("lab", &["a secret".to_owned()])
 }
 
-impl Fleet {
+impl SimCluster {
     /// Starts this many servers. All have server 0 as their seed.
-    pub fn start(seed: u64, servers: usize, weather: Weather) -> Fleet {
-        let mut fleet = Fleet {
-            network: Network::new(seed, weather),
+    pub fn start(seed: u64, servers: usize, conditions: Conditions) -> SimCluster {
+        let mut cluster = SimCluster {
+            network: Network::new(seed, conditions),
             servers: Vec::new(),
             captured: None,
             seed,
-            runs: 0,
-            begin: Instant::now(),
+            incarnations: 0,
+            start: Instant::now(),
             time: Duration::ZERO,
             deadlines: BinaryHeap::new(),
         };
-        for number in 0..servers {
-            fleet.servers.push(Server {
+        for index in 0..servers {
+            cluster.servers.push(SimServer {
                 membership: None,
-                addr: addr(number),
+                addr: addr(index),
                 events: Vec::new(),
-                clock_off_ms: 0,
-                stands_still: false,
-                socket: Vec::new(),
+                clock_skew_ms: 0,
+                suspended: false,
+                socket_buffer: Vec::new(),
                 deadline: None,
             });
-            fleet.boot(number, &[0]);
+            cluster.start_server(index, &[0]);
         }
-        fleet
+        cluster
     }
 
     /// Starts this many servers, which already know each other.
-    pub fn acquainted(seed: u64, servers: usize, weather: Weather) -> Fleet {
-        let mut fleet = Fleet::start(seed, servers, weather);
-        let members: Vec<Member> = (0..servers).map(|s| fleet.at(s).me().clone()).collect();
+    pub fn start_converged(seed: u64, servers: usize, conditions: Conditions) -> SimCluster {
+        let mut cluster = SimCluster::start(seed, servers, conditions);
+        let members: Vec<Member> = (0..servers).map(|s| cluster.membership(s).me().clone()).collect();
         for server in 0..servers {
             let others = members.iter().filter(|m| m.peer_addr != addr(server)).cloned();
-            fleet.with(server, |membership, now| membership.introduce(now, others));
+            cluster.with_membership(server, |membership, now| membership.add_members(now, others));
         }
-        fleet
+        cluster
     }
 
     /// Starts a new run of a server, with these seeds.
-    pub fn boot(&mut self, server: usize, seeds: &[usize]) {
-        self.runs += 1;
+    pub fn start_server(&mut self, server: usize, seeds: &[usize]) {
+        self.incarnations += 1;
         let now = self.now(server);
         let mut tail = [0; 10];
-        tail[2..].copy_from_slice(&self.runs.to_be_bytes());
+        tail[2..].copy_from_slice(&self.incarnations.to_be_bytes());
         let member = Member {
             id: uuid::Builder::from_unix_timestamp_millis(now.unix_ms as u64, &tail).into_uuid(),
             generation: 0,
             name: format!("server-{server}"),
-            pid: 1000 + self.runs as u32,
+            pid: 1000 + self.incarnations as u32,
             client_addr: SocketAddr::new(addr(server).ip(), 7000),
             peer_addr: addr(server),
             version: "0.1.0".to_owned(),
         };
-        let seed = Some(self.seed ^ (self.runs << 20));
+        let seed = Some(self.seed ^ (self.incarnations << 20));
         let membership = Membership::new(member, Settings { seed, keys: keys(), max_packet: 1400 }, now);
-        let place = &mut self.servers[server];
-        (place.membership, place.stands_still) = (Some(membership), false);
-        place.socket.clear();
+        let node = &mut self.servers[server];
+        (node.membership, node.suspended) = (Some(membership), false);
+        node.socket_buffer.clear();
         for seed in seeds.iter().filter(|seed| **seed != server) {
-            self.with(server, |membership, now| membership.announce(now, addr(*seed)));
+            self.with_membership(server, |membership, now| membership.announce(now, addr(*seed)));
         }
-        self.settle(server);
+        self.apply_effects(server);
     }
 
     /// Kills a server without a goodbye.
@@ -127,78 +127,78 @@ impl Fleet {
     }
 
     /// Suspends the process, as SIGSTOP does. Its socket collects packets.
-    pub fn stop(&mut self, server: usize) {
-        self.servers[server].stands_still = true;
+    pub fn suspend(&mut self, server: usize) {
+        self.servers[server].suspended = true;
     }
 
     /// Resumes the process. It sees either the new time first, or the collected packets.
-    pub fn go_on(&mut self, server: usize, time_first: bool) {
-        self.servers[server].stands_still = false;
-        if time_first {
-            self.with(server, |membership, now| membership.on_time(now));
+    pub fn resume(&mut self, server: usize, timeout_first: bool) {
+        self.servers[server].suspended = false;
+        if timeout_first {
+            self.with_membership(server, |membership, now| membership.handle_timeout(now));
         }
-        for (from, packet) in std::mem::take(&mut self.servers[server].socket) {
-            self.with(server, |membership, now| {
-                let _ = membership.receive(now, from, &packet);
+        for (from, packet) in std::mem::take(&mut self.servers[server].socket_buffer) {
+            self.with_membership(server, |membership, now| {
+                let _ = membership.handle_packet(now, from, &packet);
             });
         }
-        self.with(server, |membership, now| membership.on_time(now));
+        self.with_membership(server, |membership, now| membership.handle_timeout(now));
     }
 
     /// Calls a membership and carries out its effects.
-    pub fn with<R>(&mut self, server: usize, call: impl FnOnce(&mut Membership, Now) -> R) -> R {
+    pub fn with_membership<R>(&mut self, server: usize, call: impl FnOnce(&mut Membership, Now) -> R) -> R {
         let now = self.now(server);
         let result = call(self.servers[server].membership.as_mut().expect("it lives"), now);
-        self.settle(server);
+        self.apply_effects(server);
         result
     }
 
-    fn settle(&mut self, server: usize) {
-        let (now, time) = (self.begin + self.time, self.time);
-        let place = &mut self.servers[server];
-        let Some(membership) = &mut place.membership else { return };
+    fn apply_effects(&mut self, server: usize) {
+        let (now, time) = (self.start + self.time, self.time);
+        let node = &mut self.servers[server];
+        let Some(membership) = &mut node.membership else { return };
         while let Some(effect) = membership.poll() {
             match effect {
                 Effect::Send { to, packet } => {
                     if let Some(captured) = &mut self.captured {
-                        captured.push((place.addr, to, packet.clone()));
+                        captured.push((node.addr, to, packet.clone()));
                     }
-                    self.network.send(now, place.addr, to, packet);
+                    self.network.send(now, node.addr, to, packet);
                 }
-                Effect::Event(event) => place.events.push((time, event)),
+                Effect::Event(event) => node.events.push((time, event)),
             }
         }
         let deadline = membership.deadline();
-        if deadline != place.deadline {
-            place.deadline = deadline;
+        if deadline != node.deadline {
+            node.deadline = deadline;
             self.deadlines.extend(deadline.map(|at| Reverse((at, server))));
         }
     }
 
     /// Advances the time.
-    pub fn run(&mut self, time: Duration) {
-        let end = self.begin + self.time + time;
+    pub fn run_for(&mut self, duration: Duration) {
+        let end = self.start + self.time + duration;
         loop {
             let timer = self.deadlines.peek().map(|Reverse((at, _))| *at);
-            let next = [timer, self.network.next()].into_iter().flatten().min();
+            let next = [timer, self.network.next_arrival()].into_iter().flatten().min();
             let Some(next) = next.filter(|next| *next <= end) else { break };
-            self.time = self.time.max(next - self.begin);
-            while let Some(delivery) = self.network.arrived(next) {
+            self.time = self.time.max(next - self.start);
+            while let Some(delivery) = self.network.pop_arrived(next) {
                 self.deliver(delivery.from, delivery.to, &delivery.packet);
             }
             while let Some(Reverse((at, server))) = self.deadlines.peek().copied().filter(|d| d.0 .0 <= next)
             {
                 self.deadlines.pop();
-                let place = &mut self.servers[server];
-                if place.deadline == Some(at) {
-                    place.deadline = None;
-                    if !place.stands_still && place.membership.is_some() {
-                        self.with(server, |membership, now| membership.on_time(now));
+                let node = &mut self.servers[server];
+                if node.deadline == Some(at) {
+                    node.deadline = None;
+                    if !node.suspended && node.membership.is_some() {
+                        self.with_membership(server, |membership, now| membership.handle_timeout(now));
                     }
                 }
             }
         }
-        self.time = end - self.begin;
+        self.time = end - self.start;
     }
 
     /// Delivers a packet, whoever sent it.
@@ -211,59 +211,59 @@ impl Fleet {
         if server >= self.servers.len() {
             return;
         }
-        let place = &mut self.servers[server];
-        if place.stands_still {
-            if place.socket.len() < 1000 {
-                place.socket.push((from, packet.to_vec()));
+        let node = &mut self.servers[server];
+        if node.suspended {
+            if node.socket_buffer.len() < 1000 {
+                node.socket_buffer.push((from, packet.to_vec()));
             }
-        } else if place.membership.is_some() {
-            self.with(server, |membership, now| {
-                let _ = membership.receive(now, from, packet);
+        } else if node.membership.is_some() {
+            self.with_membership(server, |membership, now| {
+                let _ = membership.handle_packet(now, from, packet);
             });
         }
     }
 
     /// Advances the time in steps of 50 ms until a condition holds. Returns how long that took, or `None` at the
     /// limit.
-    pub fn until(&mut self, limit: Duration, holds: impl Fn(&Fleet) -> bool) -> Option<Duration> {
-        let begin = self.time;
-        while !holds(self) {
-            if self.time - begin >= limit {
+    pub fn run_until(&mut self, timeout: Duration, condition: impl Fn(&SimCluster) -> bool) -> Option<Duration> {
+        let start = self.time;
+        while !condition(self) {
+            if self.time - start >= timeout {
                 return None;
             }
-            self.run(Duration::from_millis(50));
+            self.run_for(Duration::from_millis(50));
         }
-        Some(self.time - begin)
+        Some(self.time - start)
     }
 
     /// The membership of a running server.
-    pub fn at(&self, server: usize) -> &Membership {
+    pub fn membership(&self, server: usize) -> &Membership {
         self.servers[server].membership.as_ref().expect("it lives")
     }
 
     /// The current run of a server.
     pub fn id(&self, server: usize) -> Uuid {
-        self.at(server).me().id
+        self.membership(server).me().id
     }
 
     /// The state of another server's current or last run, as this one sees it.
-    pub fn sees(&self, server: usize, other: usize) -> Option<State> {
-        let of = |m: &&hubbub_server::cluster::membership::Known<'_>| m.member.peer_addr == addr(other);
-        let known: Vec<_> = self.at(server).members().collect();
-        known.iter().filter(of).max_by_key(|m| (m.member.id, m.member.generation)).map(|m| m.state)
+    pub fn state_of(&self, server: usize, other: usize) -> Option<State> {
+        let is_other = |m: &&hubbub_server::cluster::membership::MemberRef<'_>| m.member.peer_addr == addr(other);
+        let members: Vec<_> = self.membership(server).members().collect();
+        members.iter().filter(is_other).max_by_key(|m| (m.member.id, m.member.generation)).map(|m| m.state)
     }
 
     /// The addresses of the members that a server considers alive.
     pub fn view(&self, server: usize) -> BTreeSet<SocketAddr> {
-        let lives = |state| matches!(state, State::Alive | State::Suspect);
-        self.at(server).members().filter(|m| lives(m.state)).map(|m| m.member.peer_addr).collect()
+        let is_live = |state| matches!(state, State::Alive | State::Suspect);
+        self.membership(server).members().filter(|m| is_live(m.state)).map(|m| m.member.peer_addr).collect()
     }
 
     /// Whether all running servers see exactly each other.
-    pub fn agree(&self) -> bool {
-        let living = self.living();
-        let all: BTreeSet<_> = living.iter().map(|server| addr(*server)).collect();
-        living.iter().all(|server| {
+    pub fn is_converged(&self) -> bool {
+        let active = self.active_servers();
+        let all: BTreeSet<_> = active.iter().map(|server| addr(*server)).collect();
+        active.iter().all(|server| {
             let mut view = self.view(*server);
             view.insert(addr(*server));
             view == all
@@ -271,20 +271,20 @@ impl Fleet {
     }
 
     /// The servers that run and are not suspended.
-    pub fn living(&self) -> Vec<usize> {
-        let lives = |s: &usize| self.servers[*s].membership.is_some() && !self.servers[*s].stands_still;
-        (0..self.servers.len()).filter(lives).collect()
+    pub fn active_servers(&self) -> Vec<usize> {
+        let is_live = |s: &usize| self.servers[*s].membership.is_some() && !self.servers[*s].suspended;
+        (0..self.servers.len()).filter(is_live).collect()
     }
 
     /// How often a server declared another one down.
-    pub fn downs(&self) -> usize {
+    pub fn down_event_count(&self) -> usize {
         let down = |e: &&(Duration, Event)| matches!(e.1, Event::Down { .. });
-        self.servers.iter().map(|place| place.events.iter().filter(down).count()).sum()
+        self.servers.iter().map(|node| node.events.iter().filter(down).count()).sum()
     }
 
     /// Clears the recorded events.
-    pub fn forget_events(&mut self) {
-        self.servers.iter_mut().for_each(|place| place.events.clear());
+    pub fn clear_events(&mut self) {
+        self.servers.iter_mut().for_each(|node| node.events.clear());
     }
 
     /// The time since the start.
@@ -294,7 +294,7 @@ impl Fleet {
 
     /// Both clocks, as a server sees them.
     pub fn now(&self, server: usize) -> Now {
-        let off = self.servers.get(server).map_or(0, |place| place.clock_off_ms);
-        Now { instant: self.begin + self.time, unix_ms: EPOCH_MS + self.time.as_millis() as i64 + off }
+        let skew = self.servers.get(server).map_or(0, |node| node.clock_skew_ms);
+        Now { instant: self.start + self.time, unix_ms: EPOCH_MS + self.time.as_millis() as i64 + skew }
     }
 }

@@ -13,18 +13,18 @@ use std::time::{Duration, Instant};
 
 /// How the network treats packets.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
+pub struct Conditions {
     /// The shortest and the longest delay of a packet. Random delays reorder packets.
     pub delay: (Duration, Duration),
     /// How many of 10,000 packets are lost.
-    pub lost: u32,
+    pub loss_per_10k: u32,
     /// How many of 10,000 packets are duplicated.
-    pub doubled: u32,
+    pub duplicates_per_10k: u32,
 }
 
-impl Default for Weather {
+impl Default for Conditions {
     fn default() -> Self {
-        Weather { delay: (Duration::from_micros(100), Duration::from_millis(2)), lost: 0, doubled: 0 }
+        Conditions { delay: (Duration::from_micros(100), Duration::from_millis(2)), loss_per_10k: 0, duplicates_per_10k: 0 }
     }
 }
 
@@ -32,7 +32,7 @@ impl Default for Weather {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Delivery {
     at: Instant,
-    number: u64,
+    sequence: u64,
     /// The sender.
     pub from: SocketAddr,
     /// The receiver.
@@ -44,49 +44,49 @@ pub struct Delivery {
 /// The packets in flight, and the links that are cut.
 pub struct Network {
     /// May be changed at any time, and applies to packets sent afterwards.
-    pub weather: Weather,
-    chance: fastrand::Rng,
+    pub conditions: Conditions,
+    rng: fastrand::Rng,
     cut: BTreeSet<(SocketAddr, SocketAddr)>,
-    under_way: BinaryHeap<Reverse<Delivery>>,
-    number: u64,
+    in_flight: BinaryHeap<Reverse<Delivery>>,
+    sequence: u64,
 }
 
 impl Network {
     /// A network whose random numbers come from a seed.
-    pub fn new(seed: u64, weather: Weather) -> Network {
-        let (cut, under_way) = (BTreeSet::new(), BinaryHeap::new());
-        Network { weather, chance: fastrand::Rng::with_seed(seed), cut, under_way, number: 0 }
+    pub fn new(seed: u64, conditions: Conditions) -> Network {
+        let (cut, in_flight) = (BTreeSet::new(), BinaryHeap::new());
+        Network { conditions, rng: fastrand::Rng::with_seed(seed), cut, in_flight, sequence: 0 }
     }
 
     /// Sends a packet, which may get lost.
     pub fn send(&mut self, now: Instant, from: SocketAddr, to: SocketAddr, packet: Vec<u8>) {
-        let Weather { delay: (least, most), lost, doubled } = self.weather;
-        if self.cut.contains(&(from, to)) || self.chance.u32(0..10_000) < lost {
+        let Conditions { delay: (min_delay, max_delay), loss_per_10k, duplicates_per_10k } = self.conditions;
+        if self.cut.contains(&(from, to)) || self.rng.u32(0..10_000) < loss_per_10k {
             return;
         }
-        for _ in 0..1 + usize::from(self.chance.u32(0..10_000) < doubled) {
-            let spread = (most - least).as_nanos() as u64;
-            let at = now + least + Duration::from_nanos(self.chance.u64(0..=spread));
-            self.number += 1;
-            let number = self.number;
-            self.under_way.push(Reverse(Delivery { at, number, from, to, packet: packet.clone() }));
+        for _ in 0..1 + usize::from(self.rng.u32(0..10_000) < duplicates_per_10k) {
+            let spread = (max_delay - min_delay).as_nanos() as u64;
+            let at = now + min_delay + Duration::from_nanos(self.rng.u64(0..=spread));
+            self.sequence += 1;
+            let sequence = self.sequence;
+            self.in_flight.push(Reverse(Delivery { at, sequence, from, to, packet: packet.clone() }));
         }
     }
 
     /// Drops all packets in flight.
-    pub fn lose_all(&mut self) {
-        self.under_way.clear();
+    pub fn drop_in_flight(&mut self) {
+        self.in_flight.clear();
     }
 
     /// When the next packet arrives.
-    pub fn next(&self) -> Option<Instant> {
-        self.under_way.peek().map(|Reverse(delivery)| delivery.at)
+    pub fn next_arrival(&self) -> Option<Instant> {
+        self.in_flight.peek().map(|Reverse(delivery)| delivery.at)
     }
 
     /// The next packet that has arrived by now.
-    pub fn arrived(&mut self, now: Instant) -> Option<Delivery> {
-        self.next().filter(|at| *at <= now)?;
-        self.under_way.pop().map(|Reverse(delivery)| delivery)
+    pub fn pop_arrived(&mut self, now: Instant) -> Option<Delivery> {
+        self.next_arrival().filter(|at| *at <= now)?;
+        self.in_flight.pop().map(|Reverse(delivery)| delivery)
     }
 
     /// Cuts a link in one direction.
@@ -95,8 +95,8 @@ impl Network {
     }
 
     /// Cuts all links between two sets of servers, in both directions.
-    pub fn part(&mut self, some: &[SocketAddr], others: &[SocketAddr]) {
-        for (&a, &b) in some.iter().flat_map(|a| others.iter().map(move |b| (a, b))) {
+    pub fn partition(&mut self, left: &[SocketAddr], right: &[SocketAddr]) {
+        for (&a, &b) in left.iter().flat_map(|a| right.iter().map(move |b| (a, b))) {
             self.cut.extend([(a, b), (b, a)]);
         }
     }

@@ -1,8 +1,8 @@
 //! The chaotic phase: clients act at random, and machines, processes and the network fail at random.
 
-use crate::network::Weather;
-use crate::people::Kind;
-use crate::place::Place;
+use crate::network::Conditions;
+use crate::people::Role;
+use crate::place::Host;
 use crate::world::{trace, Time, World, MS, SEC};
 use hubbub_shared::names::Pattern;
 use std::net::SocketAddr;
@@ -16,131 +16,133 @@ const NAMES: [&str; 4] = ["ann", "bob", "cyd", "dan"];
 /// Clients of one server, not counting the watchers.
 const MAX_CLIENTS: usize = 6;
 
-fn addr(place: usize, moves: u8) -> SocketAddr {
-    SocketAddr::from(([10, 0, moves, place as u8 + 1], 7412))
+fn addr(host: usize, addr_changes: u8) -> SocketAddr {
+    SocketAddr::from(([10, 0, addr_changes, host as u8 + 1], 7412))
 }
 
 impl World {
-    fn pick<T: Copy>(&mut self, all: &[T]) -> Option<T> {
-        (!all.is_empty()).then(|| all[self.chance.usize(0..all.len())])
+    fn pick<T: Copy>(&mut self, items: &[T]) -> Option<T> {
+        (!items.is_empty()).then(|| items[self.rng.usize(0..items.len())])
     }
 
     /// Starts the servers, some at once and some later.
-    pub fn begin(&mut self) {
-        let places = self.chance.usize(3..6);
-        for number in 0..places {
-            self.places.push(Place {
-                name: ["alpha", "beta", "gamma", "delta", "omega"][number].to_owned(),
-                addr: addr(number, 0),
-                moves: 0,
+    pub fn start_cluster(&mut self) {
+        let host_count = self.rng.usize(3..6);
+        for index in 0..host_count {
+            self.hosts.push(Host {
+                name: ["alpha", "beta", "gamma", "delta", "omega"][index].to_owned(),
+                addr: addr(index, 0),
+                addr_changes: 0,
                 process: None,
-                refuses: true,
-                clock_off_ms: self.chance.i64(-300..300),
+                is_up: true,
+                clock_skew_ms: self.rng.i64(-300..300),
             });
         }
-        for place in 0..places {
+        for host in 0..host_count {
             let seeds = self.addrs();
-            self.boot(place, &seeds);
-            let time = self.chance.u64(0..400 * MS);
-            self.run(time);
+            self.start_server(host, &seeds);
+            let duration = self.rng.u64(0..400 * MS);
+            self.run_for(duration);
         }
-        self.run(2 * SEC);
+        self.run_for(2 * SEC);
     }
 
     /// The current addresses of all servers, as seeds for a new one.
     fn addrs(&self) -> Vec<SocketAddr> {
-        self.places.iter().map(|place| place.addr).collect()
+        self.hosts.iter().map(|host| host.addr).collect()
     }
 
     /// Runs some seconds of chaos.
-    pub fn rage(&mut self) {
-        let end = self.time + self.chance.u64(8..16) * SEC;
-        let (busy, rough) = (self.chance.u64(30..200) * MS, self.chance.u64(400..2_500) * MS);
-        let (mut next_act, mut next_fault) = (self.time, self.time + rough);
+    pub fn run_chaos(&mut self) {
+        let end = self.time + self.rng.u64(8..16) * SEC;
+        let mean_action_interval = self.rng.u64(30..200) * MS;
+        let mean_fault_interval = self.rng.u64(400..2_500) * MS;
+        let mut next_action = self.time;
+        let mut next_fault = self.time + mean_fault_interval;
         while self.time < end {
-            let next = next_act.min(next_fault).min(end);
-            self.run(next - self.time);
-            if self.time >= next_act {
-                self.act();
-                next_act = self.time + self.chance.u64(1..2 * busy);
+            let next = next_action.min(next_fault).min(end);
+            self.run_for(next - self.time);
+            if self.time >= next_action {
+                self.random_action();
+                next_action = self.time + self.rng.u64(1..2 * mean_action_interval);
             }
             if self.time >= next_fault {
-                self.fault();
-                next_fault = self.time + self.chance.u64(1..2 * rough);
+                self.inject_fault();
+                next_fault = self.time + self.rng.u64(1..2 * mean_fault_interval);
             }
         }
     }
 
-    fn someone(&mut self, kind: impl Fn(&Kind) -> bool) -> Option<usize> {
-        let people: Vec<usize> = (0..self.people.len())
-            .filter(|p| !self.people[*p].is_gone && kind(&self.people[*p].kind))
+    fn pick_client(&mut self, filter: impl Fn(&Role) -> bool) -> Option<usize> {
+        let candidates: Vec<usize> = (0..self.clients.len())
+            .filter(|p| !self.clients[*p].disconnected && filter(&self.clients[*p].role))
             .collect();
-        self.pick(&people)
+        self.pick(&candidates)
     }
 
     /// Lets a random client do something random.
-    fn act(&mut self) {
-        let plain = |kind: &Kind| *kind == Kind::Plain;
-        let anyone = |kind: &Kind| matches!(kind, Kind::Plain | Kind::Member(_));
-        match self.chance.u32(0..100) {
-            0..12 => self.come(),
+    fn random_action(&mut self) {
+        let plain = |role: &Role| *role == Role::Plain;
+        let plain_or_member = |role: &Role| matches!(role, Role::Plain | Role::Member(_));
+        match self.rng.u32(0..100) {
+            0..12 => self.connect_random_client(),
             12..16 => {
-                if let Some(person) = self.someone(anyone) {
-                    self.leave(person);
+                if let Some(client_idx) = self.pick_client(plain_or_member) {
+                    self.disconnect(client_idx);
                 }
             }
-            16..19 => self.command(plain, |w| {
+            16..19 => self.send_from_random_client(plain, |w| {
                 let name = w.pick(&NAMES).unwrap_or("eve");
                 format!(r#""op":"name","name":"{name}""#)
             }),
             19..29 => {
-                if let Some(person) = self.someone(anyone) {
-                    self.subscribe(person);
+                if let Some(client_idx) = self.pick_client(plain_or_member) {
+                    self.subscribe_random(client_idx);
                 }
             }
             29..33 => {
-                if let Some(person) = self.someone(anyone) {
-                    let all = self.people[person].client.subscriptions();
-                    if !all.is_empty() {
-                        let pattern = all[self.chance.usize(0..all.len())].pattern.clone();
-                        self.ask(person, &format!(r#""op":"unsubscribe","channel":"{pattern}""#));
+                if let Some(client_idx) = self.pick_client(plain_or_member) {
+                    let subscriptions = self.clients[client_idx].client.subscriptions();
+                    if !subscriptions.is_empty() {
+                        let pattern = subscriptions[self.rng.usize(0..subscriptions.len())].pattern.clone();
+                        self.send_command(client_idx, &format!(r#""op":"unsubscribe","channel":"{pattern}""#));
                     }
                 }
             }
             33..73 => {
-                if let Some(person) = self.someone(anyone) {
+                if let Some(client_idx) = self.pick_client(plain_or_member) {
                     let channel = self.pick(&CHANNELS).unwrap_or("ops");
-                    let messages = self.chance.u64(1..4);
-                    self.publish(person, channel, messages);
+                    let messages = self.rng.u64(1..4);
+                    self.publish(client_idx, channel, messages);
                 }
             }
             73..77 => {
                 self.checks.last_direct += 1;
                 let number = self.checks.last_direct;
-                self.command(plain, |w| {
+                self.send_from_random_client(plain, |w| {
                     let name = w.pick(&NAMES).unwrap_or("eve");
-                    let at = w.chance.usize(0..w.places.len());
+                    let host = w.rng.usize(0..w.hosts.len());
                     let server =
-                        if w.chance.bool() { format!("@{}", w.places[at].name) } else { String::new() };
+                        if w.rng.bool() { format!("@{}", w.hosts[host].name) } else { String::new() };
                     format!(r#""op":"msg","to":"{name}{server}","data":{{"d":{number}}}"#)
                 });
             }
-            77..80 => self.offer(),
+            77..80 => self.offer_random_service(),
             80..82 => {
-                if let Some(person) = self.someone(plain) {
-                    if let Some(service) = self.people[person].services.pop_first() {
-                        self.ask(person, &format!(r#""op":"unserve","service":"{service}""#));
+                if let Some(client_idx) = self.pick_client(plain) {
+                    if let Some(service) = self.clients[client_idx].services.pop_first() {
+                        self.send_command(client_idx, &format!(r#""op":"unserve","service":"{service}""#));
                     }
                 }
             }
-            82..90 => self.command(plain, |w| {
-                let (service, q) = (w.pick(&SERVICES).unwrap_or("upper"), w.chance.u32(..));
-                let ms = w.chance.u64(200..3_000);
+            82..90 => self.send_from_random_client(plain, |w| {
+                let (service, q) = (w.pick(&SERVICES).unwrap_or("upper"), w.rng.u32(..));
+                let ms = w.rng.u64(200..3_000);
                 format!(r#""op":"request","service":"{service}","timeout_ms":{ms},"data":{{"q":{q}}}"#)
             }),
-            _ => self.command(plain, |w| {
+            _ => self.send_from_random_client(plain, |w| {
                 let channel = w.pick(&CHANNELS).unwrap_or("ops");
-                match w.chance.u32(0..6) {
+                match w.rng.u32(0..6) {
                     0 => r#""op":"clients","state":"all""#.to_owned(),
                     1 => r#""op":"channels""#.to_owned(),
                     2 => r#""op":"services""#.to_owned(),
@@ -152,56 +154,60 @@ impl World {
         }
     }
 
-    fn command(&mut self, kind: impl Fn(&Kind) -> bool, command: impl FnOnce(&mut World) -> String) {
-        if let Some(person) = self.someone(kind) {
-            let command = command(self);
-            self.ask(person, &command);
+    fn send_from_random_client(
+        &mut self,
+        filter: impl Fn(&Role) -> bool,
+        make_command: impl FnOnce(&mut World) -> String,
+    ) {
+        if let Some(client_idx) = self.pick_client(filter) {
+            let command = make_command(self);
+            self.send_command(client_idx, &command);
         }
     }
 
-    fn come(&mut self) {
-        let mut places = self.living();
-        places.retain(|p| self.process(*p).is_some_and(|p| p.clients.len() < MAX_CLIENTS && !p.stands_still));
-        let Some(place) = self.pick(&places) else { return };
-        let kind = match self.chance.u32(0..3) {
-            0 => Kind::Member(self.pick(&GROUPS).unwrap_or("red")),
-            _ => Kind::Plain,
+    fn connect_random_client(&mut self) {
+        let mut hosts = self.active_hosts();
+        hosts.retain(|p| self.process(*p).is_some_and(|p| p.clients.len() < MAX_CLIENTS && !p.suspended));
+        let Some(host) = self.pick(&hosts) else { return };
+        let role = match self.rng.u32(0..3) {
+            0 => Role::Member(self.pick(&GROUPS).unwrap_or("red")),
+            _ => Role::Plain,
         };
-        let person = self.connect(place, kind);
-        self.subscribe(person);
+        let client_idx = self.connect(host, role);
+        self.subscribe_random(client_idx);
     }
 
-    fn subscribe(&mut self, person: usize) {
+    fn subscribe_random(&mut self, client_idx: usize) {
         let pattern = self.pick(&PATTERNS).unwrap_or("ops");
-        let group = match self.people[person].kind {
-            Kind::Member(group) => Some(group),
+        let group = match self.clients[client_idx].role {
+            Role::Member(group) => Some(group),
             _ => None,
         };
-        self.subscribe_to(person, pattern, group);
+        self.subscribe_to(client_idx, pattern, group);
     }
 
-    pub fn subscribe_to(&mut self, person: usize, pattern: &str, group: Option<&str>) {
+    pub fn subscribe_to(&mut self, client_idx: usize, pattern: &str, group: Option<&str>) {
         let group = group.map_or(String::new(), |group| format!(r#","group":"{group}""#));
-        self.people[person].ever.push(Pattern::parse(pattern).expect("a pattern"));
-        self.ask(person, &format!(r#""op":"subscribe","channel":"{pattern}"{group}"#));
+        self.clients[client_idx].subscription_history.push(Pattern::parse(pattern).expect("a pattern"));
+        self.send_command(client_idx, &format!(r#""op":"subscribe","channel":"{pattern}"{group}"#));
     }
 
-    fn offer(&mut self) {
-        let Some(person) = self.someone(|kind| *kind == Kind::Plain) else { return };
+    fn offer_random_service(&mut self) {
+        let Some(client_idx) = self.pick_client(|role| *role == Role::Plain) else { return };
         let service = self.pick(&SERVICES).unwrap_or("upper");
-        self.people[person].services.insert(service.to_owned());
-        self.ask(person, &format!(r#""op":"serve","service":"{service}","about":"what it says""#));
+        self.clients[client_idx].services.insert(service.to_owned());
+        self.send_command(client_idx, &format!(r#""op":"serve","service":"{service}","about":"what it says""#));
     }
 
     /// Causes a random fault of a machine, a process or the network.
-    fn fault(&mut self) {
-        let living = self.living();
-        match self.chance.u32(0..100) {
+    fn inject_fault(&mut self) {
+        let active = self.active_hosts();
+        match self.rng.u32(0..100) {
             0..20 => {
                 let (a, b) =
-                    (self.chance.usize(0..self.places.len()), self.chance.usize(0..self.places.len()));
-                let (a, b) = (self.places[a].addr, self.places[b].addr);
-                let both = self.chance.bool();
+                    (self.rng.usize(0..self.hosts.len()), self.rng.usize(0..self.hosts.len()));
+                let (a, b) = (self.hosts[a].addr, self.hosts[b].addr);
+                let both = self.rng.bool();
                 trace!(self, "nothing passes from {a} to {b}, and back: {both}");
                 self.network.cut(a, b);
                 if both {
@@ -210,72 +216,79 @@ impl World {
             }
             20..30 => {
                 let mut sides = [Vec::new(), Vec::new()];
-                for place in &self.places {
-                    sides[usize::from(self.chance.bool())].push(place.addr);
+                for host in &self.hosts {
+                    sides[usize::from(self.rng.bool())].push(host.addr);
                 }
                 trace!(self, "the network is in two: {sides:?}");
-                self.network.part(&sides[0], &sides[1]);
+                self.network.partition(&sides[0], &sides[1]);
             }
             30..52 => {
                 trace!(self, "the network is whole");
                 self.network.heal();
             }
             52..62 => {
-                let most = Duration::from_millis(self.chance.u64(1..200));
-                let (lost, doubled) = (self.chance.u32(0..3_000), self.chance.u32(0..1_000));
-                self.network.weather = Weather { delay: (Duration::from_micros(100), most), lost, doubled };
+                let max_delay = Duration::from_millis(self.rng.u64(1..200));
+                let (loss_per_10k, duplicates_per_10k) = (self.rng.u32(0..3_000), self.rng.u32(0..1_000));
+                let delay = (Duration::from_micros(100), max_delay);
+                self.network.conditions = Conditions { delay, loss_per_10k, duplicates_per_10k };
             }
-            62..70 if living.len() > 1 => {
-                let (place, machine_too) = (self.pick(&living), self.chance.bool());
-                place.into_iter().for_each(|place| self.kill(place, machine_too));
+            62..70 if active.len() > 1 => {
+                let host = self.pick(&active);
+                let host_dies = self.rng.bool();
+                if let Some(host) = host {
+                    self.kill(host, host_dies);
+                }
             }
-            70..73 if living.len() > 1 => {
-                let place = self.pick(&living);
-                place
-                    .filter(|p| self.process(*p).is_some_and(|p| !p.stands_still))
-                    .into_iter()
-                    .for_each(|p| self.drain(p));
+            70..73 if active.len() > 1 => {
+                let host = self.pick(&active);
+                if let Some(host) = host.filter(|host| self.process(*host).is_some_and(|p| !p.suspended)) {
+                    self.drain(host);
+                }
             }
             73..83 => {
-                let time: Time = self.chance.u64(100..8_000) * MS;
-                self.pick(&living).into_iter().for_each(|place| self.stop(place, time));
+                let duration: Time = self.rng.u64(100..8_000) * MS;
+                if let Some(host) = self.pick(&active) {
+                    self.suspend(host, duration);
+                }
             }
             83..92 => self.restart_one(),
             _ => {
-                let wires: Vec<u64> = self.wires.keys().rev().take(10).copied().collect();
-                self.pick(&wires).into_iter().for_each(|wire| self.break_wire(wire));
+                let recent: Vec<u64> = self.connections.keys().rev().take(10).copied().collect();
+                if let Some(conn) = self.pick(&recent) {
+                    self.break_connection(conn);
+                }
             }
         }
     }
 
     /// Restarts a dead server, at the same or another address.
     fn restart_one(&mut self) {
-        let dead: Vec<usize> = (0..self.places.len()).filter(|p| self.process(*p).is_none()).collect();
-        let Some(place) = self.pick(&dead) else { return };
-        if self.chance.u32(0..4) == 0 {
-            self.places[place].moves += 1;
-            self.places[place].addr = addr(place, self.places[place].moves);
+        let dead: Vec<usize> = (0..self.hosts.len()).filter(|p| self.process(*p).is_none()).collect();
+        let Some(host) = self.pick(&dead) else { return };
+        if self.rng.u32(0..4) == 0 {
+            self.hosts[host].addr_changes += 1;
+            self.hosts[host].addr = addr(host, self.hosts[host].addr_changes);
         }
-        self.places[place].refuses = true;
+        self.hosts[host].is_up = true;
         let seeds = self.addrs();
-        self.boot(place, &seeds);
+        self.start_server(host, &seeds);
     }
 
     /// Repairs everything.
     pub fn heal(&mut self) {
         trace!(self, "everything heals");
-        self.is_calm = true;
+        self.is_healed = true;
         self.network.heal();
-        self.network.weather = Weather::default();
-        for place in 0..self.places.len() {
-            if self.process(place).is_some_and(|process| process.leaving) {
-                self.kill(place, false);
+        self.network.conditions = Conditions::default();
+        for host in 0..self.hosts.len() {
+            if self.process(host).is_some_and(|process| process.leaving) {
+                self.kill(host, false);
             }
-            self.go_on(place);
-            self.places[place].refuses |= self.process(place).is_some();
+            self.resume(host);
+            self.hosts[host].is_up |= self.process(host).is_some();
         }
-        for _ in 0..self.places.len() {
-            if self.chance.bool() || self.living().len() < 2 {
+        for _ in 0..self.hosts.len() {
+            if self.rng.bool() || self.active_hosts().len() < 2 {
                 self.restart_one();
             }
         }

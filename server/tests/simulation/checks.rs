@@ -1,33 +1,33 @@
 //! Invariants: what must never happen, whatever the network does. Everything that a client or a server receives is
 //! checked.
 
-use crate::people::Kind;
+use crate::people::Role;
 use crate::world::{trace, World};
-use hubbub_server::cluster::frame::Run;
+use hubbub_server::cluster::frame::RemoteBatch;
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use uuid::Uuid;
 
 /// What one client has received.
 #[derive(Default)]
-pub struct Seen {
+pub struct DeliveryLog {
     /// The last `seq`, by origin and channel.
-    last: HashMap<(String, String), u64>,
+    last_seq: HashMap<(String, String), u64>,
     /// The last of a publisher's own numbers, by publisher and channel.
-    order: HashMap<(u64, String), u64>,
+    last_counter: HashMap<(u64, String), u64>,
     /// For a watcher: whether each client is connected, as the events say.
-    pub open: BTreeMap<Uuid, bool>,
+    pub connected: BTreeMap<Uuid, bool>,
     /// Messages that it missed, according to gaps in `seq`.
-    pub holes: u64,
+    pub missed: u64,
 }
 
 /// What all clients together have received.
 #[derive(Default)]
 pub struct Checks {
-    pub people_by_id: HashMap<Uuid, usize>,
+    pub clients_by_id: HashMap<Uuid, usize>,
     /// What was delivered to a group: its name, origin, channel, `seq`.
-    groups: HashSet<(&'static str, String, String, u64)>,
-    direct: HashSet<(u64, usize)>,
+    group_deliveries: HashSet<(&'static str, String, String, u64)>,
+    direct_deliveries: HashSet<(u64, usize)>,
     pub last_direct: u64,
     /// How many messages were received, to notice a simulation in which nothing happens.
     pub messages: u64,
@@ -39,74 +39,74 @@ fn text(value: &Value) -> String {
 
 impl World {
     /// Checks a run from another server: all messages must have been published there.
-    pub fn check_run(&self, run: &Run<'_>, from_boot: u64) {
-        assert!(!run.channel.starts_with('$'), "{} was sent between servers", run.channel);
-        for item in &run.items {
+    pub fn check_batch(&self, batch: &RemoteBatch<'_>, sender_incarnation: u64) {
+        assert!(!batch.channel.starts_with('$'), "{} was sent between servers", batch.channel);
+        for item in &batch.items {
             let raw = &*item.payload.to_str();
             let data: Value = serde_json::from_str(raw).expect("what was published");
             let publisher = data["p"].as_u64().expect("a publisher") as usize;
-            let boot = self.people[publisher].boot;
-            assert_eq!(boot, from_boot, "run {from_boot} sent what run {boot} accepted: {raw}");
+            let incarnation = self.clients[publisher].incarnation;
+            assert_eq!(incarnation, sender_incarnation, "run {sender_incarnation} sent what run {incarnation} accepted: {raw}");
         }
     }
 
     /// Checks a message that a client received.
-    pub fn received(&mut self, person: usize, said: Value) {
-        let (channel, origin) = (text(&said["channel"]), text(&said["origin"]));
-        let seq = said["seq"].as_u64().expect("a count");
-        let data = &said["data"];
+    pub fn check_message(&mut self, client_idx: usize, event: Value) {
+        let (channel, origin) = (text(&event["channel"]), text(&event["origin"]));
+        let seq = event["seq"].as_u64().expect("a count");
+        let data = &event["data"];
         self.checks.messages += 1;
-        let who = &mut self.people[person];
+        let sim_client = &mut self.clients[client_idx];
         assert!(
-            who.ever.iter().any(|pattern| pattern.matches(&channel)),
-            "client {person} was never subscribed to {channel}"
+            sim_client.subscription_history.iter().any(|pattern| pattern.matches(&channel)),
+            "client {client_idx} was never subscribed to {channel}"
         );
-        let last = who.seen.last.insert((origin.clone(), channel.clone()), seq);
+        let last = sim_client.deliveries.last_seq.insert((origin.clone(), channel.clone()), seq);
         assert!(
             last.is_none_or(|last| last < seq),
-            "client {person} got {seq} after {last:?} of {origin} {channel}"
+            "client {client_idx} got {seq} after {last:?} of {origin} {channel}"
         );
-        who.seen.holes += last.map_or(0, |last| seq - last - 1);
+        sim_client.deliveries.missed += last.map_or(0, |last| seq - last - 1);
         if channel.starts_with("$sys") {
-            return self.told_of(person, &channel, data);
+            return self.check_client_event(client_idx, &channel, data);
         }
         let (publisher, n) =
             (data["p"].as_u64().expect("a publisher"), data["n"].as_u64().expect("a number"));
-        trace!(self, "client {person} receives {channel} {seq} of {origin}: {publisher} {n}");
-        let who = &mut self.people[person];
-        let last = who.seen.order.insert((publisher, channel.clone()), n);
-        assert!(last.is_none_or(|last| last < n), "client {person} got {n} of {publisher} after {last:?}");
-        if let Kind::Member(group) = who.kind {
-            let is_first = self.checks.groups.insert((group, origin.clone(), channel.clone(), seq));
+        trace!(self, "client {client_idx} receives {channel} {seq} of {origin}: {publisher} {n}");
+        let sim_client = &mut self.clients[client_idx];
+        let last = sim_client.deliveries.last_counter.insert((publisher, channel.clone()), n);
+        assert!(last.is_none_or(|last| last < n), "client {client_idx} got {n} of {publisher} after {last:?}");
+        if let Role::Member(group) = sim_client.role {
+            let is_first = self.checks.group_deliveries.insert((group, origin.clone(), channel.clone(), seq));
             assert!(is_first, "{group} got {origin} {channel} {seq} twice");
         }
-        if self.is_calm {
-            self.people[person].probes.push(said);
+        if self.is_healed {
+            self.clients[client_idx].probes.push(event);
         }
     }
 
     /// Checks an event that a watcher received about a client.
-    fn told_of(&mut self, person: usize, channel: &str, data: &Value) {
+    fn check_client_event(&mut self, client_idx: usize, channel: &str, data: &Value) {
         let Some(id) = data["client_id"].as_str().and_then(|id| Uuid::parse_str(id).ok()) else { return };
-        let client = self.checks.people_by_id.get(&id).copied();
-        trace!(self, "watcher {person} hears {channel} of {client:?}: {}", data["reason"]);
+        let client = self.checks.clients_by_id.get(&id).copied();
+        trace!(self, "watcher {client_idx} hears {channel} of {client:?}: {}", data["reason"]);
         let is_open = channel == "$sys.client.opened";
         let client = client.map_or("a client that is just coming".to_owned(), |n| format!("client {n}"));
-        let was_open = self.people[person].seen.open.insert(id, is_open);
+        let was_open = self.clients[client_idx].deliveries.connected.insert(id, is_open);
         assert!(
             was_open != Some(is_open),
-            "watcher {person} got the same event twice in a row: {channel} of {client}"
+            "watcher {client_idx} got the same event twice in a row: {channel} of {client}"
         );
         assert!(
             is_open || was_open.is_some(),
-            "watcher {person} was told that {client} closed, but not that it connected"
+            "watcher {client_idx} was told that {client} closed, but not that it connected"
         );
     }
 
-    pub fn received_direct(&mut self, person: usize, said: &Value) {
-        let number = said["data"]["d"].as_u64().expect("a number");
-        trace!(self, "client {person} receives direct message {number}");
+    pub fn check_direct_message(&mut self, client_idx: usize, event: &Value) {
+        let number = event["data"]["d"].as_u64().expect("a number");
+        trace!(self, "client {client_idx} receives direct message {number}");
         // Several connections may have one name. Each gets the message once.
-        assert!(self.checks.direct.insert((number, person)), "direct message {number} came twice");
+        assert!(self.checks.direct_deliveries.insert((number, client_idx)), "direct message {number} came twice");
     }
 }

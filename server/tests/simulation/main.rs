@@ -30,36 +30,36 @@ const REPEAT_EVERY: u64 = 10;
 /// How many threads share the seeds.
 const THREADS: usize = 2;
 
-fn number(variable: &str) -> Option<u64> {
+fn env_number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
 /// Simulates one cluster. Returns a hash of all events.
-fn live(seed: u64, is_told: bool) -> u64 {
-    let mut world = World::new(seed, is_told);
-    world.begin();
-    world.rage();
+fn simulate(seed: u64, verbose: bool) -> u64 {
+    let mut world = World::new(seed, verbose);
+    world.start_cluster();
+    world.run_chaos();
     world.heal();
     world.check_healed();
     world.trace.hash()
 }
 
 /// Runs a seed, and some seeds twice. If the runs differed, the seed would not reproduce a bug.
-fn run(seed: u64) -> Result<(), String> {
-    let once = |is_told| {
-        let life = catch_unwind(AssertUnwindSafe(|| live(seed, is_told)));
-        life.map_err(|e| match (e.downcast_ref::<String>(), e.downcast_ref::<&str>()) {
+fn run_seed(seed: u64) -> Result<(), String> {
+    let run_once = |verbose| {
+        let result = catch_unwind(AssertUnwindSafe(|| simulate(seed, verbose)));
+        result.map_err(|e| match (e.downcast_ref::<String>(), e.downcast_ref::<&str>()) {
             (Some(text), _) => text.clone(),
             (_, Some(text)) => (*text).to_owned(),
             _ => "it panicked".to_owned(),
         })
     };
-    let first = once(false)?;
+    let first = run_once(false)?;
     if !seed.is_multiple_of(REPEAT_EVERY) {
         return Ok(());
     }
 
-    let second = once(false)?;
+    let second = run_once(false)?;
     if first != second {
         return Err(format!("two runs of one seed differ: {first:x} and {second:x}"));
     }
@@ -67,49 +67,49 @@ fn run(seed: u64) -> Result<(), String> {
 }
 
 #[test]
-fn no_fault_duplicates_messages_and_all_servers_agree_afterwards() {
-    if let Some(seed) = number("HUBBUB_SEED") {
-        println!("hash {:x}", live(seed, true));
+fn faults_cause_no_duplicates_and_cluster_converges() {
+    if let Some(seed) = env_number("HUBBUB_SEED") {
+        println!("hash {:x}", simulate(seed, true));
         return;
     }
-    let seeds = number("HUBBUB_SEEDS").unwrap_or(SEEDS);
-    let (next, begin) = (AtomicU64::new(number("HUBBUB_FIRST_SEED").unwrap_or(0)), Instant::now());
+    let seeds = env_number("HUBBUB_SEEDS").unwrap_or(SEEDS);
+    let (next, started) = (AtomicU64::new(env_number("HUBBUB_FIRST_SEED").unwrap_or(0)), Instant::now());
     let end = next.load(Ordering::Relaxed) + seeds;
     let failed: Vec<String> = std::thread::scope(|scope| {
-        let work = || {
+        let worker = || {
             let mut failed = Vec::new();
             while failed.len() < 5 {
                 let seed = next.fetch_add(1, Ordering::Relaxed);
                 if seed >= end {
                     break;
                 }
-                if let Err(why) = run(seed) {
+                if let Err(error) = run_seed(seed) {
                     failed.push(format!(
-                        "seed {seed}: {why}\n  again: HUBBUB_SEED={seed} cargo test -p hubbub-server --test simulation -- --nocapture"
+                        "seed {seed}: {error}\n  again: HUBBUB_SEED={seed} cargo test -p hubbub-server --test simulation -- --nocapture"
                     ));
                 }
             }
             failed
         };
-        let threads: Vec<_> = (0..THREADS).map(|_| scope.spawn(work)).collect();
+        let threads: Vec<_> = (0..THREADS).map(|_| scope.spawn(worker)).collect();
         threads.into_iter().flat_map(|thread| thread.join().expect("failures are caught")).collect()
     });
-    println!("{seeds} seeds in {:.1} s", begin.elapsed().as_secs_f64());
+    println!("{seeds} seeds in {:.1} s", started.elapsed().as_secs_f64());
     assert!(failed.is_empty(), "\n{}", failed.join("\n"));
 }
 
 #[test]
-fn a_server_without_links_does_not_record_changes() {
+fn server_without_links_does_not_record_changes() {
     let mut world = World::new(1, false);
-    world.begin();
-    for place in world.living().into_iter().skip(1) {
-        world.kill(place, false);
+    world.start_cluster();
+    for host in world.active_hosts().into_iter().skip(1) {
+        world.kill(host, false);
     }
-    world.run(20 * world::SEC);
-    let client = world.connect(0, people::Kind::Plain);
+    world.run_for(20 * world::SEC);
+    let client = world.connect(0, people::Role::Plain);
     world.subscribe_to(client, "some.pattern.*", None);
-    world.ask(client, r#""op":"serve","service":"upper""#);
+    world.send_command(client, r#""op":"serve","service":"upper""#);
     let server = world.server(0).expect("it lives");
-    assert!(!server.cluster.peers.any());
-    assert!(server.hub.channels.interest.take().is_empty() && server.services.take_log().is_empty());
+    assert!(!server.cluster.peers.has_links());
+    assert!(server.hub.channels.interest.take().is_empty() && server.services.take_changes().is_empty());
 }

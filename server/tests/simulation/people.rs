@@ -1,10 +1,10 @@
 //! The simulated clients: real sessions without sockets. Everything that a client receives is parsed and checked
 //! against what it received before.
 
-use crate::checks::Seen;
+use crate::checks::DeliveryLog;
 use crate::world::{trace, Event, World, MS};
-use hubbub_hub::outbox::{Chunk, Next};
-use hubbub_hub::{format, Batch, Client, Farewell};
+use hubbub_hub::outbox::{Chunk, NextWrite};
+use hubbub_hub::{format, TurnContext, Client, CloseReason};
 use hubbub_server::net::connection::{Input, Protocol};
 use hubbub_server::protocols::native::Session;
 use hubbub_shared::names::Pattern;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// The role of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Kind {
+pub enum Role {
     /// Subscribes, publishes, requests and offers services.
     Plain,
     /// Subscribes only as a member of a group.
@@ -27,23 +27,23 @@ pub enum Kind {
 }
 
 /// One client.
-pub struct Person {
-    pub place: usize,
-    pub boot: u64,
-    pub kind: Kind,
+pub struct SimClient {
+    pub host: usize,
+    pub incarnation: u64,
+    pub role: Role,
     pub client: Arc<Client>,
-    pub is_gone: bool,
+    pub disconnected: bool,
     /// All patterns that it was ever subscribed to.
-    pub ever: Vec<Pattern>,
+    pub subscription_history: Vec<Pattern>,
     pub services: BTreeSet<String>,
     /// Commands without a reply yet, with what was sent.
-    pub waiting: BTreeMap<u64, String>,
+    pub pending: BTreeMap<u64, String>,
     /// Replies, if it keeps them.
     pub replies: BTreeMap<u64, Value>,
-    pub keeps_replies: bool,
+    pub records_replies: bool,
     /// Messages of the last probe that it received.
     pub probes: Vec<Value>,
-    pub seen: Seen,
+    pub deliveries: DeliveryLog,
     session: Session,
     last_id: u64,
     /// How many messages it has published, by channel.
@@ -52,182 +52,182 @@ pub struct Person {
 
 impl World {
     /// Connects a client.
-    pub fn connect(&mut self, place: usize, kind: Kind) -> usize {
-        let now = self.now(place);
-        let server = self.server(place).expect("it lives");
-        let number = self.people.len();
-        let addr = SocketAddr::from(([192, 0, 2, place as u8], 10_000 + (number % 50_000) as u16));
-        let mut batch = Batch::new(now);
-        let client = server.hub.open(addr, None, &format::UNDECIDED, &mut batch);
-        let process = self.process_mut(place).expect("it lives");
-        process.clients.insert(client.key, number);
-        let boot = process.boot;
-        self.people.push(Person {
-            place,
-            boot,
-            kind: kind.clone(),
+    pub fn connect(&mut self, host: usize, role: Role) -> usize {
+        let now = self.now(host);
+        let server = self.server(host).expect("it lives");
+        let index = self.clients.len();
+        let addr = SocketAddr::from(([192, 0, 2, host as u8], 10_000 + (index % 50_000) as u16));
+        let mut turn = TurnContext::new(now);
+        let client = server.hub.open(addr, None, &format::UNDECIDED, &mut turn);
+        let process = self.process_mut(host).expect("it lives");
+        process.clients.insert(client.key, index);
+        let incarnation = process.incarnation;
+        self.clients.push(SimClient {
+            host,
+            incarnation,
+            role: role.clone(),
             client: client.clone(),
-            is_gone: false,
-            ever: Vec::new(),
+            disconnected: false,
+            subscription_history: Vec::new(),
             services: BTreeSet::new(),
-            waiting: BTreeMap::new(),
+            pending: BTreeMap::new(),
             replies: BTreeMap::new(),
-            keeps_replies: false,
+            records_replies: false,
             probes: Vec::new(),
-            seen: Seen::default(),
+            deliveries: DeliveryLog::default(),
             session: Session::new(&server, &client, now),
             last_id: 0,
             published: BTreeMap::new(),
         });
-        self.checks.people_by_id.insert(client.id, number);
-        trace!(self, "client {number} connects to {} as {:?}", server.hub.name, kind);
-        self.hand_over(place, batch);
-        number
+        self.checks.clients_by_id.insert(client.id, index);
+        trace!(self, "client {index} connects to {} as {:?}", server.hub.name, role);
+        self.finish_turn(host, turn);
+        index
     }
 
     /// Connects the watcher of a new server, before the server has links.
-    pub fn watch(&mut self, place: usize) {
-        let watcher = self.connect(place, Kind::Watcher);
+    pub fn connect_watcher(&mut self, host: usize) {
+        let watcher = self.connect(host, Role::Watcher);
         let channels = r#"["$sys.client.opened","$sys.client.closed","$sys.server.down"]"#;
-        self.ask(watcher, &format!(r#""op":"subscribe","channels":{channels}"#));
+        self.send_command(watcher, &format!(r#""op":"subscribe","channels":{channels}"#));
         for channel in ["$sys.client.opened", "$sys.client.closed", "$sys.server.down"] {
-            self.people[watcher].ever.push(Pattern::parse(channel).expect("a channel"));
+            self.clients[watcher].subscription_history.push(Pattern::parse(channel).expect("a channel"));
         }
     }
 
     /// Sends a command with an id, and returns the id.
-    pub fn ask(&mut self, person: usize, command: &str) -> u64 {
-        let who = &mut self.people[person];
-        who.last_id += 1;
-        let id = who.last_id;
-        who.waiting.insert(id, command.to_owned());
-        self.say(person, &format!("{{{command},\"id\":{id}}}\n"));
+    pub fn send_command(&mut self, client_idx: usize, command: &str) -> u64 {
+        let sim_client = &mut self.clients[client_idx];
+        sim_client.last_id += 1;
+        let id = sim_client.last_id;
+        sim_client.pending.insert(id, command.to_owned());
+        self.send_lines(client_idx, &format!("{{{command},\"id\":{id}}}\n"));
         id
     }
 
     /// Sends some lines.
-    pub fn say(&mut self, person: usize, lines: &str) {
-        let place = self.people[person].place;
-        let now = self.now(place);
-        let who = &self.people[person];
-        if who.is_gone || who.client.is_gone() {
+    pub fn send_lines(&mut self, client_idx: usize, lines: &str) {
+        let host = self.clients[client_idx].host;
+        let now = self.now(host);
+        let sim_client = &self.clients[client_idx];
+        if sim_client.disconnected || sim_client.client.is_closed() {
             return;
         }
-        let Some(process) = self.places[place].process.as_mut() else { return };
-        if process.stands_still {
-            return process.held.push(Event::Say(person, lines.to_owned()));
+        let Some(process) = self.hosts[host].process.as_mut() else { return };
+        if process.suspended {
+            return process.deferred.push(Event::ClientInput(client_idx, lines.to_owned()));
         }
-        trace!(self, "client {person} says {}", lines.trim_end());
-        let (mut batch, who) = (Batch::new(now), &mut self.people[person]);
-        let used = who.session.on_data(&mut batch, Input::Lent(lines.as_bytes()));
-        self.hand_over(place, batch);
+        trace!(self, "client {client_idx} says {}", lines.trim_end());
+        let (mut turn, sim_client) = (TurnContext::new(now), &mut self.clients[client_idx]);
+        let used = sim_client.session.on_data(&mut turn, Input::Borrowed(lines.as_bytes()));
+        self.finish_turn(host, turn);
         if used < lines.len() {
             // Too many of its commands wait for other servers.
-            self.later(place, 10 * MS, Event::Say(person, lines[used..].to_owned()));
+            self.schedule(host, 10 * MS, Event::ClientInput(client_idx, lines[used..].to_owned()));
         }
     }
 
     /// Disconnects a client.
-    pub fn leave(&mut self, person: usize) {
-        let who = &mut self.people[person];
-        who.is_gone = true;
-        let place = who.place;
-        let now = self.now(place);
-        let Some(server) = self.server(place) else { return };
-        trace!(self, "client {person} goes");
-        let mut batch = Batch::new(now);
-        server.hub.close(&self.people[person].client, Farewell::Left("closed by client"), &mut batch);
-        let key = self.people[person].client.key;
-        self.hand_over(place, batch);
-        if let Some(process) = self.process_mut(place) {
+    pub fn disconnect(&mut self, client_idx: usize) {
+        let sim_client = &mut self.clients[client_idx];
+        sim_client.disconnected = true;
+        let host = sim_client.host;
+        let now = self.now(host);
+        let Some(server) = self.server(host) else { return };
+        trace!(self, "client {client_idx} goes");
+        let mut turn = TurnContext::new(now);
+        server.hub.close(&self.clients[client_idx].client, CloseReason::ByClient("closed by client"), &mut turn);
+        let key = self.clients[client_idx].client.key;
+        self.finish_turn(host, turn);
+        if let Some(process) = self.process_mut(host) {
             process.clients.remove(&key);
         }
     }
 
     /// Publishes some messages at once.
-    pub fn publish(&mut self, person: usize, channel: &'static str, messages: u64) {
-        let who = &mut self.people[person];
+    pub fn publish(&mut self, client_idx: usize, channel: &'static str, messages: u64) {
+        let sim_client = &mut self.clients[client_idx];
         let mut lines = String::new();
         for _ in 0..messages {
-            let n = who.published.entry(channel).or_default();
+            let n = sim_client.published.entry(channel).or_default();
             *n += 1;
             lines.push_str(&format!(
-                "{{\"op\":\"publish\",\"channel\":\"{channel}\",\"data\":{{\"p\":{person},\"n\":{n}}}}}\n"
+                "{{\"op\":\"publish\",\"channel\":\"{channel}\",\"data\":{{\"p\":{client_idx},\"n\":{n}}}}}\n"
             ));
         }
-        self.say(person, &lines);
+        self.send_lines(client_idx, &lines);
     }
 
     /// Handles what a client received.
-    pub fn show(&mut self, place: usize, client: &Arc<Client>) {
-        let person = self.process(place).and_then(|process| process.clients.get(&client.key)).copied();
+    pub fn flush_client(&mut self, host: usize, client: &Arc<Client>) {
+        let client_idx = self.process(host).and_then(|process| process.clients.get(&client.key)).copied();
         let (mut bytes, mut spent) = (Vec::new(), Chunk::default());
-        let is_over = loop {
-            match client.outbox.next(spent) {
-                Next::Nothing => break false,
-                Next::Ended => break true,
-                Next::Chunk(chunk) => {
-                    chunk.all().iter().for_each(|slice| bytes.extend_from_slice(slice));
+        let closed = loop {
+            match client.outbox.next_chunk(spent) {
+                NextWrite::Idle => break false,
+                NextWrite::Ended => break true,
+                NextWrite::Chunk(chunk) => {
+                    chunk.all_slices().iter().for_each(|slice| bytes.extend_from_slice(slice));
                     spent = chunk;
                 }
             }
         };
-        let Some(person) = person else { return };
+        let Some(client_idx) = client_idx else { return };
         for line in bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-            let said: Value = serde_json::from_slice(line).unwrap_or_else(|e| {
-                panic!("client {person} was sent {}: {e}", String::from_utf8_lossy(line))
+            let value: Value = serde_json::from_slice(line).unwrap_or_else(|e| {
+                panic!("client {client_idx} was sent {}: {e}", String::from_utf8_lossy(line))
             });
-            self.heard(person, said);
+            self.handle_line(client_idx, value);
         }
-        if is_over {
-            self.people[person].is_gone = true;
-        }
-    }
-
-    fn heard(&mut self, person: usize, said: Value) {
-        if let Some(re) = said.get("re") {
-            return self.replied(person, re.as_u64(), &said);
-        }
-        match said["event"].as_str().unwrap_or_default() {
-            "message" => self.received(person, said),
-            "direct" => self.received_direct(person, &said),
-            "request" => self.requested(person, &said),
-            event => trace!(self, "client {person} is told {event}: {}", said["message"]),
+        if closed {
+            self.clients[client_idx].disconnected = true;
         }
     }
 
-    fn replied(&mut self, person: usize, re: Option<u64>, said: &Value) {
-        let outcome = match said.get("error") {
+    fn handle_line(&mut self, client_idx: usize, value: Value) {
+        if let Some(re) = value.get("re") {
+            return self.handle_reply(client_idx, re.as_u64(), &value);
+        }
+        match value["event"].as_str().unwrap_or_default() {
+            "message" => self.check_message(client_idx, value),
+            "direct" => self.check_direct_message(client_idx, &value),
+            "request" => self.handle_request(client_idx, &value),
+            event => trace!(self, "client {client_idx} is told {event}: {}", value["message"]),
+        }
+    }
+
+    fn handle_reply(&mut self, client_idx: usize, re: Option<u64>, reply: &Value) {
+        let outcome = match reply.get("error") {
             None => "ok".to_owned(),
             Some(error) => format!("{} {}", error["code"], error["message"]),
         };
-        let who = &mut self.people[person];
+        let sim_client = &mut self.clients[client_idx];
         // A publish without an id gets a reply only if it fails.
-        let id = re.unwrap_or_else(|| panic!("client {person} was refused: {outcome}"));
+        let id = re.unwrap_or_else(|| panic!("client {client_idx} was refused: {outcome}"));
         if id == 0 {
-            return trace!(self, "client {person} has responded: {outcome}");
+            return trace!(self, "client {client_idx} has responded: {outcome}");
         }
-        let Some(command) = who.waiting.remove(&id) else {
-            panic!("client {person} got a second reply to {id}: {said}");
+        let Some(command) = sim_client.pending.remove(&id) else {
+            panic!("client {client_idx} got a second reply to {id}: {reply}");
         };
-        if who.keeps_replies {
-            who.replies.insert(id, said.clone());
+        if sim_client.records_replies {
+            sim_client.replies.insert(id, reply.clone());
         }
-        let again = said["ok"]["data"]["q"].as_u64();
-        assert!(again.is_none_or(|q| command.contains(&format!("\"q\":{q}}}"))), "{command} got {said}");
-        trace!(self, "client {person} has reply {id}: {outcome}");
+        let echoed = reply["ok"]["data"]["q"].as_u64();
+        assert!(echoed.is_none_or(|q| command.contains(&format!("\"q\":{q}}}"))), "{command} got {reply}");
+        trace!(self, "client {client_idx} has reply {id}: {outcome}");
     }
 
     /// Handles a request to a provider, which replies after a while, or never.
-    fn requested(&mut self, person: usize, said: &Value) {
-        trace!(self, "client {person} is asked {}", said["data"]);
-        let answers = self.is_calm || self.chance.u32(0..5) > 0;
-        if answers {
-            let (id, data) = (&said["request_id"], &said["data"]);
-            let after = self.chance.u64(0..300 * MS);
+    fn handle_request(&mut self, client_idx: usize, request: &Value) {
+        trace!(self, "client {client_idx} is asked {}", request["data"]);
+        let responds = self.is_healed || self.rng.u32(0..5) > 0;
+        if responds {
+            let (id, data) = (&request["request_id"], &request["data"]);
+            let delay = self.rng.u64(0..300 * MS);
             let line = format!("{{\"op\":\"respond\",\"request_id\":{id},\"data\":{data},\"id\":0}}\n");
-            let place = self.people[person].place;
-            self.later(place, after, Event::Say(person, line));
+            let host = self.clients[client_idx].host;
+            self.schedule(host, delay, Event::ClientInput(client_idx, line));
         }
     }
 }

@@ -2,13 +2,13 @@
 //! [`hubbub_server::cluster::shell`] does with real ones, in the same order.
 
 use crate::world::{trace, Event, Time, World, MS, SEC};
-use hubbub_hub::block::{Block, Encoded};
-use hubbub_hub::{Batch, Hub, Now, Remote, SysEvent};
-use hubbub_server::access::Access;
+use hubbub_hub::block::{Block, EncodedBlock};
+use hubbub_hub::{TurnContext, Hub, Now, Remote, SysEvent};
+use hubbub_server::access::AccessControl;
 use hubbub_server::cluster::membership::{Settings, State};
 use hubbub_server::cluster::node::{Effect, Node};
-use hubbub_server::cluster::peers::queue;
-use hubbub_server::cluster::server_manager::{Seen, ServerManager};
+use hubbub_server::cluster::peers::enqueue;
+use hubbub_server::cluster::server_manager::{MemberStatus, ServerManager};
 use hubbub_server::cluster::{frame, Load, Member, Peer};
 use hubbub_server::operations::Server;
 use hubbub_server::services::Services;
@@ -19,39 +19,39 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use uuid::Uuid;
 
-const SILENT_MS: u64 = 5_000;
-const PAUSED: Time = 2_500 * MS;
+const LINK_TIMEOUT_MS: u64 = 5_000;
+const PAUSE_THRESHOLD: Time = 2_500 * MS;
 
 /// A machine on which a server runs, and may be started again.
-pub struct Place {
+pub struct Host {
     pub name: String,
     pub addr: SocketAddr,
     /// How often its address has changed.
-    pub moves: u8,
+    pub addr_changes: u8,
     pub process: Option<Process>,
     /// Whether the machine refuses connections while no server runs. A dead machine does not answer at all.
-    pub refuses: bool,
-    pub clock_off_ms: i64,
+    pub is_up: bool,
+    pub clock_skew_ms: i64,
 }
 
 /// One run of a server.
 pub struct Process {
     /// The number of this run.
-    pub boot: u64,
+    pub incarnation: u64,
     pub server: Arc<Server>,
     pub node: Node,
     /// Links after their handshake: the peer, the wire, and this side's index.
     pub links: BTreeMap<u64, (Arc<Peer>, u64, usize)>,
     /// The clients connected here, by key.
     pub clients: HashMap<u64, usize>,
-    pub stands_still: bool,
+    pub suspended: bool,
     /// Events that came due while it was suspended.
-    pub held: Vec<Event>,
+    pub deferred: Vec<Event>,
     pub leaving: bool,
     last_link: u64,
-    last_beat: Time,
+    last_heartbeat: Time,
     /// Packets that arrived while it was suspended.
-    socket: Vec<(SocketAddr, Vec<u8>)>,
+    socket_buffer: Vec<(SocketAddr, Vec<u8>)>,
     deadline: Option<Time>,
 }
 
@@ -66,188 +66,188 @@ impl Process {
     }
 }
 
-impl Place {
+impl Host {
     /// When its next timer is due.
     pub fn deadline(&self) -> Option<Time> {
-        self.process.as_ref().filter(|process| !process.stands_still)?.deadline
+        self.process.as_ref().filter(|process| !process.suspended)?.deadline
     }
 }
 
-fn seen(node: &Node, now: Now) -> Vec<Seen> {
-    let seen = node.members().map(|known| Seen {
-        member: known.member.clone(),
-        state: known.state,
-        load: known.load,
-        told: now,
+fn member_statuses(node: &Node, now: Now) -> Vec<MemberStatus> {
+    let statuses = node.members().map(|entry| MemberStatus {
+        member: entry.member.clone(),
+        state: entry.state,
+        load: entry.load,
+        updated: now,
     });
-    seen.collect()
+    statuses.collect()
 }
 
 impl World {
     /// Starts a new run at a place, with these seeds.
-    pub fn boot(&mut self, place: usize, seeds: &[SocketAddr]) {
-        self.boots += 1;
-        let (boot, now) = (self.boots, self.now(place));
+    pub fn start_server(&mut self, host: usize, seeds: &[SocketAddr]) {
+        self.incarnations += 1;
+        let (incarnation, now) = (self.incarnations, self.now(host));
         let mut tail = [0; 10];
-        self.chance.fill(&mut tail);
+        self.rng.fill(&mut tail);
         let id = uuid::Builder::from_unix_timestamp_millis(now.unix_ms as u64, &tail).into_uuid();
-        let Place { name, addr, .. } = &self.places[place];
+        let Host { name, addr, .. } = &self.hosts[host];
         let (name, addr) = (name.clone(), *addr);
-        trace!(self, "{name} starts as run {boot} at {addr}");
+        trace!(self, "{name} starts as run {incarnation} at {addr}");
         let client_addr = SocketAddr::new(addr.ip(), 7411);
         let me = Member {
             id,
             generation: 0,
             name: name.clone(),
-            pid: boot as u32,
+            pid: incarnation as u32,
             client_addr,
             peer_addr: addr,
             version: "0.1.0".into(),
         };
         let services = Arc::<Services>::default();
         let cluster =
-            Arc::new(ServerManager::new(&name, id, now, services.clone(), Access::for_all().into()));
-        cluster.serves_at(client_addr, Some(addr));
+            Arc::new(ServerManager::new(&name, id, now, services.clone(), AccessControl::allow_all().into()));
+        cluster.set_addrs(client_addr, Some(addr));
         let hub =
             Hub::new(&name, &cluster.origin, Limits::default(), vec![services.clone(), cluster.clone()]);
         let settings = Settings {
-            seed: Some(self.chance.u64(..)),
+            seed: Some(self.rng.u64(..)),
             keys: crate::network::fleet::keys(),
             max_packet: 1_400,
         };
         let process = Process {
-            boot,
+            incarnation,
             server: Arc::new(Server::new(Arc::new(hub), services, cluster, None)),
             node: Node::new(me, settings, now),
             links: BTreeMap::new(),
             clients: HashMap::new(),
-            stands_still: false,
-            held: Vec::new(),
+            suspended: false,
+            deferred: Vec::new(),
             leaving: false,
             last_link: 0,
-            last_beat: self.time,
-            socket: Vec::new(),
+            last_heartbeat: self.time,
+            socket_buffer: Vec::new(),
             deadline: None,
         };
-        self.places[place].process = Some(process);
-        self.watch(place);
-        self.later(place, SEC, Event::Beat);
+        self.hosts[host].process = Some(process);
+        self.connect_watcher(host);
+        self.schedule(host, SEC, Event::Heartbeat);
         for seed in seeds.iter().filter(|seed| **seed != addr) {
-            self.seek(place, *seed, 250);
+            self.contact_seed(host, *seed, 250);
         }
-        self.hand_over(place, Batch::new(now));
+        self.finish_turn(host, TurnContext::new(now));
     }
 
     /// A server looks for another one.
-    pub fn seek(&mut self, place: usize, addr: SocketAddr, pause_ms: u64) {
-        self.with_node(place, |node, now| node.seek(now, addr));
-        let pause = pause_ms * MS * self.chance.u64(750..1250) / 1000;
-        self.later(place, pause, Event::Seek(addr, (pause_ms * 2).min(10_000)));
+    pub fn contact_seed(&mut self, host: usize, addr: SocketAddr, backoff_ms: u64) {
+        self.with_node(host, |node, now| node.add_seed(now, addr));
+        let delay = backoff_ms * MS * self.rng.u64(750..1250) / 1000;
+        self.schedule(host, delay, Event::ContactSeed(addr, (backoff_ms * 2).min(10_000)));
     }
 
     /// Delivers a packet to an address.
-    pub fn packet(&mut self, from: SocketAddr, to: SocketAddr, packet: Vec<u8>) {
-        let Some(place) = self.places.iter().position(|place| place.addr == to) else { return };
-        let Some(process) = self.process_mut(place) else { return };
-        if process.stands_still {
-            if process.socket.len() < 300 {
-                process.socket.push((from, packet));
+    pub fn deliver_packet(&mut self, from: SocketAddr, to: SocketAddr, deliver_packet: Vec<u8>) {
+        let Some(host) = self.hosts.iter().position(|host| host.addr == to) else { return };
+        let Some(process) = self.process_mut(host) else { return };
+        if process.suspended {
+            if process.socket_buffer.len() < 300 {
+                process.socket_buffer.push((from, deliver_packet));
             }
             return;
         }
-        self.with_node(place, |node, now| {
-            let _ = node.receive(now, from, &packet);
+        self.with_node(host, |node, now| {
+            let _ = node.handle_packet(now, from, &deliver_packet);
         });
     }
 
     /// Runs the timers of a process that are due.
-    pub fn timer(&mut self, place: usize) {
-        let now = self.now(place);
-        let Some(process) = self.process(place) else { return };
+    pub fn run_timers(&mut self, host: usize) {
+        let now = self.now(host);
+        let Some(process) = self.process(host) else { return };
         let server = process.server.clone();
         let is_due = |at: Option<std::time::Instant>| at.is_some_and(|at| at <= now.instant);
         if is_due(process.node.deadline()) {
-            let chance = self.chance.f64();
-            self.with_node(place, |node, now| node.on_time(now, chance));
+            let jitter = self.rng.f64();
+            self.with_node(host, |node, now| node.handle_timeout(now, jitter));
         }
         if is_due(server.services.next_deadline()) {
-            let mut batch = Batch::new(now);
-            server.services.expire(&server.hub, &mut batch);
-            self.hand_over(place, batch);
+            let mut turn = TurnContext::new(now);
+            server.services.expire(&server.hub, &mut turn);
+            self.finish_turn(host, turn);
         }
-        self.set_deadline(place);
+        self.update_deadline(host);
     }
 
-    fn set_deadline(&mut self, place: usize) {
-        let Some(process) = self.process(place) else { return };
-        let all = [process.node.deadline(), process.server.services.next_deadline()];
-        let deadline = all.into_iter().flatten().min().map(|at| self.time_of(at));
-        if let Some(process) = self.process_mut(place) {
+    fn update_deadline(&mut self, host: usize) {
+        let Some(process) = self.process(host) else { return };
+        let deadlines = [process.node.deadline(), process.server.services.next_deadline()];
+        let deadline = deadlines.into_iter().flatten().min().map(|at| self.time_of(at));
+        if let Some(process) = self.process_mut(host) {
             process.deadline = deadline;
         }
     }
 
     /// Lets a node handle something, and carries out its effects.
-    pub fn with_node(&mut self, place: usize, handle: impl FnOnce(&mut Node, Now)) {
-        let now = self.now(place);
-        let Some(process) = self.process_mut(place) else { return };
+    pub fn with_node(&mut self, host: usize, handle: impl FnOnce(&mut Node, Now)) {
+        let now = self.now(host);
+        let Some(process) = self.process_mut(host) else { return };
         handle(&mut process.node, now);
         let mut effects = Vec::new();
         while let Some(effect) = process.node.poll() {
             effects.push(effect);
         }
-        let changed = effects.iter().any(|e| matches!(e, Effect::Up(_) | Effect::Down { .. }));
-        let mut batch = Batch::new(now);
+        let changed = effects.iter().any(|e| matches!(e, Effect::MemberUp(_) | Effect::MemberDown { .. }));
+        let mut turn = TurnContext::new(now);
         for effect in effects {
-            self.perform(place, effect, now, &mut batch);
+            self.apply_effect(host, effect, now, &mut turn);
         }
-        if let Some(process) = self.process(place).filter(|_| changed) {
-            process.server.cluster.see(seen(&process.node, now));
+        if let Some(process) = self.process(host).filter(|_| changed) {
+            process.server.cluster.set_members(member_statuses(&process.node, now));
         }
-        self.hand_over(place, batch);
+        self.finish_turn(host, turn);
     }
 
-    fn perform(&mut self, place: usize, effect: Effect, now: Now, batch: &mut Batch) {
-        let Some(process) = self.process(place) else { return };
+    fn apply_effect(&mut self, host: usize, effect: Effect, now: Now, turn: &mut TurnContext) {
+        let Some(process) = self.process(host) else { return };
         let server = process.server.clone();
         let (peers, name) = (&server.cluster.peers, &server.hub.name);
         let link_of =
-            |link: u64| process.links.get(&link).map(|(peer, wire, side)| (peer.clone(), *wire, *side));
+            |link: u64| process.links.get(&link).map(|(peer, conn, side)| (peer.clone(), *conn, *side));
         match effect {
             Effect::Send { to, packet } => {
-                let from = self.places[place].addr;
+                let from = self.hosts[host].addr;
                 self.network.send(now.instant, from, to, packet);
             }
-            Effect::Dial { peer, addr } => self.dial(place, peer, addr),
+            Effect::Dial { peer, addr } => self.dial(host, peer, addr),
             Effect::Adopt { link } => {
                 let mut bytes = Vec::new();
-                frame::push_adopt(&mut bytes);
+                frame::encode_adopt(&mut bytes);
                 if let Some((peer, ..)) = link_of(link) {
-                    queue(&peer, &Encoded::new(Block::from(bytes)), batch);
+                    enqueue(&peer, &EncodedBlock::new(Block::from(bytes)), turn);
                 }
             }
-            Effect::Use { link } => {
+            Effect::Activate { link } => {
                 let Some((peer, ..)) = link_of(link) else { panic!("{name} uses a link that is not there") };
                 trace!(self, "{name} uses link {link} to {}", peer.name);
-                assert!(peers.of(peer.member.id).is_none(), "{name} uses two links to {}", peer.name);
-                peers.joined(&server.hub, &peer, batch);
+                assert!(peers.get(peer.member.id).is_none(), "{name} uses two links to {}", peer.name);
+                peers.activate(&server.hub, &peer, turn);
             }
-            Effect::Close { link, why } => {
-                let Some((peer, wire, side)) = link_of(link) else { return };
-                trace!(self, "{name} closes link {link} to {}: {why:?}", peer.name);
-                self.close_end(wire, side);
+            Effect::Close { link, reason } => {
+                let Some((peer, conn, side)) = link_of(link) else { return };
+                trace!(self, "{name} closes link {link} to {}: {reason:?}", peer.name);
+                self.close_endpoint(conn, side);
             }
-            Effect::Parted { peer: id } => {
-                let Some(peer) = peers.of(id) else { return };
+            Effect::LinkLost { peer: id } => {
+                let Some(peer) = peers.get(id) else { return };
                 trace!(self, "{name} has lost its link to {}", peer.name);
-                peers.parted(&server.hub, &peer, batch);
+                peers.deactivate(&server.hub, &peer, turn);
             }
-            Effect::Up(member) => {
+            Effect::MemberUp(member) => {
                 trace!(self, "{name} sees {} come, run {}", member.name, member.pid);
                 let (name, origin) = (member.name.as_str(), member.origin());
-                server.hub.announce_of(name, &SysEvent::ServerJoined { name, origin: &origin }, batch);
+                server.hub.announce_for(name, &SysEvent::ServerJoined { name, origin: &origin }, turn);
             }
-            Effect::Down { member, left } => {
+            Effect::MemberDown { member, left } => {
                 trace!(self, "{name} sees {} go, run {}, left: {left}", member.name, member.pid);
                 let (name, origin) = (member.name.as_str(), member.origin());
                 let (event, reason) = if left {
@@ -255,8 +255,8 @@ impl World {
                 } else {
                     (SysEvent::ServerDown { name, origin: &origin }, "server-lost")
                 };
-                peers.server_gone(&server.hub, member.id, name, reason, batch);
-                server.hub.announce_of(name, &event, batch);
+                peers.remove_server(&server.hub, member.id, name, reason, turn);
+                server.hub.announce_for(name, &event, turn);
             }
             Effect::Rejoined => trace!(self, "{name} was taken for dead and has come back"),
             Effect::Conflict { message, .. } => panic!("{name} is in conflict: {message}"),
@@ -264,130 +264,130 @@ impl World {
     }
 
     /// Ends a batch: writes what is in the outboxes.
-    pub fn hand_over(&mut self, place: usize, mut batch: Batch) {
-        let Some(server) = self.server(place) else { return };
-        server.hub.settle(&mut batch);
-        let dirty = batch.into_dirty();
-        dirty.servers.iter().for_each(|peer| self.flush(place, peer));
-        dirty.clients.iter().for_each(|client| self.show(place, client));
-        self.set_deadline(place);
+    pub fn finish_turn(&mut self, host: usize, mut turn: TurnContext) {
+        let Some(server) = self.server(host) else { return };
+        server.hub.finish_turn(&mut turn);
+        let dirty = turn.into_dirty();
+        dirty.peers.iter().for_each(|peer| self.flush_peer(host, peer));
+        dirty.clients.iter().for_each(|client| self.flush_client(host, client));
+        self.update_deadline(host);
     }
 
     /// Runs once a second: heartbeats, the server's load, and the check for dead links.
-    pub fn beat(&mut self, place: usize) {
-        let (now, time) = (self.now(place), self.time);
-        let Some(process) = self.process_mut(place) else { return };
-        let elapsed = time - std::mem::replace(&mut process.last_beat, time);
+    pub fn heartbeat(&mut self, host: usize) {
+        let (now, time) = (self.now(host), self.time);
+        let Some(process) = self.process_mut(host) else { return };
+        let elapsed = time - std::mem::replace(&mut process.last_heartbeat, time);
         let server = process.server.clone();
         let now_ms = server.cluster.clock_us(now) / 1000;
-        let mut silent = Vec::new();
+        let mut timed_out = Vec::new();
         for peer in server.cluster.peers.all() {
-            if elapsed > PAUSED {
-                peer.heard_ms.store(now_ms, Ordering::Relaxed);
-            } else if now_ms.saturating_sub(peer.heard_ms.load(Ordering::Relaxed)) > SILENT_MS {
-                silent.extend(process.links.get(&peer.link()).map(|(_, wire, side)| (*wire, *side)));
+            if elapsed > PAUSE_THRESHOLD {
+                peer.last_received_ms.store(now_ms, Ordering::Relaxed);
+            } else if now_ms.saturating_sub(peer.last_received_ms.load(Ordering::Relaxed)) > LINK_TIMEOUT_MS {
+                timed_out.extend(process.links.get(&peer.link_id()).map(|(_, conn, side)| (*conn, *side)));
             }
         }
         let draining = server.hub.is_draining() || process.leaving;
-        for (wire, side) in silent {
-            trace!(self, "{} has not heard of wire {wire} for long", server.hub.name);
-            self.close_end(wire, side);
+        for (conn, side) in timed_out {
+            trace!(self, "{} has not heard of wire {conn} for long", server.hub.name);
+            self.close_endpoint(conn, side);
         }
-        let mut batch = Batch::new(now);
-        server.cluster.peers.send_heartbeat(&server.hub, server.cluster.clock_us(now), &mut batch);
-        self.hand_over(place, batch);
+        let mut turn = TurnContext::new(now);
+        server.cluster.peers.send_heartbeat(&server.hub, server.cluster.clock_us(now), &mut turn);
+        self.finish_turn(host, turn);
         let load = Load {
             clients: server.hub.clients.count() as u32,
             max_clients: 1000,
             draining,
             ..Load::default()
         };
-        self.with_node(place, |node, now| {
+        self.with_node(host, |node, now| {
             node.set_load(now, load);
-            server.cluster.see(seen(node, now));
+            server.cluster.set_members(member_statuses(node, now));
         });
-        self.later(place, SEC, Event::Beat);
+        self.schedule(host, SEC, Event::Heartbeat);
     }
 
     /// Suspends a process, as SIGSTOP does.
-    pub fn stop(&mut self, place: usize, time: Time) {
-        if let Some(process) = self.process_mut(place) {
-            process.stands_still = true;
-            trace!(self, "{} stands still for {} ms", self.places[place].name, time / MS);
-            self.later(place, time, Event::GoOn);
+    pub fn suspend(&mut self, host: usize, duration: Time) {
+        if let Some(process) = self.process_mut(host) {
+            process.suspended = true;
+            trace!(self, "{} stands still for {} ms", self.hosts[host].name, duration / MS);
+            self.schedule(host, duration, Event::Resume);
         }
     }
 
     /// Resumes it. It sees either the new time first, or what its socket has collected.
-    pub fn go_on(&mut self, place: usize) {
-        let time_first = self.chance.bool();
-        let Some(process) = self.process_mut(place).filter(|process| process.stands_still) else { return };
-        process.stands_still = false;
-        let (socket, held) = (std::mem::take(&mut process.socket), std::mem::take(&mut process.held));
-        held.into_iter().for_each(|event| self.later(place, 0, event));
-        trace!(self, "{} goes on", self.places[place].name);
-        if time_first {
-            self.timer(place);
+    pub fn resume(&mut self, host: usize) {
+        let timers_first = self.rng.bool();
+        let Some(process) = self.process_mut(host).filter(|process| process.suspended) else { return };
+        process.suspended = false;
+        let (socket_buffer, deferred) = (std::mem::take(&mut process.socket_buffer), std::mem::take(&mut process.deferred));
+        deferred.into_iter().for_each(|event| self.schedule(host, 0, event));
+        trace!(self, "{} goes on", self.hosts[host].name);
+        if timers_first {
+            self.run_timers(host);
         }
-        for (from, packet) in socket {
-            let to = self.places[place].addr;
-            self.packet(from, to, packet);
+        for (from, packet) in socket_buffer {
+            let to = self.hosts[host].addr;
+            self.deliver_packet(from, to, packet);
         }
     }
 
     /// Kills a process. Its machine resets the connections, or is dead as well.
-    pub fn kill(&mut self, place: usize, machine_too: bool) {
-        let Some(process) = self.places[place].process.take() else { return };
-        trace!(self, "{} dies, machine too: {machine_too}", self.places[place].name);
-        self.places[place].refuses = !machine_too;
-        self.cut_off_wires(place, process.boot, machine_too);
-        for person in process.clients.into_values() {
-            self.people[person].is_gone = true;
+    pub fn kill(&mut self, host: usize, host_dies: bool) {
+        let Some(process) = self.hosts[host].process.take() else { return };
+        trace!(self, "{} dies, machine too: {host_dies}", self.hosts[host].name);
+        self.hosts[host].is_up = !host_dies;
+        self.drop_connections(host, process.incarnation, host_dies);
+        for client_idx in process.clients.into_values() {
+            self.clients[client_idx].disconnected = true;
         }
     }
 
     /// Asks a server to stop.
-    pub fn drain(&mut self, place: usize) {
-        let now = self.now(place);
-        let Some(process) = self.process_mut(place).filter(|process| !process.leaving) else { return };
+    pub fn drain(&mut self, host: usize) {
+        let now = self.now(host);
+        let Some(process) = self.process_mut(host).filter(|process| !process.leaving) else { return };
         process.leaving = true;
         let server = process.server.clone();
         trace!(self, "{} drains", server.hub.name);
-        self.with_node(place, |node, now| node.set_load(now, Load { draining: true, ..Load::default() }));
-        let mut batch = Batch::new(now);
-        server.send_away(false, &mut batch);
-        self.hand_over(place, batch);
-        let mut batch = Batch::new(now);
-        server.cluster.peers.tell_leaving(&mut batch);
-        self.hand_over(place, batch);
+        self.with_node(host, |node, now| node.set_load(now, Load { draining: true, ..Load::default() }));
+        let mut turn = TurnContext::new(now);
+        server.drain_clients(false, &mut turn);
+        self.finish_turn(host, turn);
+        let mut turn = TurnContext::new(now);
+        server.cluster.peers.send_leaving(&mut turn);
+        self.finish_turn(host, turn);
         let links: Vec<Arc<Peer>> = self
-            .process(place)
+            .process(host)
             .map_or(Vec::new(), |p| p.links.values().map(|(peer, ..)| peer.clone()).collect());
         for peer in links {
-            if peer.outbox.close(false, |_| {}) == hubbub_hub::outbox::Push::Flush {
+            if peer.outbox.close(false, |_| {}) == hubbub_hub::outbox::PushResult::Flush {
                 let remote: Arc<dyn Remote> = peer;
-                self.flush(place, &remote);
+                self.flush_peer(host, &remote);
             }
         }
-        self.later(place, 3 * SEC, Event::LeaveNow);
-        self.left_if_unlinked(place);
+        self.schedule(host, 3 * SEC, Event::DrainTimeout);
+        self.finish_drain_if_unlinked(host);
     }
 
-    pub fn left_if_unlinked(&mut self, place: usize) {
-        if self.process(place).is_some_and(|process| process.leaving && process.links.is_empty()) {
-            self.left(place);
+    pub fn finish_drain_if_unlinked(&mut self, host: usize) {
+        if self.process(host).is_some_and(|process| process.leaving && process.links.is_empty()) {
+            self.finish_drain(host);
         }
     }
 
     /// Ends a stopping server, after its links are closed or the wait is over.
-    pub fn left(&mut self, place: usize) {
-        self.with_node(place, |node, now| node.leave(now));
-        self.kill(place, false);
+    pub fn finish_drain(&mut self, host: usize) {
+        self.with_node(host, |node, now| node.leave(now));
+        self.kill(host, false);
     }
 
     /// Whether a place considers a run alive.
-    pub fn sees(&self, place: usize, id: Uuid) -> bool {
-        let there = |state| matches!(state, State::Alive | State::Suspect);
-        self.process(place).is_some_and(|p| p.node.members().any(|m| m.member.id == id && there(m.state)))
+    pub fn considers_live(&self, host: usize, id: Uuid) -> bool {
+        let is_live = |state| matches!(state, State::Alive | State::Suspect);
+        self.process(host).is_some_and(|p| p.node.members().any(|m| m.member.id == id && is_live(m.state)))
     }
 }

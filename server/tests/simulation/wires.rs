@@ -2,11 +2,11 @@
 //! is cut, and end at different times for the two ends.
 
 use crate::world::{trace, Event, Time, World, MS, SEC};
-use hubbub_hub::outbox::{Chunk, Next};
-use hubbub_hub::{Batch, Remote};
+use hubbub_hub::outbox::{Chunk, NextWrite};
+use hubbub_hub::{TurnContext, Remote};
 use hubbub_server::cluster::frame::{self, Frame};
-use hubbub_server::cluster::handshake::Code;
-use hubbub_server::cluster::settlement::Failure;
+use hubbub_server::cluster::handshake::RejectCode;
+use hubbub_server::cluster::settlement::DialError;
 use hubbub_server::cluster::{Member, Peer};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -14,28 +14,28 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use uuid::Uuid;
 
-const CONNECT: Time = 3 * SEC;
-const HANDSHAKE: Time = 5 * SEC;
+const CONNECT_TIMEOUT: Time = 3 * SEC;
+const HANDSHAKE_TIMEOUT: Time = 5 * SEC;
 
 /// One connection: the end that dialed, and the end that accepted.
-pub struct Wire {
-    ends: [End; 2],
+pub struct Connection {
+    endpoints: [Endpoint; 2],
 }
 
 /// One end.
-pub struct End {
-    pub place: usize,
-    pub boot: u64,
+pub struct Endpoint {
+    pub host: usize,
+    pub incarnation: u64,
     addr: SocketAddr,
     member: Member,
     peer: Option<Arc<Peer>>,
     state: State,
-    arriving: VecDeque<(Time, Item)>,
-    last_at: Time,
+    in_flight: VecDeque<(Time, Segment)>,
+    last_arrival: Time,
     /// Bytes that the machine has received and the process has not read.
-    unread: Vec<u8>,
+    receive_buffer: Vec<u8>,
     /// Whether it reads later.
-    lags: bool,
+    read_scheduled: bool,
     /// Whether the other end has closed.
     eof: bool,
 }
@@ -45,178 +45,178 @@ enum State {
     Open,
     /// Closed by this process, but its reader has not noticed yet.
     Closing,
-    Ended,
+    Closed,
     /// Its machine died, and sends nothing.
-    Vanished,
+    HostDown,
 }
 
 #[derive(Debug)]
-enum Item {
+enum Segment {
     /// The last message of the handshake.
     Proof,
     Bytes(Vec<u8>),
-    End,
+    Fin,
     Reset,
 }
 
 /// A connection attempt.
 #[derive(Debug)]
-pub struct Call {
-    place: usize,
-    boot: u64,
+pub struct DialAttempt {
+    host: usize,
+    incarnation: u64,
     from: SocketAddr,
     me: Member,
     to: Uuid,
     addr: SocketAddr,
-    began: Time,
+    started: Time,
 }
 
 impl World {
-    fn delay(&mut self) -> Time {
-        match self.chance.u32(0..100) {
-            0..2 if !self.is_calm => self.chance.u64(100 * MS..800 * MS),
-            _ => self.chance.u64(100..5 * MS),
+    fn random_latency(&mut self) -> Time {
+        match self.rng.u32(0..100) {
+            0..2 if !self.is_healed => self.rng.u64(100 * MS..800 * MS),
+            _ => self.rng.u64(100..5 * MS),
         }
     }
 
     /// Dials another server.
-    pub fn dial(&mut self, place: usize, to: Uuid, addr: SocketAddr) {
-        let Some(process) = self.process(place) else { return };
-        let (boot, me) = (process.boot, process.node.me().clone());
-        let call = Call { place, boot, from: self.places[place].addr, me, to, addr, began: self.time };
-        let delay = self.delay();
-        self.queue(delay, None, Event::Call(Box::new(call)));
+    pub fn dial(&mut self, host: usize, to: Uuid, addr: SocketAddr) {
+        let Some(process) = self.process(host) else { return };
+        let (incarnation, me) = (process.incarnation, process.node.me().clone());
+        let attempt = DialAttempt { host, incarnation, from: self.hosts[host].addr, me, to, addr, started: self.time };
+        let delay = self.random_latency();
+        self.enqueue(delay, None, Event::Dial(Box::new(attempt)));
     }
 
     /// Handles a connection attempt at the other machine, which may refuse it.
-    pub fn call(&mut self, call: Call) {
-        let Call { place, boot, from, to, addr, began, .. } = call;
-        let fail = |world: &mut World, at: Time, failure: Failure| {
-            let after = at.saturating_sub(world.time);
-            world.queue(after, Some((place, boot)), Event::DialFailed(to, failure));
+    pub fn handle_dial(&mut self, attempt: DialAttempt) {
+        let DialAttempt { host, incarnation, from, to, addr, started, .. } = attempt;
+        let fail = |world: &mut World, at: Time, failure: DialError| {
+            let delay = at.saturating_sub(world.time);
+            world.enqueue(delay, Some((host, incarnation)), Event::DialFailed(to, failure));
         };
-        let soon = self.time + self.delay();
+        let response_at = self.time + self.random_latency();
         if self.network.is_cut(from, addr) || self.network.is_cut(addr, from) {
-            return fail(self, began + CONNECT, Failure::Unreachable);
+            return fail(self, started + CONNECT_TIMEOUT, DialError::Unreachable);
         }
-        let Some(other) = self.places.iter().position(|place| place.addr == addr) else {
-            return fail(self, began + CONNECT, Failure::Unreachable);
+        let Some(other) = self.hosts.iter().position(|host| host.addr == addr) else {
+            return fail(self, started + CONNECT_TIMEOUT, DialError::Unreachable);
         };
-        let refuses = self.places[other].refuses;
+        let is_up = self.hosts[other].is_up;
         let Some(process) = self.process(other) else {
-            return match refuses {
-                true => fail(self, soon, Failure::ConnectionRefused),
-                false => fail(self, began + CONNECT, Failure::Unreachable),
+            return match is_up {
+                true => fail(self, response_at, DialError::ConnectionRefused),
+                false => fail(self, started + CONNECT_TIMEOUT, DialError::Unreachable),
             };
         };
-        if process.stands_still {
-            return match self.time < began + HANDSHAKE {
-                true => self.queue(50 * MS, None, Event::Call(Box::new(call))),
-                false => fail(self, soon, Failure::Unreachable),
+        if process.suspended {
+            return match self.time < started + HANDSHAKE_TIMEOUT {
+                true => self.enqueue(50 * MS, None, Event::Dial(Box::new(attempt))),
+                false => fail(self, response_at, DialError::Unreachable),
             };
         }
-        if !self.is_calm && self.chance.u32(0..50) == 0 {
-            return fail(self, soon, Failure::Unreachable);
+        if !self.is_healed && self.rng.u32(0..50) == 0 {
+            return fail(self, response_at, DialError::Unreachable);
         }
         let Some(process) = self.process(other) else { return };
-        let (member, other_boot, leaving) = (process.node.me().clone(), process.boot, process.leaving);
+        let (member, other_incarnation, leaving) = (process.node.me().clone(), process.incarnation, process.leaving);
         if member.id != to {
-            return fail(self, soon, Failure::TurnedAway(Code::NotMe, "another run".into()));
+            return fail(self, response_at, DialError::Rejected(RejectCode::WrongRunId, "another run".into()));
         }
         if leaving {
-            return fail(self, soon, Failure::TurnedAway(Code::Draining, "about to stop".into()));
+            return fail(self, response_at, DialError::Rejected(RejectCode::Draining, "about to stop".into()));
         }
         let mut admitted = Ok(());
-        self.with_node(other, |node, now| admitted = node.admit(now, &call.me));
+        self.with_node(other, |node, now| admitted = node.admit(now, &attempt.me));
         if let Err((code, message)) = admitted {
-            return fail(self, soon, Failure::TurnedAway(code, message));
+            return fail(self, response_at, DialError::Rejected(code, message));
         }
-        self.last_wire += 1;
-        let wire = self.last_wire;
-        let end = |place, boot, addr, member| End {
-            place,
-            boot,
+        self.last_connection_id += 1;
+        let conn = self.last_connection_id;
+        let new_endpoint = |host, incarnation, addr, member| Endpoint {
+            host,
+            incarnation,
             addr,
             member,
             peer: None,
             state: State::Open,
-            arriving: VecDeque::new(),
-            last_at: 0,
-            unread: Vec::new(),
-            lags: false,
+            in_flight: VecDeque::new(),
+            last_arrival: 0,
+            receive_buffer: Vec::new(),
+            read_scheduled: false,
             eof: false,
         };
-        let ends = [end(place, boot, from, call.me), end(other, other_boot, addr, member)];
-        self.wires.insert(wire, Wire { ends });
-        self.queue(HANDSHAKE, None, Event::HandshakeOver(wire));
-        self.queue(soon - self.time, Some((place, boot)), Event::Met(wire));
+        let endpoints = [new_endpoint(host, incarnation, from, attempt.me), new_endpoint(other, other_incarnation, addr, member)];
+        self.connections.insert(conn, Connection { endpoints });
+        self.enqueue(HANDSHAKE_TIMEOUT, None, Event::HandshakeTimeout(conn));
+        self.enqueue(response_at - self.time, Some((host, incarnation)), Event::Accepted(conn));
     }
 
     /// Delivers the answer to the end that dialed.
-    pub fn met(&mut self, wire: u64) {
-        let Some(Wire { ends: [from, to] }) = self.wires.get(&wire) else { return };
-        let (place, boot, id) = (from.place, from.boot, to.member.id);
+    pub fn handle_accepted(&mut self, conn: u64) {
+        let Some(Connection { endpoints: [from, to] }) = self.connections.get(&conn) else { return };
+        let (host, incarnation, id) = (from.host, from.incarnation, to.member.id);
         if from.state != State::Open || to.state != State::Open || self.network.is_cut(to.addr, from.addr) {
-            return self.queue(HANDSHAKE, Some((place, boot)), Event::DialFailed(id, Failure::Unreachable));
+            return self.enqueue(HANDSHAKE_TIMEOUT, Some((host, incarnation)), Event::DialFailed(id, DialError::Unreachable));
         }
-        self.push(wire, 0, Item::Proof);
-        self.handshaken(wire, 0);
+        self.send_segment(conn, 0, Segment::Proof);
+        self.complete_handshake(conn, 0);
     }
 
     /// Completes the handshake at one end.
-    fn handshaken(&mut self, wire: u64, side: usize) {
-        let Some(Wire { ends }) = self.wires.get(&wire) else { return };
-        let (place, member) = (ends[side].place, ends[1 - side].member.clone());
-        let now_ms = self.server(place).map_or(0, |server| server.cluster.clock_us(self.now(place)) / 1000);
-        let Some(process) = self.process_mut(place) else { return };
+    fn complete_handshake(&mut self, conn: u64, side: usize) {
+        let Some(Connection { endpoints }) = self.connections.get(&conn) else { return };
+        let (host, member) = (endpoints[side].host, endpoints[1 - side].member.clone());
+        let now_ms = self.server(host).map_or(0, |server| server.cluster.clock_us(self.now(host)) / 1000);
+        let Some(process) = self.process_mut(host) else { return };
         let link = process.next_link();
         let peer = Arc::new(Peer::new(link, member.clone(), None));
-        peer.heard_ms.store(now_ms, Ordering::Relaxed);
-        process.links.insert(link, (peer.clone(), wire, side));
-        if let Some(Wire { ends }) = self.wires.get_mut(&wire) {
-            ends[side].peer = Some(peer);
+        peer.last_received_ms.store(now_ms, Ordering::Relaxed);
+        process.links.insert(link, (peer.clone(), conn, side));
+        if let Some(Connection { endpoints }) = self.connections.get_mut(&conn) {
+            endpoints[side].peer = Some(peer);
         }
-        self.with_node(place, |node, now| node.handshaken(now, link, &member, side == 0));
+        self.with_node(host, |node, now| node.on_handshake(now, link, &member, side == 0));
     }
 
     /// The timeout of the handshake at the end that accepted.
-    pub fn handshake_over(&mut self, wire: u64) {
-        let Some(Wire { ends: [_, to] }) = self.wires.get_mut(&wire) else { return };
+    pub fn handle_handshake_timeout(&mut self, conn: u64) {
+        let Some(Connection { endpoints: [_, to] }) = self.connections.get_mut(&conn) else { return };
         if to.peer.is_none() && to.state == State::Open {
-            to.state = State::Ended;
-            self.push(wire, 1, Item::End);
+            to.state = State::Closed;
+            self.send_segment(conn, 1, Segment::Fin);
         }
     }
 
-    fn push(&mut self, wire: u64, from: usize, item: Item) {
-        let delay = self.delay();
+    fn send_segment(&mut self, conn: u64, from: usize, segment: Segment) {
+        let delay = self.random_latency();
         let time = self.time;
-        let Some(Wire { ends }) = self.wires.get_mut(&wire) else { return };
-        let to = &mut ends[1 - from];
-        to.last_at = to.last_at.max(time + delay);
-        let at = to.last_at;
-        to.arriving.push_back((at, item));
-        self.queue(at - time, None, Event::Arrive(wire, 1 - from));
+        let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { return };
+        let to = &mut endpoints[1 - from];
+        to.last_arrival = to.last_arrival.max(time + delay);
+        let at = to.last_arrival;
+        to.in_flight.push_back((at, segment));
+        self.enqueue(at - time, None, Event::SegmentArrival(conn, 1 - from));
     }
 
     /// Writes the outbox of a peer.
-    pub fn flush(&mut self, place: usize, peer: &Arc<dyn Remote>) {
-        let Some(process) = self.process(place) else { return };
-        let Some((_, wire, side)) = process.links.values().find(|(p, ..)| p.key == peer.key()) else {
+    pub fn flush_peer(&mut self, host: usize, peer: &Arc<dyn Remote>) {
+        let Some(process) = self.process(host) else { return };
+        let Some((_, conn, side)) = process.links.values().find(|(p, ..)| p.key == peer.key()) else {
             return;
         };
-        let (wire, side) = (*wire, *side);
+        let (conn, side) = (*conn, *side);
         let mut spent = Chunk::default();
         loop {
-            let open = self.wires.get(&wire).is_some_and(|w| w.ends[side].state == State::Open);
-            match peer.outbox().next(spent) {
-                Next::Nothing => return,
-                Next::Ended if open => return self.push(wire, side, Item::End),
-                Next::Ended => return,
-                Next::Chunk(chunk) => {
-                    let bytes = chunk.all().concat();
+            let open = self.connections.get(&conn).is_some_and(|w| w.endpoints[side].state == State::Open);
+            match peer.outbox().next_chunk(spent) {
+                NextWrite::Idle => return,
+                NextWrite::Ended if open => return self.send_segment(conn, side, Segment::Fin),
+                NextWrite::Ended => return,
+                NextWrite::Chunk(chunk) => {
+                    let bytes = chunk.all_slices().concat();
                     if open {
-                        self.write(wire, side, bytes);
+                        self.write(conn, side, bytes);
                     }
                     spent = chunk;
                 }
@@ -226,189 +226,189 @@ impl World {
 
     /// Writes bytes mostly in one piece, otherwise cut in the middle of a random frame. The frame is chosen by its
     /// index and not by a byte offset, because lengths differ between runs of a seed (digests contain client ids).
-    fn write(&mut self, wire: u64, side: usize, bytes: Vec<u8>) {
+    fn write(&mut self, conn: u64, side: usize, bytes: Vec<u8>) {
         let mut starts = vec![0];
         while let Some(head) = bytes.get(starts[starts.len() - 1]..).and_then(|rest| rest.first_chunk::<4>())
         {
             starts.push(starts[starts.len() - 1] + 4 + u32::from_be_bytes(*head) as usize);
         }
         let mut rest = bytes.as_slice();
-        if self.chance.u32(0..6) == 0 {
-            let frame = self.chance.usize(0..starts.len() - 1);
-            let part = self.chance.usize(0..1000);
-            let cut = starts[frame] + 1 + (starts[frame + 1] - starts[frame] - 1) * part / 1000;
-            let (piece, others) = rest.split_at(cut);
-            self.push(wire, side, Item::Bytes(piece.to_vec()));
-            rest = others;
+        if self.rng.u32(0..6) == 0 {
+            let frame = self.rng.usize(0..starts.len() - 1);
+            let permille = self.rng.usize(0..1000);
+            let split = starts[frame] + 1 + (starts[frame + 1] - starts[frame] - 1) * permille / 1000;
+            let (first, second) = rest.split_at(split);
+            self.send_segment(conn, side, Segment::Bytes(first.to_vec()));
+            rest = second;
         }
-        self.push(wire, side, Item::Bytes(rest.to_vec()));
+        self.send_segment(conn, side, Segment::Bytes(rest.to_vec()));
     }
 
     /// Delivers something to the machine of one end.
-    pub fn arrive(&mut self, wire: u64, side: usize) {
-        let Some(Wire { ends }) = self.wires.get(&wire) else { return };
-        let (to, from) = (&ends[side], &ends[1 - side]);
-        if to.arriving.front().is_none_or(|(at, _)| *at > self.time) {
+    pub fn deliver_segment(&mut self, conn: u64, side: usize) {
+        let Some(Connection { endpoints }) = self.connections.get(&conn) else { return };
+        let (to, from) = (&endpoints[side], &endpoints[1 - side]);
+        if to.in_flight.front().is_none_or(|(at, _)| *at > self.time) {
             return;
         }
-        let (place, boot, state) = (to.place, to.boot, to.state);
-        let still = self.process(place).is_some_and(|p| p.boot == boot && p.stands_still);
+        let (host, incarnation, state) = (to.host, to.incarnation, to.state);
+        let suspended = self.process(host).is_some_and(|p| p.incarnation == incarnation && p.suspended);
         // What a machine receives while its process is suspended is read later, whatever arrives in between.
-        let is_read_later = still && matches!(to.arriving.front(), Some((_, Item::Bytes(_))));
-        if self.network.is_cut(from.addr, to.addr) || (still && !is_read_later) {
-            return self.queue(100 * MS, None, Event::Arrive(wire, side));
+        let can_buffer = suspended && matches!(to.in_flight.front(), Some((_, Segment::Bytes(_))));
+        if self.network.is_cut(from.addr, to.addr) || (suspended && !can_buffer) {
+            return self.enqueue(100 * MS, None, Event::SegmentArrival(conn, side));
         }
-        let answers = self.places[place].refuses || self.process(place).is_some();
-        let is_there = self.places[place].addr == to.addr;
-        let Some(Wire { ends }) = self.wires.get_mut(&wire) else { return };
-        let Some((_, item)) = ends[side].arriving.pop_front() else { return };
-        match (state, item) {
-            (State::Ended | State::Closing, _) => {}
-            (State::Vanished, Item::Bytes(_)) if answers && is_there => self.push(wire, side, Item::Reset),
-            (State::Vanished, _) => {}
-            (State::Open, Item::Proof) => self.handshaken(wire, side),
-            (State::Open, Item::Bytes(bytes)) => {
-                ends[side].unread.extend(bytes);
-                if still || self.chance.u32(0..10) == 0 {
-                    self.wires.get_mut(&wire).expect("it is there").ends[side].lags = true;
-                    let after = self.chance.u64(MS..20 * MS);
-                    self.queue(after, Some((place, boot)), Event::Read(wire, side));
-                } else if !ends[side].lags {
-                    self.read(wire, side);
+        let host_responds = self.hosts[host].is_up || self.process(host).is_some();
+        let same_addr = self.hosts[host].addr == to.addr;
+        let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { return };
+        let Some((_, segment)) = endpoints[side].in_flight.pop_front() else { return };
+        match (state, segment) {
+            (State::Closed | State::Closing, _) => {}
+            (State::HostDown, Segment::Bytes(_)) if host_responds && same_addr => self.send_segment(conn, side, Segment::Reset),
+            (State::HostDown, _) => {}
+            (State::Open, Segment::Proof) => self.complete_handshake(conn, side),
+            (State::Open, Segment::Bytes(bytes)) => {
+                endpoints[side].receive_buffer.extend(bytes);
+                if suspended || self.rng.u32(0..10) == 0 {
+                    self.connections.get_mut(&conn).expect("it is there").endpoints[side].read_scheduled = true;
+                    let delay = self.rng.u64(MS..20 * MS);
+                    self.enqueue(delay, Some((host, incarnation)), Event::Read(conn, side));
+                } else if !endpoints[side].read_scheduled {
+                    self.read(conn, side);
                 }
             }
-            (State::Open, item) => {
-                ends[side].eof = true;
+            (State::Open, segment) => {
+                endpoints[side].eof = true;
                 // A reset may overtake unread data.
-                if matches!(item, Item::Reset) && self.chance.bool() {
-                    ends[side].unread.clear();
+                if matches!(segment, Segment::Reset) && self.rng.bool() {
+                    endpoints[side].receive_buffer.clear();
                 }
-                if !ends[side].lags {
-                    self.read(wire, side);
+                if !endpoints[side].read_scheduled {
+                    self.read(conn, side);
                 }
             }
         }
     }
 
     /// Reads what the machine has received.
-    pub fn read(&mut self, wire: u64, side: usize) {
-        self.handle(wire, side);
-        let Some(Wire { ends }) = self.wires.get_mut(&wire) else { return };
-        ends[side].lags = false;
-        if ends[side].eof && ends[side].state == State::Open {
-            self.end_reader(wire, side);
+    pub fn read(&mut self, conn: u64, side: usize) {
+        self.handle_frames(conn, side);
+        let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { return };
+        endpoints[side].read_scheduled = false;
+        if endpoints[side].eof && endpoints[side].state == State::Open {
+            self.handle_eof(conn, side);
         }
     }
 
-    fn handle(&mut self, wire: u64, side: usize) {
-        let Some(Wire { ends }) = self.wires.get_mut(&wire) else { return };
-        let (place, from_boot) = (ends[side].place, ends[1 - side].boot);
-        let Some(peer) = ends[side].peer.clone() else { return };
-        let bytes = std::mem::take(&mut ends[side].unread);
-        let Some(server) = self.server(place) else { return };
+    fn handle_frames(&mut self, conn: u64, side: usize) {
+        let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { return };
+        let (host, sender_incarnation) = (endpoints[side].host, endpoints[1 - side].incarnation);
+        let Some(peer) = endpoints[side].peer.clone() else { return };
+        let bytes = std::mem::take(&mut endpoints[side].receive_buffer);
+        let Some(server) = self.server(host) else { return };
         if !bytes.is_empty() {
-            let now_ms = server.cluster.clock_us(self.now(place)) / 1000;
-            peer.heard_ms.store(now_ms, Ordering::Relaxed);
+            let now_ms = server.cluster.clock_us(self.now(host)) / 1000;
+            peer.last_received_ms.store(now_ms, Ordering::Relaxed);
         }
         let mut used = 0;
         loop {
-            let mut batch = Batch::new(self.now(place));
-            let (start, mut adopted, mut left) = (used, false, self.chance.u32(1..5));
-            while left > 0 && !adopted {
-                let next = frame::read(&bytes[used..]).unwrap_or_else(|e| panic!("{} said: {e}", peer.name));
+            let mut turn = TurnContext::new(self.now(host));
+            let (start, mut adopted, mut frames_left) = (used, false, self.rng.u32(1..5));
+            while frames_left > 0 && !adopted {
+                let next = frame::decode(&bytes[used..]).unwrap_or_else(|e| panic!("{} said: {e}", peer.name));
                 let Some((frame, length)) = next else { break };
-                (used, left) = (used + length, left - 1);
+                (used, frames_left) = (used + length, frames_left - 1);
                 match frame {
                     Frame::Adopt => adopted = true,
                     frame => {
-                        if let Frame::Run(run) = &frame {
-                            self.check_run(run, from_boot);
+                        if let Frame::Messages(batch) = &frame {
+                            self.check_batch(batch, sender_incarnation);
                         }
-                        server.cluster.peers.hear(&server.hub, &peer, frame, &mut batch);
+                        server.cluster.peers.handle_frame(&server.hub, &peer, frame, &mut turn);
                     }
                 }
             }
-            self.hand_over(place, batch);
+            self.finish_turn(host, turn);
             if adopted {
-                self.with_node(place, |node, now| node.adopted(now, peer.link()));
+                self.with_node(host, |node, now| node.on_adopted(now, peer.link_id()));
             }
             if used == start {
                 break;
             }
         }
-        if let Some(Wire { ends }) = self.wires.get_mut(&wire) {
-            ends[side].unread.splice(..0, bytes[used..].iter().copied());
+        if let Some(Connection { endpoints }) = self.connections.get_mut(&conn) {
+            endpoints[side].receive_buffer.splice(..0, bytes[used..].iter().copied());
         }
     }
 
     /// Closes one end. Its reader notices a moment later, and handles the received data first.
-    pub fn close_end(&mut self, wire: u64, side: usize) {
-        let Some(Wire { ends }) = self.wires.get_mut(&wire) else { return };
-        let end = &mut ends[side];
-        if end.state != State::Open {
+    pub fn close_endpoint(&mut self, conn: u64, side: usize) {
+        let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { return };
+        let endpoint = &mut endpoints[side];
+        if endpoint.state != State::Open {
             return;
         }
-        end.state = State::Closing;
-        end.peer.iter().for_each(|peer| peer.outbox.fail());
-        let owner = Some((end.place, end.boot));
-        self.push(wire, side, Item::End);
-        let after = self.chance.u64(0..2 * MS);
-        self.queue(after, owner, Event::ReaderEnds(wire, side));
+        endpoint.state = State::Closing;
+        endpoint.peer.iter().for_each(|peer| peer.outbox.fail());
+        let owner = Some((endpoint.host, endpoint.incarnation));
+        self.send_segment(conn, side, Segment::Fin);
+        let delay = self.rng.u64(0..2 * MS);
+        self.enqueue(delay, owner, Event::ReaderClosed(conn, side));
     }
 
     /// The reader of one end has reached the end of the stream.
-    pub fn end_reader(&mut self, wire: u64, side: usize) {
-        self.handle(wire, side);
-        let Some(Wire { ends }) = self.wires.get_mut(&wire) else { return };
-        let end = &mut ends[side];
-        if matches!(end.state, State::Ended | State::Vanished) {
+    pub fn handle_eof(&mut self, conn: u64, side: usize) {
+        self.handle_frames(conn, side);
+        let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { return };
+        let endpoint = &mut endpoints[side];
+        if matches!(endpoint.state, State::Closed | State::HostDown) {
             return;
         }
-        let was_open = end.state == State::Open;
-        end.state = State::Ended;
-        let (place, peer) = (end.place, end.peer.clone());
+        let was_open = endpoint.state == State::Open;
+        endpoint.state = State::Closed;
+        let (host, peer) = (endpoint.host, endpoint.peer.clone());
         if was_open {
-            self.push(wire, side, Item::End);
+            self.send_segment(conn, side, Segment::Fin);
         }
         let Some(peer) = peer else { return };
         peer.outbox.fail();
-        let Some(process) = self.process_mut(place) else { return };
-        process.links.remove(&peer.link());
-        let name = self.places[place].name.clone();
-        trace!(self, "{name}: link {} to {} has ended", peer.link(), peer.name);
-        self.with_node(place, |node, now| node.lost(now, peer.link()));
-        self.left_if_unlinked(place);
+        let Some(process) = self.process_mut(host) else { return };
+        process.links.remove(&peer.link_id());
+        let name = self.hosts[host].name.clone();
+        trace!(self, "{name}: link {} to {} has ended", peer.link_id(), peer.name);
+        self.with_node(host, |node, now| node.on_link_lost(now, peer.link_id()));
+        self.finish_drain_if_unlinked(host);
     }
 
     /// Ends all connections of a dead process.
-    pub fn cut_off_wires(&mut self, place: usize, boot: u64, silently: bool) {
-        let all: Vec<(u64, usize)> = self
-            .wires
+    pub fn drop_connections(&mut self, host: usize, incarnation: u64, silently: bool) {
+        let owned: Vec<(u64, usize)> = self
+            .connections
             .iter()
             .flat_map(|(n, w)| [(*n, w, 0), (*n, w, 1)])
-            .filter(|(_, wire, side)| wire.ends[*side].place == place && wire.ends[*side].boot == boot)
+            .filter(|(_, connection, side)| connection.endpoints[*side].host == host && connection.endpoints[*side].incarnation == incarnation)
             .map(|(number, _, side)| (number, side))
             .collect();
-        for (wire, side) in all {
-            let Some(Wire { ends }) = self.wires.get_mut(&wire) else { continue };
-            let was = ends[side].state;
-            ends[side].state = if silently { State::Vanished } else { State::Ended };
-            if !silently && was == State::Open {
-                let item = if self.chance.bool() { Item::End } else { Item::Reset };
-                self.push(wire, side, item);
+        for (conn, side) in owned {
+            let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { continue };
+            let previous_state = endpoints[side].state;
+            endpoints[side].state = if silently { State::HostDown } else { State::Closed };
+            if !silently && previous_state == State::Open {
+                let segment = if self.rng.bool() { Segment::Fin } else { Segment::Reset };
+                self.send_segment(conn, side, segment);
             }
         }
     }
 
     /// Breaks a connection. The two ends notice at different times.
-    pub fn break_wire(&mut self, wire: u64) {
+    pub fn break_connection(&mut self, conn: u64) {
         for side in [0, 1] {
-            let Some(Wire { ends }) = self.wires.get_mut(&wire) else { return };
-            if ends[side].state == State::Open && ends[side].peer.is_some() {
-                let lost = ends[side].arriving.len();
-                ends[side].arriving.clear();
-                trace!(self, "wire {wire} breaks for side {side}, {lost} pieces are lost");
-                self.push(wire, 1 - side, Item::Reset);
+            let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { return };
+            if endpoints[side].state == State::Open && endpoints[side].peer.is_some() {
+                let lost = endpoints[side].in_flight.len();
+                endpoints[side].in_flight.clear();
+                trace!(self, "wire {conn} breaks for side {side}, {lost} pieces are lost");
+                self.send_segment(conn, 1 - side, Segment::Reset);
             }
         }
     }

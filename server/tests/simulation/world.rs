@@ -2,12 +2,12 @@
 //! those for a dead one are dropped.
 
 use crate::checks::Checks;
-use crate::network::{Network, Weather};
-use crate::people::Person;
-use crate::place::{Place, Process};
-use crate::wires::{Call, Wire};
+use crate::network::{Network, Conditions};
+use crate::people::SimClient;
+use crate::place::{Host, Process};
+use crate::wires::{DialAttempt, Connection};
 use hubbub_hub::Now;
-use hubbub_server::cluster::settlement::Failure;
+use hubbub_server::cluster::settlement::DialError;
 use hubbub_server::operations::Server;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -31,35 +31,35 @@ type Owner = Option<(usize, u64)>;
 #[derive(Debug)]
 pub enum Event {
     /// A server's timer for heartbeats.
-    Beat,
+    Heartbeat,
     /// A server looks for another one, and repeats that after so many milliseconds.
-    Seek(SocketAddr, u64),
+    ContactSeed(SocketAddr, u64),
     /// A connection attempt failed.
-    DialFailed(Uuid, Failure),
+    DialFailed(Uuid, DialError),
     /// The accepting end has proven itself to the end that dialed.
-    Met(u64),
+    Accepted(u64),
     /// A server reads from a connection.
     Read(u64, usize),
     /// A server's reader notices that the server has closed the connection.
-    ReaderEnds(u64, usize),
+    ReaderClosed(u64, usize),
     /// A client sends something.
-    Say(usize, String),
+    ClientInput(usize, String),
     /// A stopping server does not wait any longer.
-    LeaveNow,
+    DrainTimeout,
     /// A connection attempt reaches a machine.
-    Call(Box<Call>),
+    Dial(Box<DialAttempt>),
     /// Something arrives at one end of a connection.
-    Arrive(u64, usize),
+    SegmentArrival(u64, usize),
     /// The timeout of a handshake.
-    HandshakeOver(u64),
+    HandshakeTimeout(u64),
     /// A suspended process resumes.
-    GoOn,
+    Resume,
 }
 
 /// A hash of all events, and their log if somebody wants to read it.
 pub struct Trace {
     hash: u64,
-    is_told: bool,
+    verbose: bool,
     line: String,
 }
 
@@ -68,13 +68,13 @@ impl Trace {
         self.hash
     }
 
-    pub fn say(&mut self, time: Time, what: std::fmt::Arguments<'_>) {
+    pub fn record(&mut self, time: Time, message: std::fmt::Arguments<'_>) {
         self.line.clear();
-        let _ = write!(self.line, "{:>10.6} {what}", time as f64 / SEC as f64);
+        let _ = write!(self.line, "{:>10.6} {message}", time as f64 / SEC as f64);
         for byte in self.line.bytes() {
             self.hash = (self.hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         }
-        if self.is_told {
+        if self.verbose {
             println!("{}", self.line);
         }
     }
@@ -82,58 +82,58 @@ impl Trace {
 
 /// The state of a simulation.
 pub struct World {
-    pub chance: fastrand::Rng,
+    pub rng: fastrand::Rng,
     pub time: Time,
     pub network: Network,
-    pub places: Vec<Place>,
-    pub wires: BTreeMap<u64, Wire>,
-    pub last_wire: u64,
-    pub people: Vec<Person>,
+    pub hosts: Vec<Host>,
+    pub connections: BTreeMap<u64, Connection>,
+    pub last_connection_id: u64,
+    pub clients: Vec<SimClient>,
     pub checks: Checks,
     pub trace: Trace,
     /// Whether the chaotic phase is over.
-    pub is_calm: bool,
-    pub boots: u64,
+    pub is_healed: bool,
+    pub incarnations: u64,
     base: Instant,
     queue: BTreeMap<(Time, u64), (Owner, Event)>,
-    queued: u64,
+    last_event_id: u64,
 }
 
 /// Records an event.
 macro_rules! trace {
-    ($world:expr, $($what:tt)*) => {{
+    ($world:expr, $($arg:tt)*) => {{
         let time = $world.time;
-        $world.trace.say(time, format_args!($($what)*));
+        $world.trace.record(time, format_args!($($arg)*));
     }};
 }
 pub(crate) use trace;
 
 impl World {
-    pub fn new(seed: u64, is_told: bool) -> World {
+    pub fn new(seed: u64, verbose: bool) -> World {
         // The hub's random names for clients use this generator.
         fastrand::seed(seed);
         World {
-            chance: fastrand::Rng::with_seed(seed),
+            rng: fastrand::Rng::with_seed(seed),
             time: 0,
-            network: Network::new(seed, Weather::default()),
-            places: Vec::new(),
-            wires: BTreeMap::new(),
-            last_wire: 0,
-            people: Vec::new(),
+            network: Network::new(seed, Conditions::default()),
+            hosts: Vec::new(),
+            connections: BTreeMap::new(),
+            last_connection_id: 0,
+            clients: Vec::new(),
             checks: Checks::default(),
-            trace: Trace { hash: 0xcbf2_9ce4_8422_2325, is_told, line: String::new() },
-            is_calm: false,
-            boots: 0,
+            trace: Trace { hash: 0xcbf2_9ce4_8422_2325, verbose, line: String::new() },
+            is_healed: false,
+            incarnations: 0,
             base: Instant::now(),
             queue: BTreeMap::new(),
-            queued: 0,
+            last_event_id: 0,
         }
     }
 
     /// Both clocks, as a place sees them.
-    pub fn now(&self, place: usize) -> Now {
-        let off = self.places[place].clock_off_ms;
-        Now { instant: self.instant(self.time), unix_ms: EPOCH_MS + (self.time / MS) as i64 + off }
+    pub fn now(&self, host: usize) -> Now {
+        let skew = self.hosts[host].clock_skew_ms;
+        Now { instant: self.instant(self.time), unix_ms: EPOCH_MS + (self.time / MS) as i64 + skew }
     }
 
     pub fn instant(&self, time: Time) -> Instant {
@@ -146,45 +146,45 @@ impl World {
     }
 
     /// Schedules an event for the process that runs at a place now.
-    pub fn later(&mut self, place: usize, after: Time, event: Event) {
-        let boot = self.places[place].process.as_ref().map(|process| process.boot);
-        if let Some(boot) = boot {
-            self.queue(after, Some((place, boot)), event);
+    pub fn schedule(&mut self, host: usize, delay: Time, event: Event) {
+        let incarnation = self.hosts[host].process.as_ref().map(|process| process.incarnation);
+        if let Some(incarnation) = incarnation {
+            self.enqueue(delay, Some((host, incarnation)), event);
         }
     }
 
     /// Schedules an event with any owner.
-    pub fn queue(&mut self, after: Time, owner: Option<(usize, u64)>, event: Event) {
-        self.queued += 1;
-        self.queue.insert((self.time + after, self.queued), (owner, event));
+    pub fn enqueue(&mut self, delay: Time, owner: Option<(usize, u64)>, event: Event) {
+        self.last_event_id += 1;
+        self.queue.insert((self.time + delay, self.last_event_id), (owner, event));
     }
 
-    pub fn process(&self, place: usize) -> Option<&Process> {
-        self.places[place].process.as_ref()
+    pub fn process(&self, host: usize) -> Option<&Process> {
+        self.hosts[host].process.as_ref()
     }
 
-    pub fn process_mut(&mut self, place: usize) -> Option<&mut Process> {
-        self.places[place].process.as_mut()
+    pub fn process_mut(&mut self, host: usize) -> Option<&mut Process> {
+        self.hosts[host].process.as_mut()
     }
 
-    pub fn server(&self, place: usize) -> Option<Arc<Server>> {
-        self.process(place).map(|process| process.server.clone())
+    pub fn server(&self, host: usize) -> Option<Arc<Server>> {
+        self.process(host).map(|process| process.server.clone())
     }
 
     /// The places with a server that takes part in the cluster.
-    pub fn living(&self) -> Vec<usize> {
-        let lives = |p: &usize| self.process(*p).is_some_and(|process| !process.leaving);
-        (0..self.places.len()).filter(lives).collect()
+    pub fn active_hosts(&self) -> Vec<usize> {
+        let is_active = |p: &usize| self.process(*p).is_some_and(|process| !process.leaving);
+        (0..self.hosts.len()).filter(is_active).collect()
     }
 
     /// Advances the time.
-    pub fn run(&mut self, time: Time) {
-        let end = self.time + time;
+    pub fn run_for(&mut self, duration: Time) {
+        let end = self.time + duration;
         let (mut last, mut steps) = (self.time, 0);
         loop {
             let queued = self.queue.keys().next().map(|(at, _)| *at);
-            let packet = self.network.next().map(|at| self.time_of(at));
-            let timer = self.places.iter().enumerate().filter_map(|(p, place)| Some((place.deadline()?, p)));
+            let packet = self.network.next_arrival().map(|at| self.time_of(at));
+            let timer = self.hosts.iter().enumerate().filter_map(|(p, host)| Some((host.deadline()?, p)));
             let timer = timer.min();
             let next = [queued, packet, timer.map(|(at, _)| at)].into_iter().flatten().min();
             let Some(next) = next.filter(|next| *next <= end) else { break };
@@ -193,59 +193,59 @@ impl World {
             last = self.time;
             assert!(steps < 20_000, "time stands still");
             if packet.is_some_and(|at| at <= self.time) {
-                if let Some(delivery) = self.network.arrived(self.instant(self.time)) {
-                    self.packet(delivery.from, delivery.to, delivery.packet);
+                if let Some(delivery) = self.network.pop_arrived(self.instant(self.time)) {
+                    self.deliver_packet(delivery.from, delivery.to, delivery.packet);
                 }
-            } else if let Some((_, place)) = timer.filter(|(at, _)| *at <= self.time) {
-                self.timer(place);
+            } else if let Some((_, host)) = timer.filter(|(at, _)| *at <= self.time) {
+                self.run_timers(host);
             } else if let Some((_, (owner, event))) = self.queue.pop_first() {
-                self.due(owner, event);
+                self.dispatch(owner, event);
             }
         }
         self.time = end;
     }
 
     /// Advances the time until a condition holds. At the limit, returns the reason why it does not.
-    pub fn until(
+    pub fn run_until(
         &mut self,
-        limit: Time,
-        holds: impl Fn(&World) -> Result<(), String>,
+        timeout: Time,
+        condition: impl Fn(&World) -> Result<(), String>,
     ) -> Result<Time, String> {
-        let begin = self.time;
+        let start = self.time;
         loop {
-            match holds(self) {
-                Ok(()) => return Ok(self.time - begin),
-                Err(why) if self.time - begin >= limit => return Err(why),
-                Err(_) => self.run(100 * MS),
+            match condition(self) {
+                Ok(()) => return Ok(self.time - start),
+                Err(error) if self.time - start >= timeout => return Err(error),
+                Err(_) => self.run_for(100 * MS),
             }
         }
     }
 
-    fn due(&mut self, owner: Owner, event: Event) {
-        if let Some((place, boot)) = owner {
-            let Some(process) = self.process_mut(place).filter(|process| process.boot == boot) else {
+    fn dispatch(&mut self, owner: Owner, event: Event) {
+        if let Some((host, incarnation)) = owner {
+            let Some(process) = self.process_mut(host).filter(|process| process.incarnation == incarnation) else {
                 return;
             };
-            if process.stands_still && !matches!(event, Event::GoOn) {
-                return process.held.push(event);
+            if process.suspended && !matches!(event, Event::Resume) {
+                return process.deferred.push(event);
             }
         }
-        let place = owner.map_or(0, |(place, _)| place);
+        let host = owner.map_or(0, |(host, _)| host);
         match event {
-            Event::Beat => self.beat(place),
-            Event::Seek(addr, pause) => self.seek(place, addr, pause),
+            Event::Heartbeat => self.heartbeat(host),
+            Event::ContactSeed(addr, backoff_ms) => self.contact_seed(host, addr, backoff_ms),
             Event::DialFailed(peer, failure) => {
-                self.with_node(place, |node, now| node.dial_failed(now, peer, failure));
+                self.with_node(host, |node, now| node.on_dial_failed(now, peer, failure));
             }
-            Event::Met(wire) => self.met(wire),
-            Event::Read(wire, side) => self.read(wire, side),
-            Event::ReaderEnds(wire, side) => self.end_reader(wire, side),
-            Event::Say(person, line) => self.say(person, &line),
-            Event::LeaveNow => self.left(place),
-            Event::Call(call) => self.call(*call),
-            Event::Arrive(wire, side) => self.arrive(wire, side),
-            Event::HandshakeOver(wire) => self.handshake_over(wire),
-            Event::GoOn => self.go_on(place),
+            Event::Accepted(conn) => self.handle_accepted(conn),
+            Event::Read(conn, side) => self.read(conn, side),
+            Event::ReaderClosed(conn, side) => self.handle_eof(conn, side),
+            Event::ClientInput(client_idx, line) => self.send_lines(client_idx, &line),
+            Event::DrainTimeout => self.finish_drain(host),
+            Event::Dial(attempt) => self.handle_dial(*attempt),
+            Event::SegmentArrival(conn, side) => self.deliver_segment(conn, side),
+            Event::HandshakeTimeout(conn) => self.handle_handshake_timeout(conn),
+            Event::Resume => self.resume(host),
         }
     }
 }

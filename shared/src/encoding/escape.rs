@@ -10,10 +10,10 @@ pub fn needs_escape(ch: char) -> bool {
         | '\u{2028}' | '\u{2029}')
 }
 
-/// Appends a text that is safe to show on one line. Line breaks become `⏎`, tabs stay, and every other character
-/// that [`needs_escape`] becomes `\xNN` or `\u{NNNN}`.
-pub fn push_shown(text: &str, out: &mut Vec<u8>) {
-    if is_plain(text.as_bytes()) {
+/// Appends `text`, escaped for display on a single terminal line. Line breaks become `⏎`, tabs are
+/// preserved, and any other character that [`needs_escape`] becomes `\xNN` or `\u{NNNN}`.
+pub fn push_escaped(text: &str, out: &mut Vec<u8>) {
+    if is_printable_ascii(text.as_bytes()) {
         out.extend_from_slice(text.as_bytes());
         return;
     }
@@ -24,15 +24,15 @@ pub fn push_shown(text: &str, out: &mut Vec<u8>) {
             '\r' if chars.peek() == Some(&'\n') => {}
             '\n' => out.extend_from_slice("⏎".as_bytes()),
             '\t' => out.push(b'\t'),
-            '\0'..='\x7f' if needs_escape(ch) => out.extend([b'\\', b'x', hex(ch as u8 >> 4), hex(ch as u8)]),
-            c if needs_escape(c) => out.extend_from_slice(escaped(c).as_bytes()),
+            '\0'..='\x7f' if needs_escape(ch) => out.extend([b'\\', b'x', hex_digit(ch as u8 >> 4), hex_digit(ch as u8)]),
+            c if needs_escape(c) => out.extend_from_slice(escape_char(c).as_bytes()),
             c => out.extend_from_slice(c.encode_utf8(&mut utf8).as_bytes()),
         }
     }
 }
 
 /// The escape for a character: `\xNN` for ASCII, `\u{NNNN}` for others.
-pub fn escaped(ch: char) -> String {
+pub fn escape_char(ch: char) -> String {
     match ch {
         '\0'..='\x7f' => format!("\\x{:02x}", ch as u32),
         _ => format!("\\u{{{:x}}}", ch as u32),
@@ -40,29 +40,29 @@ pub fn escaped(ch: char) -> String {
 }
 
 /// The digit for the lower half of a byte.
-fn hex(byte: u8) -> u8 {
+fn hex_digit(byte: u8) -> u8 {
     b"0123456789abcdef"[usize::from(byte & 15)]
 }
 
-/// [`push_shown`] into a new string.
-pub fn shown(text: &str) -> String {
+/// [`push_escaped`] into a new string.
+pub fn escape_text(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len());
-    push_shown(text, &mut out);
+    push_escaped(text, &mut out);
     String::from_utf8(out).expect("escaping keeps UTF-8")
 }
 
 /// Whether all bytes are printable ASCII. It runs over every payload, so it has no early exit: the compiler can
 /// vectorize it.
-pub fn is_plain(bytes: &[u8]) -> bool {
-    let (least, most) = bytes.iter().fold((u8::MAX, 0), |(least, most), &b| (least.min(b), most.max(b)));
-    least >= 0x20 && most < 0x7f
+pub fn is_printable_ascii(bytes: &[u8]) -> bool {
+    let (min, max) = bytes.iter().fold((u8::MAX, 0), |(min, max), &b| (min.min(b), max.max(b)));
+    min >= 0x20 && max < 0x7f
 }
 
 /// Appends a text as a JSON string, quotes included.
 pub fn push_json_string(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
     let bytes = text.as_bytes();
-    let mut from = 0;
+    let mut start = 0;
     for (at, &byte) in bytes.iter().enumerate() {
         let escape: &[u8] = match byte {
             b'"' => b"\\\"",
@@ -73,15 +73,15 @@ pub fn push_json_string(text: &str, out: &mut Vec<u8>) {
             0..=0x1f => b"",
             _ => continue,
         };
-        out.extend_from_slice(&bytes[from..at]);
+        out.extend_from_slice(&bytes[start..at]);
         if escape.is_empty() {
-            out.extend([b'\\', b'u', b'0', b'0', hex(byte >> 4), hex(byte)]);
+            out.extend([b'\\', b'u', b'0', b'0', hex_digit(byte >> 4), hex_digit(byte)]);
         } else {
             out.extend_from_slice(escape);
         }
-        from = at + 1;
+        start = at + 1;
     }
-    out.extend_from_slice(&bytes[from..]);
+    out.extend_from_slice(&bytes[start..]);
     out.push(b'"');
 }
 
@@ -91,21 +91,21 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn control_sequences_never_reach_a_terminal() {
-        assert_eq!(shown("a\x1b[2Jb\u{7f}\u{9b}"), "a\\x1b[2Jb\\x7f\\u{9b}");
-        assert_eq!(shown("one\ntwo\r\nthree\rfour"), "one⏎two⏎three\\x0dfour");
-        assert_eq!(shown("\u{202e}evil\u{2066}"), "\\u{202e}evil\\u{2066}");
-        assert_eq!(shown("grüße\t日本"), "grüße\t日本");
+    fn control_sequences_are_escaped() {
+        assert_eq!(escape_text("a\x1b[2Jb\u{7f}\u{9b}"), "a\\x1b[2Jb\\x7f\\u{9b}");
+        assert_eq!(escape_text("one\ntwo\r\nthree\rfour"), "one⏎two⏎three\\x0dfour");
+        assert_eq!(escape_text("\u{202e}evil\u{2066}"), "\\u{202e}evil\\u{2066}");
+        assert_eq!(escape_text("grüße\t日本"), "grüße\t日本");
     }
 
     proptest! {
         #[test]
-        fn shown_text_holds_nothing_to_escape(text in any::<String>()) {
-            prop_assert!(shown(&text).chars().all(|c| c == '\t' || !needs_escape(c)));
+        fn escaped_text_has_no_unsafe_characters(text in any::<String>()) {
+            prop_assert!(escape_text(&text).chars().all(|c| c == '\t' || !needs_escape(c)));
         }
 
         #[test]
-        fn a_json_string_reads_back(text in any::<String>()) {
+        fn json_string_round_trips(text in any::<String>()) {
             let mut out = Vec::new();
             push_json_string(&text, &mut out);
             prop_assert_eq!(serde_json::from_slice::<String>(&out).expect("valid JSON"), text);

@@ -1,5 +1,5 @@
 //! A shortcut for repeated publishes. A publisher usually sends the same bytes around the channel's name again and
-//! again. [`Head`] remembers them; a unit that starts with them is a publish, and only its name and payload are
+//! again. [`PublishPrefix`] remembers them; a unit that starts with them is a publish, and only its name and payload are
 //! parsed.
 
 use super::scan::Scanner;
@@ -9,23 +9,23 @@ use crate::command::{Command, Op, Value};
 use std::ops::Range;
 
 /// The longest head that is remembered. A guess: a verb, a long channel name and some spaces.
-const MAX_HEAD: usize = 300;
+const MAX_PREFIX_LEN: usize = 300;
 
 /// The bytes of a publish, up to its payload.
 #[derive(Debug, Default)]
-pub struct Head {
+pub struct PublishPrefix {
     bytes: Vec<u8>,
     /// Where the channel's name is in `bytes`. Small integers, because every connection has them.
     name: (u16, u16),
 }
 
-impl Head {
+impl PublishPrefix {
     /// Remembers the head of a parsed command if it is a publish whose payload comes last and that has no other
     /// options. Otherwise forgets the old head.
-    pub fn learn(&mut self, unit: &[u8], command: &Command<'_>) {
+    pub fn update(&mut self, unit: &[u8], command: &Command<'_>) {
         self.bytes.clear();
         let [Some(channel), Some(data), None, None, None, _, None, ..] = command.values else { return };
-        if command.verb.op != Op::Publish || command.id.is_some() {
+        if command.spec.op != Op::Publish || command.id.is_some() {
             return;
         }
         // In JSON the name is in quotes, and one brace closes the object.
@@ -34,29 +34,29 @@ impl Head {
             Value::Json(raw) => (1, raw),
         };
         let (Value::Text(payload) | Value::Json(payload)) = data;
-        self.remember(unit, quotes, name, payload);
+        self.store(unit, quotes, name, payload);
     }
 
     /// The same for a publish with a key in `once`. The key takes the place of the channel's name, so that
-    /// [`Self::payload_elsewhere`] finds the next key.
-    pub fn learn_key(&mut self, unit: &[u8], command: &Command<'_>) {
+    /// [`Self::match_any_name`] finds the next key.
+    pub fn update_with_key(&mut self, unit: &[u8], command: &Command<'_>) {
         self.bytes.clear();
         let [Some(_), Some(Value::Json(data)), None, None, Some(Value::Json(key)), None, None, ..] =
             command.values
         else {
             return;
         };
-        if command.verb.op == Op::Publish && command.id.is_none() {
-            self.remember(unit, 1, key, data);
+        if command.spec.op == Op::Publish && command.id.is_none() {
+            self.store(unit, 1, key, data);
         }
     }
 
-    fn remember(&mut self, unit: &[u8], quotes: usize, name: &str, payload: &str) {
-        let (name, payload) = (part(unit, name), part(unit, payload));
+    fn store(&mut self, unit: &[u8], quotes: usize, name: &str, payload: &str) {
+        let (name, payload) = (range_in(unit, name), range_in(unit, payload));
         // The next name is read up to the same delimiter, and a tab would not end it at a space.
         let is_delimited = unit.get(name.end) != Some(&b'\t');
         if is_delimited
-            && payload.start <= MAX_HEAD
+            && payload.start <= MAX_PREFIX_LEN
             && name.end <= payload.start
             && payload.end + quotes == unit.len()
         {
@@ -67,41 +67,41 @@ impl Head {
     }
 
     /// Forgets the head.
-    pub fn forget(&mut self) {
+    pub fn clear(&mut self) {
         self.bytes.clear();
     }
 
     /// Makes it the head of publishes to another channel.
-    pub fn rename(&mut self, name: &str) {
+    pub fn set_name(&mut self, name: &str) {
         let (start, end) = (usize::from(self.name.0), usize::from(self.name.1));
         match u16::try_from(start + name.len()) {
             Ok(new_end) => {
                 self.bytes.splice(start..end, name.bytes());
                 self.name.1 = new_end;
             }
-            Err(_) => self.forget(),
+            Err(_) => self.clear(),
         }
     }
 
     /// The payload of a unit that publishes to the same channel. `None` means that the shortcut does not apply:
     /// parse the whole unit.
     #[inline]
-    pub fn payload<'a>(&self, encoding: Encoding, unit: &'a str) -> Option<Payload<'a>> {
+    pub fn match_exact<'a>(&self, encoding: Encoding, unit: &'a str) -> Option<Payload<'a>> {
         if self.bytes.is_empty() {
             return None;
         }
-        last_payload(encoding, strip_prefix(unit, &self.bytes)?)
+        parse_payload(encoding, strip_prefix(unit, &self.bytes)?)
     }
 
     /// The payload of a unit that differs only in the channel, and what `find` returns for the channel's name.
     /// `find` must accept only the exact names of existing channels, because the name is not unescaped or checked
     /// here.
     #[inline]
-    pub fn payload_elsewhere<'a, T>(
+    pub fn match_any_name<'a, T>(
         &self,
         encoding: Encoding,
         unit: &'a str,
-        find: impl FnOnce(&'a str) -> Option<T>,
+        lookup: impl FnOnce(&'a str) -> Option<T>,
     ) -> Option<(Payload<'a>, T)> {
         if self.bytes.is_empty() {
             return None;
@@ -112,13 +112,13 @@ impl Head {
         let end = memchr::memchr(*after.first()?, rest.as_bytes())?;
         let (name, rest) = (rest.get(..end)?, rest.get(end + after.len()..)?);
         (unit.as_bytes()[before.len() + end..].starts_with(after)).then_some(())?;
-        let found = find(name)?;
-        Some((last_payload(encoding, rest)?, found))
+        let found = lookup(name)?;
+        Some((parse_payload(encoding, rest)?, found))
     }
 }
 
 /// Where a text is in the unit that contains it.
-fn part(unit: &[u8], text: &str) -> Range<usize> {
+fn range_in(unit: &[u8], text: &str) -> Range<usize> {
     let start = offset(unit, text.as_bytes());
     start..start.saturating_add(text.len())
 }
@@ -129,7 +129,7 @@ fn strip_prefix<'a>(unit: &'a str, prefix: &[u8]) -> Option<&'a str> {
 }
 
 #[inline]
-fn last_payload(encoding: Encoding, rest: &str) -> Option<Payload<'_>> {
+fn parse_payload(encoding: Encoding, rest: &str) -> Option<Payload<'_>> {
     match encoding {
         Encoding::Text if rest.is_empty() => None,
         Encoding::Text => Some(Payload::Text(rest)),
@@ -140,80 +140,80 @@ fn last_payload(encoding: Encoding, rest: &str) -> Option<Payload<'_>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::names::channel_str;
+    use crate::names::validate_channel_name;
     use proptest::prelude::*;
 
     /// Whether the head of the first unit recognises the second one, as a publish to the same channel and as one to
     /// any channel. Checks that the full parser agrees.
-    fn known(encoding: Encoding, first: &str, second: &str) -> (bool, bool) {
-        let mut head = Head::default();
+    fn fast_path_matches(encoding: Encoding, first: &str, second: &str) -> (bool, bool) {
+        let mut prefix = PublishPrefix::default();
         let Some(Ok(command)) = encoding.parse(first.as_bytes()) else { return (false, false) };
-        head.learn(first.as_bytes(), &command);
-        let same = head.payload(encoding, second);
+        prefix.update(first.as_bytes(), &command);
+        let same = prefix.match_exact(encoding, second);
         if let Some(payload) = same {
             let name = command.text("channel").expect("a text").expect("an argument");
-            agrees(encoding, second, &name, payload);
+            assert_parser_agrees(encoding, second, &name, payload);
         }
         // Rejects names that end elsewhere or are written in another way, as a look-up of existing channels would.
-        let find = |name| channel_str(name).is_ok().then_some(name);
-        let any = head.payload_elsewhere(encoding, second, find);
+        let lookup = |name| validate_channel_name(name).is_ok().then_some(name);
+        let any = prefix.match_any_name(encoding, second, lookup);
         if let Some((payload, name)) = any {
-            agrees(encoding, second, name, payload);
-            head.rename(name);
-            assert_eq!(head.payload(encoding, second), Some(payload));
+            assert_parser_agrees(encoding, second, name, payload);
+            prefix.set_name(name);
+            assert_eq!(prefix.match_exact(encoding, second), Some(payload));
         }
         (same.is_some(), any.is_some())
     }
 
-    fn agrees(encoding: Encoding, unit: &str, name: &str, payload: Payload<'_>) {
+    fn assert_parser_agrees(encoding: Encoding, unit: &str, name: &str, payload: Payload<'_>) {
         let Some(Ok(full)) = encoding.parse(unit.as_bytes()) else { panic!("{unit:?} is no command") };
         let data = match payload {
             Payload::Text(text) => Value::Text(text),
             Payload::Json(raw) => Value::Json(raw),
             Payload::Bytes(_) => unreachable!("the native encodings carry text"),
         };
-        assert_eq!((full.verb.op, full.id), (Op::Publish, None));
+        assert_eq!((full.spec.op, full.id), (Op::Publish, None));
         assert_eq!(full.text("channel").expect("a text").as_deref(), Some(name));
         assert_eq!(full.values[1], Some(data));
         assert!(full.values[2..].iter().all(Option::is_none));
     }
 
     #[test]
-    fn the_next_publish_is_recognised_by_its_head() {
+    fn repeated_publish_matches_cached_prefix() {
         let json =
             |channel: &str, data: &str| format!(r#"{{"op":"publish","channel":"{channel}","data":{data}}}"#);
         let (same, other, neither) = ((true, true), (false, true), (false, false));
-        assert_eq!(known(Encoding::Text, "publish ops one", "publish ops  two"), same);
-        assert_eq!(known(Encoding::Text, "publish ops one", "publish op two"), other);
+        assert_eq!(fast_path_matches(Encoding::Text, "publish ops one", "publish ops  two"), same);
+        assert_eq!(fast_path_matches(Encoding::Text, "publish ops one", "publish op two"), other);
         for encoding in [Encoding::Json, Encoding::Frame] {
-            let known = |second: &str| known(encoding, &json("a", "1"), second);
-            assert_eq!(known(&json("a", r#"{"x":[1,2]}"#)), same);
-            assert_eq!(known(&json("b.c", r#""a\"}""#)), other);
+            let fast_path_matches = |second: &str| fast_path_matches(encoding, &json("a", "1"), second);
+            assert_eq!(fast_path_matches(&json("a", r#"{"x":[1,2]}"#)), same);
+            assert_eq!(fast_path_matches(&json("b.c", r#""a\"}""#)), other);
             for data in [r#"1,"id":2"#, "[1"] {
-                assert_eq!((known(&json("a", data)), known(&json("b", data))), (neither, neither));
+                assert_eq!((fast_path_matches(&json("a", data)), fast_path_matches(&json("b", data))), (neither, neither));
             }
-            assert_eq!(known(&json(r#"a\","data":"b"#, "1")), neither);
+            assert_eq!(fast_path_matches(&json(r#"a\","data":"b"#, "1")), neither);
         }
         for second in ["publish ops", "publish ops ", "publish  ops two", "publish", "ping"] {
-            assert_eq!(known(Encoding::Text, "publish ops one", second), neither);
+            assert_eq!(fast_path_matches(Encoding::Text, "publish ops one", second), neither);
         }
         let misleading = r#"{"op":"publish","data":1,"channel":"a","x":1}"#;
-        assert_eq!(known(Encoding::Json, misleading, misleading), neither);
+        assert_eq!(fast_path_matches(Encoding::Json, misleading, misleading), neither);
     }
 
     #[test]
-    fn the_next_key_is_found_in_the_place_of_the_last_one() {
+    fn keyed_prefix_extracts_next_idempotency_key() {
         let line = |key: &str, data: &str| {
             format!(r#"{{"op":"publish","channel":"a","once":"{key}","data":{data}}}"#)
         };
-        let mut head = Head::default();
+        let mut prefix = PublishPrefix::default();
         let first = line("k-1", "1");
         let Some(Ok(command)) = Encoding::Json.parse(first.as_bytes()) else { panic!("a command") };
-        head.learn(first.as_bytes(), &command);
-        assert_eq!(head.payload(Encoding::Json, &first), None, "the same key is no new message");
-        head.learn_key(first.as_bytes(), &command);
+        prefix.update(first.as_bytes(), &command);
+        assert_eq!(prefix.match_exact(Encoding::Json, &first), None, "the same key is no new message");
+        prefix.update_with_key(first.as_bytes(), &command);
         let next = |line: &str| {
-            let found = head.payload_elsewhere(Encoding::Json, line, |key| Some(key.to_owned()));
+            let found = prefix.match_any_name(Encoding::Json, line, |key| Some(key.to_owned()));
             found.map(|(payload, key)| (payload.to_str().into_owned(), key))
         };
         assert_eq!(next(&line("k-2", "[2]")), Some(("[2]".to_owned(), "k-2".to_owned())));
@@ -224,7 +224,7 @@ mod tests {
     proptest! {
         /// The shortcut and the parser agree.
         #[test]
-        fn agrees_with_the_parser(
+        fn fast_path_agrees_with_parser(
             start in r#"(publish|pub|/PUB|ping)[ \t]{1,2}"#,
             names in prop::array::uniform2("[#a-c]{1,2}[ \t]{0,2}"),
             tails in prop::array::uniform2("[ a-c]{0,4}"),
@@ -235,8 +235,8 @@ mod tests {
         ) {
             let text = |n: usize| format!("{start}{}{}", names[n], tails[n]);
             let json = |n: usize| format!("{keys}{}{more}{}", json_names[n], values[n]);
-            known(Encoding::Text, &text(0), &text(1));
-            known(Encoding::Json, &json(0), &json(1));
+            fast_path_matches(Encoding::Text, &text(0), &text(1));
+            fast_path_matches(Encoding::Json, &json(0), &json(1));
         }
     }
 }

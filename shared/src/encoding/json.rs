@@ -2,44 +2,44 @@
 //! handles what surrounds an object: the line end or the length.
 
 use super::escape::push_json_string;
-pub use super::scan::string;
+pub use super::scan::parse_string;
 use super::scan::Scanner;
-use super::{Direct, MessageRef, Payload, PublishedRef};
-use crate::command::{Command, Spoken, Value, Verb, MAX_ARGS};
+use super::{DirectRef, MessageRef, Payload, PublishedRef};
+use crate::command::{Command, Encodings, Value, CommandSpec, MAX_ARGS};
 use crate::limits::{MAX_COMMAND_KEYS, MAX_ID_BYTES};
 use crate::names::quote;
-use crate::refusal::{Code, Refusal};
+use crate::refusal::{Code, ProtocolError};
 use crate::reply::Reply;
 use std::borrow::Cow;
 use std::ops::Range;
 
 /// A command that could not be parsed, and its id if one was found, so that the refusal can refer to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Misread<'a> {
+pub struct ParseError<'a> {
     /// What is wrong.
-    pub refusal: Refusal,
+    pub error: ProtocolError,
     /// The command's `id`, as it was written.
     pub id: Option<&'a str>,
 }
 
 /// Reads one command object.
-pub fn parse(text: &str) -> Result<Command<'_>, Misread<'_>> {
+pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
     let mut members = [("", ""); MAX_COMMAND_KEYS];
     let mut count = 0;
-    let mut refusal = None;
+    let mut key_error = None;
     let scanned = Scanner::new(text).object(|key, value| {
         if key.contains('\\') {
-            refusal.get_or_insert_with(|| {
-                Refusal::new(Code::BadJson, "write the keys of a command without escapes")
+            key_error.get_or_insert_with(|| {
+                ProtocolError::new(Code::BadJson, "write the keys of a command without escapes")
             });
         } else if members[..count].iter().any(|(k, _)| *k == key) {
-            refusal.get_or_insert_with(|| {
+            key_error.get_or_insert_with(|| {
                 let message = format!("the key {} appears twice; name each key once", quote(key));
-                Refusal::new(Code::BadJson, message)
+                ProtocolError::new(Code::BadJson, message)
             });
         } else if count == MAX_COMMAND_KEYS {
-            refusal.get_or_insert_with(|| {
-                Refusal::new(Code::BadJson, format!("a command has at most {MAX_COMMAND_KEYS} keys"))
+            key_error.get_or_insert_with(|| {
+                ProtocolError::new(Code::BadJson, format!("a command has at most {MAX_COMMAND_KEYS} keys"))
             });
         } else {
             members[count] = (key, value);
@@ -50,70 +50,70 @@ pub fn parse(text: &str) -> Result<Command<'_>, Misread<'_>> {
     let members = &members[..count];
     let find = |name: &str| members.iter().find(|(k, _)| *k == name).map(|(_, v)| *v);
     let id = find("id").filter(|raw| *raw != "null");
-    let good_id = id.filter(|raw| raw.len() <= MAX_ID_BYTES && !raw.starts_with(['{', '[', 't', 'f']));
-    let misread = |refusal| Misread { refusal, id: good_id };
-    scanned.map_err(|error| misread(error.refusal()))?;
-    if let Some(refusal) = refusal {
-        return Err(misread(refusal));
+    let valid_id = id.filter(|raw| raw.len() <= MAX_ID_BYTES && !raw.starts_with(['{', '[', 't', 'f']));
+    let with_id = |error| ParseError { error, id: valid_id };
+    scanned.map_err(|error| with_id(error.into_protocol_error()))?;
+    if let Some(error) = key_error {
+        return Err(with_id(error));
     }
-    if id.is_some() && good_id.is_none() {
+    if id.is_some() && valid_id.is_none() {
         let message = format!("id must be a string or a number of at most {MAX_ID_BYTES} bytes");
-        return Err(misread(Refusal::bad_argument(message)));
+        return Err(with_id(ProtocolError::bad_argument(message)));
     }
     let op = find("op").ok_or_else(|| {
-        misread(Refusal::new(
+        with_id(ProtocolError::new(
             Code::BadCommand,
             r#"a command is an object with a key "op", such as {"op":"help"}"#,
         ))
     })?;
-    let op = string(op).ok_or_else(|| misread(Refusal::new(Code::BadCommand, "op must be a string")))?;
-    let verb = Verb::find(&op).ok_or_else(|| misread(Verb::unknown(&op)))?;
-    if verb.spoken == Spoken::TextOnly {
-        let message = format!("{} is for text clients; leave out the id to get no reply", verb.name);
-        return Err(misread(Refusal::new(Code::BadCommand, message)));
+    let op = parse_string(op).ok_or_else(|| with_id(ProtocolError::new(Code::BadCommand, "op must be a string")))?;
+    let spec = CommandSpec::find(&op).ok_or_else(|| with_id(CommandSpec::unknown_command_error(&op)))?;
+    if spec.encodings == Encodings::TextOnly {
+        let message = format!("{} is for text clients; leave out the id to get no reply", spec.name);
+        return Err(with_id(ProtocolError::new(Code::BadCommand, message)));
     }
     let mut values = [None; MAX_ARGS];
-    for (slot, arg) in values.iter_mut().zip(verb.args) {
+    for (slot, arg) in values.iter_mut().zip(spec.args) {
         *slot = find(arg.name).map(Value::Json);
     }
-    let command = Command { verb, id, values };
+    let command = Command { spec, id, values };
     if let Some(arg) =
-        verb.args.iter().zip(&values).find_map(|(a, v)| (a.required && v.is_none()).then_some(a))
+        spec.args.iter().zip(&values).find_map(|(a, v)| (a.required && v.is_none()).then_some(a))
     {
-        let keys: Vec<_> = verb.args.iter().map(|a| a.name).collect();
-        let message = format!("{} needs {}; it takes {}", verb.name, quote(arg.name), keys.join(", "));
-        return Err(misread(Refusal::bad_argument(message)));
+        let keys: Vec<_> = spec.args.iter().map(|a| a.name).collect();
+        let message = format!("{} needs {}; it takes {}", spec.name, quote(arg.name), keys.join(", "));
+        return Err(with_id(ProtocolError::bad_argument(message)));
     }
-    if op.len() > verb.name.len() {
-        command.check_alias(&op).map_err(misread)?;
+    if op.len() > spec.name.len() {
+        command.check_alias(&op).map_err(with_id)?;
     }
     Ok(command)
 }
 
 /// A JSON string, or an array of strings, as a list.
-pub fn strings(raw: &str) -> Option<Vec<Cow<'_, str>>> {
-    if let Some(one) = string(raw) {
-        return Some(vec![one]);
+pub fn parse_string_list(raw: &str) -> Option<Vec<Cow<'_, str>>> {
+    if let Some(single) = parse_string(raw) {
+        return Some(vec![single]);
     }
-    let many: Vec<Cow<'_, str>> = serde_json::from_str(raw).ok()?;
-    Some(many)
+    let list: Vec<Cow<'_, str>> = serde_json::from_str(raw).ok()?;
+    Some(list)
 }
 
 /// Tracks, byte by byte, which parts of a JSON text are strings.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Strings {
-    is_within: bool,
+pub struct StringTracker {
+    in_string: bool,
     is_escaped: bool,
 }
 
-impl Strings {
+impl StringTracker {
     /// Whether the next byte belongs to a string, including its quotes.
-    pub fn take(&mut self, byte: u8) -> bool {
-        if !self.is_within {
-            self.is_within = byte == b'"';
-            return self.is_within;
+    pub fn advance(&mut self, byte: u8) -> bool {
+        if !self.in_string {
+            self.in_string = byte == b'"';
+            return self.in_string;
         }
-        self.is_within = self.is_escaped || byte != b'"';
+        self.in_string = self.is_escaped || byte != b'"';
         self.is_escaped = byte == b'\\' && !self.is_escaped;
         true
     }
@@ -121,12 +121,12 @@ impl Strings {
 
 /// A valid JSON text without white space between its tokens.
 pub fn compact(raw: &str) -> Cow<'_, str> {
-    let mut strings = Strings::default();
-    if !raw.bytes().any(|byte| !strings.take(byte) && is_space(byte)) {
+    let mut tracker = StringTracker::default();
+    if !raw.bytes().any(|byte| !tracker.advance(byte) && is_space(byte)) {
         return Cow::Borrowed(raw);
     }
     let mut out = Vec::with_capacity(raw.len());
-    push_set(raw, b",", b":", &mut out);
+    push_reformatted(raw, b",", b":", &mut out);
     Cow::Owned(String::from_utf8(out).expect("only ASCII was left out"))
 }
 
@@ -136,11 +136,11 @@ fn is_space(byte: u8) -> bool {
 
 /// Appends a valid JSON text without its own white space between tokens, but with `comma` after each comma and
 /// `colon` after each colon.
-fn push_set(raw: &str, comma: &[u8], colon: &[u8], out: &mut Vec<u8>) {
-    let mut strings = Strings::default();
+fn push_reformatted(raw: &str, comma: &[u8], colon: &[u8], out: &mut Vec<u8>) {
+    let mut tracker = StringTracker::default();
     for &byte in raw.as_bytes() {
         match byte {
-            _ if strings.take(byte) => out.push(byte),
+            _ if tracker.advance(byte) => out.push(byte),
             _ if is_space(byte) => {}
             b',' => out.extend_from_slice(comma),
             b':' => out.extend_from_slice(colon),
@@ -151,7 +151,7 @@ fn push_set(raw: &str, comma: &[u8], colon: &[u8], out: &mut Vec<u8>) {
 
 /// Appends a valid JSON text with one space after each comma and colon, as Python writes it.
 pub fn push_spaced(raw: &str, out: &mut Vec<u8>) {
-    push_set(raw, b", ", b": ", out);
+    push_reformatted(raw, b", ", b": ", out);
 }
 
 /// Appends a payload as a JSON value on one line.
@@ -162,7 +162,7 @@ pub fn push_payload(payload: Payload<'_>, out: &mut Vec<u8>) {
         Payload::Bytes(_) => push_json_string(&payload.to_str(), out),
         // In valid JSON a raw line feed is white space between tokens. Only frames can contain one.
         Payload::Json(raw) if !raw.starts_with('"') && has_line_feed(raw) => {
-            push_set(raw, b",", b":", out);
+            push_reformatted(raw, b",", b":", out);
         }
         Payload::Json(raw) => out.extend_from_slice(raw.as_bytes()),
     }
@@ -199,15 +199,15 @@ fn has_line_feed(raw: &str) -> bool {
 /// Appends the parts before the payloads of consecutive messages to one buffer.
 ///
 /// They differ only in `seq` and `id`, so most of them are copies of an earlier one.
-pub(crate) struct Heads<'a> {
+pub(crate) struct BatchPrefixes<'a> {
     first: &'a MessageRef<'a>,
     /// The part of the buffer that is copied, and the offset of the last digit of its `seq`.
     template: Option<(Range<usize>, usize)>,
 }
 
-impl<'a> Heads<'a> {
-    pub(crate) fn new(first: &'a MessageRef<'a>) -> Heads<'a> {
-        Heads { first, template: None }
+impl<'a> BatchPrefixes<'a> {
+    pub(crate) fn new(first: &'a MessageRef<'a>) -> BatchPrefixes<'a> {
+        BatchPrefixes { first, template: None }
     }
 
     /// Appends that of the message `n` after the first. `n` must count up from 0.
@@ -255,12 +255,12 @@ pub(super) fn push_before_payload(message: &MessageRef<'_>, out: &mut Vec<u8>) -
 
 /// Writes the part of [`push_message`] after the payload.
 pub(super) fn push_after_payload(message: &MessageRef<'_>, out: &mut Vec<u8>) {
-    push_tail(message.via, message.headers, message.reply, out);
+    push_trailing_fields(message.via, message.headers, message.reply, out);
 }
 
 /// Writes the optional fields of a message, and the closing brace.
 #[inline]
-pub(crate) fn push_tail(via: Option<&str>, headers: Option<&str>, reply: Option<&str>, out: &mut Vec<u8>) {
+pub(crate) fn push_trailing_fields(via: Option<&str>, headers: Option<&str>, reply: Option<&str>, out: &mut Vec<u8>) {
     if let Some(via) = via {
         out.extend_from_slice(br#","via":""#);
         out.extend_from_slice(via.as_bytes());
@@ -279,7 +279,7 @@ pub(crate) fn push_tail(via: Option<&str>, headers: Option<&str>, reply: Option<
 }
 
 /// Appends the object of a direct message.
-pub fn push_direct(direct: &Direct<'_>, out: &mut Vec<u8>) {
+pub fn push_direct(direct: &DirectRef<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(br#"{"event":"direct","from":""#);
     out.extend_from_slice(direct.from.as_bytes());
     out.extend_from_slice(br#"","origin":""#);
@@ -325,15 +325,15 @@ pub fn push_revocation(key: &str, name: &str, message: &str, out: &mut Vec<u8>) 
 }
 
 /// Appends the object of a `closing` event.
-pub fn push_closing(why: &Refusal, retry_ms: u64, elsewhere: &[String], out: &mut Vec<u8>) {
+pub fn push_closing(error: &ProtocolError, retry_ms: u64, alternate_servers: &[String], out: &mut Vec<u8>) {
     out.extend_from_slice(br#"{"event":"closing","code":"#);
-    push_json_string(why.code.as_str(), out);
+    push_json_string(error.code.as_str(), out);
     out.extend_from_slice(br#","message":"#);
-    push_json_string(&why.message, out);
+    push_json_string(&error.message, out);
     out.extend_from_slice(br#","retry_ms":"#);
     out.extend_from_slice(itoa::Buffer::new().format(retry_ms).as_bytes());
     out.extend_from_slice(br#","try":["#);
-    for (n, addr) in elsewhere.iter().enumerate() {
+    for (n, addr) in alternate_servers.iter().enumerate() {
         if n > 0 {
             out.push(b',');
         }
@@ -359,11 +359,11 @@ pub fn push_published(id: &str, published: &PublishedRef<'_>, out: &mut Vec<u8>)
 }
 
 /// Appends the reply to a request that a service answered.
-pub fn push_answered(id: &str, answer: Payload<'_>, out: &mut Vec<u8>) {
+pub fn push_response(id: &str, response: Payload<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(br#"{"re":"#);
     out.extend_from_slice(id.as_bytes());
     out.extend_from_slice(br#","ok":{"data":"#);
-    push_payload(answer, out);
+    push_payload(response, out);
     out.extend_from_slice(b"}}");
 }
 
@@ -381,14 +381,14 @@ pub fn push_ok(id: &str, reply: &Reply, out: &mut Vec<u8>) {
 }
 
 /// Appends the reply to a refused command. `re` is null if the command had no id.
-pub fn push_error(id: Option<&str>, refusal: &Refusal, out: &mut Vec<u8>) {
+pub fn push_error(id: Option<&str>, error: &ProtocolError, out: &mut Vec<u8>) {
     out.extend_from_slice(br#"{"re":"#);
     out.extend_from_slice(id.unwrap_or("null").as_bytes());
     out.extend_from_slice(br#","error":{"code":"#);
-    push_json_string(refusal.code.as_str(), out);
+    push_json_string(error.code.as_str(), out);
     out.extend_from_slice(br#","message":"#);
-    push_json_string(&refusal.message, out);
-    if let Some(retry_ms) = refusal.retry_ms {
+    push_json_string(&error.message, out);
+    if let Some(retry_ms) = error.retry_ms {
         out.extend_from_slice(format!(",\"retry_ms\":{retry_ms}").as_bytes());
     }
     out.extend_from_slice(b"}}");
@@ -399,23 +399,23 @@ mod tests {
     use super::*;
     use crate::command::Op;
 
-    fn refused(text: &str) -> (Code, Option<&str>) {
-        let misread = parse(text).expect_err(text);
-        (misread.refusal.code, misread.id)
+    fn parse_error(text: &str) -> (Code, Option<&str>) {
+        let failure = parse(text).expect_err(text);
+        (failure.error.code, failure.id)
     }
 
     #[test]
-    fn a_command_keeps_its_arguments_in_place() {
+    fn arguments_borrow_raw_json() {
         let command =
             parse(r#" {"id":7,"channel":"ops","op":"PUB","data":{"a":[1, 2]}} "#).expect("a command");
-        assert_eq!((command.verb.op, command.id), (Op::Publish, Some("7")));
+        assert_eq!((command.spec.op, command.id), (Op::Publish, Some("7")));
         assert_eq!(command.value("data"), Some(Value::Json(r#"{"a":[1, 2]}"#)));
         assert_eq!(command.text("channel").expect("a string").as_deref(), Some("ops"));
         assert_eq!(command.value("reply"), None);
     }
 
     #[test]
-    fn a_reply_is_one_line_whatever_other_servers_send() {
+    fn newlines_in_peer_payloads_are_removed() {
         let history = r#"{"messages":[{"channel":"ops","from":"eve","seq":1,"origin":"b","at":"T","data":[1,
             {"event":"closing"}
         ]}]}"#;
@@ -425,20 +425,20 @@ mod tests {
     }
 
     #[test]
-    fn every_parse_error_has_its_code_and_keeps_the_id() {
-        assert_eq!(refused("{"), (Code::BadJson, None));
-        assert_eq!(refused("[]"), (Code::BadJson, None));
-        assert_eq!(refused(r#"{"op":"ping","op":"ping","id":1}"#), (Code::BadJson, Some("1")));
-        assert_eq!(refused(r#"{"id":"x","op":"nonsense"}"#), (Code::BadCommand, Some("\"x\"")));
-        assert_eq!(refused(r#"{"id":1}"#), (Code::BadCommand, Some("1")));
-        assert_eq!(refused(r#"{"id":1,"op":"publish","channel":"a"}"#), (Code::BadArgument, Some("1")));
-        assert_eq!(refused(r#"{"id":[1],"op":"ping"}"#), (Code::BadArgument, None));
-        assert_eq!(refused(r#"{"op":"quiet","state":"on"}"#), (Code::BadCommand, None));
-        assert_eq!(refused(&format!(r#"{{"op":"ping","x":{}}}"#, "[".repeat(50))), (Code::TooDeep, None));
+    fn parse_errors_carry_code_and_id() {
+        assert_eq!(parse_error("{"), (Code::BadJson, None));
+        assert_eq!(parse_error("[]"), (Code::BadJson, None));
+        assert_eq!(parse_error(r#"{"op":"ping","op":"ping","id":1}"#), (Code::BadJson, Some("1")));
+        assert_eq!(parse_error(r#"{"id":"x","op":"nonsense"}"#), (Code::BadCommand, Some("\"x\"")));
+        assert_eq!(parse_error(r#"{"id":1}"#), (Code::BadCommand, Some("1")));
+        assert_eq!(parse_error(r#"{"id":1,"op":"publish","channel":"a"}"#), (Code::BadArgument, Some("1")));
+        assert_eq!(parse_error(r#"{"id":[1],"op":"ping"}"#), (Code::BadArgument, None));
+        assert_eq!(parse_error(r#"{"op":"quiet","state":"on"}"#), (Code::BadCommand, None));
+        assert_eq!(parse_error(&format!(r#"{{"op":"ping","x":{}}}"#, "[".repeat(50))), (Code::TooDeep, None));
     }
 
     #[test]
-    fn payloads_become_one_line() {
+    fn multiline_payload_is_compacted() {
         let mut out = Vec::new();
         push_payload(Payload::Json("{\n \"a b\" : [ 1,\t\"x \\\" y\" ]\r\n}"), &mut out);
         assert_eq!(out, br#"{"a b":[1,"x \" y"]}"#);

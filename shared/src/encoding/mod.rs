@@ -13,11 +13,11 @@ mod utf8;
 use crate::command::Command;
 use crate::limits::Limits;
 use crate::message_id::MessageId;
-use crate::refusal::{Code, Refusal};
+use crate::refusal::{Code, ProtocolError};
 use crate::reply::Reply;
 
-pub use head::Head;
-pub use json::Misread;
+pub use head::PublishPrefix;
+pub use json::ParseError;
 pub use payload::{Payload, PayloadBuf, PayloadKind};
 pub use utf8::Utf8Window;
 
@@ -60,7 +60,7 @@ pub struct MessageRef<'a> {
 
 /// A direct message, ready to be encoded.
 #[derive(Debug, Clone, Copy)]
-pub struct Direct<'a> {
+pub struct DirectRef<'a> {
     /// The sender's name.
     pub from: &'a str,
     /// The id of the server run that accepted it.
@@ -86,9 +86,9 @@ pub struct PublishedRef<'a> {
 
 /// Anything that the hub sends to a client.
 #[derive(Debug, Clone, Copy)]
-pub enum Out<'a> {
+pub enum Outgoing<'a> {
     /// A direct message.
-    Direct(Direct<'a>),
+    Direct(DirectRef<'a>),
     /// A request to a provider: id, service, caller, payload.
     Request(&'a str, &'a str, &'a str, Payload<'a>),
     /// A message that its receiver has to acknowledge: the id of the delivery, and which attempt it is.
@@ -96,11 +96,11 @@ pub enum Out<'a> {
     /// A notice: code and text.
     Notice(&'a str, &'a str),
     /// The notice that an admin has ended the subscription to a channel or a pattern.
-    Closed(&'a str),
+    SubscriptionRevoked(&'a str),
     /// The notice that the client has lost the right to offer this service.
     ServiceRevoked(&'a str),
     /// The connection is about to close: the reason, when to reconnect (ms), and addresses of other servers.
-    Closing(&'a Refusal, u64, &'a [String]),
+    Closing(&'a ProtocolError, u64, &'a [String]),
     /// A heartbeat.
     Ping,
     /// A command succeeded: its id and its result.
@@ -108,9 +108,9 @@ pub enum Out<'a> {
     /// A publish succeeded: its id, its channel, and the reply.
     Published(Option<&'a str>, &'a str, PublishedRef<'a>),
     /// A service replied: the id of the request's command, the service, and the reply.
-    Answered(Option<&'a str>, &'a str, Payload<'a>),
+    Response(Option<&'a str>, &'a str, Payload<'a>),
     /// A command was refused: its id and why.
-    Error(Option<&'a str>, &'a Refusal),
+    Error(Option<&'a str>, &'a ProtocolError),
 }
 
 impl Encoding {
@@ -118,7 +118,7 @@ impl Encoding {
     pub const ALL: [Encoding; 3] = [Encoding::Text, Encoding::Json, Encoding::Frame];
 
     /// The encoding of a connection that starts with this byte.
-    pub fn of_first_byte(byte: u8) -> Encoding {
+    pub fn from_first_byte(byte: u8) -> Encoding {
         match byte {
             b'{' => Encoding::Json,
             0x00..=0x08 => Encoding::Frame,
@@ -136,7 +136,7 @@ impl Encoding {
     }
 
     /// The longest unit, in bytes.
-    fn max_unit(self, limits: &Limits) -> usize {
+    fn max_unit_len(self, limits: &Limits) -> usize {
         match self {
             Encoding::Text => limits.max_line,
             Encoding::Json | Encoding::Frame => limits.max_frame,
@@ -146,18 +146,18 @@ impl Encoding {
     /// Appends something that the hub sends to a client. In JSON and frames, a reply to a command without an id is
     /// not written.
     #[inline]
-    pub fn push(self, what: &Out<'_>, out: &mut Vec<u8>) {
+    pub fn push(self, item: &Outgoing<'_>, out: &mut Vec<u8>) {
         match self {
-            Encoding::Text => push_text(what, out),
+            Encoding::Text => push_text(item, out),
             Encoding::Json => {
-                if push_json(what, out) {
+                if push_json(item, out) {
                     out.push(b'\n');
                 }
             }
             Encoding::Frame => {
                 let at = out.len();
                 out.extend_from_slice(&[0; 4]);
-                if push_json(what, out) {
+                if push_json(item, out) {
                     set_frame_length(out, at, 0);
                 } else {
                     out.truncate(at);
@@ -191,7 +191,7 @@ impl Encoding {
     }
 
     /// The payload as this encoding writes it, if that is a slice of the original payload. The caller can then
-    /// share these bytes and write the rest with [`Encoding::push_around`].
+    /// share these bytes and write the rest with [`Encoding::push_without_payload`].
     pub fn verbatim<'a>(self, payload: Payload<'a>) -> Option<&'a str> {
         match self {
             Encoding::Text => text::verbatim(payload),
@@ -200,7 +200,7 @@ impl Encoding {
     }
 
     /// Appends a message without its payload of `length` bytes, and returns the offset in `out` at which the payload belongs.
-    pub fn push_around(self, message: &MessageRef<'_>, length: usize, out: &mut Vec<u8>) -> usize {
+    pub fn push_without_payload(self, message: &MessageRef<'_>, length: usize, out: &mut Vec<u8>) -> usize {
         let start = out.len();
         match self {
             Encoding::Text => text::push_before_payload(message, out),
@@ -229,14 +229,14 @@ impl Encoding {
 
     /// Parses one unit. `None` for a blank line.
     #[inline]
-    pub fn parse(self, unit: &[u8]) -> Option<Result<Command<'_>, Misread<'_>>> {
+    pub fn parse(self, unit: &[u8]) -> Option<Result<Command<'_>, ParseError<'_>>> {
         let Ok(text) = simdutf8::basic::from_utf8(unit) else {
-            let refusal = Refusal::new(Code::NotUtf8, "commands are UTF-8, and this one is not");
-            return Some(Err(Misread { refusal, id: None }));
+            let error = ProtocolError::new(Code::NotUtf8, "commands are UTF-8, and this one is not");
+            return Some(Err(ParseError { error, id: None }));
         };
         match self {
             Encoding::Text | Encoding::Json if is_blank(text) => None,
-            Encoding::Text => Some(text::parse(text).map_err(|refusal| Misread { refusal, id: None })),
+            Encoding::Text => Some(text::parse(text).map_err(|error| ParseError { error, id: None })),
             Encoding::Json | Encoding::Frame => Some(json::parse(text)),
         }
     }
@@ -244,8 +244,8 @@ impl Encoding {
 
 /// Fills in the length of the frame that starts at `at` and runs to the end of `out`. `missing` bytes will be
 /// inserted later.
-pub(crate) fn set_frame_length(out: &mut [u8], at: usize, missing: usize) {
-    let length = u32::try_from(out.len() - at - 4 + missing).expect("nothing the hub says has 4 GiB");
+pub(crate) fn set_frame_length(out: &mut [u8], at: usize, deferred_len: usize) {
+    let length = u32::try_from(out.len() - at - 4 + deferred_len).expect("nothing the hub says has 4 GiB");
     out[at..at + 4].copy_from_slice(&length.to_be_bytes());
 }
 
@@ -255,24 +255,24 @@ fn is_blank(text: &str) -> bool {
     text.as_bytes().first().is_none_or(u8::is_ascii_whitespace) && text.trim().is_empty()
 }
 
-fn push_text(what: &Out<'_>, out: &mut Vec<u8>) {
-    match what {
-        Out::Direct(direct) => text::push_direct(direct, out),
-        Out::Request(id, service, from, payload) => text::push_request(id, service, from, *payload, out),
-        Out::Job(message, delivery, attempt) => text::push_job(message, delivery, *attempt, out),
-        Out::Notice(_, message) => text::push_notice(message, out),
-        Out::Closed(channel) => text::push_notice(&closed(channel), out),
-        Out::ServiceRevoked(service) => text::push_notice(&service_revoked(service), out),
-        Out::Closing(why, _, _) => text::push_closing(why, out),
-        Out::Ping => text::push_notice("ping", out),
-        Out::Ok(_, reply) => text::push_ok(reply, out),
-        Out::Published(_, channel, published) => text::push_published(channel, published.subscribers, out),
-        Out::Answered(_, service, answer) => text::push_answered(service, *answer, out),
-        Out::Error(_, refusal) => text::push_error(refusal, out),
+fn push_text(item: &Outgoing<'_>, out: &mut Vec<u8>) {
+    match item {
+        Outgoing::Direct(direct) => text::push_direct(direct, out),
+        Outgoing::Request(id, service, from, payload) => text::push_request(id, service, from, *payload, out),
+        Outgoing::Job(message, delivery, attempt) => text::push_job(message, delivery, *attempt, out),
+        Outgoing::Notice(_, message) => text::push_notice(message, out),
+        Outgoing::SubscriptionRevoked(channel) => text::push_notice(&subscription_revoked(channel), out),
+        Outgoing::ServiceRevoked(service) => text::push_notice(&service_revoked(service), out),
+        Outgoing::Closing(error, _, _) => text::push_closing(error, out),
+        Outgoing::Ping => text::push_notice("ping", out),
+        Outgoing::Ok(_, reply) => text::push_ok(reply, out),
+        Outgoing::Published(_, channel, published) => text::push_published(channel, published.subscribers, out),
+        Outgoing::Response(_, service, response) => text::push_response(service, *response, out),
+        Outgoing::Error(_, error) => text::push_error(error, out),
     }
 }
 
-fn closed(channel: &str) -> String {
+fn subscription_revoked(channel: &str) -> String {
     format!("{channel} is closed to you now; your subscription has ended")
 }
 
@@ -281,23 +281,23 @@ fn service_revoked(service: &str) -> String {
 }
 
 /// Whether anything was appended.
-fn push_json(what: &Out<'_>, out: &mut Vec<u8>) -> bool {
-    match what {
-        Out::Direct(direct) => json::push_direct(direct, out),
-        Out::Request(id, service, from, payload) => json::push_request(id, service, from, *payload, out),
-        Out::Job(message, delivery, attempt) => json::push_job(message, delivery, *attempt, out),
-        Out::Notice(code, message) => json::push_notice(code, message, out),
-        Out::Closed(channel) => json::push_revocation("channel", channel, &closed(channel), out),
-        Out::ServiceRevoked(service) => {
+fn push_json(item: &Outgoing<'_>, out: &mut Vec<u8>) -> bool {
+    match item {
+        Outgoing::Direct(direct) => json::push_direct(direct, out),
+        Outgoing::Request(id, service, from, payload) => json::push_request(id, service, from, *payload, out),
+        Outgoing::Job(message, delivery, attempt) => json::push_job(message, delivery, *attempt, out),
+        Outgoing::Notice(code, message) => json::push_notice(code, message, out),
+        Outgoing::SubscriptionRevoked(channel) => json::push_revocation("channel", channel, &subscription_revoked(channel), out),
+        Outgoing::ServiceRevoked(service) => {
             json::push_revocation("service", service, &service_revoked(service), out)
         }
-        Out::Closing(why, retry_ms, elsewhere) => json::push_closing(why, *retry_ms, elsewhere, out),
-        Out::Ping => out.extend_from_slice(br#"{"event":"ping"}"#),
-        Out::Ok(Some(id), reply) => json::push_ok(id, reply, out),
-        Out::Published(Some(id), _, published) => json::push_published(id, published, out),
-        Out::Answered(Some(id), _, answer) => json::push_answered(id, *answer, out),
-        Out::Ok(None, _) | Out::Published(None, ..) | Out::Answered(None, ..) => return false,
-        Out::Error(id, refusal) => json::push_error(*id, refusal, out),
+        Outgoing::Closing(error, retry_ms, alternate_servers) => json::push_closing(error, *retry_ms, alternate_servers, out),
+        Outgoing::Ping => out.extend_from_slice(br#"{"event":"ping"}"#),
+        Outgoing::Ok(Some(id), reply) => json::push_ok(id, reply, out),
+        Outgoing::Published(Some(id), _, published) => json::push_published(id, published, out),
+        Outgoing::Response(Some(id), _, response) => json::push_response(id, *response, out),
+        Outgoing::Ok(None, _) | Outgoing::Published(None, ..) | Outgoing::Response(None, ..) => return false,
+        Outgoing::Error(id, error) => json::push_error(*id, error, out),
     }
     true
 }
@@ -313,13 +313,13 @@ pub struct Decoder {
 
 /// What the decoder found at the start of the unread bytes.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Step<'a> {
+pub enum Decoded<'a> {
     /// A whole unit, and how many bytes it used, including its line end or length.
     Unit(&'a [u8], usize),
     /// The unit is not complete yet.
-    More,
+    Incomplete,
     /// The start of the next unit cannot be found any more. Send the refusal, then close.
-    Broken(Refusal),
+    Fatal(ProtocolError),
 }
 
 impl Decoder {
@@ -329,57 +329,57 @@ impl Decoder {
         self.encoding
     }
 
-    /// Looks at the unread bytes. After a [`Step::Unit`], call again with what follows it.
+    /// Looks at the unread bytes. After a [`Decoded::Unit`], call again with what follows it.
     #[inline]
-    pub fn step<'a>(&mut self, unread: &'a [u8], limits: &Limits) -> Step<'a> {
-        let Some(&first) = unread.first() else { return Step::More };
-        let encoding = *self.encoding.get_or_insert_with(|| Encoding::of_first_byte(first));
+    pub fn decode<'a>(&mut self, input: &'a [u8], limits: &Limits) -> Decoded<'a> {
+        let Some(&first) = input.first() else { return Decoded::Incomplete };
+        let encoding = *self.encoding.get_or_insert_with(|| Encoding::from_first_byte(first));
         match encoding {
-            Encoding::Frame => frame(unread, limits.max_frame),
-            Encoding::Text | Encoding::Json => self.line(unread, encoding, limits),
+            Encoding::Frame => decode_frame(input, limits.max_frame),
+            Encoding::Text | Encoding::Json => self.decode_line(input, encoding, limits),
         }
     }
 
     #[inline]
-    fn line<'a>(&mut self, unread: &'a [u8], encoding: Encoding, limits: &Limits) -> Step<'a> {
-        let max = encoding.max_unit(limits);
-        let found = memchr::memchr(b'\n', &unread[self.scanned..]).map(|at| at + self.scanned);
-        let length = match found {
-            Some(at) => at - usize::from(at > 0 && unread[at - 1] == b'\r'),
-            None => unread.len() - usize::from(unread.last() == Some(&b'\r')),
+    fn decode_line<'a>(&mut self, input: &'a [u8], encoding: Encoding, limits: &Limits) -> Decoded<'a> {
+        let max = encoding.max_unit_len(limits);
+        let newline = memchr::memchr(b'\n', &input[self.scanned..]).map(|at| at + self.scanned);
+        let length = match newline {
+            Some(at) => at - usize::from(at > 0 && input[at - 1] == b'\r'),
+            None => input.len() - usize::from(input.last() == Some(&b'\r')),
         };
         if length > max {
-            let what = if encoding == Encoding::Text { "text line" } else { "JSON line" };
-            return Step::Broken(too_large(what, max, None));
+            let unit_name = if encoding == Encoding::Text { "text line" } else { "JSON line" };
+            return Decoded::Fatal(too_large(unit_name, max, None));
         }
-        match found {
+        match newline {
             Some(at) => {
                 self.scanned = 0;
-                Step::Unit(&unread[..length], at + 1)
+                Decoded::Unit(&input[..length], at + 1)
             }
             None => {
-                self.scanned = unread.len();
-                Step::More
+                self.scanned = input.len();
+                Decoded::Incomplete
             }
         }
     }
 }
 
-fn frame(unread: &[u8], max: usize) -> Step<'_> {
-    let Some(length) = unread.first_chunk::<4>() else { return Step::More };
+fn decode_frame(input: &[u8], max: usize) -> Decoded<'_> {
+    let Some(length) = input.first_chunk::<4>() else { return Decoded::Incomplete };
     let length = u32::from_be_bytes(*length) as usize;
     if length > max {
-        return Step::Broken(too_large("frame", max, Some(length)));
+        return Decoded::Fatal(too_large("frame", max, Some(length)));
     }
-    match unread.get(4..4 + length) {
-        Some(body) => Step::Unit(body, 4 + length),
-        None => Step::More,
+    match input.get(4..4 + length) {
+        Some(body) => Decoded::Unit(body, 4 + length),
+        None => Decoded::Incomplete,
     }
 }
 
-fn too_large(what: &str, max: usize, got: Option<usize>) -> Refusal {
-    let got = got.map(|n| format!(", and {n} were announced")).unwrap_or_default();
-    Refusal::new(Code::TooLarge, format!("a {what} may have at most {max} bytes{got}"))
+fn too_large(unit_name: &str, max: usize, declared: Option<usize>) -> ProtocolError {
+    let detail = declared.map(|n| format!(", and {n} were announced")).unwrap_or_default();
+    ProtocolError::new(Code::TooLarge, format!("a {unit_name} may have at most {max} bytes{detail}"))
 }
 
 #[cfg(test)]
@@ -387,24 +387,24 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn small() -> Limits {
+    fn small_limits() -> Limits {
         Limits { max_line: 20, max_frame: 40, ..Limits::default() }
     }
 
     /// Decodes bytes that arrive in pieces.
-    fn decode(pieces: &[&[u8]]) -> Vec<Result<Vec<u8>, Code>> {
-        let (mut decoder, mut unread, mut units) = (Decoder::default(), Vec::new(), Vec::new());
-        for piece in pieces {
-            unread.extend_from_slice(piece);
+    fn decode(chunks: &[&[u8]]) -> Vec<Result<Vec<u8>, Code>> {
+        let (mut decoder, mut input, mut units) = (Decoder::default(), Vec::new(), Vec::new());
+        for chunk in chunks {
+            input.extend_from_slice(chunk);
             loop {
-                match decoder.step(&unread, &small()) {
-                    Step::Unit(unit, used) => {
+                match decoder.decode(&input, &small_limits()) {
+                    Decoded::Unit(unit, used) => {
                         units.push(Ok(unit.to_vec()));
-                        unread.drain(..used);
+                        input.drain(..used);
                     }
-                    Step::More => break,
-                    Step::Broken(refusal) => {
-                        units.push(Err(refusal.code));
+                    Decoded::Incomplete => break,
+                    Decoded::Fatal(error) => {
+                        units.push(Err(error.code));
                         return units;
                     }
                 }
@@ -414,14 +414,14 @@ mod tests {
     }
 
     #[test]
-    fn the_first_byte_decides() {
+    fn first_byte_selects_encoding() {
         assert_eq!(decode(&[b"ping\r\nping\n"]), [Ok(b"ping".to_vec()), Ok(b"ping".to_vec())]);
         assert_eq!(decode(&[b"{}\n{}\r\n"]), [Ok(b"{}".to_vec()), Ok(b"{}".to_vec())]);
         assert_eq!(decode(&[b"\0\0\0\x02{}\0\0\0\0"]), [Ok(b"{}".to_vec()), Ok(vec![])]);
     }
 
     #[test]
-    fn limits_hold_to_the_byte_and_before_the_bytes_arrive() {
+    fn size_limits_are_exact_and_enforced_early() {
         assert_eq!(decode(&["a".repeat(20).as_bytes(), b"\r\n"]).len(), 1);
         assert_eq!(decode(&["a".repeat(21).as_bytes()]), [Err(Code::TooLarge)]);
         assert_eq!(decode(&[b"\0\0\0\x29"]), [Err(Code::TooLarge)]);
@@ -431,22 +431,22 @@ mod tests {
     proptest! {
         /// The bytes around a payload, with the payload inserted, equal the whole message.
         #[test]
-        fn a_message_is_its_payload_and_what_is_around_it(
+        fn spliced_payload_matches_full_encoding(
             text in "(\\PC|\n|\x1b){0,20}",
             json in prop::sample::select(vec!["1", "[1,\n 2]", "[1, 2]", r#""a b""#, r#""a\n""#, "\"\u{7f}\"", "\"ü\""]),
             is_json in any::<bool>(),
-            more in prop::option::of(Just("x")),
+            extra in prop::option::of(Just("x")),
         ) {
             let payload = if is_json { Payload::Json(json) } else { Payload::Text(&text) };
             let message = MessageRef {
-                channel: "ops", from: "bob", seq: 7, id: more.map(|_| MessageId::default()), origin: "alpha-1", at: "2026", payload,
-                via: more, headers: more.map(|_| r#"{"title":"b\n"}"#), reply: more,
+                channel: "ops", from: "bob", seq: 7, id: extra.map(|_| MessageId::default()), origin: "alpha-1", at: "2026", payload,
+                via: extra, headers: extra.map(|_| r#"{"title":"b\n"}"#), reply: extra,
             };
             for encoding in Encoding::ALL {
                 let (mut whole, mut around) = (Vec::new(), Vec::new());
                 encoding.push_message(&message, &mut whole);
                 if let Some(payload) = encoding.verbatim(payload) {
-                    let at = encoding.push_around(&message, payload.len(), &mut around);
+                    let at = encoding.push_without_payload(&message, payload.len(), &mut around);
                     around.splice(at..at, payload.bytes());
                     prop_assert_eq!(String::from_utf8_lossy(&around), String::from_utf8_lossy(&whole));
                 }
@@ -457,20 +457,20 @@ mod tests {
 
         /// The units do not depend on how the bytes are split.
         #[test]
-        fn whole_input_equals_any_chunking(
+        fn decoding_is_independent_of_chunking(
             bytes in prop_oneof![
                 prop::collection::vec(prop_oneof![Just(b'\n'), Just(b'\r'), Just(b'{'), Just(b'a'), any::<u8>()], 0..120),
                 prop::collection::vec(prop::collection::vec(any::<u8>(), 0..45), 0..5).prop_map(|frames| {
                     frames.iter().flat_map(|f| [&(f.len() as u32).to_be_bytes()[..], f].concat()).collect()
                 }),
             ],
-            cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..12),
+            splits in prop::collection::vec(any::<prop::sample::Index>(), 0..12),
         ) {
-            let mut cuts: Vec<usize> = cuts.iter().map(|c| c.index(bytes.len() + 1)).collect();
-            cuts.extend([0, bytes.len()]);
-            cuts.sort_unstable();
-            let pieces: Vec<&[u8]> = cuts.windows(2).map(|w| &bytes[w[0]..w[1]]).collect();
-            prop_assert_eq!(decode(&pieces), decode(&[&bytes]));
+            let mut splits: Vec<usize> = splits.iter().map(|c| c.index(bytes.len() + 1)).collect();
+            splits.extend([0, bytes.len()]);
+            splits.sort_unstable();
+            let chunks: Vec<&[u8]> = splits.windows(2).map(|w| &bytes[w[0]..w[1]]).collect();
+            prop_assert_eq!(decode(&chunks), decode(&[&bytes]));
         }
     }
 }

@@ -98,7 +98,7 @@ impl<'a> Payload<'a> {
     #[inline]
     pub fn to_text(self) -> Cow<'a, str> {
         match self {
-            Payload::Json(raw) => json::string(raw).unwrap_or(raw.into()),
+            Payload::Json(raw) => json::parse_string(raw).unwrap_or(raw.into()),
             _ => self.to_str(),
         }
     }

@@ -2,42 +2,42 @@
 //! with one line that starts with `ok` or `error`. The rows of a list come before it, indented by two spaces. Text
 //! from other clients is always escaped, and never starts a line: the start of a line tells what kind it is.
 
-use super::escape::{is_plain, push_shown};
-use super::{json, Direct, MessageRef, Payload};
-use crate::command::{Command, Kind, Op, Spoken, Value, Verb, MAX_ARGS};
+use super::escape::{is_printable_ascii, push_escaped};
+use super::{json, DirectRef, MessageRef, Payload};
+use crate::command::{Command, ArgKind, Op, Encodings, Value, CommandSpec, MAX_ARGS};
 use crate::message::headers::Headers;
 use crate::names::quote;
 use crate::notification::Notification;
-use crate::refusal::{Code, Refusal};
-use crate::reply::{AccessReply, ClientInfo, GroupInfo, HelpRow, Reply};
+use crate::refusal::{Code, ProtocolError};
+use crate::reply::{AccessReply, ClientInfo, GroupInfo, CommandHelp, Reply};
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
 /// Parses one command line, without its line end. The line must not be blank.
 #[inline]
-pub fn parse(line: &str) -> Result<Command<'_>, Refusal> {
-    let (verb, spelling, mut rest) = split_verb(line);
-    let verb = verb.ok_or_else(|| Verb::unknown(spelling))?;
-    if verb.spoken == Spoken::JsonOnly {
-        let message = format!("{} is for JSON and frames; text clients say name NEW", verb.name);
-        return Err(Refusal::new(Code::BadCommand, message));
+pub fn parse(line: &str) -> Result<Command<'_>, ProtocolError> {
+    let (spec, spelling, mut rest) = split_command(line);
+    let spec = spec.ok_or_else(|| CommandSpec::unknown_command_error(spelling))?;
+    if spec.encodings == Encodings::JsonOnly {
+        let message = format!("{} is for JSON and frames; text clients say name NEW", spec.name);
+        return Err(ProtocolError::new(Code::BadCommand, message));
     }
     let mut values = [None; MAX_ARGS];
-    rest = take_flags(verb, rest, &mut values);
-    for (n, arg) in verb.args.iter().enumerate() {
-        let taken = match arg.kind {
-            Kind::JsonOnly => continue,
+    rest = take_flags(spec, rest, &mut values);
+    for (n, arg) in spec.args.iter().enumerate() {
+        let value = match arg.kind {
+            ArgKind::JsonOnly => continue,
             // It may also be between the words.
-            Kind::Flag => {
-                rest = leading_flags(verb, rest, &mut values);
+            ArgKind::Flag => {
+                rest = take_leading_flags(spec, rest, &mut values);
                 continue;
             }
-            Kind::Word => {
+            ArgKind::Word => {
                 let (word, after) = split_argument(rest);
                 rest = after;
                 word
             }
-            Kind::Choice(choices) => {
+            ArgKind::Choice(choices) => {
                 let (word, after) = split_word(rest);
                 if !arg.required && !choices.iter().any(|c| c.eq_ignore_ascii_case(word)) {
                     continue;
@@ -45,20 +45,20 @@ pub fn parse(line: &str) -> Result<Command<'_>, Refusal> {
                 rest = after;
                 word
             }
-            Kind::Words | Kind::Rest | Kind::Data => std::mem::take(&mut rest),
+            ArgKind::Words | ArgKind::RestOfLine | ArgKind::Data => std::mem::take(&mut rest),
         };
-        values[n] = Some(taken).filter(|t| !t.is_empty()).map(Value::Text);
+        values[n] = Some(value).filter(|t| !t.is_empty()).map(Value::Text);
         if arg.required && values[n].is_none() {
-            let message = format!("{} needs {}: {}", verb.name, arg.name, verb.usage_line());
-            return Err(Refusal::bad_argument(message));
+            let message = format!("{} needs {}: {}", spec.name, arg.name, spec.usage_line());
+            return Err(ProtocolError::bad_argument(message));
         }
     }
     if !rest.is_empty() && !rest.trim_end().is_empty() {
-        let message = format!("{} is more than {} takes: {}", quote(rest), verb.name, verb.usage_line());
-        return Err(Refusal::bad_argument(message));
+        let message = format!("{} is more than {} takes: {}", quote(rest), spec.name, spec.usage_line());
+        return Err(ProtocolError::bad_argument(message));
     }
-    let command = Command { verb, id: None, values };
-    if spelling.len() > verb.name.len() {
+    let command = Command { spec, id: None, values };
+    if spelling.len() > spec.name.len() {
         command.check_alias(spelling)?;
     }
     Ok(command)
@@ -67,19 +67,19 @@ pub fn parse(line: &str) -> Result<Command<'_>, Refusal> {
 /// Splits a line into its verb (if known), the verb's spelling without a leading slash, and the arguments. A two-word alias
 /// takes precedence: `list clients` is not `list` with a pattern.
 #[inline]
-pub fn split_verb(line: &str) -> (Option<&'static Verb>, &str, &str) {
+pub fn split_command(line: &str) -> (Option<&'static CommandSpec>, &str, &str) {
     let (word, rest) = split_word(line);
     let word = word.strip_prefix('/').unwrap_or(word);
-    let verb = Verb::find(word);
+    let spec = CommandSpec::find(word);
     // `list` is the only verb that also starts a two-word alias.
-    if verb.is_none_or(|verb| verb.op == Op::Channels) {
+    if spec.is_none_or(|spec| spec.op == Op::Channels) {
         let (second, after) = split_word(rest);
-        if let Some(verb) = Verb::find_phrase(word, second) {
+        if let Some(spec) = CommandSpec::find_two_word_alias(word, second) {
             let spelling = line[..line.len() - after.len()].trim().trim_start_matches('/');
-            return (Some(verb), spelling, if after.trim().is_empty() { "" } else { after });
+            return (Some(spec), spelling, if after.trim().is_empty() { "" } else { after });
         }
     }
-    (verb, word, rest)
+    (spec, word, rest)
 }
 
 /// The first word, and what follows the one space or tab after it. Further spaces are kept, because a payload may
@@ -135,15 +135,15 @@ pub fn quoted_list(names: &[impl AsRef<str>]) -> String {
 /// Takes the `name=VALUE` words off a line. If the last argument is the rest of the line, flags count only at the
 /// start; otherwise also at the end.
 fn take_flags<'a>(
-    verb: &'static Verb,
+    spec: &'static CommandSpec,
     mut rest: &'a str,
     values: &mut [Option<Value<'a>>; MAX_ARGS],
 ) -> &'a str {
-    if !verb.has_flags {
+    if !spec.has_flags {
         return rest;
     }
-    rest = leading_flags(verb, rest, values);
-    if verb.args.iter().any(|a| matches!(a.kind, Kind::Rest | Kind::Data)) {
+    rest = take_leading_flags(spec, rest, values);
+    if spec.args.iter().any(|a| matches!(a.kind, ArgKind::RestOfLine | ArgKind::Data)) {
         return rest;
     }
     loop {
@@ -151,19 +151,19 @@ fn take_flags<'a>(
         let opening_quote = trimmed.strip_suffix('"').and_then(|inner| inner.rfind('"'));
         let start =
             trimmed[..opening_quote.unwrap_or(trimmed.len())].rfind([' ', '\t']).map_or(0, |at| at + 1);
-        let Some((index, value, "")) = split_flag(verb, &trimmed[start..]) else { return rest };
+        let Some((index, value, "")) = split_flag(spec, &trimmed[start..]) else { return rest };
         values[index] = Some(Value::Text(value));
         rest = &trimmed[..start];
     }
 }
 
 /// Takes the `name=VALUE` words off the start.
-fn leading_flags<'a>(
-    verb: &'static Verb,
+fn take_leading_flags<'a>(
+    spec: &'static CommandSpec,
     mut rest: &'a str,
     values: &mut [Option<Value<'a>>; MAX_ARGS],
 ) -> &'a str {
-    while let Some((index, value, after)) = split_flag(verb, rest) {
+    while let Some((index, value, after)) = split_flag(spec, rest) {
         values[index] = Some(Value::Text(value));
         rest = after;
     }
@@ -171,10 +171,10 @@ fn leading_flags<'a>(
 }
 
 /// If `text` starts with `name=VALUE` or `name="VALUE"`, returns the index of that argument, its value, and the rest.
-fn split_flag<'a>(verb: &'static Verb, text: &'a str) -> Option<(usize, &'a str, &'a str)> {
+fn split_flag<'a>(spec: &'static CommandSpec, text: &'a str) -> Option<(usize, &'a str, &'a str)> {
     let (word, rest) = split_word(text);
     let (name, value) = word.split_once('=')?;
-    let index = verb.args.iter().position(|a| a.kind == Kind::Flag && a.name == name)?;
+    let index = spec.args.iter().position(|a| a.kind == ArgKind::Flag && a.name == name)?;
     let (value, rest) =
         if value.starts_with('"') { split_argument(text.split_once('=')?.1) } else { (value, rest) };
     Some((index, value, rest))
@@ -183,24 +183,24 @@ fn split_flag<'a>(verb: &'static Verb, text: &'a str) -> Option<(usize, &'a str,
 /// Appends a payload on one line: text as it is, JSON compact.
 pub fn push_payload(payload: Payload<'_>, out: &mut Vec<u8>) {
     match payload {
-        Payload::Text(text) => push_shown(text, out),
-        Payload::Bytes(_) => push_shown(&payload.to_str(), out),
-        Payload::Json(raw) => match json::string(raw) {
-            Some(text) => push_shown(&text, out),
-            None => push_shown(&json::compact(raw), out),
+        Payload::Text(text) => push_escaped(text, out),
+        Payload::Bytes(_) => push_escaped(&payload.to_str(), out),
+        Payload::Json(raw) => match json::parse_string(raw) {
+            Some(text) => push_escaped(&text, out),
+            None => push_escaped(&json::compact(raw), out),
         },
     }
 }
 
 /// The payload, if [`push_payload`] would write a slice of it.
 pub fn verbatim(payload: Payload<'_>) -> Option<&str> {
-    let shown = match payload {
+    let rendered = match payload {
         Payload::Text(text) => Cow::Borrowed(text),
         Payload::Bytes(_) => return None,
-        Payload::Json(raw) => json::string(raw).unwrap_or_else(|| json::compact(raw)),
+        Payload::Json(raw) => json::parse_string(raw).unwrap_or_else(|| json::compact(raw)),
     };
-    match shown {
-        Cow::Borrowed(text) if is_plain(text.as_bytes()) => Some(text),
+    match rendered {
+        Cow::Borrowed(text) if is_printable_ascii(text.as_bytes()) => Some(text),
         _ => None,
     }
 }
@@ -244,19 +244,19 @@ pub fn push_title(headers: Option<&str>, out: &mut Vec<u8>) {
 #[cold] // most messages have no headers
 fn push_from_headers(headers: &str, out: &mut Vec<u8>) {
     let headers = Headers::trusted(Some(headers));
-    let shown = Notification::read(&headers);
-    if let Some(title) = shown.title {
-        push_shown(&title, out);
+    let notification = Notification::from_headers(&headers);
+    if let Some(title) = notification.title {
+        push_escaped(&title, out);
         out.extend_from_slice(b": ");
     }
-    if let Some(file) = shown.attachment {
-        push_shown(&file.url, out);
+    if let Some(file) = notification.attachment {
+        push_escaped(&file.url, out);
         out.push(b' ');
     }
 }
 
 /// Appends the line of a direct message.
-pub fn push_direct(direct: &Direct<'_>, out: &mut Vec<u8>) {
+pub fn push_direct(direct: &DirectRef<'_>, out: &mut Vec<u8>) {
     out.push(b'<');
     out.extend_from_slice(direct.from.as_bytes());
     out.extend_from_slice(b"> ");
@@ -275,16 +275,16 @@ pub fn push_request(request_id: &str, service: &str, from: &str, payload: Payloa
 
 /// Appends the line of a notice. A greeting may say "closing: ", which must not look like a `closing` event.
 pub fn push_notice(message: &str, out: &mut Vec<u8>) {
-    let start: &[u8] = if message.starts_with("closing: ") { b"* notice: " } else { b"* " };
-    out.extend_from_slice(start);
-    push_shown(message, out);
+    let prefix: &[u8] = if message.starts_with("closing: ") { b"* notice: " } else { b"* " };
+    out.extend_from_slice(prefix);
+    push_escaped(message, out);
     out.push(b'\n');
 }
 
 /// Appends the line of a `closing` event.
-pub fn push_closing(why: &Refusal, out: &mut Vec<u8>) {
+pub fn push_closing(error: &ProtocolError, out: &mut Vec<u8>) {
     out.extend_from_slice(b"* closing: ");
-    push_shown(&why.to_string(), out);
+    push_escaped(&error.to_string(), out);
     out.push(b'\n');
 }
 
@@ -298,147 +298,147 @@ pub fn push_published(channel: &str, subscribers: u64, out: &mut Vec<u8>) {
 }
 
 /// Appends the reply to a request that a service answered.
-pub fn push_answered(service: &str, answer: Payload<'_>, out: &mut Vec<u8>) {
+pub fn push_response(service: &str, response: Payload<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(b"ok ");
     out.extend_from_slice(service.as_bytes());
     out.extend_from_slice(b": ");
-    push_payload(answer, out);
+    push_payload(response, out);
     out.push(b'\n');
 }
 
 /// Appends the reply to a refused command.
-pub fn push_error(refusal: &Refusal, out: &mut Vec<u8>) {
+pub fn push_error(error: &ProtocolError, out: &mut Vec<u8>) {
     out.extend_from_slice(b"error ");
-    push_shown(&refusal.to_string(), out);
+    push_escaped(&error.to_string(), out);
     out.push(b'\n');
 }
 
 /// Appends the lines of a reply.
 pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
-    if let Reply::Request(answer) = reply {
-        return push_answered(&answer.service, Payload::Json(answer.data.get()), out);
+    if let Reply::Request(response) = reply {
+        return push_response(&response.service, Payload::Json(response.data.get()), out);
     }
-    let mut rows = Rows { out };
-    let said = match reply {
+    let mut rows = RowWriter { out };
+    let summary = match reply {
         Reply::Help(help) => {
             match help.commands.as_slice() {
-                [one] => rows.help_of_one(one),
-                all => all.iter().for_each(|row| rows.help_row(row)),
+                [command] => rows.help_details(command),
+                commands => commands.iter().for_each(|row| rows.help_row(row)),
             }
-            count(help.commands.len(), "command")
+            pluralize(help.commands.len(), "command")
         }
         Reply::Hello(hello) => format!("hello {}", hello.name),
         Reply::Name(name) => format!("name {}", name.name),
         Reply::Whoami(info) => {
-            rows.client_lines(info);
+            rows.client_details(info);
             info.name.clone()
         }
         Reply::Ip(ip) => {
             rows.row(&format!("ip: {}", ip.ip));
             "ip".into()
         }
-        Reply::Connected(c) => {
-            rows.row(&format!("connected_at: {} ({:.1} s)", c.connected_at, c.duration_s));
+        Reply::Connected(connected) => {
+            rows.row(&format!("connected_at: {} ({:.1} s)", connected.connected_at, connected.duration_s));
             "connected".into()
         }
         Reply::Clients(list) => {
             for info in &list.clients {
                 rows.client_row(info);
             }
-            more(count(list.clients.len(), "client"), list.truncated, &list.missing)
+            note_omissions(pluralize(list.clients.len(), "client"), list.truncated, &list.missing)
         }
         Reply::Servers(list) => {
-            for s in &list.servers {
+            for server in &list.servers {
                 rows.row(&format!(
                     "{} {} pid={} clients={} channels={} load={:.2} addr={} uptime={:.0}s{}",
-                    s.name,
-                    s.state,
-                    s.pid,
-                    s.clients,
-                    s.channels,
-                    s.load,
-                    s.client_addr,
-                    s.uptime_s,
-                    if s.is_self { " (this one)" } else { "" }
+                    server.name,
+                    server.state,
+                    server.pid,
+                    server.clients,
+                    server.channels,
+                    server.load,
+                    server.client_addr,
+                    server.uptime_s,
+                    if server.is_self { " (this one)" } else { "" }
                 ));
             }
             let store = list.store.as_ref().map(|store| format!("; {}", store.about));
-            count(list.servers.len(), "server") + &store.unwrap_or_default()
+            pluralize(list.servers.len(), "server") + &store.unwrap_or_default()
         }
         Reply::Channels(list) => {
-            for c in &list.channels {
-                let topic = if c.topic.is_empty() { String::new() } else { format!(" — {}", c.topic) };
-                let counts = format!("subscribers={} messages={}", c.subscribers, c.messages);
-                let durable = if c.durable { " durable" } else { "" };
-                rows.row(&format!("{} {counts} retention={}{durable}{topic}", c.name, c.retention));
+            for channel in &list.channels {
+                let topic = if channel.topic.is_empty() { String::new() } else { format!(" — {}", channel.topic) };
+                let counts = format!("subscribers={} messages={}", channel.subscribers, channel.messages);
+                let durable = if channel.durable { " durable" } else { "" };
+                rows.row(&format!("{} {counts} retention={}{durable}{topic}", channel.name, channel.retention));
             }
-            more(count(list.channels.len(), "channel"), list.truncated, &list.missing)
+            note_omissions(pluralize(list.channels.len(), "channel"), list.truncated, &list.missing)
         }
-        Reply::Topic(t) if t.topic.is_empty() => format!("{} has no topic", t.channel),
-        Reply::Topic(t) => {
-            let by = t.set_by.as_deref().map(|by| format!(" (set by {by})")).unwrap_or_default();
-            format!("topic of {}: {}{by}", t.channel, t.topic)
+        Reply::Topic(topic) if topic.topic.is_empty() => format!("{} has no topic", topic.channel),
+        Reply::Topic(topic) => {
+            let by = topic.set_by.as_deref().map(|by| format!(" (set by {by})")).unwrap_or_default();
+            format!("topic of {}: {}{by}", topic.channel, topic.topic)
         }
-        Reply::Subscribed(s) => format!("{} {}", s.said, quoted_list(&s.channels)),
-        Reply::Published(p) => format!("published to {}", p.subscribers),
-        Reply::Msg(m) if m.delivered_to.is_empty() => format!("{} is away and will get it later", m.to),
-        Reply::Msg(m) => format!("sent to {}", m.to),
-        Reply::History(h) => {
-            for m in &h.messages {
+        Reply::Subscribed(subscribed) => format!("{} {}", subscribed.summary, quoted_list(&subscribed.channels)),
+        Reply::Published(published) => format!("published to {}", published.subscribers),
+        Reply::Msg(msg) if msg.delivered_to.is_empty() => format!("{} is away and will get it later", msg.to),
+        Reply::Msg(msg) => format!("sent to {}", msg.to),
+        Reply::History(history) => {
+            for message in &history.messages {
                 let mut line = Vec::new();
-                push_title(m.headers.as_json(), &mut line);
-                push_payload(Payload::Json(m.data.get()), &mut line);
-                let shown = String::from_utf8_lossy(&line);
-                rows.row(&format!("{} [{}] {}: {shown}", m.at, m.channel, m.from));
+                push_title(message.headers.as_json(), &mut line);
+                push_payload(Payload::Json(message.data.get()), &mut line);
+                let text = String::from_utf8_lossy(&line);
+                rows.row(&format!("{} [{}] {}: {text}", message.at, message.channel, message.from));
             }
-            more(count(h.messages.len(), "message"), h.truncated, &h.missing)
+            note_omissions(pluralize(history.messages.len(), "message"), history.truncated, &history.missing)
         }
-        Reply::Retry(r) => format!("retried {}", count(r.retried as usize, "dead letter")),
-        Reply::Import(i) => format!("imported {}", count(i.added as usize, "message")),
-        Reply::Schedule(s) => {
-            let forgets = if s.in_memory { "; a restart of this server forgets it" } else { "" };
-            format!("scheduled {} for {}{forgets}", s.id, s.at)
+        Reply::Retry(retry) => format!("retried {}", pluralize(retry.retried as usize, "dead letter")),
+        Reply::Import(import) => format!("imported {}", pluralize(import.added as usize, "message")),
+        Reply::Schedule(schedule) => {
+            let warning = if schedule.in_memory { "; a restart of this server forgets it" } else { "" };
+            format!("scheduled {} for {}{warning}", schedule.id, schedule.at)
         }
         Reply::Schedules(list) => {
-            for s in &list.schedules {
+            for schedule in &list.schedules {
                 let mut line = Vec::new();
-                push_title(s.headers.as_json(), &mut line);
-                push_payload(Payload::Json(s.data.get()), &mut line);
-                let shown = String::from_utf8_lossy(&line);
-                let key = s.key.as_ref().map_or(String::new(), |key| format!(" key={key}"));
-                rows.row(&format!("{} {}{key} [{}] {}: {shown}", s.id, s.at, s.channel, s.from));
+                push_title(schedule.headers.as_json(), &mut line);
+                push_payload(Payload::Json(schedule.data.get()), &mut line);
+                let text = String::from_utf8_lossy(&line);
+                let key = schedule.key.as_ref().map_or(String::new(), |key| format!(" key={key}"));
+                rows.row(&format!("{} {}{key} [{}] {}: {text}", schedule.id, schedule.at, schedule.channel, schedule.from));
             }
-            more(count(list.schedules.len(), "schedule"), list.truncated, &list.missing)
+            note_omissions(pluralize(list.schedules.len(), "schedule"), list.truncated, &list.missing)
         }
         Reply::Retained(list) => {
-            for r in &list.retained {
-                let expiry = r.expires_at.as_ref().map_or(String::new(), |at| format!(", expires {at}"));
-                rows.row(&format!("{} [{}] {}{expiry}", r.at, r.channel, count(r.bytes as usize, "byte")));
+            for retained in &list.retained {
+                let expiry = retained.expires_at.as_ref().map_or(String::new(), |at| format!(", expires {at}"));
+                rows.row(&format!("{} [{}] {}{expiry}", retained.at, retained.channel, pluralize(retained.bytes as usize, "byte")));
             }
-            more(count(list.retained.len(), "retained message"), list.truncated, &[])
+            note_omissions(pluralize(list.retained.len(), "retained message"), list.truncated, &[])
         }
         Reply::Sessions(list) => {
-            for s in &list.sessions {
+            for session in &list.sessions {
                 let state =
-                    s.expires_at.as_ref().map_or("connected".to_owned(), |at| format!("expires {at}"));
-                let subscriptions = count(s.subscriptions as usize, "subscription");
+                    session.expires_at.as_ref().map_or("connected".to_owned(), |at| format!("expires {at}"));
+                let subscriptions = pluralize(session.subscriptions as usize, "subscription");
                 rows.row(&format!(
                     "{} {} {:?}: {subscriptions}, {} queued, {state}",
-                    s.id, s.name, s.client_id, s.queued
+                    session.id, session.name, session.client_id, session.queued
                 ));
             }
-            more(count(list.sessions.len(), "session"), list.truncated, &[])
+            note_omissions(pluralize(list.sessions.len(), "session"), list.truncated, &[])
         }
         Reply::Request(_) => String::new(), // written above
         Reply::Services(list) => {
-            for s in &list.services {
-                let about = if s.about.is_empty() { String::new() } else { format!(" — {}", s.about) };
+            for service in &list.services {
+                let about = if service.about.is_empty() { String::new() } else { format!(" — {}", service.about) };
                 rows.row(&format!(
                     "{} providers={} requests={} errors={} p50={}us p99={}us{about}",
-                    s.name, s.providers, s.requests, s.errors, s.p50_us, s.p99_us
+                    service.name, service.providers, service.requests, service.errors, service.p50_us, service.p99_us
                 ));
             }
-            more(count(list.services.len(), "service"), list.truncated, &list.missing)
+            note_omissions(pluralize(list.services.len(), "service"), list.truncated, &list.missing)
         }
         Reply::Groups(list) => {
             for GroupInfo { group, channel, members, waiting, in_flight } in &list.groups {
@@ -446,15 +446,15 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                     "{group} channel={channel} members={members} waiting={waiting} in_flight={in_flight}"
                 ));
             }
-            more(count(list.groups.len(), "group"), false, &list.missing)
+            note_omissions(pluralize(list.groups.len(), "group"), false, &list.missing)
         }
         Reply::Access(list) => {
             rows.access(list);
-            count(list.accounts.len(), "account")
+            pluralize(list.accounts.len(), "account")
         }
-        Reply::Decision(d) => format!("{}: {}", if d.allowed { "allowed" } else { "not allowed" }, d.why),
-        Reply::Token(t) => format!("token {} of {}: {}", t.id, t.account, t.token),
-        Reply::Text(t) => t.text.clone(),
+        Reply::Decision(decision) => format!("{}: {}", if decision.allowed { "allowed" } else { "not allowed" }, decision.why),
+        Reply::Token(token) => format!("token {} of {}: {}", token.id, token.account, token.token),
+        Reply::Text(reply) => reply.text.clone(),
         Reply::Pong(_) => "pong".into(),
         Reply::Stats(stats) => {
             if let Ok(serde_json::Value::Object(map)) = serde_json::to_value(stats) {
@@ -467,32 +467,32 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             }
             "stats".into()
         }
-        Reply::Done(done) => done.said.clone(),
+        Reply::Done(done) => done.summary.clone(),
     };
     out.extend_from_slice(b"ok");
-    if !said.is_empty() {
+    if !summary.is_empty() {
         out.push(b' ');
-        push_shown(&said, out);
+        push_escaped(&summary, out);
     }
     out.push(b'\n');
 }
 
-fn count(n: usize, what: &str) -> String {
-    format!("{n} {what}{}", if n == 1 { "" } else { "s" })
+fn pluralize(n: usize, noun: &str) -> String {
+    format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
 }
 
-fn more(mut said: String, truncated: bool, missing: &[String]) -> String {
+fn note_omissions(mut summary: String, truncated: bool, missing: &[String]) -> String {
     if truncated {
-        said.push_str(", and more that were left out; a PATTERN narrows the list");
+        summary.push_str(", and more that were left out; a PATTERN narrows the list");
     }
     if !missing.is_empty() {
-        said.push_str(&format!("; no answer from {}", missing.join(", ")));
+        summary.push_str(&format!("; no answer from {}", missing.join(", ")));
     }
-    said
+    summary
 }
 
 /// Breaks a text into lines of at most `width` characters, between words. A longer word gets a line of its own.
-pub fn wrapped(text: &str, width: usize) -> Vec<&str> {
+pub fn wrap_words(text: &str, width: usize) -> Vec<&str> {
     let mut lines = Vec::new();
     let (mut start, mut end, mut used) = (0, 0, 0);
     for word in text.split_inclusive(' ') {
@@ -508,60 +508,60 @@ pub fn wrapped(text: &str, width: usize) -> Vec<&str> {
     lines
 }
 
-struct Rows<'a> {
+struct RowWriter<'a> {
     out: &'a mut Vec<u8>,
 }
 
-impl Rows<'_> {
+impl RowWriter<'_> {
     fn access(&mut self, list: &AccessReply) {
-        for a in &list.accounts {
-            let password = if a.password { "" } else { " (no password)" };
-            self.row(&format!("account {} {}{password}", a.name, a.role));
+        for account in &list.accounts {
+            let password = if account.password { "" } else { " (no password)" };
+            self.row(&format!("account {} {}{password}", account.name, account.role));
         }
-        for t in &list.tokens {
-            let can = t.can.iter().flatten().map(|rule| format!(" can={rule}")).collect::<String>();
+        for token in &list.tokens {
+            let can = token.can.iter().flatten().map(|rule| format!(" can={rule}")).collect::<String>();
             let time =
-                |what, at: &Option<String>| at.as_ref().map(|at| format!(" {what}={at}")).unwrap_or_default();
-            let times = time("expires", &t.expires_at) + &time("used", &t.used_at);
-            self.row(&format!("token {} {}{can}{times} {}", t.id, t.account, t.label));
+                |label, at: &Option<String>| at.as_ref().map(|at| format!(" {label}={at}")).unwrap_or_default();
+            let times = time("expires", &token.expires_at) + &time("used", &token.used_at);
+            self.row(&format!("token {} {}{can}{times} {}", token.id, token.account, token.label));
         }
-        for r in &list.rules {
-            self.row(&format!("rule {} {} {}", r.who, r.subject, r.access));
+        for rule in &list.rules {
+            self.row(&format!("rule {} {} {}", rule.who, rule.subject, rule.access));
         }
-        for b in &list.bans {
-            let until = b.until.as_ref().map(|until| format!(" until={until}")).unwrap_or_default();
-            self.row(&format!("ban {}{until} {}", b.whom, b.reason));
+        for ban in &list.bans {
+            let until = ban.until.as_ref().map(|until| format!(" until={until}")).unwrap_or_default();
+            self.row(&format!("ban {}{until} {}", ban.whom, ban.reason));
         }
     }
 
     fn row(&mut self, text: &str) {
         self.out.extend_from_slice(b"  ");
-        push_shown(text, self.out);
+        push_escaped(text, self.out);
         self.out.push(b'\n');
     }
 
     /// One verb in the list of commands: its usage, and next to it the description, within 80 columns. After a long
     /// usage the description starts on the next line.
-    fn help_row(&mut self, help: &HelpRow) {
-        const USAGE: usize = 26;
-        const ABOUT: usize = 78 - USAGE - 1;
+    fn help_row(&mut self, help: &CommandHelp) {
+        const USAGE_WIDTH: usize = 26;
+        const ABOUT_WIDTH: usize = 78 - USAGE_WIDTH - 1;
         let mut usage = format!("{} {}", help.name, help.usage);
         usage.truncate(usage.trim_end().len());
-        if usage.chars().count() > USAGE {
+        if usage.chars().count() > USAGE_WIDTH {
             self.row(&std::mem::take(&mut usage));
         }
-        for line in wrapped(&help.about, ABOUT) {
-            self.row(&format!("{:<USAGE$} {line}", std::mem::take(&mut usage)));
+        for line in wrap_words(&help.about, ABOUT_WIDTH) {
+            self.row(&format!("{:<USAGE_WIDTH$} {line}", std::mem::take(&mut usage)));
         }
-        let phrases: Vec<_> = help.aliases.iter().map(String::as_str).filter(|a| a.contains(' ')).collect();
-        if !phrases.is_empty() {
-            self.row(&format!("{:USAGE$} also: {}", "", phrases.join(", ")));
+        let two_word_aliases: Vec<_> = help.aliases.iter().map(String::as_str).filter(|a| a.contains(' ')).collect();
+        if !two_word_aliases.is_empty() {
+            self.row(&format!("{:USAGE_WIDTH$} also: {}", "", two_word_aliases.join(", ")));
         }
     }
 
-    fn help_of_one(&mut self, help: &HelpRow) {
+    fn help_details(&mut self, help: &CommandHelp) {
         self.row(format!("{} {}", help.name, help.usage).trim_end());
-        for line in wrapped(&help.about, 78) {
+        for line in wrap_words(&help.about, 78) {
             self.row(line);
         }
         if !help.aliases.is_empty() {
@@ -569,7 +569,7 @@ impl Rows<'_> {
         }
     }
 
-    fn client_lines(&mut self, info: &ClientInfo) {
+    fn client_details(&mut self, info: &ClientInfo) {
         self.row(&format!("client_id: {}", info.client_id));
         self.row(&format!("name: {}", info.name));
         if let Some(account) = &info.account {

@@ -19,18 +19,18 @@ impl<'a> Utf8Window<'a> {
 
     /// Returns `part` as text, or `None` if it is not UTF-8. This is fastest for parts of the buffer in ascending order.
     #[inline]
-    pub fn text(&mut self, part: &'a [u8]) -> Option<&'a str> {
-        self.validated(part).or_else(|| self.validate(part))
+    pub fn text(&mut self, slice: &'a [u8]) -> Option<&'a str> {
+        self.validated(slice).or_else(|| self.validate(slice))
     }
 
     #[inline]
-    fn validated(&self, part: &[u8]) -> Option<&'a str> {
-        self.valid.get(offset(self.valid.as_bytes(), part)..)?.get(..part.len())
+    fn validated(&self, slice: &[u8]) -> Option<&'a str> {
+        self.valid.get(offset(self.valid.as_bytes(), slice)..)?.get(..slice.len())
     }
 
-    fn validate(&mut self, part: &'a [u8]) -> Option<&'a str> {
-        let rest = self.buffer.get(offset(self.buffer, part)..).unwrap_or_default();
-        if part.len() < rest.len().min(WINDOW) {
+    fn validate(&mut self, slice: &'a [u8]) -> Option<&'a str> {
+        let rest = self.buffer.get(offset(self.buffer, slice)..).unwrap_or_default();
+        if slice.len() < rest.len().min(WINDOW) {
             // The window must not split a character, which has at most three continuation bytes.
             let is_boundary = |end: &usize| rest.get(*end).is_none_or(|byte| byte & 0xc0 != 0x80);
             let end = (WINDOW - 3..=WINDOW).rfind(is_boundary).unwrap_or(WINDOW).min(rest.len());
@@ -40,14 +40,14 @@ impl<'a> Utf8Window<'a> {
                 Err(_) => self.buffer = &[],
             }
         }
-        self.validated(part).or_else(|| simdutf8::basic::from_utf8(part).ok())
+        self.validated(slice).or_else(|| simdutf8::basic::from_utf8(slice).ok())
     }
 }
 
 /// Returns the offset of `part` in `whole`. It is out of bounds if `part` starts elsewhere.
 #[inline]
-pub(super) fn offset(whole: &[u8], part: &[u8]) -> usize {
-    (part.as_ptr() as usize).wrapping_sub(whole.as_ptr() as usize)
+pub(super) fn offset(buffer: &[u8], slice: &[u8]) -> usize {
+    (slice.as_ptr() as usize).wrapping_sub(buffer.as_ptr() as usize)
 }
 
 #[cfg(test)]
@@ -57,7 +57,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agrees_with_the_standard_library(
+        fn agrees_with_std(
             text in "[aü€😀]{0,6000}",
             damage in proptest::option::of(any::<prop::sample::Index>()),
             length in 1..300_usize,
@@ -67,8 +67,8 @@ mod tests {
                 buffer.insert(index.index(buffer.len() + 1), 0xff);
             }
             let mut window = Utf8Window::new(&buffer);
-            for part in buffer.chunks(length).chain([b"elsewhere".as_slice(), b"\xff"]) {
-                prop_assert_eq!(window.text(part), std::str::from_utf8(part).ok());
+            for slice in buffer.chunks(length).chain([b"elsewhere".as_slice(), b"\xff"]) {
+                prop_assert_eq!(window.text(slice), std::str::from_utf8(slice).ok());
             }
         }
     }

@@ -3,18 +3,18 @@
 use super::Item;
 use crate::encoding::{json, Encoding, MessageRef};
 
-/// Appends [`Item::in_run`] of each item, like [`Encoding::push_message`] but faster.
-pub fn push_run(encoding: Encoding, first: &MessageRef<'_>, items: &[Item<'_>], out: &mut Vec<u8>) {
-    let mut heads = json::Heads::new(first);
+/// Appends [`Item::in_batch`] of each item, like [`Encoding::push_message`] but faster.
+pub fn push_batch(encoding: Encoding, first: &MessageRef<'_>, items: &[Item<'_>], out: &mut Vec<u8>) {
+    let mut prefixes = json::BatchPrefixes::new(first);
     for (n, item) in items.iter().enumerate() {
         if encoding == Encoding::Text {
-            encoding.push_message(&item.in_run(first, n), out);
+            encoding.push_message(&item.in_batch(first, n), out);
             continue;
         }
         encoding.push_object(out, |out| {
-            heads.push(n, out);
+            prefixes.push(n, out);
             json::push_payload(item.payload, out);
-            json::push_tail(first.via, item.headers, item.reply.as_deref(), out);
+            json::push_trailing_fields(first.via, item.headers, item.reply.as_deref(), out);
         });
     }
 }
@@ -28,17 +28,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_run_is_encoded_like_its_single_messages(
+        fn batch_encoding_matches_individual_encoding(
             digits in 0..19_u32,
             below in 0..30_u64,
-            place in proptest::option::of(0..1_u64 << 50),
+            hlc in proptest::option::of(0..1_u64 << 50),
             texts in proptest::collection::vec(".{0,8}", 0..40),
         ) {
             let first = MessageRef {
                 channel: "ops.disk",
                 from: "ann",
                 seq: 10_u64.pow(digits).saturating_sub(below),
-                id: place.map(|place| MessageId { place, server: 7 }),
+                id: hlc.map(|hlc| MessageId { hlc, server: 7 }),
                 origin: "alpha-1",
                 at: "2026-01-02T03:04:05.678Z",
                 payload: Payload::Text(""),
@@ -53,12 +53,12 @@ mod tests {
             };
             let items: Vec<_> = texts.iter().map(String::as_str).enumerate().map(item).collect();
             for encoding in Encoding::ALL {
-                let (mut together, mut singly) = (b"earlier".to_vec(), b"earlier".to_vec());
-                push_run(encoding, &first, &items, &mut together);
+                let (mut batched, mut individual) = (b"earlier".to_vec(), b"earlier".to_vec());
+                push_batch(encoding, &first, &items, &mut batched);
                 for (n, item) in items.iter().enumerate() {
-                    encoding.push_message(&item.in_run(&first, n), &mut singly);
+                    encoding.push_message(&item.in_batch(&first, n), &mut individual);
                 }
-                prop_assert_eq!(together, singly);
+                prop_assert_eq!(batched, individual);
             }
         }
     }

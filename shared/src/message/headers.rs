@@ -1,8 +1,8 @@
 //! The headers of a message. All code that validates, reads or changes them is here.
 
-use crate::encoding::scan::{string, Scanner};
+use crate::encoding::scan::{parse_string, Scanner};
 use crate::limits::MAX_HEADERS;
-use crate::refusal::{Code, Refusal};
+use crate::refusal::{Code, ProtocolError};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
@@ -11,7 +11,7 @@ use std::borrow::Cow;
 /// The header of a payload that is not UTF-8. ntfy's apps know it too.
 pub const BASE64: (&str, &str) = ("encoding", "base64");
 
-const NOT_STRINGS: &str = r#"headers must be an object of strings, such as {"k":"v"}"#;
+const INVALID_HEADERS: &str = r#"headers must be an object of strings, such as {"k":"v"}"#;
 
 /// Names and their values, in the order in which they were published.
 ///
@@ -32,7 +32,7 @@ impl<'a> Headers<'a> {
     ///
     /// # Errors
     /// `bad-argument` if a value is not a string or a name is repeated, and `too-many` above [`MAX_HEADERS`].
-    pub fn parse(json: &'a str) -> Result<Headers<'a>, Refusal> {
+    pub fn parse(json: &'a str) -> Result<Headers<'a>, ProtocolError> {
         let (mut is_unique, mut names) = (true, Vec::new());
         let is_valid = scan_strings(json, |name| {
             if names.len() <= MAX_HEADERS {
@@ -42,10 +42,10 @@ impl<'a> Headers<'a> {
             }
         });
         if !is_valid || !is_unique {
-            return Err(Refusal::bad_argument(NOT_STRINGS));
+            return Err(ProtocolError::bad_argument(INVALID_HEADERS));
         }
         if names.len() > MAX_HEADERS {
-            return Err(Refusal::new(
+            return Err(ProtocolError::new(
                 Code::TooMany,
                 format!("a message may have at most {MAX_HEADERS} headers"),
             ));
@@ -79,7 +79,7 @@ impl<'a> Headers<'a> {
     pub fn get(&self, name: &str) -> Option<Cow<'_, str>> {
         let mut found = None;
         self.scan(|key, value| found = found.or((key == name).then_some(value)));
-        string(found?)
+        parse_string(found?)
     }
 
     /// Returns whether they include [`BASE64`].
@@ -90,8 +90,8 @@ impl<'a> Headers<'a> {
     }
 
     /// Calls `each` with the name and the value of every header.
-    pub fn for_each<'s>(&'s self, mut each: impl FnMut(&str, Cow<'s, str>)) {
-        self.scan(|name, value| each(name, string(value).unwrap_or_default()));
+    pub fn for_each<'s>(&'s self, mut visit: impl FnMut(&str, Cow<'s, str>)) {
+        self.scan(|name, value| visit(name, parse_string(value).unwrap_or_default()));
     }
 
     /// Sets a header, and replaces its earlier value. Does not check [`MAX_HEADERS`], which limits only publishers.
@@ -135,10 +135,10 @@ impl<'a> Headers<'a> {
 
     /// Calls `each` with every name, and its value as JSON. Stops at a syntax error.
     #[inline]
-    fn scan<'s>(&'s self, mut each: impl FnMut(&str, &'s str)) {
+    fn scan<'s>(&'s self, mut visit: impl FnMut(&str, &'s str)) {
         let Some(json) = self.as_json() else { return };
         let _ = Scanner::new(json).object(|name, value| {
-            each(&unescape(name), value);
+            visit(&unescape(name), value);
             Ok(())
         });
     }
@@ -146,11 +146,11 @@ impl<'a> Headers<'a> {
 
 /// Returns whether `json` is an object of strings. Calls `each` with every name, without its quotes.
 #[inline]
-fn scan_strings<'a>(json: &'a str, mut each: impl FnMut(&'a str)) -> bool {
+fn scan_strings<'a>(json: &'a str, mut visit: impl FnMut(&'a str)) -> bool {
     let mut has_only_strings = true;
     let object = Scanner::new(json).object(|name, value| {
         has_only_strings &= value.starts_with('"');
-        each(name);
+        visit(name);
         Ok(())
     });
     object.is_ok() && has_only_strings
@@ -179,7 +179,7 @@ impl<'de> Deserialize<'de> for Headers<'_> {
             return Ok(Headers(None));
         };
         if !scan_strings(json.get(), |_| {}) {
-            return Err(D::Error::custom(NOT_STRINGS));
+            return Err(D::Error::custom(INVALID_HEADERS));
         }
         Ok(Headers(Some(Box::<str>::from(json).into_string().into())))
     }
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_keep_the_order_and_the_json_valid() {
+    fn mutation_preserves_order_and_valid_json() {
         let mut headers = Headers::parse("{ \"z\": \"{\",\n \"\\u0061\": \"1\" } ").expect("they are valid");
         headers.set("b\"", "\n\\");
         headers.set("a", "2");
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn two_spellings_of_a_name_are_refused_but_stay_readable_if_they_were_stored() {
+    fn duplicate_names_are_rejected_on_parse_but_deserialize() {
         let json = r#"{"a":"1","\u0061":"2"}"#;
         assert!(Headers::parse(json).is_err());
 

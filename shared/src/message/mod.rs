@@ -4,7 +4,7 @@
 pub(crate) mod encode;
 pub mod headers;
 
-pub use encode::push_run;
+pub use encode::push_batch;
 pub use headers::{Headers, BASE64};
 
 use crate::encoding::{MessageRef, Payload, PayloadBuf, PayloadKind};
@@ -80,7 +80,7 @@ impl<'a> Message<'a> {
 impl<'a> Item<'a> {
     /// Returns it as the message that comes `n` after `first` in the same run.
     #[inline]
-    pub fn in_run(&'a self, first: &MessageRef<'a>, n: usize) -> MessageRef<'a> {
+    pub fn in_batch(&'a self, first: &MessageRef<'a>, n: usize) -> MessageRef<'a> {
         MessageRef {
             seq: first.seq + n as u64,
             id: first.id.map(|first| first.after(n)),
@@ -109,7 +109,7 @@ impl<'a> Item<'a> {
 pub fn unpack<'a>(
     payload: Payload<'a>,
     headers: Option<&str>,
-    mut each: impl FnMut(&str, &str),
+    mut visit: impl FnMut(&str, &str),
 ) -> Cow<'a, [u8]> {
     let mut bytes = match payload {
         Payload::Json(_) => match payload.to_text() {
@@ -120,11 +120,11 @@ pub fn unpack<'a>(
     };
     Headers::trusted(headers).for_each(|name, value| {
         if (name, &*value) != BASE64 {
-            each(name, &value);
+            visit(name, &value);
         } else if payload.kind() != PayloadKind::Bytes {
             match BASE64_STANDARD.decode(&bytes) {
                 Ok(decoded) => bytes = decoded.into(),
-                Err(_) => each(name, &value),
+                Err(_) => visit(name, &value),
             }
         }
     });

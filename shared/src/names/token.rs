@@ -44,7 +44,7 @@ pub fn encode(text: &str, is_first: bool, out: &mut String) {
             '%' => text != EMPTY && !starts_with_hex_byte(after),
             '$' => !(is_first && at == 0),
             _ if ch.is_ascii() => is_plain(ch as u8),
-            _ if is_invisible(ch) => previous.is_some_and(|previous| joins(previous, ch)),
+            _ if is_invisible(ch) => previous.is_some_and(|previous| is_valid_joiner(previous, ch)),
             // Otherwise a decomposed `ü` would look like the composed one.
             _ => is_normalized || is_stable_under_nfc(ch),
         };
@@ -89,7 +89,7 @@ fn is_invisible(ch: char) -> bool {
 
 /// Returns whether `ch` is a joiner or variation selector that can change how `previous` is drawn: in Arabic and Indic
 /// scripts, and in emoji.
-fn joins(previous: char, ch: char) -> bool {
+fn is_valid_joiner(previous: char, ch: char) -> bool {
     match previous {
         '\u{600}'..='\u{dff}' => matches!(ch, '\u{200c}' | '\u{200d}'),
         '\u{2190}'..='\u{2bff}' | '\u{1f000}'..='\u{1faff}' => {
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn visible_text_stands_for_itself() {
+    fn visible_text_is_not_escaped() {
         for text in
             ["büro", "детская комната", "告警", "Bob's lamp (left)", "50%", "a$b", "❤️", "🏳️‍🌈", "می‌خواهم"]
         {
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn no_white_space_or_control_character_but_the_space_stands_for_itself() {
+    fn control_and_whitespace_except_space_are_escaped() {
         for ch in ('\0'..=char::MAX).filter(|ch| (ch.is_whitespace() || ch.is_control()) && *ch != ' ') {
             assert!(encoded(&format!("a{ch}b")).starts_with("a%"), "{ch:?}");
         }
@@ -150,7 +150,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_token_decodes_to_its_text(text in "([a4 %.$ü❤\u{308}\u{200d}\u{fe0f}]|%2E|%25){0,8}|.{0,8}") {
+        fn tokens_round_trip(text in "([a4 %.$ü❤\u{308}\u{200d}\u{fe0f}]|%2E|%25){0,8}|.{0,8}") {
             let token = encoded(&text);
             prop_assert_eq!(decode(&token), Some(text.into()));
         }

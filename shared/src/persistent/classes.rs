@@ -1,7 +1,7 @@
 //! Maps the class names of the old Python clients to request names and back. It only compares text: no class is
 //! ever looked up or loaded, and anything but the class of a request is refused.
 
-use super::MAX_TITLE_BYTES;
+use super::MAX_TYPE_NAME_BYTES;
 
 /// Words that class names write in capitals.
 const ACRONYMS: &[&str] = &["uuid"];
@@ -21,31 +21,31 @@ pub struct RequestClass<'a> {
 impl<'a> RequestClass<'a> {
     /// Splits a class name; `None` if it is not the class of a request.
     pub fn parse(class: &'a str) -> Option<Self> {
-        if class.len() > MAX_TITLE_BYTES || !class.split('.').all(is_identifier) {
+        if class.len() > MAX_TYPE_NAME_BYTES || !class.split('.').all(is_identifier) {
             return None;
         }
         let (modules, name) = class.rsplit_once('.')?;
         let stem = name.strip_suffix("Request").filter(|stem| !stem.is_empty())?;
-        let modules = modules.strip_suffix("requests").filter(|modules| is_prefix(modules))?;
+        let modules = modules.strip_suffix("requests").filter(|modules| is_module_prefix(modules))?;
         Some(RequestClass { modules, stem })
     }
 
     /// The name of the request without `-req`: `BigThing` gives `big-thing`, `UUID` gives `uuid`.
     pub fn name(&self) -> String {
-        name_of(self.stem)
+        stem_to_name(self.stem)
     }
 
     /// The class of the answer.
-    pub fn answer(&self) -> String {
-        answer_class(self.modules, self.stem)
+    pub fn response_class(&self) -> String {
+        response_class(self.modules, self.stem)
     }
 }
 
 /// Whether a text may come before `requests`: modules, and perhaps a letter.
-pub fn is_prefix(modules: &str) -> bool {
+pub fn is_module_prefix(modules: &str) -> bool {
     let (before, letter) = modules.rsplit_once('.').unwrap_or(("", modules));
-    let modules_are_good = !modules.contains('.') || before.split('.').all(is_identifier);
-    matches!(letter, "" | "m" | "p") && modules_are_good
+    let modules_are_valid = !modules.contains('.') || before.split('.').all(is_identifier);
+    matches!(letter, "" | "m" | "p") && modules_are_valid
 }
 
 /// The class of a request.
@@ -54,7 +54,7 @@ pub fn request_class(modules: &str, stem: &str) -> String {
 }
 
 /// The class of an answer.
-pub fn answer_class(modules: &str, stem: &str) -> String {
+pub fn response_class(modules: &str, stem: &str) -> String {
     format!("{modules}responses.{stem}Response")
 }
 
@@ -66,19 +66,19 @@ pub fn data_class(class: &str) -> String {
 }
 
 /// The request name for a stem. A new word starts where the case changes; an acronym is one word.
-fn name_of(stem: &str) -> String {
+fn stem_to_name(stem: &str) -> String {
     let bytes = stem.as_bytes();
     let mut name = String::with_capacity(stem.len() + 8);
     for (at, ch) in stem.chars().enumerate() {
         let before = at.checked_sub(1).and_then(|at| bytes.get(at));
         let after = bytes.get(at + 1);
-        let begins = ch.is_ascii_uppercase()
+        let starts_word = ch.is_ascii_uppercase()
             && match before {
                 None | Some(b'_') => false,
                 Some(b'A'..=b'Z') => after.is_some_and(u8::is_ascii_lowercase),
                 Some(_) => true,
             };
-        if begins {
+        if starts_word {
             name.push('-');
         }
         name.push(ch.to_ascii_lowercase());
@@ -87,7 +87,7 @@ fn name_of(stem: &str) -> String {
 }
 
 /// The stem for a request name; `None` if there is none (`a-b` would give `AB`, which means `ab`).
-pub fn stem_of(name: &str) -> Option<String> {
+pub fn name_to_stem(name: &str) -> Option<String> {
     let stem = |acronyms: &[&str]| {
         let mut stem = String::with_capacity(name.len());
         for word in name.split('-') {
@@ -99,15 +99,15 @@ pub fn stem_of(name: &str) -> Option<String> {
             stem.extend(chars.next().map(|first| first.to_ascii_uppercase()));
             stem.push_str(chars.as_str());
         }
-        Some(stem).filter(|stem| is_identifier(stem) && name_of(stem) == name)
+        Some(stem).filter(|stem| is_identifier(stem) && stem_to_name(stem) == name)
     };
     stem(ACRONYMS).or_else(|| stem(&[]))
 }
 
 /// Whether Python would accept it as an identifier, in ASCII.
 fn is_identifier(word: &str) -> bool {
-    let starts = |b: &u8| b.is_ascii_alphabetic() || *b == b'_';
-    word.as_bytes().first().is_some_and(starts)
+    let is_valid_start = |b: &u8| b.is_ascii_alphabetic() || *b == b'_';
+    word.as_bytes().first().is_some_and(is_valid_start)
         && word.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
 }
 
@@ -117,8 +117,8 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_class_gives_the_name() {
-        for (class, name, answer) in [
+    fn class_maps_to_request_name() {
+        for (class, name, response) in [
             ("pc_protocol.mrequests.OpenRequest", "open", "pc_protocol.mresponses.OpenResponse"),
             ("pc_protocol.prequests.UUIDRequest", "uuid", "pc_protocol.presponses.UUIDResponse"),
             ("a.b.requests.NormalizeRequest", "normalize", "a.b.responses.NormalizeResponse"),
@@ -127,25 +127,25 @@ mod tests {
             ("requests.snake_Case_BRequest", "snake_case_b", "responses.snake_Case_BResponse"),
         ] {
             let parsed = RequestClass::parse(class).expect(class);
-            assert_eq!((parsed.name().as_str(), parsed.answer().as_str()), (name, answer));
+            assert_eq!((parsed.name().as_str(), parsed.response_class().as_str()), (name, response));
         }
     }
 
     #[test]
-    fn a_name_gives_the_class_where_there_is_one() {
+    fn name_maps_to_stem_if_reversible() {
         for (name, stem) in
             [("uuid", "UUID"), ("ping", "Ping"), ("big-thing", "BigThing"), ("x-uuid", "XUuid"), ("a", "A")]
         {
-            assert_eq!(stem_of(name).as_deref(), Some(stem));
+            assert_eq!(name_to_stem(name).as_deref(), Some(stem));
         }
         for name in ["", "a-b", "-", "x--y", "Big", "team.build", "2fa", "big-2fa", "ü", "a b", "-x", "x-"] {
-            assert_eq!(stem_of(name), None, "{name}");
+            assert_eq!(name_to_stem(name), None, "{name}");
         }
     }
 
     #[test]
-    fn other_classes_are_refused() {
-        let long = format!("{}.requests.XRequest", "m".repeat(MAX_TITLE_BYTES));
+    fn non_request_classes_are_rejected() {
+        let long = format!("{}.requests.XRequest", "m".repeat(MAX_TYPE_NAME_BYTES));
         for class in [
             "",
             ".",
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn the_class_of_data_extends_the_class_of_its_message() {
+    fn data_class_is_nested_in_message_class() {
         assert_eq!(
             data_class("pc_protocol.mresponses.OpenResponse"),
             "pc_protocol.mresponses.OpenResponse.OpenData"
@@ -183,32 +183,32 @@ mod tests {
     proptest! {
         /// A name of whole words survives the way to a class and back.
         #[test]
-        fn names_of_words_come_back(words in prop::collection::vec("[a-z][a-z0-9]{1,7}|uuid", 1..5)) {
+        fn names_round_trip(words in prop::collection::vec("[a-z][a-z0-9]{1,7}|uuid", 1..5)) {
             let name = words.join("-");
-            let stem = stem_of(&name).expect("whole words have a stem");
+            let stem = name_to_stem(&name).expect("whole words have a stem");
             let class = request_class(MODULES, &stem);
             let parsed = RequestClass::parse(&class).expect("the class of a request");
             prop_assert_eq!(parsed.name(), name);
-            prop_assert_eq!(parsed.answer(), answer_class(MODULES, &stem));
+            prop_assert_eq!(parsed.response_class(), response_class(MODULES, &stem));
         }
 
         /// A stem survives the way to a name and back.
         #[test]
-        fn stems_come_back_by_their_name(stem in "[A-Z][A-Za-z0-9_]{0,20}") {
-            let name = name_of(&stem);
-            if let Some(again) = stem_of(&name) {
-                prop_assert_eq!(name_of(&again), name);
+        fn stems_round_trip(stem in "[A-Z][A-Za-z0-9_]{0,20}") {
+            let name = stem_to_name(&stem);
+            if let Some(restored) = name_to_stem(&name) {
+                prop_assert_eq!(stem_to_name(&restored), name);
             }
         }
 
         /// A class that parses is made of its parts, unchanged.
         #[test]
-        fn hostile_classes_harm_nobody(class in r#"[a-zR.m"\\\x00ü_]{0,12}(\.[mpx]?requests)?\.?[A-Za-z"ß]{0,8}(Request)?"#) {
+        fn arbitrary_classes_parse_safely(class in r#"[a-zR.m"\\\x00ü_]{0,12}(\.[mpx]?requests)?\.?[A-Za-z"ß]{0,8}(Request)?"#) {
             if let Some(parsed) = RequestClass::parse(&class) {
                 prop_assert_eq!(request_class(parsed.modules, parsed.stem), class.clone());
                 prop_assert!(class.is_ascii() && !class.contains(['"', '\\', ' ']));
             }
-            let _ = (name_of(&class), stem_of(&class), data_class(&class));
+            let _ = (stem_to_name(&class), name_to_stem(&class), data_class(&class));
         }
     }
 }

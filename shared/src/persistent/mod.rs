@@ -9,31 +9,31 @@ mod read;
 mod write;
 
 pub use read::Message;
-pub use write::{push_answer, push_error, push_request, ERROR, ERROR_CLASS};
+pub use write::{push_response, push_error, push_request, ERROR, ERROR_CLASS};
 
 use crate::refusal::Code;
 
 /// The form of all messages on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Form {
+pub enum Dialect {
     /// Messages have a `name`.
     Plain,
     /// Messages have a `py/object`, a class of the old Python clients.
     Pickle,
 }
 
-impl Form {
+impl Dialect {
     /// The key that identifies a message.
     pub const fn key(self) -> &'static str {
         match self {
-            Form::Plain => "name",
-            Form::Pickle => "py/object",
+            Dialect::Plain => "name",
+            Dialect::Pickle => "py/object",
         }
     }
 
     /// The form of a connection that starts with this frame; `None` if it is not a message of this protocol.
-    pub fn of_first(frame: &[u8]) -> Option<Form> {
-        read::form_of(simdutf8::basic::from_utf8(frame).ok()?)
+    pub fn detect(frame: &[u8]) -> Option<Dialect> {
+        read::detect_dialect(simdutf8::basic::from_utf8(frame).ok()?)
     }
 }
 
@@ -47,14 +47,14 @@ pub const CLOSE: &str = "close";
 pub const SHUTDOWN: &str = "shutdown";
 
 /// Requests that the protocol handles itself. A service with one of these names cannot be called.
-pub const OWN: [&str; 4] = [OPEN, PING, CLOSE, SHUTDOWN];
+pub const RESERVED_NAMES: [&str; 4] = [OPEN, PING, CLOSE, SHUTDOWN];
 
 /// Bytes of a message's name or class. A guess: the longest name of a service, and as much again for modules; over
 /// it: error 400.
-pub const MAX_TITLE_BYTES: usize = 400;
+pub const MAX_TYPE_NAME_BYTES: usize = 400;
 
 /// The error number for a code. The numbers are HTTP's.
-pub const fn number(code: Code) -> u16 {
+pub const fn status_code(code: Code) -> u16 {
     match code {
         Code::BadCommand
         | Code::BadJson

@@ -1,9 +1,9 @@
 //! Writes messages of the persistent protocol as frames. The plain form is compact, like all JSON of the hub. The
 //! pickled form has a space after each comma and colon, as the old server wrote it.
 
-use super::classes::{data_class, request_class, stem_of};
+use super::classes::{data_class, request_class, name_to_stem};
 use super::read::without_class;
-use super::{Form, OPEN};
+use super::{Dialect, OPEN};
 use crate::encoding::escape::push_json_string;
 use crate::encoding::{json, set_frame_length, Payload};
 use crate::names::quote;
@@ -16,10 +16,10 @@ pub const ERROR: &str = "error";
 pub const ERROR_CLASS: &str = "pc_protocol.error.ErrorResponse";
 
 /// Appends a response with this name or class.
-pub fn push_answer(form: Form, title: &str, payload: Payload<'_>, out: &mut Vec<u8>) {
-    let Ok(()) = push_message::<Infallible>(form, title, out, |out| {
-        match (form, payload) {
-            (Form::Pickle, Payload::Json(raw)) => {
+pub fn push_response(dialect: Dialect, type_name: &str, payload: Payload<'_>, out: &mut Vec<u8>) {
+    let Ok(()) = push_message::<Infallible>(dialect, type_name, out, |out| {
+        match (dialect, payload) {
+            (Dialect::Pickle, Payload::Json(raw)) => {
                 json::push_spaced(&without_class(raw), out);
             }
             _ => json::push_payload(payload, out),
@@ -29,13 +29,13 @@ pub fn push_answer(form: Form, title: &str, payload: Payload<'_>, out: &mut Vec<
 }
 
 /// Appends the frame of an error.
-pub fn push_error(form: Form, number: u16, description: &str, out: &mut Vec<u8>) {
-    let (title, colon, comma) = match form {
-        Form::Plain => (ERROR, ":", ","),
-        Form::Pickle => (ERROR_CLASS, ": ", ", "),
+pub fn push_error(dialect: Dialect, status: u16, description: &str, out: &mut Vec<u8>) {
+    let (type_name, colon, comma) = match dialect {
+        Dialect::Plain => (ERROR, ":", ","),
+        Dialect::Pickle => (ERROR_CLASS, ": ", ", "),
     };
-    let Ok(()) = push_message::<Infallible>(form, title, out, |out| {
-        out.extend_from_slice(format!("{{\"code\"{colon}{number}{comma}\"description\"{colon}").as_bytes());
+    let Ok(()) = push_message::<Infallible>(dialect, type_name, out, |out| {
+        out.extend_from_slice(format!("{{\"code\"{colon}{status}{comma}\"description\"{colon}").as_bytes());
         push_json_string(description, out);
         out.push(b'}');
         Ok(())
@@ -46,70 +46,70 @@ pub fn push_error(form: Form, number: u16, description: &str, out: &mut Vec<u8>)
 /// written. `modules` comes before `requests` in the class.
 ///
 /// # Errors
-/// `Unwritable::Name` if there is no class for the name, `Unwritable::Data` with the closure's error.
+/// `EncodeError::Name` if there is no class for the name, `EncodeError::Data` with the closure's error.
 pub fn push_request<E>(
-    form: Form,
+    dialect: Dialect,
     modules: &str,
     name: &str,
     out: &mut Vec<u8>,
-    data: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
-) -> Result<(), Unwritable<E>> {
+    write_data: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
+) -> Result<(), EncodeError<E>> {
     let start = out.len();
-    let title = match form {
-        Form::Plain => format!("{name}-req"),
-        Form::Pickle => {
-            let stem = stem_of(name).ok_or_else(|| Unwritable::Name(name.to_owned()))?;
+    let type_name = match dialect {
+        Dialect::Plain => format!("{name}-req"),
+        Dialect::Pickle => {
+            let stem = name_to_stem(name).ok_or_else(|| EncodeError::Name(name.to_owned()))?;
             request_class(modules, &stem)
         }
     };
-    push_message(form, &title, out, data).map_err(|why| {
+    push_message(dialect, &type_name, out, write_data).map_err(|error| {
         out.truncate(start);
-        Unwritable::Data(why)
+        EncodeError::Data(error)
     })
 }
 
 /// Why a request could not be written.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Unwritable<E> {
+pub enum EncodeError<E> {
     /// There is no class for its name.
     Name(String),
     /// Its data could not be written.
     Data(E),
 }
 
-impl<E: fmt::Display> fmt::Display for Unwritable<E> {
+impl<E: fmt::Display> fmt::Display for EncodeError<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Unwritable::Name(name) => write!(
+            EncodeError::Name(name) => write!(
                 f,
                 "there is no class for {}: a name has words of two letters or more, such as {OPEN} or big-thing",
                 quote(name)
             ),
-            Unwritable::Data(why) => write!(f, "cannot be written as JSON: {why}"),
+            EncodeError::Data(error) => write!(f, "cannot be written as JSON: {error}"),
         }
     }
 }
 
 fn push_message<E>(
-    form: Form,
-    title: &str,
+    dialect: Dialect,
+    type_name: &str,
     out: &mut Vec<u8>,
-    data: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
+    write_data: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
 ) -> Result<(), E> {
     let at = out.len();
     out.extend_from_slice(&[0; 4]);
-    match form {
-        Form::Plain => {
+    match dialect {
+        Dialect::Plain => {
             out.extend_from_slice(br#"{"name":"#);
-            push_json_string(title, out);
+            push_json_string(type_name, out);
             out.extend_from_slice(br#","data":"#);
-            data(out)?;
+            write_data(out)?;
         }
-        Form::Pickle => {
+        Dialect::Pickle => {
             out.extend_from_slice(br#"{"py/object": "#);
-            push_json_string(title, out);
+            push_json_string(type_name, out);
             out.extend_from_slice(br#", "data": "#);
-            push_with_class(title, out, data)?;
+            push_with_class(type_name, out, write_data)?;
         }
     }
     out.push(b'}');
@@ -120,17 +120,17 @@ fn push_message<E>(
 /// Appends data with its class as the first member. Only objects can have a class; other values are written
 /// unchanged.
 fn push_with_class<E>(
-    title: &str,
+    type_name: &str,
     out: &mut Vec<u8>,
-    data: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
+    write_data: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
 ) -> Result<(), E> {
     let start = out.len();
     out.extend_from_slice(br#"{"py/object": "#);
-    push_json_string(&data_class(title), out);
+    push_json_string(&data_class(type_name), out);
     out.push(b',');
     // The data is written in its final place. Its opening brace then becomes the space after the comma.
     let at = out.len();
-    data(out)?;
+    write_data(out)?;
     match out[at..].trim_ascii() {
         [b'{', inner @ .., b'}'] if inner.trim_ascii().is_empty() => {
             out.truncate(at - 1);
@@ -158,21 +158,21 @@ mod tests {
         std::str::from_utf8(body).expect("frames are UTF-8")
     }
 
-    fn answer(form: Form, title: &str, payload: Payload<'_>) -> String {
+    fn encode_response(dialect: Dialect, type_name: &str, payload: Payload<'_>) -> String {
         let mut out = Vec::new();
-        push_answer(form, title, payload, &mut out);
+        push_response(dialect, type_name, payload, &mut out);
         body(&out).to_owned()
     }
 
     #[test]
-    fn responses_have_the_form_that_old_clients_expect() {
+    fn responses_match_legacy_format() {
         let data = Payload::Json(r#"{"status":"OK","process_id":5}"#);
         assert_eq!(
-            answer(Form::Plain, "open-res", data),
+            encode_response(Dialect::Plain, "open-res", data),
             r#"{"name":"open-res","data":{"status":"OK","process_id":5}}"#
         );
         assert_eq!(
-            answer(Form::Pickle, "pc_protocol.mresponses.OpenResponse", data),
+            encode_response(Dialect::Pickle, "pc_protocol.mresponses.OpenResponse", data),
             r#"{"py/object": "pc_protocol.mresponses.OpenResponse", "data": {"py/object": "pc_protocol.mresponses.OpenResponse.OpenData", "status": "OK", "process_id": 5}}"#
         );
         let class = "pc_protocol.mresponses.XResponse";
@@ -187,67 +187,67 @@ mod tests {
             ),
         ] {
             let expected = format!(r#"{{"py/object": "{class}", "data": {data}}}"#);
-            assert_eq!(answer(Form::Pickle, class, payload), expected);
+            assert_eq!(encode_response(Dialect::Pickle, class, payload), expected);
         }
     }
 
     #[test]
-    fn errors_have_a_number_and_a_sentence() {
-        let error = |form| {
+    fn errors_have_code_and_description() {
+        let error = |dialect| {
             let mut out = Vec::new();
-            push_error(form, 400, "say \"open\"", &mut out);
+            push_error(dialect, 400, "say \"open\"", &mut out);
             body(&out).to_owned()
         };
         assert_eq!(
-            error(Form::Plain),
+            error(Dialect::Plain),
             r#"{"name":"error","data":{"code":400,"description":"say \"open\""}}"#
         );
         assert_eq!(
-            error(Form::Pickle),
+            error(Dialect::Pickle),
             r#"{"py/object": "pc_protocol.error.ErrorResponse", "data": {"py/object": "pc_protocol.error.ErrorResponse.ErrorData", "code": 400, "description": "say \"open\""}}"#
         );
     }
 
     #[test]
-    fn requests_are_written_whole_or_not_at_all() {
+    fn failed_request_leaves_buffer_unchanged() {
         let mut out = Vec::new();
         let null = |out: &mut Vec<u8>| {
             out.extend_from_slice(b"null");
             Ok::<(), &str>(())
         };
-        push_request(Form::Plain, MODULES, PING, &mut out, null).expect("a request");
+        push_request(Dialect::Plain, MODULES, PING, &mut out, null).expect("a request");
         assert_eq!(body(&out), r#"{"name":"ping-req","data":null}"#);
         out.clear();
-        push_request(Form::Pickle, MODULES, "uuid", &mut out, null).expect("a request");
+        push_request(Dialect::Pickle, MODULES, "uuid", &mut out, null).expect("a request");
         assert_eq!(body(&out), r#"{"py/object": "pc_protocol.mrequests.UUIDRequest", "data": null}"#);
         let before = out.len();
-        let failed = push_request(Form::Plain, MODULES, "x", &mut out, |_| Err("no")).expect_err("no data");
-        assert_eq!((failed, out.len()), (Unwritable::Data("no"), before));
-        let failed = push_request(Form::Pickle, MODULES, "a-b", &mut out, null).expect_err("no class");
-        assert!(failed.to_string().contains("a-b") && out.len() == before);
+        let error = push_request(Dialect::Plain, MODULES, "x", &mut out, |_| Err("no")).expect_err("no data");
+        assert_eq!((error, out.len()), (EncodeError::Data("no"), before));
+        let error = push_request(Dialect::Pickle, MODULES, "a-b", &mut out, null).expect_err("no class");
+        assert!(error.to_string().contains("a-b") && out.len() == before);
     }
 
     proptest! {
         /// Data survives writing and parsing in both forms.
         #[test]
-        fn data_survives_both_forms(pairs in prop::collection::btree_map("\\PC{0,6}", any::<i32>(), 0..5), text in "\\PC{0,9}") {
+        fn data_round_trips_in_both_dialects(pairs in prop::collection::btree_map("\\PC{0,6}", any::<i32>(), 0..5), text in "\\PC{0,9}") {
             let object = serde_json::to_string(&pairs).expect("a map of texts is JSON");
-            for form in [Form::Plain, Form::Pickle] {
+            for dialect in [Dialect::Plain, Dialect::Pickle] {
                 let mut out = Vec::new();
-                push_request(form, MODULES, "some-thing", &mut out, |out| {
+                push_request(dialect, MODULES, "some-thing", &mut out, |out| {
                     out.extend_from_slice(object.as_bytes());
                     Ok::<(), ()>(())
                 }).expect("a request");
-                let message = Message::read(body(&out), form).expect("a message");
-                let asks = message.asks();
-                prop_assert_eq!(asks.as_deref(), Some("some-thing"));
-                let back: std::collections::BTreeMap<String, i32> =
+                let message = Message::parse(body(&out), dialect).expect("a message");
+                let request_name = message.request_name();
+                prop_assert_eq!(request_name.as_deref(), Some("some-thing"));
+                let decoded: std::collections::BTreeMap<String, i32> =
                     serde_json::from_str(&message.payload()).expect("an object");
-                prop_assert_eq!(&back, &pairs);
-                let title = message.answer().expect("a request is answered");
-                let said = answer(form, &title, Payload::Text(&text));
-                let said = Message::read(&said, form).expect("a message");
-                prop_assert_eq!(serde_json::from_str::<String>(said.data).ok(), Some(text.clone()));
+                prop_assert_eq!(&decoded, &pairs);
+                let type_name = message.response_type_name().expect("a request is answered");
+                let response = encode_response(dialect, &type_name, Payload::Text(&text));
+                let response = Message::parse(&response, dialect).expect("a message");
+                prop_assert_eq!(serde_json::from_str::<String>(response.data).ok(), Some(text.clone()));
             }
         }
     }

@@ -6,7 +6,7 @@ use anyhow::{ensure, Context, Result};
 use memchr::{memchr, memchr_iter, memrchr};
 
 /// Bytes that every payload starts with: publisher, colon, sequence number.
-pub const STAMP: usize = 16;
+pub const STAMP_LEN: usize = 16;
 
 /// How messages follow each other on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,32 +29,32 @@ pub struct Counter {
     /// Messages whose content was compared.
     pub samples: u64,
     /// Bytes until the message in progress ends; of lines only whether one is in progress.
-    missing: usize,
+    remaining: usize,
     /// The bytes of a length that was cut.
-    head: Vec<u8>,
+    length_prefix: Vec<u8>,
     /// A message that is being put together for a sample.
-    held: Vec<u8>,
+    reassembly: Vec<u8>,
     sampled_at: u64,
     /// The last sequence number seen of each publisher, plus one.
-    last: Vec<u64>,
+    next_seq: Vec<u64>,
 }
 
 /// Where the messages of a stretch of bytes are.
-struct Cut {
+struct Boundaries {
     /// Where the first one starts that starts here.
-    first: usize,
+    first_start: usize,
     /// That one's end, when it is whole.
     first_end: Option<usize>,
     /// Where the one starts that is not whole; the end when all are.
-    tail: usize,
+    tail_start: usize,
     /// Messages that end here.
-    ends: u64,
+    completed: u64,
 }
 
 impl Counter {
     pub fn new(framing: Framing, publishers: usize) -> Counter {
-        let (held, head, last) = (Vec::new(), Vec::new(), vec![0; publishers]);
-        Counter { framing, count: 0, samples: 0, missing: 0, head, held, sampled_at: 0, last }
+        let (reassembly, length_prefix, next_seq) = (Vec::new(), Vec::new(), vec![0; publishers]);
+        Counter { framing, count: 0, samples: 0, remaining: 0, length_prefix, reassembly, sampled_at: 0, next_seq }
     }
 
     /// Takes in what was received and returns how many messages ended there. `unit` is the length
@@ -62,173 +62,173 @@ impl Counter {
     pub fn feed(
         &mut self,
         bytes: &[u8],
-        unit: impl Fn(&[u8]) -> Option<usize>,
+        unit_len: impl Fn(&[u8]) -> Option<usize>,
         payload: impl Fn(&[u8]) -> Option<&[u8]>,
         filler: &[u8],
     ) -> Result<u64> {
-        let cut = match self.framing {
-            Framing::Units => return self.walk(bytes, unit, payload, filler),
-            Framing::Fixed(length) => self.cut_fixed(bytes, length),
-            Framing::Lines => self.cut_lines(bytes),
-            Framing::Frames => self.cut_frames(bytes),
+        let boundaries = match self.framing {
+            Framing::Units => return self.scan_units(bytes, unit_len, payload, filler),
+            Framing::Fixed(length) => self.scan_fixed(bytes, length),
+            Framing::Lines => self.scan_lines(bytes),
+            Framing::Frames => self.scan_frames(bytes),
         };
-        self.count += cut.ends;
-        if !self.held.is_empty() {
-            self.held.extend_from_slice(&bytes[..cut.first]);
-            if cut.ends > 0 {
-                let held = std::mem::take(&mut self.held);
-                self.check(&held, &payload, filler)?;
+        self.count += boundaries.completed;
+        if !self.reassembly.is_empty() {
+            self.reassembly.extend_from_slice(&bytes[..boundaries.first_start]);
+            if boundaries.completed > 0 {
+                let reassembly = std::mem::take(&mut self.reassembly);
+                self.verify(&reassembly, &payload, filler)?;
             }
         }
-        if let Some(end) = cut.first_end {
-            self.check(&bytes[cut.first..end], &payload, filler)?;
-        } else if self.held.is_empty() && cut.tail < bytes.len() && self.count >= self.sampled_at + 8 {
-            self.held.extend_from_slice(&bytes[cut.tail..]);
+        if let Some(end) = boundaries.first_end {
+            self.verify(&bytes[boundaries.first_start..end], &payload, filler)?;
+        } else if self.reassembly.is_empty() && boundaries.tail_start < bytes.len() && self.count >= self.sampled_at + 8 {
+            self.reassembly.extend_from_slice(&bytes[boundaries.tail_start..]);
         }
-        Ok(cut.ends)
+        Ok(boundaries.completed)
     }
 
-    fn check(
+    fn verify(
         &mut self,
         message: &[u8],
         payload: impl Fn(&[u8]) -> Option<&[u8]>,
         filler: &[u8],
     ) -> Result<()> {
-        let show = || String::from_utf8_lossy(&message[..message.len().min(120)]).into_owned();
-        let payload = payload(message).with_context(|| format!("not a message: {:?}", show()))?;
+        let preview = || String::from_utf8_lossy(&message[..message.len().min(120)]).into_owned();
+        let payload = payload(message).with_context(|| format!("not a message: {:?}", preview()))?;
         let stamp = payload.first_chunk().and_then(read_stamp);
-        let (publisher, seq) = stamp.with_context(|| format!("not the payload sent: {:?}", show()))?;
-        ensure!(payload[STAMP..] == *filler, "not the payload sent: {:?}", show());
-        let last = self.last.get_mut(publisher).context("no such publisher")?;
-        ensure!(seq >= *last, "out of order: {seq} of publisher {publisher} came after {}", *last - 1);
-        *last = seq + 1;
+        let (publisher, seq) = stamp.with_context(|| format!("not the payload sent: {:?}", preview()))?;
+        ensure!(payload[STAMP_LEN..] == *filler, "not the payload sent: {:?}", preview());
+        let next_seq = self.next_seq.get_mut(publisher).context("no such publisher")?;
+        ensure!(seq >= *next_seq, "out of order: {seq} of publisher {publisher} came after {}", *next_seq - 1);
+        *next_seq = seq + 1;
         self.samples += 1;
         self.sampled_at = self.count;
         Ok(())
     }
 
-    fn walk(
+    fn scan_units(
         &mut self,
         bytes: &[u8],
-        unit: impl Fn(&[u8]) -> Option<usize>,
+        unit_len: impl Fn(&[u8]) -> Option<usize>,
         payload: impl Fn(&[u8]) -> Option<&[u8]>,
         filler: &[u8],
     ) -> Result<u64> {
-        let mut held = std::mem::take(&mut self.held);
-        let unread = if held.is_empty() {
+        let mut reassembly = std::mem::take(&mut self.reassembly);
+        let unread = if reassembly.is_empty() {
             bytes
         } else {
-            held.extend_from_slice(bytes);
-            &held
+            reassembly.extend_from_slice(bytes);
+            &reassembly
         };
-        let (before, mut at) = (self.count, 0);
-        while let Some(length) = unit(&unread[at..]) {
-            let one = &unread[at..at + length];
-            if payload(one).is_some() {
+        let (count_before, mut offset) = (self.count, 0);
+        while let Some(length) = unit_len(&unread[offset..]) {
+            let message = &unread[offset..offset + length];
+            if payload(message).is_some() {
                 self.count += 1;
-                if self.count == before + 1 {
-                    self.check(one, &payload, filler)?;
+                if self.count == count_before + 1 {
+                    self.verify(message, &payload, filler)?;
                 }
             }
-            at += length;
+            offset += length;
         }
-        if held.is_empty() {
-            held.extend_from_slice(&bytes[at..]);
+        if reassembly.is_empty() {
+            reassembly.extend_from_slice(&bytes[offset..]);
         } else {
-            held.drain(..at);
+            reassembly.drain(..offset);
         }
-        self.held = held;
-        Ok(self.count - before)
+        self.reassembly = reassembly;
+        Ok(self.count - count_before)
     }
 
-    fn cut_fixed(&mut self, bytes: &[u8], length: usize) -> Cut {
-        if bytes.len() < self.missing {
-            self.missing -= bytes.len();
-            return Cut { first: bytes.len(), first_end: None, tail: bytes.len(), ends: 0 };
+    fn scan_fixed(&mut self, bytes: &[u8], length: usize) -> Boundaries {
+        if bytes.len() < self.remaining {
+            self.remaining -= bytes.len();
+            return Boundaries { first_start: bytes.len(), first_end: None, tail_start: bytes.len(), completed: 0 };
         }
-        let first = self.missing;
-        let rest = bytes.len() - first;
+        let first_start = self.remaining;
+        let rest = bytes.len() - first_start;
         let partial = rest % length;
-        self.missing = if partial == 0 { 0 } else { length - partial };
-        Cut {
-            first,
-            first_end: (rest >= length).then_some(first + length),
-            tail: bytes.len() - partial,
-            ends: u64::from(first > 0) + (rest / length) as u64,
+        self.remaining = if partial == 0 { 0 } else { length - partial };
+        Boundaries {
+            first_start,
+            first_end: (rest >= length).then_some(first_start + length),
+            tail_start: bytes.len() - partial,
+            completed: u64::from(first_start > 0) + (rest / length) as u64,
         }
     }
 
-    fn cut_lines(&mut self, bytes: &[u8]) -> Cut {
-        let ends = memchr_iter(b'\n', bytes).count() as u64;
-        let tail = memrchr(b'\n', bytes).map_or(0, |at| at + 1);
-        let first = match self.missing {
+    fn scan_lines(&mut self, bytes: &[u8]) -> Boundaries {
+        let completed = memchr_iter(b'\n', bytes).count() as u64;
+        let tail_start = memrchr(b'\n', bytes).map_or(0, |offset| offset + 1);
+        let first_start = match self.remaining {
             0 => 0,
-            _ => memchr(b'\n', bytes).map_or(bytes.len(), |at| at + 1),
+            _ => memchr(b'\n', bytes).map_or(bytes.len(), |offset| offset + 1),
         };
-        let first_end = memchr(b'\n', &bytes[first..]).map(|at| first + at + 1);
-        if ends > 0 || self.missing == 0 {
-            self.missing = usize::from(tail < bytes.len());
+        let first_end = memchr(b'\n', &bytes[first_start..]).map(|offset| first_start + offset + 1);
+        if completed > 0 || self.remaining == 0 {
+            self.remaining = usize::from(tail_start < bytes.len());
         }
-        Cut { first, first_end, tail: tail.max(first), ends }
+        Boundaries { first_start, first_end, tail_start: tail_start.max(first_start), completed }
     }
 
-    fn cut_frames(&mut self, bytes: &[u8]) -> Cut {
-        let mut at = 0;
-        let mut ends = 0;
-        if !self.head.is_empty() {
-            let more = (4 - self.head.len()).min(bytes.len());
-            self.head.extend_from_slice(&bytes[..more]);
-            at = more;
-            if let Some(length) = self.head.first_chunk::<4>() {
-                self.missing = u32::from_be_bytes(*length) as usize;
-                self.head.clear();
+    fn scan_frames(&mut self, bytes: &[u8]) -> Boundaries {
+        let mut offset = 0;
+        let mut completed = 0;
+        if !self.length_prefix.is_empty() {
+            let len = (4 - self.length_prefix.len()).min(bytes.len());
+            self.length_prefix.extend_from_slice(&bytes[..len]);
+            offset = len;
+            if let Some(length) = self.length_prefix.first_chunk::<4>() {
+                self.remaining = u32::from_be_bytes(*length) as usize;
+                self.length_prefix.clear();
             }
         }
-        if self.missing > 0 {
-            let more = self.missing.min(bytes.len() - at);
-            at += more;
-            self.missing -= more;
-            ends += u64::from(self.missing == 0);
+        if self.remaining > 0 {
+            let len = self.remaining.min(bytes.len() - offset);
+            offset += len;
+            self.remaining -= len;
+            completed += u64::from(self.remaining == 0);
         }
-        let (first, mut tail, mut first_end) = (at, at, None);
-        while at < bytes.len() {
-            tail = at;
-            let Some(length) = bytes[at..].first_chunk::<4>() else {
-                self.head.extend_from_slice(&bytes[at..]);
+        let (first_start, mut tail_start, mut first_end) = (offset, offset, None);
+        while offset < bytes.len() {
+            tail_start = offset;
+            let Some(length) = bytes[offset..].first_chunk::<4>() else {
+                self.length_prefix.extend_from_slice(&bytes[offset..]);
                 break;
             };
-            let end = at + 4 + u32::from_be_bytes(*length) as usize;
+            let end = offset + 4 + u32::from_be_bytes(*length) as usize;
             if end > bytes.len() {
-                self.missing = end - bytes.len();
+                self.remaining = end - bytes.len();
                 break;
             }
             first_end.get_or_insert(end);
-            (at, tail) = (end, end);
-            ends += 1;
+            (offset, tail_start) = (end, end);
+            completed += 1;
         }
-        Cut { first, first_end, tail, ends }
+        Boundaries { first_start, first_end, tail_start, completed }
     }
 }
 
 /// Writes who sent a payload and which of theirs it is: `000:0123456789ab`.
-pub fn write_stamp(stamp: &mut [u8; STAMP], publisher: usize, seq: u64) {
+pub fn write_stamp(stamp: &mut [u8; STAMP_LEN], publisher: usize, seq: u64) {
     for (n, scale) in [100, 10, 1].into_iter().enumerate() {
         stamp[n] = b'0' + (publisher / scale % 10) as u8;
     }
     stamp[3] = b':';
-    renew_stamp(stamp, seq);
+    update_stamp_seq(stamp, seq);
 }
 
 /// Renews only the sequence number.
 #[inline]
-pub fn renew_stamp(stamp: &mut [u8; STAMP], seq: u64) {
+pub fn update_stamp_seq(stamp: &mut [u8; STAMP_LEN], seq: u64) {
     for (n, digit) in stamp[4..].iter_mut().enumerate() {
         *digit = b"0123456789abcdef"[(seq >> (44 - 4 * n)) as usize & 15];
     }
 }
 
 /// Who sent a payload, and which of theirs it is.
-pub fn read_stamp(stamp: &[u8; STAMP]) -> Option<(usize, u64)> {
+pub fn read_stamp(stamp: &[u8; STAMP_LEN]) -> Option<(usize, u64)> {
     let text = std::str::from_utf8(stamp).ok()?;
     let (publisher, seq) = text.split_once(':')?;
     Some((publisher.parse().ok()?, u64::from_str_radix(seq, 16).ok()?))

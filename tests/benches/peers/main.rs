@@ -22,12 +22,12 @@ mod works;
 
 use anyhow::{bail, ensure, Context, Result};
 use clap::Parser;
-use peers::{Peer, BEFORE, PEERS};
-use report::{Cell, Machine, Report};
-use server::Field;
+use peers::{Peer, BASELINES, PEERS};
+use report::{Outcome, Machine, Report};
+use server::Deployment;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use works::{Work, WORKS};
+use works::{Scenario, SCENARIOS};
 
 /// Run the same work against hubbubd, nats-server, redis-server and mosquitto, and compare.
 #[derive(Parser)]
@@ -44,7 +44,7 @@ struct Options {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// Seconds of each run. Processor time is counted in ticks of 10 ms: below 1 it is coarse.
-    #[arg(long, default_value_t = 2.0, value_parser = seconds)]
+    #[arg(long, default_value_t = 2.0, value_parser = parse_seconds)]
     seconds: f64,
     /// Another build of hubbubd to measure beside this one, in the same rounds.
     #[arg(long, value_name = "PATH")]
@@ -69,7 +69,7 @@ struct Options {
     bench: bool,
 }
 
-fn seconds(text: &str) -> Result<f64, String> {
+fn parse_seconds(text: &str) -> Result<f64, String> {
     let seconds: f64 = text.parse().map_err(|_| "a number of seconds, such as 2 or 0.5".to_owned())?;
     if (0.05..=600.0).contains(&seconds) {
         Ok(seconds)
@@ -86,7 +86,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let options = Options::parse();
-    let done = match options.relay_port {
+    let result = match options.relay_port {
         Some(port) => relay::run(port).map(|()| true),
         None if options.list => {
             list();
@@ -94,7 +94,7 @@ fn main() -> ExitCode {
         }
         None => compare(options),
     };
-    match done {
+    match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -106,9 +106,9 @@ fn main() -> ExitCode {
 
 fn list() {
     println!("works:");
-    for work in WORKS {
-        let titles: Vec<_> = work.rows.iter().map(|row| row.title).collect();
-        println!("  {:<14} {}", work.key, titles.join("; "));
+    for scenario in SCENARIOS {
+        let titles: Vec<_> = scenario.rows.iter().map(|row| row.title).collect();
+        println!("  {:<14} {}", scenario.key, titles.join("; "));
     }
     println!("servers:");
     for peer in PEERS {
@@ -121,58 +121,58 @@ fn compare(mut options: Options) -> Result<bool> {
     if options.quick {
         (options.rounds, options.seconds) = (1, 0.3);
     }
-    let mut works = pick("work", WORKS, |w| w.key, &options.rows)?;
+    let mut scenarios = select("work", SCENARIOS, |s| s.key, &options.rows)?;
     if options.quick && options.rows.is_empty() {
-        works.retain(|work| !work.slow);
+        scenarios.retain(|scenario| !scenario.slow);
     }
     ensure!(server::has_two_cores(), "this needs core 0 for the servers and core 1 for the load");
-    server::raise_file_limit(works.iter().map(|w| w.files(options.seconds)).max().unwrap_or(0))?;
+    server::raise_file_limit(scenarios.iter().map(|s| s.max_open_files(options.seconds)).max().unwrap_or(0))?;
 
-    let mut present = Vec::new();
+    let mut available = Vec::new();
     let mut missing = Vec::new();
-    for peer in pick("server", PEERS, |p| p.key, &options.peers)? {
-        if !works.iter().any(|work| peer.features.contains(&work.needs)) {
+    for peer in select("server", PEERS, |p| p.key, &options.peers)? {
+        if !scenarios.iter().any(|scenario| peer.features.contains(&scenario.needs)) {
             continue;
         }
         match server::find(peer) {
-            Ok(program) => present.push((peer, program)),
-            Err(why) => missing.push(format!("{}: {why}", peer.title)),
+            Ok(program) => available.push((peer, program)),
+            Err(error) => missing.push(format!("{}: {error}", peer.title)),
         }
     }
     if let Some(program) = &options.before {
-        let wanted = |peer: &&Peer| {
+        let is_selected = |peer: &&Peer| {
             let is_same =
                 |p: &Peer| std::ptr::addr_eq(p.protocol, peer.protocol) && p.features == peer.features;
-            present.iter().any(|(p, _)| is_same(p))
+            available.iter().any(|(p, _)| is_same(p))
         };
-        let before: Vec<_> = BEFORE.iter().filter(wanted).map(|peer| (peer, program.clone())).collect();
-        present.extend(before);
+        let before: Vec<_> = BASELINES.iter().filter(is_selected).map(|peer| (peer, program.clone())).collect();
+        available.extend(before);
     }
     missing.iter().for_each(|line| eprintln!("missing: {line}"));
-    ensure!(!present.is_empty(), "there is no server to measure");
+    ensure!(!available.is_empty(), "there is no server to measure");
     server::pin(server::LOAD_CORE)?;
 
-    let versions = present.iter().map(|(p, program)| (p.key, server::version(p, program))).collect();
-    let machine = Machine::here(options.rounds, options.seconds, versions, missing);
-    let mut report = Report::new(machine, &works, &present.iter().map(|(p, _)| *p).collect::<Vec<_>>());
-    let others = server::Others::watch()?;
+    let versions = available.iter().map(|(p, program)| (p.key, server::version(p, program))).collect();
+    let machine = Machine::collect(options.rounds, options.seconds, versions, missing);
+    let mut report = Report::new(machine, &scenarios, &available.iter().map(|(p, _)| *p).collect::<Vec<_>>());
+    let background_load = server::BackgroundLoad::start()?;
     for round in 0..options.rounds {
-        for work in &works {
-            for turn in 0..present.len() {
+        for scenario in &scenarios {
+            for offset in 0..available.len() {
                 // Each round starts with another server.
-                let at = (turn + round as usize) % present.len();
-                let (peer, program) = &present[at];
-                eprint!("\r\x1b[Kround {} of {}: {} {}", round + 1, options.rounds, work.key, peer.key);
-                let cell = measure(work, peer, program, options.seconds);
-                if let Cell::Failed(why) = &cell {
-                    eprintln!("\r\x1b[K{} {}: {why}", work.key, peer.key);
+                let index = (offset + round as usize) % available.len();
+                let (peer, program) = &available[index];
+                eprint!("\r\x1b[Kround {} of {}: {} {}", round + 1, options.rounds, scenario.key, peer.key);
+                let outcome = measure(scenario, peer, program, options.seconds);
+                if let Outcome::Failed(error) = &outcome {
+                    eprintln!("\r\x1b[K{} {}: {error}", scenario.key, peer.key);
                 }
-                report.add(work, peer, cell);
+                report.add(scenario, peer, outcome);
             }
         }
     }
     eprint!("\r\x1b[K");
-    report.machine.others_busy = others.busy()?;
+    report.machine.others_busy = background_load.utilization()?;
     print!("{}", report.table());
     if let Some(path) = &options.json {
         std::fs::write(path, report.json()?).with_context(|| format!("cannot write {}", path.display()))?;
@@ -184,34 +184,34 @@ fn compare(mut options: Options) -> Result<bool> {
     Ok(!report.has_failures())
 }
 
-fn measure(work: &Work, peer: &Peer, program: &Path, seconds: f64) -> Cell {
-    if !peer.features.contains(&work.needs) {
-        return Cell::NotThere;
+fn measure(scenario: &Scenario, peer: &Peer, program: &Path, seconds: f64) -> Outcome {
+    if !peer.features.contains(&scenario.needs) {
+        return Outcome::Unsupported;
     }
-    let field = match Field::start(peer, program, work.needs) {
-        Ok(field) => field,
-        Err(error) => return Cell::Failed(format!("{error:#}")),
+    let deployment = match Deployment::start(peer, program, scenario.needs) {
+        Ok(deployment) => deployment,
+        Err(error) => return Outcome::Failed(format!("{error:#}")),
     };
-    match work.run(&field, peer.protocol, seconds) {
-        Ok(Some(samples)) => Cell::Measured(samples),
-        Ok(None) => Cell::NotThere,
-        Err(error) => Cell::Failed(format!("{error:#}; {}", field.log_tail())),
+    match scenario.run(&deployment, peer.protocol, seconds) {
+        Ok(Some(samples)) => Outcome::Measured(samples),
+        Ok(None) => Outcome::Unsupported,
+        Err(error) => Outcome::Failed(format!("{error:#}; {}", deployment.log_tail())),
     }
 }
 
 /// Those of a table that are named, or all.
-fn pick<T>(
-    what: &str,
+fn select<T>(
+    kind: &str,
     table: &'static [T],
     key: fn(&T) -> &str,
     names: &[String],
 ) -> Result<Vec<&'static T>> {
-    let is = |name: &String, item: &T| match name.strip_suffix('*') {
-        Some(start) => key(item).starts_with(start),
+    let is_match = |name: &String, item: &T| match name.strip_suffix('*') {
+        Some(prefix) => key(item).starts_with(prefix),
         None => key(item) == name,
     };
-    if let Some(name) = names.iter().find(|name| !table.iter().any(|item| is(name, item))) {
-        bail!("no {what} is called {name}; --list names them");
+    if let Some(name) = names.iter().find(|name| !table.iter().any(|item| is_match(name, item))) {
+        bail!("no {kind} is called {name}; --list names them");
     }
-    Ok(table.iter().filter(|item| names.is_empty() || names.iter().any(|name| is(name, item))).collect())
+    Ok(table.iter().filter(|item| names.is_empty() || names.iter().any(|name| is_match(name, item))).collect())
 }

@@ -20,14 +20,14 @@ use std::time::{Duration, Instant};
 pub const READ_BYTES: usize = 256 << 10;
 
 /// More than a TLS record holds.
-const RECORD: usize = 16 << 10;
+const TLS_RECORD_LEN: usize = 16 << 10;
 
 /// What is watched of each connection.
 const INTEREST: EventFlags =
     EventFlags::IN.union(EventFlags::OUT).union(EventFlags::RDHUP).union(EventFlags::ET);
 
 /// The data of a listener's events.
-const LISTENER: u64 = u64::MAX;
+const LISTENER_TOKEN: u64 = u64::MAX;
 
 /// The connections, by index.
 pub struct Net {
@@ -57,11 +57,11 @@ pub struct Conn {
 }
 
 /// What a read found.
-pub enum Got {
+pub enum ReadOutcome {
     /// So many bytes, and there may be more.
     More(usize),
     /// So many bytes, and no more for now.
-    Last(usize),
+    Drained(usize),
     /// The other side closed or reset the connection.
     Closed,
 }
@@ -113,7 +113,7 @@ impl Net {
     }
 
     /// Closes a connection; its index stays taken, and its socket until the end.
-    pub fn hang_up(&mut self, index: usize) -> io::Result<()> {
+    pub fn close(&mut self, index: usize) -> io::Result<()> {
         let stream = &self.conns[index].stream;
         epoll::delete(&self.epoll, stream)?;
         self.readable.retain(|readable| *readable != index);
@@ -125,7 +125,7 @@ impl Net {
 
     /// Watches a listener; its connections are accepted by the caller.
     pub fn listen(&mut self, listener: &TcpListener) -> io::Result<()> {
-        epoll::add(&self.epoll, listener, EventData::new_u64(LISTENER), EventFlags::IN)?;
+        epoll::add(&self.epoll, listener, EventData::new_u64(LISTENER_TOKEN), EventFlags::IN)?;
         Ok(())
     }
 
@@ -142,7 +142,7 @@ impl Net {
         }
         for event in &self.events {
             let (data, flags) = (event.data.u64(), event.flags);
-            if data == LISTENER {
+            if data == LISTENER_TOKEN {
                 self.acceptable = true;
                 continue;
             }
@@ -163,42 +163,42 @@ impl Net {
     ///
     /// # Errors
     /// A connection that closes, what `take` refuses, and the deadline.
-    pub fn until(
+    pub fn run_until(
         &mut self,
-        what: &str,
-        limit: Duration,
+        description: &str,
+        timeout: Duration,
         buffer: &mut [u8],
-        mut take: impl FnMut(usize, &mut Conn, &[u8]) -> Result<()>,
+        mut on_data: impl FnMut(usize, &mut Conn, &[u8]) -> Result<()>,
         mut done: impl FnMut(&mut Net) -> Result<bool>,
     ) -> Result<()> {
-        let deadline = Instant::now() + limit;
+        let deadline = Instant::now() + timeout;
         while !done(self)? {
-            ensure!(Instant::now() < deadline, "{what}: not done after {} s", limit.as_secs());
+            ensure!(Instant::now() < deadline, "{description}: not done after {} s", timeout.as_secs());
             self.wait(Some(Duration::from_millis(200)))?;
-            self.take(buffer, &mut take).with_context(|| what.to_owned())?;
+            self.read_ready(buffer, &mut on_data).with_context(|| description.to_owned())?;
         }
         Ok(())
     }
 
     /// Reads everything readable.
-    pub fn take(
+    pub fn read_ready(
         &mut self,
         buffer: &mut [u8],
-        mut take: impl FnMut(usize, &mut Conn, &[u8]) -> Result<()>,
+        mut on_data: impl FnMut(usize, &mut Conn, &[u8]) -> Result<()>,
     ) -> Result<()> {
         for &index in &self.readable {
             let conn = &mut self.conns[index];
             loop {
                 match conn.read(buffer)? {
-                    Got::More(n) => take(index, conn, &buffer[..n])?,
-                    Got::Last(0) => break,
-                    Got::Last(n) => {
-                        take(index, conn, &buffer[..n])?;
+                    ReadOutcome::More(n) => on_data(index, conn, &buffer[..n])?,
+                    ReadOutcome::Drained(0) => break,
+                    ReadOutcome::Drained(n) => {
+                        on_data(index, conn, &buffer[..n])?;
                         break;
                     }
-                    Got::Closed => {
-                        let last = String::from_utf8_lossy(&conn.inbox);
-                        anyhow::bail!("the server closed connection {index}; unread: {:?}", last.trim_end());
+                    ReadOutcome::Closed => {
+                        let unread = String::from_utf8_lossy(&conn.inbox);
+                        anyhow::bail!("the server closed connection {index}; unread: {:?}", unread.trim_end());
                     }
                 }
             }
@@ -209,23 +209,23 @@ impl Net {
 
 impl Conn {
     /// Receives once.
-    pub fn read(&mut self, buffer: &mut [u8]) -> io::Result<Got> {
+    pub fn read(&mut self, buffer: &mut [u8]) -> io::Result<ReadOutcome> {
         let Some(tls) = &mut self.tls else { return receive(&self.stream, buffer) };
         // The first part gets what was encrypted in the second, and may begin with a record that was cut.
-        let (opened, sealed) = buffer.split_at_mut(buffer.len() / 2 + RECORD);
-        let got = receive(&self.stream, sealed)?;
-        let (Got::More(received) | Got::Last(received)) = got else { return Ok(got) };
-        let (mut sealed, mut length) = (&sealed[..received], 0);
-        while !sealed.is_empty() {
-            tls.read_tls(&mut sealed)?;
+        let (plaintext, ciphertext) = buffer.split_at_mut(buffer.len() / 2 + TLS_RECORD_LEN);
+        let outcome = receive(&self.stream, ciphertext)?;
+        let (ReadOutcome::More(received) | ReadOutcome::Drained(received)) = outcome else { return Ok(outcome) };
+        let (mut ciphertext, mut length) = (&ciphertext[..received], 0);
+        while !ciphertext.is_empty() {
+            tls.read_tls(&mut ciphertext)?;
             tls.process_new_packets().map_err(io::Error::other)?;
-            while let Ok(more @ 1..) = tls.reader().read(&mut opened[length..]) {
-                length += more;
+            while let Ok(count @ 1..) = tls.reader().read(&mut plaintext[length..]) {
+                length += count;
             }
         }
         // The handshake goes on.
-        self.send_sealed()?;
-        Ok(if matches!(got, Got::More(_)) { Got::More(length) } else { Got::Last(length) })
+        self.flush_tls()?;
+        Ok(if matches!(outcome, ReadOutcome::More(_)) { ReadOutcome::More(length) } else { ReadOutcome::Drained(length) })
     }
 
     /// Sends what fits and says how much that was; the rest stays the caller's.
@@ -234,9 +234,9 @@ impl Conn {
             return Ok(0);
         }
         if let Some(tls) = &mut self.tls {
-            let taken = tls.writer().write(bytes)?;
-            self.send_sealed()?;
-            return Ok(taken);
+            let written = tls.writer().write(bytes)?;
+            self.flush_tls()?;
+            return Ok(written);
         }
         match (&self.stream).write(bytes) {
             Ok(n) => {
@@ -253,7 +253,7 @@ impl Conn {
     }
 
     /// Sends what is encrypted, as far as there is room.
-    fn send_sealed(&mut self) -> io::Result<()> {
+    fn flush_tls(&mut self) -> io::Result<()> {
         let Some(tls) = &mut self.tls else { return Ok(()) };
         while self.writable && tls.wants_write() {
             match tls.write_tls(&mut &self.stream) {
@@ -265,7 +265,7 @@ impl Conn {
     }
 
     /// Sends all of it, now or when there is room.
-    pub fn post(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub fn send_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         let sent = if self.is_flushed() { self.send(bytes)? } else { 0 };
         self.outbox.extend_from_slice(&bytes[sent..]);
         Ok(())
@@ -278,7 +278,7 @@ impl Conn {
 
     /// Sends what waits, as far as there is room.
     pub fn flush(&mut self) -> io::Result<()> {
-        self.send_sealed()?;
+        self.flush_tls()?;
         if self.is_flushed() {
             return Ok(());
         }
@@ -299,36 +299,36 @@ impl Conn {
     }
 
     /// Offers the whole units of what was received so far; keeps the rest.
-    pub fn units(
+    pub fn for_each_unit(
         &mut self,
-        new: &[u8],
-        unit: impl Fn(&[u8]) -> Option<usize>,
-        mut each: impl FnMut(&mut Conn, &[u8]) -> Result<()>,
+        data: &[u8],
+        unit_len: impl Fn(&[u8]) -> Option<usize>,
+        mut on_unit: impl FnMut(&mut Conn, &[u8]) -> Result<()>,
     ) -> Result<()> {
         let mut unread = std::mem::take(&mut self.inbox);
-        unread.extend_from_slice(new);
-        let mut at = 0;
-        while let Some(length) = unit(&unread[at..]) {
-            each(self, &unread[at..at + length])?;
-            at += length;
+        unread.extend_from_slice(data);
+        let mut offset = 0;
+        while let Some(length) = unit_len(&unread[offset..]) {
+            on_unit(self, &unread[offset..offset + length])?;
+            offset += length;
         }
-        unread.drain(..at);
+        unread.drain(..offset);
         self.inbox = unread;
         Ok(())
     }
 }
 
 /// Receives once from a socket.
-fn receive(mut stream: &TcpStream, buffer: &mut [u8]) -> io::Result<Got> {
+fn receive(mut stream: &TcpStream, buffer: &mut [u8]) -> io::Result<ReadOutcome> {
     match stream.read(buffer) {
-        Ok(0) => Ok(Got::Closed),
-        Ok(n) if n == buffer.len() => Ok(Got::More(n)),
-        Ok(n) => Ok(Got::Last(n)),
+        Ok(0) => Ok(ReadOutcome::Closed),
+        Ok(n) if n == buffer.len() => Ok(ReadOutcome::More(n)),
+        Ok(n) => Ok(ReadOutcome::Drained(n)),
         Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
-            Ok(Got::Last(0))
+            Ok(ReadOutcome::Drained(0))
         }
         Err(error) if matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::ConnectionRefused) => {
-            Ok(Got::Closed)
+            Ok(ReadOutcome::Closed)
         }
         Err(error) => Err(error),
     }

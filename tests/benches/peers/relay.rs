@@ -2,7 +2,7 @@
 //! else. No names, no limits, no history; of a message it looks at the channel's number where there
 //! is more than one channel. This program starts itself as one for the rows of `kernel`.
 
-use crate::net::{Got, Net};
+use crate::net::{ReadOutcome, Net};
 use crate::peers::KERNEL_BARRIER as BARRIER;
 use anyhow::{Context, Result};
 use std::io::ErrorKind;
@@ -12,11 +12,11 @@ use std::net::{Ipv4Addr, TcpListener};
 const READ_BYTES: usize = 64 << 10;
 
 /// Bytes of a subscription: `Sc000000`.
-const SUBSCRIBE: usize = 8;
+const SUBSCRIBE_LEN: usize = 8;
 
 /// What a connection is there for, by the first byte that it sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Part {
+enum Role {
     /// Nothing yet, or `S` and a channel, repeatedly.
     Unknown,
     /// A message.
@@ -29,9 +29,9 @@ enum Part {
 
 #[derive(Default)]
 struct Relay {
-    parts: Vec<Part>,
+    roles: Vec<Role>,
     /// What a connection sent that is not whole.
-    tails: Vec<Vec<u8>>,
+    partial_input: Vec<Vec<u8>>,
     /// The receivers of each channel, by its number.
     channels: Vec<Vec<usize>>,
     caller: Option<usize>,
@@ -56,23 +56,23 @@ pub fn run(port: u16) -> Result<()> {
                 Ok((stream, _)) => {
                     stream.set_nonblocking(true)?;
                     net.adopt(stream)?;
-                    relay.parts.push(Part::Unknown);
-                    relay.tails.push(Vec::new());
+                    relay.roles.push(Role::Unknown);
+                    relay.partial_input.push(Vec::new());
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => net.acceptable = false,
                 Err(error) => return Err(error).context("cannot accept"),
             }
         }
-        for at in 0..net.readable.len() {
-            let index = net.readable[at];
+        for position in 0..net.readable.len() {
+            let index = net.readable[position];
             loop {
                 let (n, more) = match net.conns[index].read(&mut buffer)? {
-                    Got::More(n) => (n, true),
-                    Got::Last(n) => (n, false),
-                    Got::Closed => (0, false),
+                    ReadOutcome::More(n) => (n, true),
+                    ReadOutcome::Drained(n) => (n, false),
+                    ReadOutcome::Closed => (0, false),
                 };
                 if n > 0 {
-                    relay.take(&mut net, index, &buffer[..n])?;
+                    relay.receive(&mut net, index, &buffer[..n])?;
                 }
                 if !more {
                     break;
@@ -80,70 +80,70 @@ pub fn run(port: u16) -> Result<()> {
             }
         }
         // One write to each receiver for all that was readable.
-        for to in relay.dirty.drain(..) {
-            net.conns[to].flush()?;
+        for index in relay.dirty.drain(..) {
+            net.conns[index].flush()?;
         }
     }
 }
 
 impl Relay {
-    fn take(&mut self, net: &mut Net, index: usize, bytes: &[u8]) -> Result<()> {
+    fn receive(&mut self, net: &mut Net, index: usize, bytes: &[u8]) -> Result<()> {
         let mut joined = Vec::new();
         let mut bytes = bytes;
-        if !self.tails[index].is_empty() {
-            joined = std::mem::take(&mut self.tails[index]);
+        if !self.partial_input[index].is_empty() {
+            joined = std::mem::take(&mut self.partial_input[index]);
             joined.extend_from_slice(bytes);
             bytes = &joined;
         }
-        let used = self.read(net, index, bytes)?;
-        let rest = bytes[used..].to_vec();
+        let consumed = self.process(net, index, bytes)?;
+        let rest = bytes[consumed..].to_vec();
         drop(joined);
-        self.tails[index] = rest;
+        self.partial_input[index] = rest;
         Ok(())
     }
 
     /// Returns how many bytes were used.
-    fn read(&mut self, net: &mut Net, index: usize, bytes: &[u8]) -> Result<usize> {
-        let mut at = 0;
+    fn process(&mut self, net: &mut Net, index: usize, bytes: &[u8]) -> Result<usize> {
+        let mut offset = 0;
         loop {
-            let unread = &bytes[at..];
-            at += match unread.first() {
+            let unread = &bytes[offset..];
+            offset += match unread.first() {
                 Some(0) if unread.len() >= BARRIER.len() => {
-                    net.conns[index].post(BARRIER)?;
+                    net.conns[index].send_all(BARRIER)?;
                     BARRIER.len()
                 }
-                None | Some(0) => return Ok(at),
-                Some(_) if self.parts[index] != Part::Unknown => {
+                None | Some(0) => return Ok(offset),
+                Some(_) if self.roles[index] != Role::Unknown => {
                     // Only a barrier follows messages, and only at the end of what was sent.
-                    let near = unread.len().saturating_sub(BARRIER.len());
-                    let end = memchr::memrchr(0, &unread[near..]).map_or(unread.len(), |z| near + z);
-                    let used = self.forward(net, index, &unread[..end])?;
-                    if used < end {
-                        return Ok(at + used);
+                    let search_start = unread.len().saturating_sub(BARRIER.len());
+                    let end = memchr::memrchr(0, &unread[search_start..]).map_or(unread.len(), |z| search_start + z);
+                    let consumed = self.forward(net, index, &unread[..end])?;
+                    if consumed < end {
+                        return Ok(offset + consumed);
                     }
-                    used
+                    consumed
                 }
-                Some(b'S') if unread.len() < SUBSCRIBE => return Ok(at),
+                Some(b'S') if unread.len() < SUBSCRIBE_LEN => return Ok(offset),
                 Some(b'S') => {
-                    let channel = channel(&unread[2..SUBSCRIBE])?;
+                    let channel = parse_channel(&unread[2..SUBSCRIBE_LEN])?;
                     if self.channels.len() <= channel {
                         self.channels.resize_with(channel + 1, Vec::new);
                     }
                     self.channels[channel].push(index);
-                    SUBSCRIBE
+                    SUBSCRIBE_LEN
                 }
                 Some(b'Q') => {
                     self.caller = Some(index);
-                    self.parts[index] = Part::Caller;
+                    self.roles[index] = Role::Caller;
                     1
                 }
                 Some(b'V') => {
                     self.service = Some(index);
-                    self.parts[index] = Part::Service;
+                    self.roles[index] = Role::Service;
                     1
                 }
                 Some(_) => {
-                    self.parts[index] = Part::Publisher;
+                    self.roles[index] = Role::Publisher;
                     0
                 }
             };
@@ -154,33 +154,33 @@ impl Relay {
     /// except where it depends on a message to whom it goes.
     fn forward(&mut self, net: &mut Net, from: usize, bytes: &[u8]) -> Result<usize> {
         let channels = self.channels.as_slice();
-        match (self.parts[from], channels) {
-            (Part::Caller, _) => net.conns[self.service.context("no service")?].post(bytes)?,
-            (Part::Service, _) => net.conns[self.caller.context("no caller")?].post(bytes)?,
+        match (self.roles[from], channels) {
+            (Role::Caller, _) => net.conns[self.service.context("no service")?].send_all(bytes)?,
+            (Role::Service, _) => net.conns[self.caller.context("no caller")?].send_all(bytes)?,
             (_, []) => {}
-            (_, [all]) => {
-                for &to in all {
-                    net.conns[to].post(bytes)?;
+            (_, [subscribers]) => {
+                for &subscriber in subscribers {
+                    net.conns[subscriber].send_all(bytes)?;
                 }
             }
             _ => {
-                let whole = memchr::memrchr(b'\n', bytes).map_or(0, |end| end + 1);
-                for message in bytes[..whole].split_inclusive(|b| *b == b'\n') {
-                    let number = channel(message.get(2..8).context("a message has a header")?)?;
-                    for &to in &channels[number] {
-                        if net.conns[to].is_flushed() {
-                            self.dirty.push(to);
+                let complete_len = memchr::memrchr(b'\n', bytes).map_or(0, |end| end + 1);
+                for message in bytes[..complete_len].split_inclusive(|b| *b == b'\n') {
+                    let number = parse_channel(message.get(2..8).context("a message has a header")?)?;
+                    for &subscriber in &channels[number] {
+                        if net.conns[subscriber].is_flushed() {
+                            self.dirty.push(subscriber);
                         }
-                        net.conns[to].stage(message);
+                        net.conns[subscriber].stage(message);
                     }
                 }
-                return Ok(whole);
+                return Ok(complete_len);
             }
         }
         Ok(bytes.len())
     }
 }
 
-fn channel(digits: &[u8]) -> Result<usize> {
+fn parse_channel(digits: &[u8]) -> Result<usize> {
     Ok(std::str::from_utf8(digits)?.parse()?)
 }

@@ -1,25 +1,25 @@
 //! What was measured: medians and ratios, as a table for people and as JSON for machines. Pure.
 
 use crate::peers::{Peer, Role};
-use crate::works::{Row, Sample, Unit, Work};
+use crate::works::{Row, Sample, Unit, Scenario};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 /// The version of the JSON shape.
-const SHAPE: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 
 /// A core counts as full from here on.
-const FULL: f64 = 0.95;
+const SATURATED: f64 = 0.95;
 
 /// What others may use of the cores before rates and times are in doubt: a guess.
-const QUIET: f64 = 0.03;
+const MAX_BACKGROUND_LOAD: f64 = 0.03;
 
 /// What one run gave.
-pub enum Cell {
+pub enum Outcome {
     Measured(Vec<Sample>),
     /// The protocol has no such thing.
-    NotThere,
+    Unsupported,
     Failed(String),
 }
 
@@ -75,7 +75,7 @@ pub struct Ratios {
 }
 
 impl Machine {
-    pub fn here(
+    pub fn collect(
         rounds: u32,
         seconds: f64,
         versions: BTreeMap<&'static str, String>,
@@ -86,7 +86,7 @@ impl Machine {
         let cpu = info.lines().find_map(|l| l.strip_prefix("model name")).unwrap_or_default();
         let arguments: Vec<_> = std::env::args().skip(1).filter(|a| a != "--bench").collect();
         Machine {
-            shape: SHAPE,
+            shape: FORMAT_VERSION,
             command: format!("cargo bench -p hubbub-tests --bench peers -- {}", arguments.join(" ")),
             kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
             cpu: cpu.trim_start_matches([' ', '\t', ':']).to_owned(),
@@ -101,36 +101,36 @@ impl Machine {
 
 impl Entry {
     /// The processor time of one of two servers.
-    fn side(&self, at: usize) -> Option<f64> {
-        median(self.samples.iter().filter_map(|s| Some(s.sides_us?[at])).collect())
+    fn server_cpu(&self, index: usize) -> Option<f64> {
+        median(self.samples.iter().filter_map(|s| Some(s.sides_us?[index])).collect())
     }
 
     pub fn median(&self) -> Option<Median> {
-        let of = |f: &dyn Fn(&Sample) -> f64| median(self.samples.iter().map(f).collect());
+        let median_of = |f: &dyn Fn(&Sample) -> f64| median(self.samples.iter().map(f).collect());
         Some(Median {
-            value: of(&|s| s.value)?,
+            value: median_of(&|s| s.value)?,
             cpu_us: median(self.samples.iter().filter_map(|s| s.cpu_us).collect()),
-            sides_us: self.side(0).zip(self.side(1)).map(|(a, b)| [a, b]),
-            load_busy: of(&|s| s.load_busy)?,
-            server_busy: of(&|s| s.server_busy)?,
+            sides_us: self.server_cpu(0).zip(self.server_cpu(1)).map(|(a, b)| [a, b]),
+            load_busy: median_of(&|s| s.load_busy)?,
+            server_busy: median_of(&|s| s.server_busy)?,
         })
     }
 }
 
 impl Report {
-    pub fn new(machine: Machine, works: &[&'static Work], peers: &[&'static Peer]) -> Report {
-        let rows = works.iter().flat_map(|work| work.rows).collect();
+    pub fn new(machine: Machine, scenarios: &[&'static Scenario], peers: &[&'static Peer]) -> Report {
+        let rows = scenarios.iter().flat_map(|scenario| scenario.rows).collect();
         Report { machine, rows, peers: peers.to_vec(), entries: BTreeMap::new() }
     }
 
     /// Takes in one run.
-    pub fn add(&mut self, work: &Work, peer: &Peer, cell: Cell) {
-        for (n, row) in work.rows.iter().enumerate() {
+    pub fn add(&mut self, scenario: &Scenario, peer: &Peer, outcome: Outcome) {
+        for (n, row) in scenario.rows.iter().enumerate() {
             let entry = self.entries.entry((row.key, peer.key)).or_default();
-            match &cell {
-                Cell::Measured(samples) => entry.samples.push(samples[n]),
-                Cell::Failed(why) => entry.failures.push(why.clone()),
-                Cell::NotThere => {}
+            match &outcome {
+                Outcome::Measured(samples) => entry.samples.push(samples[n]),
+                Outcome::Failed(error) => entry.failures.push(error.clone()),
+                Outcome::Unsupported => {}
             }
         }
     }
@@ -154,7 +154,7 @@ impl Report {
             "{rounds} of {} s; {}, Linux {}; server on core 0, load on core 1; 128 B unless said\n",
             m.seconds, m.cpu, m.kernel
         );
-        if m.others_busy > QUIET {
+        if m.others_busy > MAX_BACKGROUND_LOAD {
             let _ = writeln!(
                 out,
                 "This machine was not quiet: other programs used {:.0} % of the two cores. Rates and times are of \
@@ -170,7 +170,7 @@ impl Report {
                 row.title, "", cpu, "× best peer", "× kernel", "CPU: × best", "× kernel"
             );
             for peer in &self.peers {
-                self.line(row, peer, &mut out);
+                self.write_line(row, peer, &mut out);
             }
             out.push('\n');
         }
@@ -180,7 +180,7 @@ impl Report {
              this; compare its CPU.\n\
              a + b: µs of the publishers' server and of the subscribers', where they are two.\n",
         );
-        if self.peers.iter().any(|peer| peer.role == Role::Weaker) {
+        if self.peers.iter().any(|peer| peer.role == Role::WeakerDurability) {
             out.push_str(
                 "syncs later: answers before the message is on disk, so a power cut loses what was acknowledged; only shown, \
                  not compared with.\n",
@@ -190,14 +190,14 @@ impl Report {
             let _ = writeln!(out, "missing: {line}");
         }
         for ((row, peer), entry) in &self.entries {
-            for why in &entry.failures {
-                let _ = writeln!(out, "failed: {row} {peer}: {why}");
+            for error in &entry.failures {
+                let _ = writeln!(out, "failed: {row} {peer}: {error}");
             }
         }
         out
     }
 
-    fn line(&self, row: &Row, peer: &Peer, out: &mut String) {
+    fn write_line(&self, row: &Row, peer: &Peer, out: &mut String) {
         let Some(median) = self.median(row.key, peer) else {
             if self.entries.get(&(row.key, peer.key)).is_some_and(|entry| !entry.failures.is_empty()) {
                 let _ = writeln!(out, "  {:<36}{:>14}", peer.title, "failed");
@@ -206,40 +206,40 @@ impl Report {
         };
         let _ = write!(out, "  {:<36}", peer.title);
         let ratios = self.ratios(row, &median);
-        let times = |ratio: Option<f64>| ratio.map(|r| format!("{r:.2}")).unwrap_or_default();
-        let limited = row.unit == Unit::Rate && median.load_busy >= FULL && median.server_busy < FULL;
+        let format_ratio = |ratio: Option<f64>| ratio.map(|r| format!("{r:.2}")).unwrap_or_default();
+        let is_load_limited = row.unit == Unit::Rate && median.load_busy >= SATURATED && median.server_busy < SATURATED;
         let line = format!(
             "{:>14}{}{:>17}{:>12}{:>9}{:>12}{:>9}",
-            shown(median.value, row.unit),
-            if limited { '*' } else { ' ' },
+            format_value(median.value, row.unit),
+            if is_load_limited { '*' } else { ' ' },
             median.cpu_us.map(|us| format!("{us:.3}")).unwrap_or_default(),
-            times(ratios.value_to_best_peer),
-            times(ratios.value_to_kernel),
-            times(ratios.cpu_to_best_peer),
-            times(ratios.cpu_to_kernel),
+            format_ratio(ratios.value_to_best_peer),
+            format_ratio(ratios.value_to_kernel),
+            format_ratio(ratios.cpu_to_best_peer),
+            format_ratio(ratios.cpu_to_kernel),
         );
         let sides = median.sides_us.map(|[a, b]| format!("  {a:.3} + {b:.3}")).unwrap_or_default();
         let _ = writeln!(out, "{}{sides}", line.trim_end());
     }
 
     /// How a server's medians compare, in one row.
-    pub fn ratios(&self, row: &Row, mine: &Median) -> Ratios {
-        let of = |role: Role| -> Vec<Median> {
+    pub fn ratios(&self, row: &Row, own: &Median) -> Ratios {
+        let medians_of = |role: Role| -> Vec<Median> {
             self.peers.iter().filter(|p| p.role == role).filter_map(|p| self.median(row.key, p)).collect()
         };
-        let better = |mine: f64, other: f64| if row.unit == Unit::Rate { mine / other } else { other / mine };
+        let advantage = |own: f64, other: f64| if row.unit == Unit::Rate { own / other } else { other / own };
         let worst = |ratios: Vec<f64>| ratios.into_iter().min_by(f64::total_cmp).filter(|r| r.is_finite());
-        let value = |others: &[Median]| worst(others.iter().map(|o| better(mine.value, o.value)).collect());
+        let value = |others: &[Median]| worst(others.iter().map(|o| advantage(own.value, o.value)).collect());
         let cpu = |others: &[Median]| {
             worst(
-                others.iter().filter_map(|o| Some(o.cpu_us? / mine.cpu_us.filter(|us| *us > 0.0)?)).collect(),
+                others.iter().filter_map(|o| Some(o.cpu_us? / own.cpu_us.filter(|us| *us > 0.0)?)).collect(),
             )
         };
-        let (rivals, kernel) = (of(Role::Rival), of(Role::Kernel));
+        let (competitors, kernel) = (medians_of(Role::Competitor), medians_of(Role::Kernel));
         Ratios {
-            value_to_best_peer: value(&rivals),
+            value_to_best_peer: value(&competitors),
             value_to_kernel: value(&kernel),
-            cpu_to_best_peer: cpu(&rivals),
+            cpu_to_best_peer: cpu(&competitors),
             cpu_to_kernel: cpu(&kernel),
         }
     }
@@ -247,8 +247,8 @@ impl Report {
     /// Everything, for machines.
     pub fn json(&self) -> serde_json::Result<String> {
         let rows: Vec<_> = self.rows.iter().map(|row| self.json_row(row)).collect();
-        let all = serde_json::json!({ "run": self.machine, "rows": rows });
-        serde_json::to_string_pretty(&all)
+        let report = serde_json::json!({ "run": self.machine, "rows": rows });
+        serde_json::to_string_pretty(&report)
     }
 
     fn json_row(&self, row: &Row) -> serde_json::Value {
@@ -295,7 +295,7 @@ pub fn median(mut values: Vec<f64>) -> Option<f64> {
     Some((lower + upper) / 2.0)
 }
 
-fn shown(value: f64, unit: Unit) -> String {
+fn format_value(value: f64, unit: Unit) -> String {
     match unit {
         Unit::Rate if value >= 1e6 => format!("{:.2} M/s", value / 1e6),
         Unit::Rate if value >= 1e3 => format!("{:.1} k/s", value / 1e3),

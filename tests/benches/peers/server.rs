@@ -1,7 +1,7 @@
 //! One server under test as a process: found, started on a free port and pinned to the server's core,
 //! measured through /proc, killed at the end. Each run of each row has a fresh one.
 
-use crate::peers::{Feature, Pair, Peer, Place, Role};
+use crate::peers::{Feature, Pair, Peer, Launch, Role};
 use anyhow::{bail, ensure, Context, Result};
 use hubbub_tests::postgres::{self, Postgres};
 use rustix::fs::statfs;
@@ -22,10 +22,10 @@ pub const SERVER_CORE: usize = 0;
 pub const LOAD_CORE: usize = 1;
 
 /// The file system that is in memory, as the kernel numbers it (`TMPFS_MAGIC`).
-const TMPFS: i64 = 0x0102_1994;
+const TMPFS_MAGIC: i64 = 0x0102_1994;
 
 /// How long a server may take to accept its first connection.
-const START_LIMIT: Duration = Duration::from_secs(20);
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A running server.
 pub struct Server {
@@ -39,7 +39,7 @@ pub struct Server {
 
 /// The servers that a work runs on: one, or two that behave as one, of which publishers have the first
 /// and subscribers the second.
-pub struct Field {
+pub struct Deployment {
     servers: Vec<Server>,
     /// How clients speak TLS, if they are to.
     pub tls: Option<Arc<ClientConfig>>,
@@ -47,25 +47,25 @@ pub struct Field {
     _shared: TempDir,
 }
 
-impl Field {
+impl Deployment {
     /// Starts fresh ones, as a work needs them, which listen when this returns; two need not have met by then.
-    pub fn start(peer: &Peer, program: &Path, needs: Feature) -> Result<Field> {
-        let shared = fresh_dir()?;
-        let file = (needs == Feature::Tls).then(|| shared.path().join("certificate.pem"));
-        let tls = file.as_deref().map(certify).transpose()?;
+    pub fn start(peer: &Peer, program: &Path, needs: Feature) -> Result<Deployment> {
+        let shared = temp_dir()?;
+        let certificate = (needs == Feature::Tls).then(|| shared.path().join("certificate.pem"));
+        let tls = certificate.as_deref().map(generate_certificate).transpose()?;
         let mut servers = Vec::new();
-        if needs == Feature::Clusters {
-            let mut other = None;
+        if needs == Feature::Cluster {
+            let mut other_port = None;
             for name in ["alpha", "beta"] {
                 let port = free_port()?;
-                let pair = Pair { shared: shared.path(), name, port, other };
+                let pair = Pair { shared: shared.path(), name, port, other_port };
                 servers.push(Server::start(peer, program, None, Some(pair))?);
-                other = Some(port);
+                other_port = Some(port);
             }
         } else {
-            servers.push(Server::start(peer, program, file.as_deref(), None)?);
+            servers.push(Server::start(peer, program, certificate.as_deref(), None)?);
         }
-        Ok(Field { servers, tls, _shared: shared })
+        Ok(Deployment { servers, tls, _shared: shared })
     }
 
     /// Whether it has two.
@@ -107,10 +107,10 @@ impl Server {
         certificate: Option<&Path>,
         pair: Option<Pair<'_>>,
     ) -> Result<Server> {
-        let dir = fresh_dir()?;
+        let dir = temp_dir()?;
         let port = free_port()?;
         let mut command = Command::new(program);
-        (peer.configure)(&mut command, &Place { dir: dir.path(), port, certificate, pair })?;
+        (peer.configure)(&mut command, &Launch { dir: dir.path(), port, certificate, pair })?;
         let database = peer.features.contains(&Feature::Postgres).then(start_postgres).transpose()?;
         command.envs(database.iter().map(|[primary, _]| ("HUBBUB_STORE", primary.url("postgres"))));
         let log = File::create(dir.path().join("log"))?;
@@ -121,17 +121,17 @@ impl Server {
         pin(LOAD_CORE)?;
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let mut server = Server { child: child?, dir, database, addr };
-        server.wait_until_it_listens().with_context(|| server.log_tail())?;
+        server.wait_until_listening().with_context(|| server.log_tail())?;
         Ok(server)
     }
 
-    fn wait_until_it_listens(&mut self) -> Result<()> {
-        let deadline = Instant::now() + START_LIMIT;
+    fn wait_until_listening(&mut self) -> Result<()> {
+        let deadline = Instant::now() + START_TIMEOUT;
         while TcpStream::connect(self.addr).is_err() {
             if let Some(status) = self.child.try_wait()? {
                 bail!("it ended at once: {status}");
             }
-            ensure!(Instant::now() < deadline, "it does not listen after {} s", START_LIMIT.as_secs());
+            ensure!(Instant::now() < deadline, "it does not listen after {} s", START_TIMEOUT.as_secs());
             std::thread::sleep(Duration::from_millis(5));
         }
         Ok(())
@@ -143,7 +143,7 @@ impl Server {
     }
 
     /// Bytes of memory that it holds.
-    pub fn resident(&self) -> Result<u64> {
+    pub fn rss(&self) -> Result<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
         let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:")).context("no VmRSS")?;
         let kib: u64 = line.split_whitespace().next().context("an empty VmRSS")?.parse()?;
@@ -152,7 +152,7 @@ impl Server {
 
     /// Whether its files are not on a disk.
     pub fn is_in_memory(&self) -> Result<bool> {
-        Ok(statfs(self.dir.path())?.f_type == TMPFS)
+        Ok(statfs(self.dir.path())?.f_type == TMPFS_MAGIC)
     }
 
     /// Bytes in its files.
@@ -160,14 +160,14 @@ impl Server {
         if let Some([primary, _]) = &self.database {
             return Ok(primary.sql("postgres", "SELECT pg_table_size('hubbub.message')").parse()?);
         }
-        let (mut bytes, mut folders) = (0, vec![self.dir.path().to_owned()]);
-        while let Some(folder) = folders.pop() {
-            for entry in std::fs::read_dir(folder)? {
+        let (mut bytes, mut dirs) = (0, vec![self.dir.path().to_owned()]);
+        while let Some(dir) = dirs.pop() {
+            for entry in std::fs::read_dir(dir)? {
                 let entry = entry?;
                 // A server may delete a file meanwhile.
                 let Ok(metadata) = entry.metadata() else { continue };
                 match metadata.is_dir() {
-                    true => folders.push(entry.path()),
+                    true => dirs.push(entry.path()),
                     false => bytes += metadata.len(),
                 }
             }
@@ -200,43 +200,43 @@ fn start_postgres() -> Result<[Postgres; 2]> {
     sched_setaffinity(None, &both)?;
     let primary = Postgres::start(&[]).context("PostgreSQL is not installed")?;
     let replica = primary.replica(&[]);
-    primary.await_replica();
+    primary.enable_synchronous_replication();
     Ok([primary, replica])
 }
 
 /// Seconds of processor time of a process: user and system.
 pub fn cpu_seconds(pid: &str) -> Result<f64> {
-    ticks(pid, 2)
+    cpu_field_seconds(pid, 2)
 }
 
 /// The first so many of utime, stime, and those of the children that have ended, in seconds.
-fn ticks(pid: &str, count: usize) -> Result<f64> {
+fn cpu_field_seconds(pid: &str, count: usize) -> Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     // The name before the last parenthesis may hold anything; utime is field 14.
     let (_, fields) = stat.rsplit_once(") ").context("/proc/PID/stat is not as expected")?;
-    let ticks = fields.split(' ').skip(11).take(count).map(str::parse::<u64>).sum::<Result<u64, _>>()?;
-    Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
+    let total_ticks = fields.split(' ').skip(11).take(count).map(str::parse::<u64>).sum::<Result<u64, _>>()?;
+    Ok(total_ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
 /// What other programs do to the two cores from one moment on.
-pub struct Others {
-    since: Instant,
-    foreign: f64,
+pub struct BackgroundLoad {
+    started: Instant,
+    initial_cpu_seconds: f64,
 }
 
-impl Others {
-    pub fn watch() -> Result<Others> {
-        Ok(Others { foreign: Others::foreign()?, since: Instant::now() })
+impl BackgroundLoad {
+    pub fn start() -> Result<BackgroundLoad> {
+        Ok(BackgroundLoad { initial_cpu_seconds: BackgroundLoad::total_cpu_seconds()?, started: Instant::now() })
     }
 
     /// Share of the two cores that they used, once every server started here has ended.
-    pub fn busy(&self) -> Result<f64> {
-        let used = Others::foreign()? - self.foreign;
-        Ok((used / self.since.elapsed().as_secs_f64() / 2.0).max(0.0))
+    pub fn utilization(&self) -> Result<f64> {
+        let used = BackgroundLoad::total_cpu_seconds()? - self.initial_cpu_seconds;
+        Ok((used / self.started.elapsed().as_secs_f64() / 2.0).max(0.0))
     }
 
     /// Seconds that the two cores worked for others, ever.
-    fn foreign() -> Result<f64> {
+    fn total_cpu_seconds() -> Result<f64> {
         let stat = std::fs::read_to_string("/proc/stat")?;
         let mut busy = 0;
         for core in [SERVER_CORE, LOAD_CORE] {
@@ -246,7 +246,7 @@ impl Others {
             // User, nice and system.
             busy += line.split(' ').take(3).map(str::parse::<u64>).sum::<Result<u64, _>>()?;
         }
-        let own = ticks("self", 4)?;
+        let own = cpu_field_seconds("self", 4)?;
         Ok(busy as f64 / rustix::param::clock_ticks_per_second() as f64 - own)
     }
 }
@@ -269,7 +269,7 @@ pub fn find(peer: &Peer) -> Result<PathBuf, String> {
         .find(|program| program.is_file())
         .ok_or_else(|| format!("{} is not installed: {}", peer.program, peer.install))
         .and_then(|program| match version(peer, &program) {
-            found if release(&found) < peer.since => Err(format!("this is {found}: {}", peer.install)),
+            installed if parse_version(&installed) < peer.min_version => Err(format!("this is {installed}: {}", peer.install)),
             _ => Ok(program),
         })
 }
@@ -277,8 +277,8 @@ pub fn find(peer: &Peer) -> Result<PathBuf, String> {
 /// The hub of this checkout, brought up to date, unless `HUBBUB_TESTS_HUBBUBD` names another build: `deps/` beside it holds
 /// this benchmark.
 fn build_hub(peer: &Peer) -> Result<PathBuf> {
-    if let Some(other) = std::env::var_os("HUBBUB_TESTS_HUBBUBD") {
-        return Ok(other.into());
+    if let Some(path) = std::env::var_os("HUBBUB_TESTS_HUBBUBD") {
+        return Ok(path.into());
     }
     let exe = std::env::current_exe()?;
     let release = exe.ancestors().nth(2).context("cargo keeps benchmarks in target/release/deps")?;
@@ -309,7 +309,7 @@ pub fn version(peer: &Peer, program: &Path) -> String {
 }
 
 /// The first two numbers of a version; zeros if it has none.
-pub fn release(version: &str) -> [u32; 2] {
+pub fn parse_version(version: &str) -> [u32; 2] {
     let start = version.find(|c: char| c.is_ascii_digit()).unwrap_or(version.len());
     let mut numbers = version[start..].split('.').map(|number| number.parse().unwrap_or(0));
     [0; 2].map(|_: u32| numbers.next().unwrap_or(0))
@@ -337,20 +337,20 @@ pub fn raise_file_limit(needed: u64) -> Result<()> {
 }
 
 /// Writes a new certificate and its key to a file, for a server; how clients speak TLS that trust no other.
-fn certify(file: &Path) -> Result<Arc<ClientConfig>> {
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
-    std::fs::write(file, made.cert.pem() + &made.signing_key.serialize_pem())?;
-    let mut trusted = RootCertStore::empty();
-    trusted.add(made.cert.into())?;
+fn generate_certificate(file: &Path) -> Result<Arc<ClientConfig>> {
+    let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
+    std::fs::write(file, generated.cert.pem() + &generated.signing_key.serialize_pem())?;
+    let mut roots = RootCertStore::empty();
+    roots.add(generated.cert.into())?;
     // Some servers would choose a shorter key than others.
     let mut provider = default_provider();
     provider.cipher_suites = vec![cipher_suite::TLS13_AES_256_GCM_SHA384];
     let config =
         ClientConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions()?;
-    Ok(Arc::new(config.with_root_certificates(trusted).with_no_client_auth()))
+    Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
 }
 
-fn fresh_dir() -> Result<TempDir> {
+fn temp_dir() -> Result<TempDir> {
     Ok(tempfile::Builder::new().prefix("hubbub-bench-").tempdir()?)
 }
 

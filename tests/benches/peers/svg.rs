@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 struct Panel {
     title: &'static str,
     /// What is on the horizontal axis.
-    across: &'static str,
+    x_label: &'static str,
     /// Rows of the table, with their place on that axis.
     points: &'static [(&'static str, f64)],
     value: fn(&Median) -> Option<f64>,
@@ -21,13 +21,13 @@ const CHANNELS: &[(&str, f64)] = &[("chan-10", 1e1), ("chan-1e3", 1e3), ("chan-1
 const PANELS: [Panel; 4] = [
     Panel {
         title: "deliveries a second",
-        across: "subscribers",
+        x_label: "subscribers",
         points: SUBSCRIBERS,
         value: |m| Some(m.value),
     },
-    Panel { title: "messages a second", across: "channels", points: CHANNELS, value: |m| Some(m.value) },
-    Panel { title: "server µs a delivery", across: "subscribers", points: SUBSCRIBERS, value: |m| m.cpu_us },
-    Panel { title: "server µs a message", across: "channels", points: CHANNELS, value: |m| m.cpu_us },
+    Panel { title: "messages a second", x_label: "channels", points: CHANNELS, value: |m| Some(m.value) },
+    Panel { title: "server µs a delivery", x_label: "subscribers", points: SUBSCRIBERS, value: |m| m.cpu_us },
+    Panel { title: "server µs a message", x_label: "channels", points: CHANNELS, value: |m| m.cpu_us },
 ];
 
 const WIDTH: f64 = 460.0;
@@ -39,7 +39,7 @@ const BOTTOM: f64 = 45.0;
 const LEGEND: f64 = 40.0;
 
 /// Colours that people with colour blindness can tell apart (Okabe and Ito).
-const COLOURS: [&str; 7] = ["#d55e00", "#cc79a7", "#e69f00", "#0072b2", "#009e73", "#56b4e9", "#777777"];
+const COLORS: [&str; 7] = ["#d55e00", "#cc79a7", "#e69f00", "#0072b2", "#009e73", "#56b4e9", "#777777"];
 
 /// Draws the four panels; a panel without two points of any server says so.
 pub fn plot(report: &Report) -> String {
@@ -62,7 +62,7 @@ pub fn plot(report: &Report) -> String {
             out,
             "<circle cx=\"{x}\" cy=\"{}\" r=\"5\" fill=\"{}\"/><text x=\"{}\" y=\"{y}\">{}</text>",
             y - 4.0,
-            COLOURS[n % COLOURS.len()],
+            COLORS[n % COLORS.len()],
             x + 9.0,
             peer.title
         );
@@ -92,26 +92,26 @@ impl Panel {
         let (low, high) = (low.log10().floor(), high.log10().ceil().max(low.log10().floor() + 1.0));
         let first = self.points[0].1.log10();
         let last = self.points[self.points.len() - 1].1.log10();
-        let at_x = |v: f64| LEFT + (v.log10() - first) / (last - first) * (WIDTH - LEFT - RIGHT);
-        let at_y = |v: f64| HEIGHT - BOTTOM - (v.log10() - low) / (high - low) * (HEIGHT - TOP - BOTTOM);
+        let scale_x = |v: f64| LEFT + (v.log10() - first) / (last - first) * (WIDTH - LEFT - RIGHT);
+        let scale_y = |v: f64| HEIGHT - BOTTOM - (v.log10() - low) / (high - low) * (HEIGHT - TOP - BOTTOM);
         for power in low as i32..=high as i32 {
-            let y = at_y(10f64.powi(power));
+            let y = scale_y(10f64.powi(power));
             let _ = writeln!(
                 out,
                 "<path d=\"M{LEFT} {y:.1}H{}\" stroke=\"#dddddd\"/><text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{}</text>",
                 WIDTH - RIGHT,
                 LEFT - 6.0,
                 y + 4.0,
-                short(10f64.powi(power))
+                abbreviate(10f64.powi(power))
             );
         }
         for (_, x) in self.points {
             let _ = writeln!(
                 out,
                 "<text x=\"{:.1}\" y=\"{}\" text-anchor=\"middle\">{}</text>",
-                at_x(*x),
+                scale_x(*x),
                 HEIGHT - BOTTOM + 17.0,
-                short(*x)
+                abbreviate(*x)
             );
         }
         let _ = writeln!(
@@ -119,26 +119,26 @@ impl Panel {
             "<text x=\"{}\" y=\"{}\" text-anchor=\"middle\">{}</text>",
             (LEFT + WIDTH - RIGHT) / 2.0,
             HEIGHT - 10.0,
-            self.across
+            self.x_label
         );
         for (n, line) in lines.iter().enumerate() {
-            let colour = COLOURS[n % COLOURS.len()];
+            let color = COLORS[n % COLORS.len()];
             let points: Vec<_> =
-                line.iter().map(|(x, y)| format!("{:.1},{:.1}", at_x(*x), at_y(*y))).collect();
+                line.iter().map(|(x, y)| format!("{:.1},{:.1}", scale_x(*x), scale_y(*y))).collect();
             let _ = writeln!(
                 out,
-                "<polyline points=\"{}\" fill=\"none\" stroke=\"{colour}\" stroke-width=\"2\"/>",
+                "<polyline points=\"{}\" fill=\"none\" stroke=\"{color}\" stroke-width=\"2\"/>",
                 points.join(" ")
             );
             for (x, y) in line {
-                let (x, y) = (at_x(*x), at_y(*y));
-                let _ = writeln!(out, "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"3\" fill=\"{colour}\"/>");
+                let (x, y) = (scale_x(*x), scale_y(*y));
+                let _ = writeln!(out, "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"3\" fill=\"{color}\"/>");
             }
         }
     }
 }
 
-fn short(value: f64) -> String {
+fn abbreviate(value: f64) -> String {
     match value {
         v if v >= 1e6 => format!("{} M", v / 1e6),
         v if v >= 1e3 => format!("{} k", v / 1e3),

@@ -11,11 +11,11 @@ mod server;
 mod svg;
 mod works;
 
-use count::{write_stamp, Counter, Framing, STAMP};
-use peers::{Calls, Feature, Peer, Protocol, PEERS, STORED};
-use report::{median, Cell, Machine, Report};
+use count::{write_stamp, Counter, Framing, STAMP_LEN};
+use peers::{RequestReply, Feature, Peer, Protocol, PEERS, DURABLE_PREFIX};
+use report::{median, Outcome, Machine, Report};
 use std::collections::BTreeMap;
-use works::{Sample, Stream, Work, WORKS};
+use works::{Sample, Throughput, Scenario, SCENARIOS};
 
 fn peer(key: &str) -> &'static Peer {
     PEERS.iter().find(|p| p.key == key).unwrap()
@@ -25,14 +25,14 @@ fn protocol(key: &str) -> &'static dyn Protocol {
     peer(key).protocol
 }
 
-fn work(key: &str) -> &'static Work {
-    WORKS.iter().find(|w| w.key == key).unwrap()
+fn scenario(key: &str) -> &'static Scenario {
+    SCENARIOS.iter().find(|s| s.key == key).unwrap()
 }
 
 /// The servers that pass messages on.
-fn relays() -> impl Iterator<Item = &'static str> {
-    let passes_on = |p: &&Peer| [Feature::Relays, Feature::Http].iter().any(|f| p.features.contains(f));
-    PEERS.iter().filter(passes_on).map(|p| p.key)
+fn pub_sub_peers() -> impl Iterator<Item = &'static str> {
+    let is_pub_sub = |p: &&Peer| [Feature::PubSub, Feature::Http].iter().any(|f| p.features.contains(f));
+    PEERS.iter().filter(is_pub_sub).map(|p| p.key)
 }
 
 /// A delivery as the server writes it, of channel `c000001` and publisher `p000`.
@@ -71,25 +71,25 @@ fn frame(text: &str) -> Vec<u8> {
 }
 
 fn payload(seq: u64, filler: &[u8]) -> Vec<u8> {
-    let mut stamp = [0; STAMP];
+    let mut stamp = [0; STAMP_LEN];
     write_stamp(&mut stamp, 0, seq);
     [&stamp[..], filler].concat()
 }
 
 fn feed(counter: &mut Counter, key: &str, bytes: &[u8], filler: &[u8]) -> Result<u64, String> {
     let protocol = protocol(key);
-    let fed = counter.feed(bytes, |u| protocol.unit(u), |u| protocol.payload(u), filler);
-    fed.map_err(|error| format!("{error:#}"))
+    let result = counter.feed(bytes, |u| protocol.unit_len(u), |u| protocol.payload(u), filler);
+    result.map_err(|error| format!("{error:#}"))
 }
 
 #[test]
-fn a_delivery_is_one_unit_and_holds_its_payload() {
-    for key in relays() {
-        for size in [STAMP, 100, 4096, 65_536] {
-            let sent = payload(9, &vec![b'x'; size - STAMP]);
+fn delivery_is_one_unit_containing_payload() {
+    for key in pub_sub_peers() {
+        for size in [STAMP_LEN, 100, 4096, 65_536] {
+            let sent = payload(9, &vec![b'x'; size - STAMP_LEN]);
             let unit = delivery(key, 9, &sent);
-            assert_eq!(protocol(key).unit(&unit), Some(unit.len()), "{key} {size}");
-            assert_eq!(protocol(key).unit(&unit[..unit.len() - 1]), None, "{key} {size}");
+            assert_eq!(protocol(key).unit_len(&unit), Some(unit.len()), "{key} {size}");
+            assert_eq!(protocol(key).unit_len(&unit[..unit.len() - 1]), None, "{key} {size}");
             assert_eq!(protocol(key).payload(&unit), Some(&sent[..]), "{key} {size}");
             if let Framing::Fixed(length) = protocol(key).framing("c000001", size) {
                 assert_eq!(length, unit.len(), "{key} {size}");
@@ -99,7 +99,7 @@ fn a_delivery_is_one_unit_and_holds_its_payload() {
 }
 
 #[test]
-fn barriers_are_neither_messages_nor_parts_of_them() {
+fn barrier_responses_are_separate_non_message_units() {
     let frame = br#"{"re":"barrier","ok":{"pong":true}}"#;
     let cases: [(&str, &[u8]); 13] = [
         ("hubbub-sse", b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream; charset=utf-8\r\n\r\n"),
@@ -117,24 +117,24 @@ fn barriers_are_neither_messages_nor_parts_of_them() {
         ("kernel", peers::KERNEL_BARRIER),
     ];
     for (key, unit) in cases {
-        assert_eq!(protocol(key).unit(unit), Some(unit.len()), "{key}");
+        assert_eq!(protocol(key).unit_len(unit), Some(unit.len()), "{key}");
         assert!(protocol(key).is_barrier(unit) && protocol(key).payload(unit).is_none(), "{key}");
     }
-    assert_eq!(protocol("redis").unit(b":1\r\n:2\r\n"), Some(4));
+    assert_eq!(protocol("redis").unit_len(b":1\r\n:2\r\n"), Some(4));
     assert_eq!(protocol("redis").payload(b"*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n"), None);
     assert_eq!(protocol("hubbub-text").payload(b"* welcome: to the hub\n"), None);
     let published = b"HTTP/1.1 201 Created\r\nContent-Length: 2\r\n\r\nokHTTP/1.1";
-    assert_eq!(protocol("nchan-sse").unit(published), Some(published.len() - 8));
+    assert_eq!(protocol("nchan-sse").unit_len(published), Some(published.len() - 8));
     assert!(
         !protocol("nchan-sse").is_barrier(published) && protocol("nchan-sse").payload(published).is_none()
     );
-    assert_eq!(protocol("nats-ws").unit(b"\x82\x06PONG\r\n"), Some(2));
+    assert_eq!(protocol("nats-ws").unit_len(b"\x82\x06PONG\r\n"), Some(2));
 }
 
 #[test]
-fn a_request_is_answered_with_its_payload() {
-    fn calls(key: &str) -> &'static dyn Calls {
-        protocol(key).calls().unwrap()
+fn response_echoes_request_payload() {
+    fn request_reply(key: &str) -> &'static dyn RequestReply {
+        protocol(key).request_reply().unwrap()
     }
     let cases: [(&str, &str, &str, &str); 3] = [
         ("hubbub-text", "request 42 bench p001: abc\n", "respond 42 abc\n", "ok bench: abc\n"),
@@ -151,17 +151,17 @@ fn a_request_is_answered_with_its_payload() {
             "MSG _INBOX.bench.42 0 3\r\nabc\r\n",
         ),
     ];
-    for (key, request, response, answer) in cases {
+    for (key, request, expected, response) in cases {
         let mut out = Vec::new();
-        assert!(calls(key).answer(request.as_bytes(), &mut out), "{key}");
-        assert_eq!(String::from_utf8(out).unwrap(), response);
-        assert_eq!(calls(key).answered(answer.as_bytes()), Some(&b"abc"[..]), "{key}");
+        assert!(request_reply(key).respond(request.as_bytes(), &mut out), "{key}");
+        assert_eq!(String::from_utf8(out).unwrap(), expected);
+        assert_eq!(request_reply(key).response_payload(response.as_bytes()), Some(&b"abc"[..]), "{key}");
     }
-    assert!(protocol("redis").calls().is_none() && protocol("mosquitto").calls().is_none());
+    assert!(protocol("redis").request_reply().is_none() && protocol("mosquitto").request_reply().is_none());
 }
 
 #[test]
-fn only_what_says_so_means_that_a_message_is_stored() {
+fn only_acknowledgments_count_as_stored() {
     let cases: [(&str, &str, &[&str]); 3] = [
         (
             "hubbub-json",
@@ -175,46 +175,46 @@ fn only_what_says_so_means_that_a_message_is_stored() {
         ),
         ("redis-always", "$15\r\n1797532800000-0\r\n", &["-MISCONF Errors writing to the AOF file\r\n", ":1\r\n"]),
     ];
-    for (key, yes, no) in cases {
-        let stores = protocol(key).stores().unwrap();
-        assert!(stores.is_stored(yes.as_bytes()), "{key}");
-        assert!(no.iter().all(|unit| !stores.is_stored(unit.as_bytes())), "{key}");
+    for (key, ack, non_acks) in cases {
+        let durable_publish = protocol(key).durable_publish().unwrap();
+        assert!(durable_publish.is_stored(ack.as_bytes()), "{key}");
+        assert!(non_acks.iter().all(|unit| !durable_publish.is_stored(unit.as_bytes())), "{key}");
         let mut out = Vec::new();
-        stores.store(7, &format!("{STORED}001"), b"abc", &mut out);
+        durable_publish.store(7, &format!("{DURABLE_PREFIX}001"), b"abc", &mut out);
         assert!(String::from_utf8(out).unwrap().contains("stored.001"), "{key}");
     }
-    assert!(protocol("kernel").stores().is_none());
+    assert!(protocol("kernel").durable_publish().is_none());
 }
 
 #[test]
-fn a_session_acknowledges_a_delivery_with_its_packet_id() {
-    let sessions = protocol("mosquitto").sessions().unwrap();
+fn session_acknowledges_delivery_with_its_packet_id() {
+    let session = protocol("mosquitto").persistent_session().unwrap();
     let (mut publish, mut ack) = (Vec::new(), Vec::new());
-    sessions.store(0, "live.001", b"abc", &mut publish);
-    assert!(sessions.acknowledge(&publish, &mut ack));
-    assert!(sessions.is_stored(&ack));
-    assert!(!sessions.is_stored(&publish) && !sessions.acknowledge(&ack, &mut Vec::new()));
+    session.store(0, "live.001", b"abc", &mut publish);
+    assert!(session.acknowledge(&publish, &mut ack));
+    assert!(session.is_stored(&ack));
+    assert!(!session.is_stored(&publish) && !session.acknowledge(&ack, &mut Vec::new()));
 }
 
 #[test]
 fn versions_are_compared_as_numbers() {
-    let releases = ["nats-server: v2.9.10", "Redis server v=7.0.15 sha=0", "unknown"].map(server::release);
+    let releases = ["nats-server: v2.9.10", "Redis server v=7.0.15 sha=0", "unknown"].map(server::parse_version);
     assert_eq!(releases, [[2, 9], [7, 0], [0, 0]]);
     assert!(releases[0] < [2, 10]);
 }
 
 #[test]
-fn counts_are_the_same_however_the_bytes_are_cut() {
-    for key in relays() {
+fn counts_are_independent_of_read_boundaries() {
+    for key in pub_sub_peers() {
         for size in [0, 5, 300] {
             let filler = vec![b'x'; size];
             let bytes: Vec<u8> = (0..40).flat_map(|n| delivery(key, n, &payload(n, &filler))).collect();
-            let framing = protocol(key).framing("c000001", STAMP + size);
+            let framing = protocol(key).framing("c000001", STAMP_LEN + size);
             for step in [1, 2, 3, 7, 19, 20, 21, 64, 1000, bytes.len()] {
                 let mut counter = Counter::new(framing, 1);
-                let ended: u64 =
-                    bytes.chunks(step).map(|piece| feed(&mut counter, key, piece, &filler).unwrap()).sum();
-                assert_eq!((counter.count, ended), (40, 40), "{key} {size} {step}");
+                let completed: u64 =
+                    bytes.chunks(step).map(|chunk| feed(&mut counter, key, chunk, &filler).unwrap()).sum();
+                assert_eq!((counter.count, completed), (40, 40), "{key} {size} {step}");
                 assert!(counter.samples > 0, "{key} {size} {step}: {} samples", counter.samples);
             }
         }
@@ -222,86 +222,86 @@ fn counts_are_the_same_however_the_bytes_are_cut() {
 }
 
 #[test]
-fn wrong_content_and_wrong_order_are_noticed() {
-    for key in relays() {
-        let after = |second: &[u8]| {
-            let mut counter = Counter::new(protocol(key).framing("c000001", STAMP + 4), 1);
+fn corruption_and_reordering_are_detected() {
+    for key in pub_sub_peers() {
+        let feed_second = |second: &[u8]| {
+            let mut counter = Counter::new(protocol(key).framing("c000001", STAMP_LEN + 4), 1);
             feed(&mut counter, key, &delivery(key, 7, &payload(7, b"xxxx")), b"xxxx").unwrap();
             feed(&mut counter, key, &delivery(key, 8, second), b"xxxx")
         };
-        assert_eq!(after(&payload(8, b"xxxx")), Ok(1), "{key}");
-        assert!(after(&payload(7, b"xxxx")).unwrap_err().contains("out of order"), "{key}");
-        assert!(after(&payload(9, b"xxxy")).unwrap_err().contains("not the payload"), "{key}");
-        assert!(after(b"001 000000000009xxxx").unwrap_err().contains("not the payload"), "{key}");
+        assert_eq!(feed_second(&payload(8, b"xxxx")), Ok(1), "{key}");
+        assert!(feed_second(&payload(7, b"xxxx")).unwrap_err().contains("out of order"), "{key}");
+        assert!(feed_second(&payload(9, b"xxxy")).unwrap_err().contains("not the payload"), "{key}");
+        assert!(feed_second(b"001 000000000009xxxx").unwrap_err().contains("not the payload"), "{key}");
     }
 }
 
 #[test]
-fn something_else_between_messages_is_only_passed_over_where_it_belongs() {
+fn control_traffic_is_skipped_only_with_unit_framing() {
     let mut bytes = delivery("nats", 0, &payload(0, b""));
     bytes.extend_from_slice(b"PING\r\n");
     bytes.extend_from_slice(&delivery("nats", 1, &payload(1, b"")));
     let mut counter = Counter::new(Framing::Units, 1);
     assert_eq!(feed(&mut counter, "nats", &bytes, b""), Ok(2));
-    let mut counter = Counter::new(protocol("hubbub-text").framing("c000001", STAMP), 1);
+    let mut counter = Counter::new(protocol("hubbub-text").framing("c000001", STAMP_LEN), 1);
     assert!(feed(&mut counter, "hubbub-text", &[b'*'; 200], b"").unwrap_err().contains("not a message"));
 }
 
 #[test]
-fn a_lap_visits_every_channel_once_and_ten_subscribers_at_a_time() {
+fn lap_visits_each_channel_once_in_subscriber_groups() {
     for (channels, subscribers) in [(10, 10), (1_000, 10), (100, 100), (100_000, 100)] {
-        let work =
-            Stream { publishers: 1, channels, subscribers, payload: 128, wildcards: 0, is_binary: false };
-        let targets: Vec<_> = (0..channels).map(|k| work.target(k)).collect();
+        let config =
+            Throughput { publishers: 1, channels, subscribers, payload: 128, wildcards: 0, is_binary: false };
+        let targets: Vec<_> = (0..channels).map(|k| config.target(k)).collect();
         let mut seen: Vec<_> = targets.iter().map(|t| t.0).collect();
         seen.sort_unstable();
         assert_eq!(seen, (0..channels).collect::<Vec<_>>());
-        assert!(targets.iter().all(|(channel, subscriber)| channel / work.share() == *subscriber));
-        assert!(targets.chunks(10).all(|ten| ten.iter().all(|t| t.1 / 10 == ten[0].1 / 10)));
+        assert!(targets.iter().all(|(channel, subscriber)| channel / config.channels_per_subscriber() == *subscriber));
+        assert!(targets.chunks(10).all(|group| group.iter().all(|t| t.1 / 10 == group[0].1 / 10)));
     }
 }
 
-fn report(values: &[(&str, f64, f64)], work: &'static Work) -> Report {
+fn report(values: &[(&str, f64, f64)], scenario: &'static Scenario) -> Report {
     let peers: Vec<_> = values.iter().map(|v| peer(v.0)).collect();
-    let machine = Machine::here(1, 1.0, BTreeMap::new(), Vec::new());
-    let mut report = Report::new(machine, &[work], &peers);
+    let machine = Machine::collect(1, 1.0, BTreeMap::new(), Vec::new());
+    let mut report = Report::new(machine, &[scenario], &peers);
     for ((_, value, cpu), peer) in values.iter().zip(peers) {
         let sample =
             Sample { value: *value, cpu_us: Some(*cpu), sides_us: None, load_busy: 1.0, server_busy: 0.5 };
-        report.add(work, peer, Cell::Measured(vec![sample; work.rows.len()]));
+        report.add(scenario, peer, Outcome::Measured(vec![sample; scenario.rows.len()]));
     }
     report
 }
 
 #[test]
-fn ratios_are_to_the_best_peer_and_over_one_is_better() {
+fn ratios_compare_with_best_competitor_and_kernel() {
     let values =
         [("hubbub-text", 30.0, 1.0), ("nats", 10.0, 4.0), ("redis", 15.0, 5.0), ("kernel", 60.0, 0.5)];
-    let rate = report(&values, work("one"));
+    let rate = report(&values, scenario("one"));
     let ratios = rate.ratios(rate.rows[0], &rate.median("one", peer("hubbub-text")).unwrap());
     assert_eq!((ratios.value_to_best_peer, ratios.value_to_kernel), (Some(2.0), Some(0.5)));
     assert_eq!((ratios.cpu_to_best_peer, ratios.cpu_to_kernel), (Some(4.0), Some(0.5)));
     assert!(rate.table().contains("/s*"), "the generator was the limit, and the table says so");
 
-    let time = report(&values, work("latency"));
+    let time = report(&values, scenario("latency"));
     let ratios = time.ratios(time.rows[0], &time.median("latency-p50", peer("hubbub-text")).unwrap());
     assert_eq!((ratios.value_to_best_peer, ratios.value_to_kernel), (Some(1.0 / 3.0), Some(2.0)));
 }
 
 #[test]
-fn medians_and_failures_are_told() {
+fn medians_and_failures_are_reported() {
     assert_eq!(median(vec![3.0, 1.0, 2.0]), Some(2.0));
     assert_eq!(median(vec![4.0, 1.0]), Some(2.5));
     assert_eq!(median(vec![]), None);
-    let mut report = report(&[("nats", 1.0, 1.0)], work("one"));
-    report.add(work("one"), peer("nats"), Cell::Failed("it went away".into()));
+    let mut report = report(&[("nats", 1.0, 1.0)], scenario("one"));
+    report.add(scenario("one"), peer("nats"), Outcome::Failed("it went away".into()));
     assert!(report.has_failures() && report.table().contains("it went away"));
     assert!(report.json().unwrap().contains("it went away"));
 }
 
 #[test]
-fn the_plot_has_a_line_for_each_server_that_was_measured() {
-    let plot = svg::plot(&report(&[("nats", 1e6, 1.0), ("redis", 2e6, 0.5)], work("fan-100")));
+fn plot_has_one_line_per_measured_server() {
+    let plot = svg::plot(&report(&[("nats", 1e6, 1.0), ("redis", 2e6, 0.5)], scenario("fan-100")));
     assert_eq!(plot.matches("<polyline").count(), 4);
     assert_eq!(plot.matches("not measured").count(), 2);
 }

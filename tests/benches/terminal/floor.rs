@@ -2,32 +2,32 @@
 //! reads is seen on its screen. It goes the same way as what is measured, and is looked at right after
 //! it, under the same load.
 
-use crate::{stands, COLUMNS, PATIENCE, ROWS};
+use crate::{find_text, COLUMNS, TIMEOUT, ROWS};
 use anyhow::{Context, Result};
 use hubbub_tests::Terminal;
 use std::time::{Duration, Instant};
 
-pub struct Floor {
+pub struct Baseline {
     cat: Terminal,
     samples: u64,
 }
 
-impl Floor {
-    pub fn start() -> Result<Floor> {
+impl Baseline {
+    pub fn start() -> Result<Baseline> {
         let cat = Terminal::builder().program("sh").args(["-c", "stty raw -echo; echo ready; exec cat"]);
-        let cat = cat.size(ROWS, COLUMNS).forgets().start();
-        cat.waits_within(PATIENCE, |screen| stands(screen, "ready")).context("cat does not start")?;
-        Ok(Floor { cat, samples: 0 })
+        let cat = cat.size(ROWS, COLUMNS).discard_output().start();
+        cat.wait_for_within(TIMEOUT, |screen| find_text(screen, "ready")).context("cat does not start")?;
+        Ok(Baseline { cat, samples: 0 })
     }
 
     /// One more.
     pub fn sample(&mut self) -> Result<Duration> {
         self.samples += 1;
         let text = format!("\r\x1b[Kkey-{}-", self.samples);
-        let seen = &text[4..];
-        let since = Instant::now();
-        self.cat.types(&text);
-        self.cat.waits_within(PATIENCE, |screen| stands(screen, seen)).context("cat does not answer")?;
-        Ok(since.elapsed())
+        let marker = &text[4..];
+        let started = Instant::now();
+        self.cat.type_text(&text);
+        self.cat.wait_for_within(TIMEOUT, |screen| find_text(screen, marker)).context("cat does not answer")?;
+        Ok(started.elapsed())
     }
 }

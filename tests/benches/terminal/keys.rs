@@ -1,9 +1,9 @@
 //! How soon a key is visible in the input: at rest, and while a flood arrives in the open channel.
 
-use crate::floor::Floor;
-use crate::publisher::{wait_heard, Flood};
+use crate::floor::Baseline;
+use crate::publisher::{wait_subscribed, Flood};
 use crate::table::Table;
-use crate::{millis, stands, Options, Pauses, PATIENCE};
+use crate::{millis, find_text, Options, Pauses, TIMEOUT};
 use anyhow::{Context, Result};
 use hubbub_tests::{Hub, Terminal};
 use std::time::{Duration, Instant};
@@ -11,18 +11,18 @@ use std::time::{Duration, Instant};
 /// What is typed, key by key.
 const DRAFT: &str = "qwjkzxvbfypq";
 /// What of it is typed before the first key of which the time is taken: more than stands anywhere else.
-const START: usize = 3;
+const PREFIX_LEN: usize = 3;
 /// The longest pause between two keys.
-const GAP: Duration = Duration::from_millis(60);
+const MAX_GAP: Duration = Duration::from_millis(60);
 
 pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
     let terminal = options.terminal(hub);
-    wait_heard(hub);
-    let mut floor = Floor::start()?;
-    type_keys(options, &terminal, &mut floor, "keys: at rest", table)?;
+    wait_subscribed(hub);
+    let mut baseline = Baseline::start()?;
+    type_keys(options, &terminal, &mut baseline, "keys: at rest", table)?;
     let flood = Flood::start(hub, options.rate)?;
     let title = format!("keys: at {} messages a second", options.rate);
-    type_keys(options, &terminal, &mut floor, &title, table)?;
+    type_keys(options, &terminal, &mut baseline, &title, table)?;
     table.add("keys: messages a second, in fact", "", flood.stop()?.rate());
     Ok(())
 }
@@ -30,34 +30,34 @@ pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
 fn type_keys(
     options: &Options,
     terminal: &Terminal,
-    floor: &mut Floor,
+    baseline: &mut Baseline,
     title: &str,
     table: &mut Table,
 ) -> Result<()> {
     let mut pauses = Pauses::new(options.samples);
-    let never = |what: &str| format!("{title}: {what:?}:\n{}", terminal.framed());
-    let beside = format!("{title}: cat, right after each");
+    let failure = |expected: &str| format!("{title}: {expected:?}:\n{}", terminal.framed());
+    let baseline_title = format!("{title}: cat, right after each");
     let mut typed = 0;
     while typed < options.samples {
-        terminal.types(&DRAFT[..START]);
-        let started = |screen: &vt100::Screen| stands(screen, &DRAFT[..START]);
-        terminal.waits_within(PATIENCE, started).with_context(|| never(&DRAFT[..START]))?;
-        for end in START + 1..=DRAFT.len() {
-            pauses.pause(GAP);
+        terminal.type_text(&DRAFT[..PREFIX_LEN]);
+        let prefix_shown = |screen: &vt100::Screen| find_text(screen, &DRAFT[..PREFIX_LEN]);
+        terminal.wait_for_within(TIMEOUT, prefix_shown).with_context(|| failure(&DRAFT[..PREFIX_LEN]))?;
+        for end in PREFIX_LEN + 1..=DRAFT.len() {
+            pauses.pause(MAX_GAP);
             let draft = &DRAFT[..end];
-            let since = Instant::now();
-            terminal.types(&DRAFT[end - 1..end]);
-            terminal.waits_within(PATIENCE, |screen| stands(screen, draft)).with_context(|| never(draft))?;
-            table.add(title, "ms", millis(since.elapsed()));
-            table.add(&beside, "ms", millis(floor.sample()?));
+            let pressed_at = Instant::now();
+            terminal.type_text(&DRAFT[end - 1..end]);
+            terminal.wait_for_within(TIMEOUT, |screen| find_text(screen, draft)).with_context(|| failure(draft))?;
+            table.add(title, "ms", millis(pressed_at.elapsed()));
+            table.add(&baseline_title, "ms", millis(baseline.sample()?));
             typed += 1;
         }
-        terminal.types(&"\u{7f}".repeat(DRAFT.len()));
-        let gone = |screen: &vt100::Screen| match stands(screen, &DRAFT[..START]) {
+        terminal.type_text(&"\u{7f}".repeat(DRAFT.len()));
+        let cleared = |screen: &vt100::Screen| match find_text(screen, &DRAFT[..PREFIX_LEN]) {
             Some(()) => None,
             None => Some(()),
         };
-        terminal.waits_within(PATIENCE, gone).with_context(|| never("the draft stays"))?;
+        terminal.wait_for_within(TIMEOUT, cleared).with_context(|| failure("the draft stays"))?;
     }
     Ok(())
 }

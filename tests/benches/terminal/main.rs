@@ -39,7 +39,7 @@ const ROWS: u16 = 50;
 /// The same.
 const COLUMNS: u16 = 120;
 /// How long a text may take to stand on the screen before it counts as never shown.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Measure the terminal.
 #[derive(Parser)]
@@ -73,7 +73,7 @@ impl Options {
     fn terminal(&self, hub: &Hub) -> Terminal {
         let plain = self.plain.then_some("--plain");
         let args = ["--name", "reader", "--join", CHANNEL].into_iter().chain(plain);
-        Terminal::builder().hub(hub).args(args).size(ROWS, COLUMNS).forgets().start()
+        Terminal::builder().hub(hub).args(args).size(ROWS, COLUMNS).discard_output().start()
     }
 }
 
@@ -93,9 +93,9 @@ fn main() -> ExitCode {
 }
 
 /// What is measured, by name.
-type Part = (&'static str, fn(&Options, &Hub, &mut Table) -> Result<()>);
+type Benchmark = (&'static str, fn(&Options, &Hub, &mut Table) -> Result<()>);
 
-const PARTS: &[Part] = &[
+const BENCHMARKS: &[Benchmark] = &[
     ("start", start::measure),
     ("arrival", arrival::measure),
     ("keys", keys::measure),
@@ -107,11 +107,11 @@ fn measure(options: &Options) -> Result<()> {
     ensure!(options.seconds > 2, "--seconds is at least 3: the growth of memory is taken from the second on");
     let mut table = Table::default();
     for round in 0..options.rounds {
-        for (name, part) in PARTS.iter().filter(|(name, _)| name.contains(&options.only)) {
+        for (name, benchmark) in BENCHMARKS.iter().filter(|(name, _)| name.contains(&options.only)) {
             eprintln!("round {} of {}: {name}", round + 1, options.rounds);
             // Each its own, so that none finds what another has left.
             let hub = hub::builder().name(SERVER).try_start().map_err(Error::msg)?;
-            part(options, &hub, &mut table)?;
+            benchmark(options, &hub, &mut table)?;
         }
     }
     table.print();
@@ -119,7 +119,7 @@ fn measure(options: &Options) -> Result<()> {
 }
 
 /// Whether a text stands anywhere on the screen.
-fn stands(screen: &vt100::Screen, text: &str) -> Option<()> {
+fn find_text(screen: &vt100::Screen, text: &str) -> Option<()> {
     let (_, columns) = screen.size();
     screen.rows(0, columns).any(|row| row.contains(text)).then_some(())
 }
@@ -137,8 +137,8 @@ impl Pauses {
     }
 
     /// Sleeps for up to a part of this.
-    fn pause(&mut self, longest: Duration) {
-        let part = self.0.next().unwrap_or(128);
-        std::thread::sleep(longest * u32::from(part) / 256);
+    fn pause(&mut self, max: Duration) {
+        let fraction = self.0.next().unwrap_or(128);
+        std::thread::sleep(max * u32::from(fraction) / 256);
     }
 }

@@ -13,14 +13,14 @@ use std::time::{Duration, Instant};
 /// How often a flood writes: many times a frame, so that it is no row of lumps.
 const TICK: Duration = Duration::from_millis(2);
 /// Bytes of one message's text.
-const LENGTH: usize = 100;
+const PAYLOAD_LEN: usize = 100;
 
 /// Waits until the terminal listens.
-pub fn wait_heard(hub: &Hub) {
-    let mut asker = hub.client(Encoding::Json);
+pub fn wait_subscribed(hub: &Hub) {
+    let mut client = hub.client(Encoding::Json);
     hubbub_tests::wait::until("the terminal to listen", || {
-        let heard = asker.ask(&format!("publish {CHANNEL} hello")).json()["subscribers"] != 0;
-        heard.then_some(())
+        let is_subscribed = client.call(&format!("publish {CHANNEL} hello")).json()["subscribers"] != 0;
+        is_subscribed.then_some(())
     });
 }
 
@@ -48,28 +48,28 @@ impl Echo {
 /// Messages at a rate, from a thread of its own, until it is stopped.
 pub struct Flood {
     stop: Arc<AtomicBool>,
-    sender: Option<JoinHandle<Result<Sent>>>,
+    sender: Option<JoinHandle<Result<FloodStats>>>,
 }
 
 /// What a flood has sent.
-pub struct Sent {
+pub struct FloodStats {
     /// Messages.
     pub messages: u64,
     /// For how long.
-    pub took: Duration,
+    pub duration: Duration,
     /// When the last byte was handed to the kernel.
-    pub ended: Instant,
+    pub ended_at: Instant,
 }
 
-impl Sent {
+impl FloodStats {
     /// Messages a second.
     pub fn rate(&self) -> f64 {
-        self.messages as f64 / self.took.as_secs_f64()
+        self.messages as f64 / self.duration.as_secs_f64()
     }
 
     /// By what the last message is known on a screen.
-    pub fn last(&self) -> String {
-        mark(self.messages - 1)
+    pub fn last_marker(&self) -> String {
+        marker(self.messages - 1)
     }
 }
 
@@ -77,13 +77,13 @@ impl Flood {
     pub fn start(hub: &Hub, rate: u32) -> Result<Flood> {
         let stream = TcpStream::connect(hub.addr()).context("the flood cannot connect")?;
         let stop = Arc::new(AtomicBool::new(false));
-        let until = stop.clone();
-        let sender = std::thread::spawn(move || send(stream, rate, &until));
+        let stopped = stop.clone();
+        let sender = std::thread::spawn(move || send(stream, rate, &stopped));
         Ok(Flood { stop, sender: Some(sender) })
     }
 
     /// Ends it.
-    pub fn stop(mut self) -> Result<Sent> {
+    pub fn stop(mut self) -> Result<FloodStats> {
         self.stop.store(true, Ordering::Relaxed);
         match self.sender.take().map(JoinHandle::join) {
             Some(Ok(sent)) => sent,
@@ -98,22 +98,22 @@ impl Drop for Flood {
     }
 }
 
-fn mark(number: u64) -> String {
+fn marker(number: u64) -> String {
     format!("#{number:09}#")
 }
 
-fn send(mut stream: TcpStream, rate: u32, until: &AtomicBool) -> Result<Sent> {
-    let mut refusals = stream.try_clone()?;
+fn send(mut stream: TcpStream, rate: u32, stopped: &AtomicBool) -> Result<FloodStats> {
+    let mut reader = stream.try_clone()?;
     let start = Instant::now();
     let mut messages = 0;
     let mut batch = Vec::new();
-    while !until.load(Ordering::Relaxed) {
+    while !stopped.load(Ordering::Relaxed) {
         let due = (start.elapsed().as_secs_f64() * f64::from(rate)) as u64;
         // What a stall has held up is made up for in pieces, so that memory stays.
         let due = due.min(messages + u64::from(rate / 10).max(1));
         batch.clear();
         for number in messages..due {
-            let text = format!("{:.<LENGTH$}", mark(number));
+            let text = format!("{:.<PAYLOAD_LEN$}", marker(number));
             // Without an id nothing is answered.
             writeln!(batch, r#"{{"op":"publish","channel":"{CHANNEL}","data":"{text}"}}"#)?;
         }
@@ -121,19 +121,19 @@ fn send(mut stream: TcpStream, rate: u32, until: &AtomicBool) -> Result<Sent> {
         messages = messages.max(due);
         std::thread::sleep(TICK);
     }
-    let ended = Instant::now();
+    let ended_at = Instant::now();
     if messages == 0 {
         bail!("the flood was over before its first message");
     }
     // What was refused would be said here; nothing is, so nothing is there to be read.
-    refusals.set_nonblocking(true)?;
-    let mut said = [0; 512];
-    if let Ok(count @ 1..) = refusals.read(&mut said) {
-        bail!("the hub said to the flood: {}", String::from_utf8_lossy(&said[..count]));
+    reader.set_nonblocking(true)?;
+    let mut response = [0; 512];
+    if let Ok(count @ 1..) = reader.read(&mut response) {
+        bail!("the hub said to the flood: {}", String::from_utf8_lossy(&response[..count]));
     }
     // Read to the end, so that the hub has taken all before the connection goes.
-    refusals.set_nonblocking(false)?;
+    reader.set_nonblocking(false)?;
     stream.shutdown(std::net::Shutdown::Write)?;
-    std::io::copy(&mut refusals, &mut std::io::sink())?;
-    Ok(Sent { messages, took: ended - start, ended })
+    std::io::copy(&mut reader, &mut std::io::sink())?;
+    Ok(FloodStats { messages, duration: ended_at - start, ended_at })
 }

@@ -2,22 +2,22 @@
 //! the channel, so that somebody may type and be heard.
 
 use crate::table::Table;
-use crate::{millis, stands, Options, CHANNEL, PATIENCE, SERVER};
+use crate::{millis, find_text, Options, CHANNEL, TIMEOUT, SERVER};
 use anyhow::{Context, Result};
 use hubbub_tests::Hub;
 use std::time::Instant;
 
 /// How often it is started in each round.
-const STARTS: usize = 20;
+const STARTS_PER_ROUND: usize = 20;
 
 pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
-    for _ in 0..STARTS {
-        let since = Instant::now();
+    for _ in 0..STARTS_PER_ROUND {
+        let started = Instant::now();
         let terminal = options.terminal(hub);
         terminal
-            .waits_within(PATIENCE, |screen| stands(screen, SERVER).and(stands(screen, CHANNEL)))
+            .wait_for_within(TIMEOUT, |screen| find_text(screen, SERVER).and(find_text(screen, CHANNEL)))
             .with_context(|| format!("no hub and channel on the screen:\n{}", terminal.framed()))?;
-        table.add("start: from exec to the first whole screen", "ms", millis(since.elapsed()));
+        table.add("start: from exec to the first whole screen", "ms", millis(started.elapsed()));
     }
     Ok(())
 }

@@ -15,15 +15,15 @@ pub struct Table(Vec<Row>);
 impl Table {
     /// Notes a value.
     pub fn add(&mut self, title: &str, unit: &'static str, value: f64) {
-        self.note(title, unit, value, None);
+        self.record(title, unit, value, None);
     }
 
     /// Notes a value that should not exceed a target.
     pub fn add_with_target(&mut self, title: &str, unit: &'static str, value: f64, target: f64) {
-        self.note(title, unit, value, Some(target));
+        self.record(title, unit, value, Some(target));
     }
 
-    fn note(&mut self, title: &str, unit: &'static str, value: f64, target: Option<f64>) {
+    fn record(&mut self, title: &str, unit: &'static str, value: f64, target: Option<f64>) {
         match self.0.iter_mut().find(|row| row.title == title) {
             Some(row) => row.values.push(value),
             None => self.0.push(Row { title: title.to_owned(), unit, values: vec![value], target }),
@@ -37,8 +37,8 @@ impl Table {
             let mut values = row.values.clone();
             values.sort_unstable_by(f64::total_cmp);
             let last = values.len().saturating_sub(1);
-            let part = |part: f64| {
-                let value = values[((values.len() as f64 * part) as usize).min(last)];
+            let quantile = |q: f64| {
+                let value = values[((values.len() as f64 * q) as usize).min(last)];
                 if value.abs() >= 1000.0 {
                     format!("{value:.0}")
                 } else {
@@ -47,12 +47,12 @@ impl Table {
             };
             let unit = if row.unit.is_empty() { String::new() } else { format!(", {}", row.unit) };
             let title = format!("{}{unit}", row.title);
-            let (least, median, p99, most) = (part(0.0), part(0.5), part(0.99), part(1.0));
-            println!("{title:<60}{:>7}{least:>12}{median:>12}{p99:>12}{most:>12}", values.len());
+            let [min, median, p99, max] = [0.0, 0.5, 0.99, 1.0].map(quantile);
+            println!("{title:<60}{:>7}{min:>12}{median:>12}{p99:>12}{max:>12}", values.len());
             if let Some(target) = row.target {
-                let over = values.iter().filter(|value| **value > target).count();
+                let misses = values.iter().filter(|value| **value > target).count();
                 let verdict =
-                    if over == 0 { "held".into() } else { format!("missed by {over} of {}", values.len()) };
+                    if misses == 0 { "held".into() } else { format!("missed by {misses} of {}", values.len()) };
                 println!("  at most {target} {}: {verdict}", row.unit);
             }
         }

@@ -84,7 +84,7 @@ mod tests {
     use std::net::UdpSocket;
 
     #[test]
-    fn independent_allocators_never_share_a_port() {
+    fn independent_allocators_never_share_ports() {
         let mut allocators = [Allocator::new(), Allocator::new()];
         let ports: HashSet<_> = (0..300).map(|n| allocators[n % 2].reserve()).collect();
         assert_eq!(ports.len(), 300);

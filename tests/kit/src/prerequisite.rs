@@ -24,10 +24,10 @@ pub const ROOT: &str = "run the tests as root";
 /// # Panics
 ///
 /// Panics instead of skipping if the environment variable `CI` is `true` or `1`.
-pub fn require<T>(what: &str, remedy: &str, probe: Result<T, impl Display>) -> Option<T> {
+pub fn require<T>(requirement: &str, remedy: &str, probe: Result<T, impl Display>) -> Option<T> {
     let problem = match probe {
         Ok(value) => return Some(value),
-        Err(error) => format!("needs {what} ({error}); {remedy}"),
+        Err(error) => format!("needs {requirement} ({error}); {remedy}"),
     };
 
     let is_ci = std::env::var("CI").is_ok_and(|value| value.eq_ignore_ascii_case("true") || value == "1");
@@ -39,10 +39,10 @@ pub fn require<T>(what: &str, remedy: &str, probe: Result<T, impl Display>) -> O
     None
 }
 
-/// Requires a program in `PATH`, in an `sbin` directory, or relative to [`installed`].
+/// Requires a program in `PATH`, in an `sbin` directory, or relative to [`install_dir`].
 pub fn program(name: &str) -> Option<Command> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let directories = std::env::split_paths(&path).chain([installed(), "/usr/sbin".into(), "/sbin".into()]);
+    let directories = std::env::split_paths(&path).chain([install_dir(), "/usr/sbin".into(), "/sbin".into()]);
     let found = directories.map(|directory| directory.join(name)).find(|path| path.is_file());
 
     let mut command = Command::new(require(name, INSTALL, found.ok_or("not found"))?);
@@ -52,7 +52,7 @@ pub fn program(name: &str) -> Option<Command> {
 }
 
 /// Returns `target/clients`, the directory that `tests/clients/install` fills.
-pub fn installed() -> PathBuf {
+pub fn install_dir() -> PathBuf {
     let test = std::env::current_exe().expect("a running test knows its own path");
     test.ancestors().nth(3).expect("tests are in target/<profile>/deps").join("clients")
 }
@@ -102,11 +102,11 @@ pub struct Tmpfs(PathBuf);
 
 impl Tmpfs {
     /// Requires the privilege to mount, and mounts `bytes` bytes over the directory `at`.
-    pub fn mount(at: &Path, bytes: u64) -> Option<Tmpfs> {
+    pub fn mount(mount_point: &Path, bytes: u64) -> Option<Tmpfs> {
         let mut mount = program("mount")?;
-        mount.args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs"]).arg(at);
+        mount.args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs"]).arg(mount_point);
         require("a tmpfs mount", ROOT, succeeds(&mut mount))?;
-        Some(Tmpfs(at.to_owned()))
+        Some(Tmpfs(mount_point.to_owned()))
     }
 
     /// Fills the free space with one file, and returns its path.

@@ -22,8 +22,8 @@ pub struct Builder {
     rows: u16,
     columns: u16,
     home: Option<PathBuf>,
-    light: bool,
-    keeps: bool,
+    light_background: bool,
+    record_output: bool,
 }
 
 impl Default for Builder {
@@ -47,8 +47,8 @@ impl Default for Builder {
             rows: 24,
             columns: 100,
             home: None,
-            light: false,
-            keeps: true,
+            light_background: false,
+            record_output: true,
         }
     }
 }
@@ -84,13 +84,13 @@ impl Builder {
     }
 
     /// Supports 16 million colours.
-    pub fn colours(self) -> Self {
+    pub fn true_color(self) -> Self {
         self.without_env("NO_COLOR").env("COLORTERM", "truecolor")
     }
 
     /// Has dark text on a light background, and says so to programs that ask.
-    pub fn light(mut self) -> Self {
-        self.light = true;
+    pub fn light_background(mut self) -> Self {
+        self.light_background = true;
         self
     }
 
@@ -113,18 +113,18 @@ impl Builder {
     }
 
     /// Does not record the output, for programs that write for a long time.
-    pub fn forgets(mut self) -> Self {
-        self.keeps = false;
+    pub fn discard_output(mut self) -> Self {
+        self.record_output = false;
         self
     }
 
     /// Starts the program.
     pub fn start(self) -> Terminal {
-        let own_home =
+        let temp_home =
             self.home.is_none().then(|| tempfile::tempdir().expect("a temporary folder can be made"));
-        let home = match (&self.home, &own_home) {
+        let home = match (&self.home, &temp_home) {
             (Some(path), _) => path.clone(),
-            (None, own) => own.as_ref().expect("made where no other is given").path().to_owned(),
+            (None, temp) => temp.as_ref().expect("made where no other is given").path().to_owned(),
         };
         let program = self.program.unwrap_or_else(binaries::hubbub);
         let mut command = CommandBuilder::new(&program);
@@ -150,19 +150,19 @@ impl Builder {
         // While this end is open, the end of the program would not be noticed.
         drop(pair.slave);
         let output = pair.master.try_clone_reader().unwrap_or_else(|e| panic!("no way to read: {e}"));
-        let keys = pair.master.take_writer().unwrap_or_else(|e| panic!("no way to write: {e}"));
-        let keys = Arc::new(Mutex::new(keys));
-        let shared = Arc::new(Shared::new(self.rows, self.columns, self.keeps, self.light));
-        shared.fill(output, keys.clone());
+        let input = pair.master.take_writer().unwrap_or_else(|e| panic!("no way to write: {e}"));
+        let input = Arc::new(Mutex::new(input));
+        let shared = Arc::new(Shared::new(self.rows, self.columns, self.record_output, self.light_background));
+        shared.spawn_threads(output, input.clone());
         let pid = child.process_id().expect("a program that was just started has a number");
         Terminal {
             shared,
-            keys,
+            input,
             child: Mutex::new(child),
             master: Mutex::new(pair.master),
             pid,
             home,
-            _own_home: own_home,
+            _temp_home: temp_home,
         }
     }
 }

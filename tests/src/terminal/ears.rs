@@ -5,44 +5,44 @@ use vt100::{Callbacks, Screen};
 
 /// What has been received so far.
 #[derive(Default)]
-pub struct Ears {
+pub struct Xterm {
     pub title: String,
-    titles: Vec<String>,
+    title_stack: Vec<String>,
     pub bells: usize,
     pub clipboard: Option<String>,
     pub focus: bool,
     pub keyboard: usize,
-    pub synchronised: bool,
+    pub synchronized: bool,
     pub updates: u64,
     /// Answers to the program's queries.
-    pub answers: Vec<u8>,
+    pub responses: Vec<u8>,
     /// Whether the terminal has dark text on a light background.
-    light: bool,
+    light_background: bool,
 }
 
-impl Ears {
+impl Xterm {
     /// A terminal with dark text on a light background, or the other way round.
-    pub fn of(light: bool) -> Ears {
-        Ears { light, ..Ears::default() }
+    pub fn new(light_background: bool) -> Xterm {
+        Xterm { light_background, ..Xterm::default() }
     }
 
-    fn answer(&mut self, text: &str) {
-        self.answers.extend_from_slice(text.as_bytes());
+    fn respond(&mut self, text: &str) {
+        self.responses.extend_from_slice(text.as_bytes());
     }
 
     fn set_mode(&mut self, mode: u16, on: bool) {
         match mode {
             1004 => self.focus = on,
             2026 => {
-                self.updates += u64::from(self.synchronised && !on);
-                self.synchronised = on;
+                self.updates += u64::from(self.synchronized && !on);
+                self.synchronized = on;
             }
             _ => {}
         }
     }
 }
 
-impl Callbacks for Ears {
+impl Callbacks for Xterm {
     fn audible_bell(&mut self, _: &mut Screen) {
         self.bells += 1;
     }
@@ -52,7 +52,7 @@ impl Callbacks for Ears {
     }
 
     fn copy_to_clipboard(&mut self, _: &mut Screen, _ty: &[u8], data: &[u8]) {
-        self.clipboard = base64(data);
+        self.clipboard = decode_base64(data);
     }
 
     fn unhandled_csi(
@@ -61,34 +61,34 @@ impl Callbacks for Ears {
         first: Option<u8>,
         second: Option<u8>,
         params: &[&[u16]],
-        end: char,
+        final_byte: char,
     ) {
         let param = params.first().and_then(|p| p.first()).copied().unwrap_or(0);
-        match (first, second, end) {
+        match (first, second, final_byte) {
             (None, None, 'n') if param == 6 => {
                 let (row, column) = screen.cursor_position();
-                self.answer(&format!("\x1b[{};{}R", row + 1, column + 1));
+                self.respond(&format!("\x1b[{};{}R", row + 1, column + 1));
             }
-            (None, None, 'n') if param == 5 => self.answer("\x1b[0n"),
+            (None, None, 'n') if param == 5 => self.respond("\x1b[0n"),
             // A VT220 with colours.
-            (None, None, 'c') => self.answer("\x1b[?62;22c"),
-            (Some(b'>'), None, 'c') => self.answer("\x1b[>1;10;0c"),
+            (None, None, 'c') => self.respond("\x1b[?62;22c"),
+            (Some(b'>'), None, 'c') => self.respond("\x1b[>1;10;0c"),
             // Of these modes it supports one: synchronised updates.
             (Some(b'?'), Some(b'$'), 'p') => {
-                let known = if param == 2026 { 2 } else { 0 };
-                self.answer(&format!("\x1b[?{param};{known}$y"));
+                let status = if param == 2026 { 2 } else { 0 };
+                self.respond(&format!("\x1b[?{param};{status}$y"));
             }
             (Some(b'?'), None, 'h' | 'l') => {
                 // If vt100 does not know one mode of a sequence, it reports all of them.
-                params.iter().flat_map(|p| p.first()).for_each(|mode| self.set_mode(*mode, end == 'h'));
+                params.iter().flat_map(|p| p.first()).for_each(|mode| self.set_mode(*mode, final_byte == 'h'));
             }
             (Some(b'>'), None, 'u') => self.keyboard += 1,
             (Some(b'<'), None, 'u') => {
                 self.keyboard = self.keyboard.saturating_sub(usize::from(param.max(1)));
             }
-            (None, None, 't') if param == 22 => self.titles.push(self.title.clone()),
+            (None, None, 't') if param == 22 => self.title_stack.push(self.title.clone()),
             (None, None, 't') if param == 23 => {
-                if let Some(title) = self.titles.pop() {
+                if let Some(title) = self.title_stack.pop() {
                     self.title = title;
                 }
             }
@@ -101,12 +101,12 @@ impl Callbacks for Ears {
         let bright = "rgb:f0f0/f0f0/f0f0";
         match params {
             [b"10", b"?"] => {
-                let colour = if self.light { dark } else { bright };
-                self.answer(&format!("\x1b]10;{colour}\x1b\\"));
+                let color = if self.light_background { dark } else { bright };
+                self.respond(&format!("\x1b]10;{color}\x1b\\"));
             }
             [b"11", b"?"] => {
-                let colour = if self.light { bright } else { dark };
-                self.answer(&format!("\x1b]11;{colour}\x1b\\"));
+                let color = if self.light_background { bright } else { dark };
+                self.respond(&format!("\x1b]11;{color}\x1b\\"));
             }
             _ => {}
         }
@@ -114,8 +114,8 @@ impl Callbacks for Ears {
 }
 
 /// Decodes base64; `None` if it is invalid or not text.
-fn base64(data: &[u8]) -> Option<String> {
-    let (mut bytes, mut bits, mut held) = (Vec::new(), 0u32, 0u32);
+fn decode_base64(data: &[u8]) -> Option<String> {
+    let (mut bytes, mut bits, mut bit_count) = (Vec::new(), 0u32, 0u32);
     for byte in data.iter().filter(|byte| **byte != b'=') {
         let value = match byte {
             b'A'..=b'Z' => byte - b'A',
@@ -126,11 +126,11 @@ fn base64(data: &[u8]) -> Option<String> {
             _ => return None,
         };
         bits = bits << 6 | u32::from(value);
-        held += 6;
-        if held >= 8 {
-            held -= 8;
-            bytes.push((bits >> held) as u8);
-            bits &= (1 << held) - 1;
+        bit_count += 6;
+        if bit_count >= 8 {
+            bit_count -= 8;
+            bytes.push((bits >> bit_count) as u8);
+            bits &= (1 << bit_count) - 1;
         }
     }
     String::from_utf8(bytes).ok()
@@ -140,35 +140,35 @@ fn base64(data: &[u8]) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn hear(bytes: &[u8]) -> Ears {
-        let mut parser = vt100::Parser::new_with_callbacks(24, 80, 0, Ears::default());
+    fn emulate(bytes: &[u8]) -> Xterm {
+        let mut parser = vt100::Parser::new_with_callbacks(24, 80, 0, Xterm::default());
         parser.process(bytes);
         std::mem::take(parser.callbacks_mut())
     }
 
     #[test]
-    fn queries_are_answered() {
-        assert_eq!(hear(b"\x1b[3;7H\x1b[6n").answers, b"\x1b[3;7R");
-        assert_eq!(hear(b"\x1b[c").answers, b"\x1b[?62;22c");
-        assert_eq!(hear(b"\x1b]11;?\x07").answers, b"\x1b]11;rgb:1e1e/1e1e/1e1e\x1b\\");
-        assert_eq!(hear(b"\x1b]10;?\x1b\\").answers, b"\x1b]10;rgb:f0f0/f0f0/f0f0\x1b\\");
-        assert_eq!(hear(b"\x1b[?2026$p").answers, b"\x1b[?2026;2$y");
+    fn responds_to_queries() {
+        assert_eq!(emulate(b"\x1b[3;7H\x1b[6n").responses, b"\x1b[3;7R");
+        assert_eq!(emulate(b"\x1b[c").responses, b"\x1b[?62;22c");
+        assert_eq!(emulate(b"\x1b]11;?\x07").responses, b"\x1b]11;rgb:1e1e/1e1e/1e1e\x1b\\");
+        assert_eq!(emulate(b"\x1b]10;?\x1b\\").responses, b"\x1b]10;rgb:f0f0/f0f0/f0f0\x1b\\");
+        assert_eq!(emulate(b"\x1b[?2026$p").responses, b"\x1b[?2026;2$y");
     }
 
     #[test]
-    fn title_bell_and_clipboard_are_noticed() {
-        let ears = hear(b"\x1b]0;one\x07\x1b[22;0t\x1b]2;two\x07\x07\x1b]52;c;aGVsbG8gd8O2cmxk\x07");
-        assert_eq!(ears.title, "two");
-        assert_eq!(ears.bells, 1);
-        assert_eq!(ears.clipboard.as_deref(), Some("hello w\u{f6}rld"));
-        assert_eq!(hear(b"\x1b]0;one\x07\x1b[22;0t\x1b]2;two\x07\x1b[23;0t").title, "one");
+    fn tracks_title_bell_and_clipboard() {
+        let xterm = emulate(b"\x1b]0;one\x07\x1b[22;0t\x1b]2;two\x07\x07\x1b]52;c;aGVsbG8gd8O2cmxk\x07");
+        assert_eq!(xterm.title, "two");
+        assert_eq!(xterm.bells, 1);
+        assert_eq!(xterm.clipboard.as_deref(), Some("hello w\u{f6}rld"));
+        assert_eq!(emulate(b"\x1b]0;one\x07\x1b[22;0t\x1b]2;two\x07\x1b[23;0t").title, "one");
     }
 
     #[test]
-    fn updates_and_modes_are_noticed() {
-        let ears = hear(b"\x1b[?2026hx\x1b[?2026l\x1b[?2026hy\x1b[?2026l\x1b[?1004h\x1b[>1u");
-        assert_eq!((ears.updates, ears.synchronised, ears.focus, ears.keyboard), (2, false, true, 1));
-        let ears = hear(b"\x1b[?1004h\x1b[>1u\x1b[<1u\x1b[?1004l");
-        assert_eq!((ears.focus, ears.keyboard), (false, 0));
+    fn tracks_updates_and_modes() {
+        let xterm = emulate(b"\x1b[?2026hx\x1b[?2026l\x1b[?2026hy\x1b[?2026l\x1b[?1004h\x1b[>1u");
+        assert_eq!((xterm.updates, xterm.synchronized, xterm.focus, xterm.keyboard), (2, false, true, 1));
+        let xterm = emulate(b"\x1b[?1004h\x1b[>1u\x1b[<1u\x1b[?1004l");
+        assert_eq!((xterm.focus, xterm.keyboard), (false, 0));
     }
 }

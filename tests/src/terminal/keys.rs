@@ -1,12 +1,12 @@
 //! The bytes that a terminal sends for keys and the mouse, like an xterm. It sends nothing itself.
 
 /// Keys that xterm sends as `ESC [ letter`.
-const LETTERS: &[(&str, char)] =
+const CURSOR_KEYS: &[(&str, char)] =
     &[("up", 'A'), ("down", 'B'), ("right", 'C'), ("left", 'D'), ("end", 'F'), ("home", 'H')];
 /// Keys that xterm sends as `ESC O letter`, and with a modifier as `ESC [ 1 ; modifier letter`.
-const FIRST_FUNCTIONS: &[(&str, char)] = &[("f1", 'P'), ("f2", 'Q'), ("f3", 'R'), ("f4", 'S')];
+const SS3_KEYS: &[(&str, char)] = &[("f1", 'P'), ("f2", 'Q'), ("f3", 'R'), ("f4", 'S')];
 /// Keys that xterm sends as `ESC [ number ~`.
-const NUMBERS: &[(&str, u8)] = &[
+const TILDE_KEYS: &[(&str, u8)] = &[
     ("insert", 2),
     ("delete", 3),
     ("page-up", 5),
@@ -21,40 +21,40 @@ const NUMBERS: &[(&str, u8)] = &[
     ("f12", 24),
 ];
 /// Keys that send one byte.
-const BYTES: &[(&str, char)] =
+const SINGLE_BYTE_KEYS: &[(&str, char)] =
     &[("enter", '\r'), ("tab", '\t'), ("backspace", '\u{7f}'), ("escape", '\u{1b}'), ("space", ' ')];
 
 /// The bytes of a key. Its name is one from the tables above or one character, after any of `ctrl-`, `alt-` and
 /// `shift-`. `None` if there is no such key, or it has no bytes of its own (`ctrl-enter` sends the same as
 /// `enter`).
-pub fn bytes(key: &str) -> Option<String> {
+pub fn encode(key: &str) -> Option<String> {
     let (mut name, mut shift, mut alt, mut ctrl) = (key, false, false, false);
     loop {
-        let (held, rest) = match name.split_once('-') {
+        let (flag, rest) = match name.split_once('-') {
             Some(("shift", rest)) => (&mut shift, rest),
             Some(("alt", rest)) => (&mut alt, rest),
             Some(("ctrl", rest)) => (&mut ctrl, rest),
             _ => break,
         };
-        if std::mem::replace(held, true) {
+        if std::mem::replace(flag, true) {
             return None;
         }
         name = rest;
     }
     let modifier = 1 + u8::from(shift) + 2 * u8::from(alt) + 4 * u8::from(ctrl);
-    if let Some(letter) = find(LETTERS, name) {
+    if let Some(letter) = find(CURSOR_KEYS, name) {
         return Some(match modifier {
             1 => format!("\x1b[{letter}"),
             _ => format!("\x1b[1;{modifier}{letter}"),
         });
     }
-    if let Some(letter) = find(FIRST_FUNCTIONS, name) {
+    if let Some(letter) = find(SS3_KEYS, name) {
         return Some(match modifier {
             1 => format!("\x1bO{letter}"),
             _ => format!("\x1b[1;{modifier}{letter}"),
         });
     }
-    if let Some(number) = find(NUMBERS, name) {
+    if let Some(number) = find(TILDE_KEYS, name) {
         return Some(match modifier {
             1 => format!("\x1b[{number}~"),
             _ => format!("\x1b[{number};{modifier}~"),
@@ -63,16 +63,16 @@ pub fn bytes(key: &str) -> Option<String> {
     if name == "tab" && shift && !alt && !ctrl {
         return Some("\x1b[Z".into());
     }
-    let plain = match find(BYTES, name) {
+    let plain = match find(SINGLE_BYTE_KEYS, name) {
         Some(_) if shift || (ctrl && name != "space") => return None,
         Some(_) if ctrl => '\0',
         Some(byte) => byte,
-        None => one_character(name, shift, ctrl)?,
+        None => encode_character(name, shift, ctrl)?,
     };
     Some(if alt { format!("\x1b{plain}") } else { plain.to_string() })
 }
 
-fn one_character(name: &str, shift: bool, ctrl: bool) -> Option<char> {
+fn encode_character(name: &str, shift: bool, ctrl: bool) -> Option<char> {
     let mut characters = name.chars();
     let (Some(character), None) = (characters.next(), characters.next()) else { return None };
     match (ctrl, shift) {
@@ -88,7 +88,7 @@ fn one_character(name: &str, shift: bool, ctrl: bool) -> Option<char> {
 }
 
 fn find<T: Copy>(table: &[(&str, T)], name: &str) -> Option<T> {
-    table.iter().find(|(known, _)| *known == name).map(|(_, value)| *value)
+    table.iter().find(|(key, _)| *key == name).map(|(_, value)| *value)
 }
 
 /// The mouse buttons in SGR reports.
@@ -109,8 +109,8 @@ pub fn mouse(button: Button, pressed: bool, row: u16, column: u16) -> String {
         Button::WheelUp => 64,
         Button::WheelDown => 65,
     };
-    let end = if pressed { 'M' } else { 'm' };
-    format!("\x1b[<{number};{};{}{end}", column + 1, row + 1)
+    let final_byte = if pressed { 'M' } else { 'm' };
+    format!("\x1b[<{number};{};{}{final_byte}", column + 1, row + 1)
 }
 
 /// The bytes of a paste while the program has bracketed paste on.
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_the_bytes_of_xterm() {
+    fn keys_are_encoded_like_xterm() {
         for (key, expected) in [
             ("a", "a"),
             ("A", "A"),
@@ -155,19 +155,19 @@ mod tests {
             ("escape", "\x1b"),
             ("é", "é"),
         ] {
-            assert_eq!(bytes(key).as_deref(), Some(expected), "{key}");
+            assert_eq!(encode(key).as_deref(), Some(expected), "{key}");
         }
     }
 
     #[test]
-    fn unknown_keys_have_no_bytes() {
+    fn unknown_keys_are_rejected() {
         for key in ["", "ctrl-", "nonsense", "ctrl-enter", "shift-shift-a", "ctrl-1", "shift-enter"] {
-            assert_eq!(bytes(key), None, "{key}");
+            assert_eq!(encode(key), None, "{key}");
         }
     }
 
     #[test]
-    fn the_mouse_counts_from_one_and_pasted_lines_end_like_typed_ones() {
+    fn mouse_is_one_based_and_paste_uses_carriage_returns() {
         assert_eq!(mouse(Button::WheelUp, true, 0, 4), "\x1b[<64;5;1M");
         assert_eq!(mouse(Button::Left, false, 23, 99), "\x1b[<0;100;24m");
         assert_eq!(paste("a\r\nb\nc"), "\x1b[200~a\rb\rc\x1b[201~");

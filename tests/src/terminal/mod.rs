@@ -14,7 +14,7 @@ mod snapshot;
 
 pub use builder::Builder;
 pub use keys::Button;
-pub use normal::normalise;
+pub use normal::normalize;
 pub use screen::{Modes, View};
 pub use snapshot::assert_screen;
 
@@ -30,17 +30,17 @@ use std::time::Duration;
 /// A program in a terminal. It is killed on drop.
 pub struct Terminal {
     shared: Arc<Shared>,
-    keys: Keys,
+    input: Input,
     child: Mutex<Box<dyn Child + Send + Sync>>,
     master: Mutex<Box<dyn MasterPty + Send>>,
     pid: u32,
     home: PathBuf,
     /// The home folder, unless the test provides one.
-    _own_home: Option<tempfile::TempDir>,
+    _temp_home: Option<tempfile::TempDir>,
 }
 
 /// The program's input, shared by the test and the terminal's own answers.
-type Keys = Arc<Mutex<Box<dyn Write + Send>>>;
+type Input = Arc<Mutex<Box<dyn Write + Send>>>;
 
 impl Terminal {
     /// Configures a terminal that runs `hubbub`.
@@ -54,53 +54,53 @@ impl Terminal {
     }
 
     /// Types these characters.
-    pub fn types(&self, keys: &str) {
-        self.sends(keys.as_bytes());
+    pub fn type_text(&self, text: &str) {
+        self.send(text.as_bytes());
     }
 
     /// Types a line and Enter.
-    pub fn enters(&self, line: &str) {
-        self.types(&format!("{line}\r"));
+    pub fn type_line(&self, line: &str) {
+        self.type_text(&format!("{line}\r"));
     }
 
     /// Presses one key, by its name: `a`, `enter`, `alt-1`, `ctrl-k`, `page-up`, `shift-tab`, `f1`. After `escape`,
     /// wait for its effect: together with the next key it would mean `alt-`.
     #[track_caller]
-    pub fn presses(&self, key: &str) {
-        let Some(bytes) = keys::bytes(key) else { panic!("a terminal has no key {key:?}") };
-        self.types(&bytes);
+    pub fn press(&self, key: &str) {
+        let Some(bytes) = keys::encode(key) else { panic!("a terminal has no key {key:?}") };
+        self.type_text(&bytes);
     }
 
     /// Pastes text, in brackets if the program has asked for them, otherwise as if typed.
-    pub fn pastes(&self, text: &str) {
+    pub fn paste(&self, text: &str) {
         let bytes = keys::paste(text);
         if self.modes().bracketed_paste {
-            self.types(&bytes);
+            self.type_text(&bytes);
         } else {
-            self.types(bytes.trim_start_matches("\x1b[200~").trim_end_matches("\x1b[201~"));
+            self.type_text(bytes.trim_start_matches("\x1b[200~").trim_end_matches("\x1b[201~"));
         }
     }
 
     /// Turns the wheel by one notch at this position. Rows and columns count from 0.
-    pub fn wheel(&self, button: Button, row: u16, column: u16) {
-        self.types(&keys::mouse(button, true, row, column));
+    pub fn scroll(&self, button: Button, row: u16, column: u16) {
+        self.type_text(&keys::mouse(button, true, row, column));
     }
 
     /// Clicks with the left button. Rows and columns count from 0.
-    pub fn clicks(&self, row: u16, column: u16) {
-        self.types(&keys::mouse(Button::Left, true, row, column));
-        self.types(&keys::mouse(Button::Left, false, row, column));
+    pub fn click(&self, row: u16, column: u16) {
+        self.type_text(&keys::mouse(Button::Left, true, row, column));
+        self.type_text(&keys::mouse(Button::Left, false, row, column));
     }
 
     /// Sends raw bytes.
-    pub fn sends(&self, bytes: &[u8]) {
-        let mut keys = lock(&self.keys);
-        keys.write_all(bytes).and_then(|()| keys.flush()).unwrap_or_else(|e| panic!("typing: {e}"));
+    pub fn send(&self, bytes: &[u8]) {
+        let mut input = lock(&self.input);
+        input.write_all(bytes).and_then(|()| input.flush()).unwrap_or_else(|e| panic!("typing: {e}"));
     }
 
     /// A handle to type from another thread.
-    pub fn hands(&self) -> Hands {
-        Hands(self.keys.clone())
+    pub fn keyboard(&self) -> Keyboard {
+        Keyboard(self.input.clone())
     }
 
     /// Resizes the terminal.
@@ -112,7 +112,7 @@ impl Terminal {
 
     /// The lines of the screen without trailing blanks, and without empty lines at the end.
     pub fn lines(&self) -> Vec<String> {
-        let mut lines = self.look(screen::lines);
+        let mut lines = self.with_screen(screen::lines);
         while lines.last().is_some_and(String::is_empty) {
             lines.pop();
         }
@@ -121,26 +121,26 @@ impl Terminal {
 
     /// The whole screen, one line per row, without trailing blanks.
     pub fn screen(&self) -> String {
-        self.look(screen::lines).join("\n") + "\n"
+        self.with_screen(screen::lines).join("\n") + "\n"
     }
 
     /// Passes the current screen to a closure, and returns its result.
-    pub fn look<T>(&self, look: impl FnOnce(&vt100::Screen) -> T) -> T {
-        look(self.shared.shown().screen())
+    pub fn with_screen<T>(&self, f: impl FnOnce(&vt100::Screen) -> T) -> T {
+        f(self.shared.view().screen())
     }
 
     /// Waits for a line that contains this text, and returns it.
     #[track_caller]
-    pub fn sees(&self, text: &str) -> String {
-        self.waits(&format!("{text:?}"), |screen| {
+    pub fn wait_for_text(&self, text: &str) -> String {
+        self.wait_for(&format!("{text:?}"), |screen| {
             screen::lines(screen).into_iter().find(|line| line.contains(text))
         })
     }
 
     /// Waits until no line contains this text.
     #[track_caller]
-    pub fn sees_not(&self, text: &str) {
-        self.waits(&format!("{text:?} to go"), |screen| {
+    pub fn wait_until_absent(&self, text: &str) {
+        self.wait_for(&format!("{text:?} to go"), |screen| {
             (!screen::lines(screen).iter().any(|line| line.contains(text))).then_some(())
         });
     }
@@ -148,7 +148,7 @@ impl Terminal {
     /// Waits for this text, and returns its row, counted from 0.
     #[track_caller]
     pub fn row_of(&self, text: &str) -> u16 {
-        self.waits(&format!("{text:?}"), |screen| {
+        self.wait_for(&format!("{text:?}"), |screen| {
             let row = screen::lines(screen).iter().position(|line| line.contains(text))?;
             u16::try_from(row).ok()
         })
@@ -156,8 +156,8 @@ impl Terminal {
 
     /// Waits until the line with the cursor, prompt and input, is this text.
     #[track_caller]
-    pub fn input_is(&self, text: &str) {
-        self.waits(&format!("the cursor in {text:?}"), |screen| {
+    pub fn wait_for_input(&self, text: &str) {
+        self.wait_for(&format!("the cursor in {text:?}"), |screen| {
             let row = usize::from(screen.cursor_position().0);
             screen::lines(screen).get(row).is_some_and(|line| line == text).then_some(())
         });
@@ -165,41 +165,41 @@ impl Terminal {
 
     /// Passes each new state of the screen to a closure until it returns a result.
     #[track_caller]
-    pub fn waits<T>(&self, what: &str, look: impl FnMut(&vt100::Screen) -> Option<T>) -> T {
-        match self.waits_within(wait::PATIENCE, look) {
-            Some(found) => found,
-            None => panic!("waited {:?} for {what}:\n{}", wait::PATIENCE, self.framed()),
+    pub fn wait_for<T>(&self, description: &str, check: impl FnMut(&vt100::Screen) -> Option<T>) -> T {
+        match self.wait_for_within(wait::DEFAULT_TIMEOUT, check) {
+            Some(value) => value,
+            None => panic!("waited {:?} for {description}:\n{}", wait::DEFAULT_TIMEOUT, self.framed()),
         }
     }
 
-    /// [`Terminal::waits`] with this limit.
-    pub fn waits_within<T>(
+    /// [`Terminal::wait_for`] with this limit.
+    pub fn wait_for_within<T>(
         &self,
-        limit: Duration,
-        mut look: impl FnMut(&vt100::Screen) -> Option<T>,
+        timeout: Duration,
+        mut check: impl FnMut(&vt100::Screen) -> Option<T>,
     ) -> Option<T> {
-        self.shared.waits(limit, |view| look(view.screen()))
+        self.shared.wait_for(timeout, |view| check(view.screen()))
     }
 
-    /// [`Terminal::waits_within`] for everything about the terminal, not only the screen.
-    pub fn views_within<T>(&self, limit: Duration, look: impl FnMut(&View) -> Option<T>) -> Option<T> {
-        self.shared.waits(limit, look)
+    /// [`Terminal::wait_for_within`] for everything about the terminal, not only the screen.
+    pub fn wait_for_view<T>(&self, timeout: Duration, check: impl FnMut(&View) -> Option<T>) -> Option<T> {
+        self.shared.wait_for(timeout, check)
     }
 
     /// Waits until the program has written nothing for this long.
-    pub fn settles(&self, quiet: Duration) {
-        let mut written = self.written();
-        while let Some(more) =
-            self.shared.waits(quiet, |view| Some(view.written()).filter(|now| *now > written))
+    pub fn wait_until_idle(&self, idle: Duration) {
+        let mut written = self.bytes_written();
+        while let Some(total) =
+            self.shared.wait_for(idle, |view| Some(view.bytes_written()).filter(|count| *count > written))
         {
-            written = more;
+            written = total;
         }
     }
 
     /// One cell: its text and style. Rows and columns count from 0.
     #[track_caller]
     pub fn cell(&self, row: u16, column: u16) -> vt100::Cell {
-        match self.look(|screen| screen.cell(row, column).cloned()) {
+        match self.with_screen(|screen| screen.cell(row, column).cloned()) {
             Some(cell) => cell,
             None => panic!("there is no cell at row {row}, column {column}"),
         }
@@ -207,63 +207,63 @@ impl Terminal {
 
     /// The position of the cursor: row and column, counted from 0.
     pub fn cursor(&self) -> (u16, u16) {
-        self.look(vt100::Screen::cursor_position)
+        self.with_screen(vt100::Screen::cursor_position)
     }
 
     /// Rows and columns.
     pub fn size(&self) -> (u16, u16) {
-        self.look(vt100::Screen::size)
+        self.with_screen(vt100::Screen::size)
     }
 
     /// The title of the window.
     pub fn title(&self) -> String {
-        self.shared.shown().ears().title.clone()
+        self.shared.view().xterm().title.clone()
     }
 
     /// How often the bell has rung.
     pub fn bells(&self) -> usize {
-        self.shared.shown().ears().bells
+        self.shared.view().xterm().bells
     }
 
     /// The text that the program last copied to the clipboard.
     pub fn clipboard(&self) -> Option<String> {
-        self.shared.shown().ears().clipboard.clone()
+        self.shared.view().xterm().clipboard.clone()
     }
 
     /// The modes that the program has switched on. A shell expects [`Modes::default`].
     pub fn modes(&self) -> Modes {
-        self.shared.shown().modes()
+        self.shared.view().modes()
     }
 
     /// How many synchronised updates the program has drawn.
     pub fn updates(&self) -> u64 {
-        self.shared.shown().ears().updates
+        self.shared.view().xterm().updates
     }
 
     /// The names of the terminal's local flags. `ICANON` and `ECHO` are among them if the program has restored it
     /// for the shell.
-    pub fn line_flags(&self) -> String {
+    pub fn local_flags(&self) -> String {
         let termios = lock(&self.master).get_termios().expect("a pseudo-terminal has a line discipline");
         format!("{:?}", termios.local_flags)
     }
 
     /// Checks that the terminal is in the state that a shell expects.
     #[track_caller]
-    pub fn is_restored(&self) {
-        let flags = self.line_flags();
+    pub fn assert_restored(&self) {
+        let flags = self.local_flags();
         assert!(flags.contains("ICANON") && flags.contains("ECHO"), "left in raw mode: {flags}");
-        let left = self.modes();
-        assert_eq!(left, Modes::default(), "not all modes were reset");
+        let modes = self.modes();
+        assert_eq!(modes, Modes::default(), "not all modes were reset");
     }
 
     /// Everything that the program has written so far; nothing if the terminal does not record it.
-    pub fn bytes(&self) -> Vec<u8> {
-        self.shared.shown().bytes().to_vec()
+    pub fn raw_output(&self) -> Vec<u8> {
+        self.shared.view().bytes().to_vec()
     }
 
     /// How many bytes the program has written so far.
-    pub fn written(&self) -> u64 {
-        self.shared.shown().written()
+    pub fn bytes_written(&self) -> u64 {
+        self.shared.view().bytes_written()
     }
 
     /// The process.
@@ -285,9 +285,9 @@ impl Terminal {
     #[track_caller]
     pub fn exit_code(&self) -> u32 {
         let status =
-            wait::within(wait::PATIENCE, || lock(&self.child).try_wait().expect("a child can be waited for"));
+            wait::within(wait::DEFAULT_TIMEOUT, || lock(&self.child).try_wait().expect("a child can be waited for"));
         let Some(status) = status else { panic!("the program has not ended:\n{}", self.framed()) };
-        self.shared.waits(wait::PATIENCE, |view| view.is_over().then_some(()));
+        self.shared.wait_for(wait::DEFAULT_TIMEOUT, |view| view.is_closed().then_some(()));
         status.exit_code()
     }
 
@@ -300,7 +300,7 @@ impl Terminal {
     pub fn framed(&self) -> String {
         let (_, columns) = self.size();
         let edge = "-".repeat(usize::from(columns));
-        let lines: String = self.look(screen::lines).iter().map(|line| format!("|{line}\n")).collect();
+        let lines: String = self.with_screen(screen::lines).iter().map(|line| format!("|{line}\n")).collect();
         let (row, column) = self.cursor();
         format!("+{edge}\n{lines}+{edge}\ncursor at row {row}, column {column}; {:?}", self.modes())
     }
@@ -319,13 +319,13 @@ impl Drop for Terminal {
 
 /// Types into a terminal from another thread.
 #[derive(Clone)]
-pub struct Hands(Keys);
+pub struct Keyboard(Input);
 
-impl Hands {
+impl Keyboard {
     /// Types these characters. Returns whether the program still accepted them.
-    pub fn types(&self, keys: &str) -> bool {
+    pub fn type_text(&self, text: &str) -> bool {
         let mut writer = lock(&self.0);
-        writer.write_all(keys.as_bytes()).and_then(|()| writer.flush()).is_ok()
+        writer.write_all(text.as_bytes()).and_then(|()| writer.flush()).is_ok()
     }
 }
 

@@ -7,13 +7,13 @@
 /// Everything else stands for itself.
 struct Rule {
     pattern: &'static str,
-    instead: &'static str,
+    replacement: &'static str,
     /// Whether it applies only if there is no digit, letter, dot or colon right before or after it.
-    whole: bool,
+    whole_word: bool,
 }
 
-const fn rule(pattern: &'static str, instead: &'static str, whole: bool) -> Rule {
-    Rule { pattern, instead, whole }
+const fn rule(pattern: &'static str, replacement: &'static str, whole_word: bool) -> Rule {
+    Rule { pattern, replacement, whole_word }
 }
 
 /// The first matching rule wins, so longer patterns come before their parts.
@@ -43,107 +43,107 @@ const MONTHS: &[&str] = &["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug"
 const UNITS: &[&str] = &[" ms", " µs", " us", " ns"];
 
 /// Replaces what changes between runs.
-pub fn normalise(text: &str) -> String {
+pub fn normalize(text: &str) -> String {
     let characters: Vec<char> = text.chars().collect();
-    let mut normal = String::with_capacity(text.len());
-    let mut at = 0;
-    while at < characters.len() {
-        if let Some(rule) = RULES.iter().find(|rule| rule.fits(&characters, at)) {
-            normal.push_str(rule.instead);
-            at += rule.instead.chars().count();
-        } else if let Some(width) = version(&characters, at) {
-            normal.extend(characters[at..at + width].iter().map(|c| if *c == '.' { '.' } else { 'v' }));
-            at += width;
-        } else if let Some((blanks, digits)) = delay(&characters, at) {
-            normal.extend(std::iter::repeat_n(' ', blanks + digits - 1));
-            normal.push('N');
-            at += blanks + digits;
+    let mut normalized = String::with_capacity(text.len());
+    let mut start = 0;
+    while start < characters.len() {
+        if let Some(rule) = RULES.iter().find(|rule| rule.matches_at(&characters, start)) {
+            normalized.push_str(rule.replacement);
+            start += rule.replacement.chars().count();
+        } else if let Some(width) = version_len(&characters, start) {
+            normalized.extend(characters[start..start + width].iter().map(|c| if *c == '.' { '.' } else { 'v' }));
+            start += width;
+        } else if let Some((spaces, digits)) = duration_len(&characters, start) {
+            normalized.extend(std::iter::repeat_n(' ', spaces + digits - 1));
+            normalized.push('N');
+            start += spaces + digits;
         } else {
-            normal.push(characters[at]);
-            at += 1;
+            normalized.push(characters[start]);
+            start += 1;
         }
     }
-    normal
+    normalized
 }
 
 impl Rule {
-    fn fits(&self, text: &[char], at: usize) -> bool {
-        let mut place = at;
-        for part in self.pattern.chars() {
-            let Some(character) = text.get(place) else { return false };
-            let (fits, width) = match part {
+    fn matches_at(&self, text: &[char], start: usize) -> bool {
+        let mut end = start;
+        for symbol in self.pattern.chars() {
+            let Some(character) = text.get(end) else { return false };
+            let (is_match, width) = match symbol {
                 '0' => (character.is_ascii_digit(), 1),
                 'h' => (is_hex(*character), 1),
-                'W' => (is_one_of(WEEKDAYS, text, place), 3),
-                'M' => (is_one_of(MONTHS, text, place), 3),
-                part => (*character == part, 1),
+                'W' => (is_one_of(WEEKDAYS, text, end), 3),
+                'M' => (is_one_of(MONTHS, text, end), 3),
+                symbol => (*character == symbol, 1),
             };
-            if !fits {
+            if !is_match {
                 return false;
             }
-            place += width;
+            end += width;
         }
-        let joins = |c: Option<&char>| c.is_some_and(|c| c.is_alphanumeric());
+        let is_alphanumeric = |c: Option<&char>| c.is_some_and(|c| c.is_alphanumeric());
         // A word such as "re-decade" is not an origin: it has no digit, or continues.
-        let ends = !joins(text.get(place));
-        if self.whole {
-            let before = at.checked_sub(1).and_then(|before| text.get(before));
-            let more = matches!((text.get(place), text.get(place + 1)), (Some('.' | ':'), Some(c)) if c.is_alphanumeric());
-            ends && !more && !joins(before) && !matches!(before, Some('.' | ':'))
+        let at_boundary = !is_alphanumeric(text.get(end));
+        if self.whole_word {
+            let before = start.checked_sub(1).and_then(|before| text.get(before));
+            let continues = matches!((text.get(end), text.get(end + 1)), (Some('.' | ':'), Some(c)) if c.is_alphanumeric());
+            at_boundary && !continues && !is_alphanumeric(before) && !matches!(before, Some('.' | ':'))
         } else {
-            let before = at.checked_sub(1).and_then(|before| text.get(before));
-            ends && joins(before) && text[at..place].iter().any(char::is_ascii_digit)
+            let before = start.checked_sub(1).and_then(|before| text.get(before));
+            at_boundary && is_alphanumeric(before) && text[start..end].iter().any(char::is_ascii_digit)
         }
     }
 }
 
 /// The length of this release's version number, if it is at this place.
-fn version(text: &[char], at: usize) -> Option<usize> {
+fn version_len(text: &[char], start: usize) -> Option<usize> {
     let version = env!("CARGO_PKG_VERSION");
-    let is_part = |c: Option<&char>| c.is_some_and(|c| c.is_alphanumeric() || *c == '.');
+    let is_version_char = |c: Option<&char>| c.is_some_and(|c| c.is_alphanumeric() || *c == '.');
     let width = version.chars().count();
-    let before = at.checked_sub(1).and_then(|before| text.get(before));
-    let here = text.get(at..at + width)?.iter().copied().eq(version.chars());
-    (here && !is_part(before) && !is_part(text.get(at + width))).then_some(width)
+    let before = start.checked_sub(1).and_then(|before| text.get(before));
+    let is_match = text.get(start..start + width)?.iter().copied().eq(version.chars());
+    (is_match && !is_version_char(before) && !is_version_char(text.get(start + width))).then_some(width)
 }
 
 /// How many blanks and how many characters a duration at this place has.
-fn delay(text: &[char], at: usize) -> Option<(usize, usize)> {
+fn duration_len(text: &[char], start: usize) -> Option<(usize, usize)> {
     // Only at the start of the blanks and of the number.
-    let before = at.checked_sub(1).and_then(|before| text.get(before));
-    let joins = |c: &char| *c == ' ' || (text[at] != ' ' && (c.is_alphanumeric() || *c == '.'));
-    if before.is_some_and(joins) {
+    let before = start.checked_sub(1).and_then(|before| text.get(before));
+    let continues_token = |c: &char| *c == ' ' || (text[start] != ' ' && (c.is_alphanumeric() || *c == '.'));
+    if before.is_some_and(continues_token) {
         return None;
     }
-    let rest = &text[at..];
-    let blanks = rest.iter().take_while(|c| **c == ' ').count();
-    let number = &rest[blanks..];
+    let rest = &text[start..];
+    let spaces = rest.iter().take_while(|c| **c == ' ').count();
+    let number = &rest[spaces..];
     let digits = number.iter().take_while(|c| c.is_ascii_digit() || **c == '.').count();
     let unit = &number[digits..];
-    let fits = |unit_text: &&&str| {
+    let is_unit = |unit_text: &&&str| {
         let width = unit_text.chars().count();
         unit.get(..width).is_some_and(|u| u.iter().copied().eq(unit_text.chars()))
             && !unit.get(width).is_some_and(|c| c.is_alphanumeric())
     };
-    (number.first().is_some_and(char::is_ascii_digit) && UNITS.iter().find(fits).is_some())
-        .then_some((blanks, digits))
+    (number.first().is_some_and(char::is_ascii_digit) && UNITS.iter().find(is_unit).is_some())
+        .then_some((spaces, digits))
 }
 
 fn is_hex(character: char) -> bool {
     character.is_ascii_digit() || ('a'..='f').contains(&character)
 }
 
-fn is_one_of(names: &[&str], text: &[char], at: usize) -> bool {
-    names.iter().any(|name| text.get(at..at + 3).is_some_and(|t| t.iter().copied().eq(name.chars())))
+fn is_one_of(names: &[&str], text: &[char], start: usize) -> bool {
+    names.iter().any(|name| text.get(start..start + 3).is_some_and(|t| t.iter().copied().eq(name.chars())))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::normalise;
+    use super::normalize;
     use proptest::prelude::*;
 
     #[test]
-    fn variable_text_becomes_a_placeholder_of_the_same_width() {
+    fn variable_text_becomes_placeholder_of_same_width() {
         for (text, expected) in [
             ("12:34 bob: hi", "hh:mm bob: hi"),
             ("12:34:56 │ 07:08", "hh:mm:ss │ hh:mm"),
@@ -156,22 +156,22 @@ mod tests {
             ("─ Sat 21 Nov 2026 ─", "─ Www dd Mmm yyyy ─"),
             ("─ Sat 2026-11-21 ─", "─ Www yyyy-mm-dd ─"),
         ] {
-            assert_eq!(normalise(text), expected);
+            assert_eq!(normalize(text), expected);
         }
         let version = env!("CARGO_PKG_VERSION");
         assert_eq!(
-            normalise(&format!("alpha {version};")),
+            normalize(&format!("alpha {version};")),
             format!("alpha {};", version.replace(char::is_numeric, "v"))
         );
     }
 
     #[test]
     fn right_aligned_durations_become_equal() {
-        assert_eq!(normalise("alpha   0.4 ms │"), "alpha     N ms │");
-        assert_eq!(normalise("alpha  12.4 ms │"), normalise("alpha   0.4 ms │"));
-        assert_eq!(normalise("alpha   123 ms │"), normalise("alpha   0.4 ms │"));
-        assert_eq!(normalise("(0.4 ms)"), "(  N ms)");
-        assert_eq!(normalise("85 µs"), " N µs");
+        assert_eq!(normalize("alpha   0.4 ms │"), "alpha     N ms │");
+        assert_eq!(normalize("alpha  12.4 ms │"), normalize("alpha   0.4 ms │"));
+        assert_eq!(normalize("alpha   123 ms │"), normalize("alpha   0.4 ms │"));
+        assert_eq!(normalize("(0.4 ms)"), "(  N ms)");
+        assert_eq!(normalize("85 µs"), " N µs");
     }
 
     #[test]
@@ -186,21 +186,21 @@ mod tests {
             "10.0.0.1:80",
             "a  b   c",
         ] {
-            assert_eq!(normalise(text), text);
+            assert_eq!(normalize(text), text);
         }
     }
 
     proptest! {
         #[test]
-        fn the_width_of_each_line_stays(text in "[ 0-9a-f:.\\-Tms\nµSatNov│]{0,200}") {
+        fn line_widths_are_preserved(text in "[ 0-9a-f:.\\-Tms\nµSatNov│]{0,200}") {
             let widths = |text: &str| text.split('\n').map(|l| l.chars().count()).collect::<Vec<_>>();
-            prop_assert_eq!(widths(&normalise(&text)), widths(&text));
+            prop_assert_eq!(widths(&normalize(&text)), widths(&text));
         }
 
         #[test]
-        fn normalising_twice_changes_nothing(text in "[ 0-9a-f:.\\-Tms\nµ│]{0,200}") {
-            let once = normalise(&text);
-            prop_assert_eq!(normalise(&once), once);
+        fn normalization_is_idempotent(text in "[ 0-9a-f:.\\-Tms\nµ│]{0,200}") {
+            let once = normalize(&text);
+            prop_assert_eq!(normalize(&once), once);
         }
     }
 }

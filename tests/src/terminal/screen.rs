@@ -1,32 +1,32 @@
 //! The output of a program as a screen, and waiting for changes of it. The terminal's threads update it, and the
 //! test reads it.
 
-use super::ears::Ears;
+use super::ears::Xterm;
 use super::lock;
-use super::Keys;
+use super::Input;
 use std::io::{Read, Write};
 use std::sync::mpsc::{sync_channel, Receiver, SyncSender};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Bytes per read: more than the kernel buffers for a pseudo-terminal.
-const PIECE: usize = 64 << 10;
+const READ_SIZE: usize = 64 << 10;
 /// How many reads may wait for the parser. It lets the program get some megabytes ahead at most.
-const MAX_PIECES: usize = 64;
+const MAX_QUEUED_READS: usize = 64;
 /// A pause of this length separates two bursts.
-const PAUSE: Duration = Duration::from_millis(1);
+const BURST_GAP: Duration = Duration::from_millis(1);
 /// How many lines of scrollback are kept.
 const SCROLLBACK: usize = 1000;
 
 /// The output of the program so far.
 pub struct View {
-    parser: vt100::Parser<Ears>,
+    parser: vt100::Parser<Xterm>,
     bytes: Vec<u8>,
-    keeps: bool,
-    written: u64,
+    record_output: bool,
+    bytes_written: u64,
     bursts: u64,
     read_at: Option<Instant>,
-    over: bool,
+    closed: bool,
 }
 
 /// The modes that the program has switched on.
@@ -49,7 +49,7 @@ pub struct Modes {
     /// How often the enhanced keyboard protocol was switched on.
     pub keyboard: usize,
     /// An unfinished synchronised update. The screen does not change until it ends.
-    pub synchronised: bool,
+    pub synchronized: bool,
 }
 
 impl View {
@@ -59,8 +59,8 @@ impl View {
     }
 
     /// How many bytes the program has written.
-    pub fn written(&self) -> u64 {
-        self.written
+    pub fn bytes_written(&self) -> u64 {
+        self.bytes_written
     }
 
     /// How many bursts of output there were, separated by pauses of at least a millisecond. Each frame of a program
@@ -71,7 +71,7 @@ impl View {
 
     /// How many synchronised updates the program has drawn.
     pub fn updates(&self) -> u64 {
-        self.ears().updates
+        self.xterm().updates
     }
 
     /// When the last bytes were read, before they were parsed.
@@ -80,20 +80,20 @@ impl View {
     }
 
     /// Whether the program has closed the terminal, and everything is parsed.
-    pub fn is_over(&self) -> bool {
-        self.over
+    pub fn is_closed(&self) -> bool {
+        self.closed
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    pub(super) fn ears(&self) -> &Ears {
+    pub(super) fn xterm(&self) -> &Xterm {
         self.parser.callbacks()
     }
 
     pub(super) fn modes(&self) -> Modes {
-        let (screen, ears) = (self.screen(), self.ears());
+        let (screen, xterm) = (self.screen(), self.xterm());
         Modes {
             alternate_screen: screen.alternate_screen(),
             mouse: screen.mouse_protocol_mode() != vt100::MouseProtocolMode::None,
@@ -101,9 +101,9 @@ impl View {
             cursor_hidden: screen.hide_cursor(),
             application_cursor: screen.application_cursor(),
             application_keypad: screen.application_keypad(),
-            focus: ears.focus,
-            keyboard: ears.keyboard,
-            synchronised: ears.synchronised,
+            focus: xterm.focus,
+            keyboard: xterm.keyboard,
+            synchronized: xterm.synchronized,
         }
     }
 }
@@ -121,76 +121,76 @@ pub struct Shared {
 }
 
 impl Shared {
-    pub fn new(rows: u16, columns: u16, keeps: bool, light: bool) -> Shared {
-        let parser = vt100::Parser::new_with_callbacks(rows, columns, SCROLLBACK, Ears::of(light));
+    pub fn new(rows: u16, columns: u16, record_output: bool, light_background: bool) -> Shared {
+        let parser = vt100::Parser::new_with_callbacks(rows, columns, SCROLLBACK, Xterm::new(light_background));
         let view =
-            View { parser, bytes: Vec::new(), keeps, written: 0, bursts: 0, read_at: None, over: false };
+            View { parser, bytes: Vec::new(), record_output, bytes_written: 0, bursts: 0, read_at: None, closed: false };
         Shared { view: Mutex::new(view), changed: Condvar::new() }
     }
 
-    pub fn shown(&self) -> MutexGuard<'_, View> {
+    pub fn view(&self) -> MutexGuard<'_, View> {
         lock(&self.view)
     }
 
     pub fn resize(&self, rows: u16, columns: u16) {
-        self.shown().parser.screen_mut().set_size(rows, columns);
+        self.view().parser.screen_mut().set_size(rows, columns);
         self.changed.notify_all();
     }
 
     /// Calls a closure after each parsed piece until it returns a result, or until the limit. Unfinished
     /// synchronised updates are skipped, because no terminal shows them.
-    pub fn waits<T>(&self, limit: Duration, mut look: impl FnMut(&View) -> Option<T>) -> Option<T> {
-        let deadline = Instant::now() + limit;
-        let mut view = self.shown();
+    pub fn wait_for<T>(&self, timeout: Duration, mut check: impl FnMut(&View) -> Option<T>) -> Option<T> {
+        let deadline = Instant::now() + timeout;
+        let mut view = self.view();
         loop {
-            let whole = !view.ears().synchronised || view.over;
-            if let Some(found) = whole.then(|| look(&view)).flatten() {
-                return Some(found);
+            let is_complete = !view.xterm().synchronized || view.closed;
+            if let Some(value) = is_complete.then(|| check(&view)).flatten() {
+                return Some(value);
             }
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 return None;
             }
-            view = self.changed.wait_timeout(view, left).unwrap_or_else(PoisonError::into_inner).0;
+            view = self.changed.wait_timeout(view, remaining).unwrap_or_else(PoisonError::into_inner).0;
         }
     }
 
     /// Starts the two threads.
-    pub fn fill(self: &Arc<Self>, output: Box<dyn Read + Send>, keys: Keys) {
-        let (send, pieces) = sync_channel(MAX_PIECES);
-        std::thread::spawn(move || read(output, &send));
+    pub fn spawn_threads(self: &Arc<Self>, output: Box<dyn Read + Send>, input: Input) {
+        let (sender, chunks) = sync_channel(MAX_QUEUED_READS);
+        std::thread::spawn(move || read(output, &sender));
         let shared = self.clone();
-        std::thread::spawn(move || shared.parse(&pieces, &keys));
+        std::thread::spawn(move || shared.parse(&chunks, &input));
     }
 
-    fn parse(&self, pieces: &Receiver<(Instant, Vec<u8>)>, keys: &Keys) {
-        while let Ok((at, piece)) = pieces.recv() {
-            let mut view = self.shown();
-            view.parser.process(&piece);
-            view.written += piece.len() as u64;
-            view.bursts += u64::from(view.read_at.is_none_or(|before| at - before >= PAUSE));
-            view.read_at = Some(at);
-            if view.keeps {
-                view.bytes.extend_from_slice(&piece);
+    fn parse(&self, chunks: &Receiver<(Instant, Vec<u8>)>, input: &Input) {
+        while let Ok((read_at, chunk)) = chunks.recv() {
+            let mut view = self.view();
+            view.parser.process(&chunk);
+            view.bytes_written += chunk.len() as u64;
+            view.bursts += u64::from(view.read_at.is_none_or(|previous| read_at - previous >= BURST_GAP));
+            view.read_at = Some(read_at);
+            if view.record_output {
+                view.bytes.extend_from_slice(&chunk);
             }
-            let answers = std::mem::take(&mut view.parser.callbacks_mut().answers);
+            let responses = std::mem::take(&mut view.parser.callbacks_mut().responses);
             drop(view);
             self.changed.notify_all();
-            if !answers.is_empty() {
-                let mut keys = lock(keys);
+            if !responses.is_empty() {
+                let mut input = lock(input);
                 // A program that has ended does not read the answers.
-                let _ = keys.write_all(&answers).and_then(|()| keys.flush());
+                let _ = input.write_all(&responses).and_then(|()| input.flush());
             }
         }
-        self.shown().over = true;
+        self.view().closed = true;
         self.changed.notify_all();
     }
 }
 
-fn read(mut output: Box<dyn Read + Send>, pieces: &SyncSender<(Instant, Vec<u8>)>) {
-    let mut piece = vec![0; PIECE];
-    while let Ok(count @ 1..) = output.read(&mut piece) {
-        if pieces.send((Instant::now(), piece[..count].to_vec())).is_err() {
+fn read(mut output: Box<dyn Read + Send>, chunks: &SyncSender<(Instant, Vec<u8>)>) {
+    let mut chunk = vec![0; READ_SIZE];
+    while let Ok(count @ 1..) = output.read(&mut chunk) {
+        if chunks.send((Instant::now(), chunk[..count].to_vec())).is_err() {
             return;
         }
     }

@@ -1,13 +1,13 @@
 //! Screens that are stored next to the tests: compares them, and updates them on request.
 
-use super::{normalise, Terminal};
+use super::{normalize, Terminal};
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// How long the screen must be unchanged before it is stored.
-const QUIET: Duration = Duration::from_millis(300);
+const SETTLE_TIME: Duration = Duration::from_millis(300);
 /// The environment variable that updates the stored screens.
-const UPDATE: &str = "UPDATE_SCREENS";
+const UPDATE_VAR: &str = "UPDATE_SCREENS";
 
 /// Checks that the screen becomes the one in `NAME.txt`, after [normalising](normalise) what changes between runs.
 /// With `UPDATE_SCREENS=1`, the current screen is stored instead, and you review the difference.
@@ -15,48 +15,48 @@ const UPDATE: &str = "UPDATE_SCREENS";
 pub fn assert_screen(terminal: &Terminal, name: &str) {
     let path: PathBuf =
         [env!("CARGO_MANIFEST_DIR"), "tests", "terminal", "screens", &format!("{name}.txt")].iter().collect();
-    if std::env::var_os(UPDATE).is_some_and(|value| value != "0") {
-        terminal.settles(QUIET);
+    if std::env::var_os(UPDATE_VAR).is_some_and(|value| value != "0") {
+        terminal.wait_until_idle(SETTLE_TIME);
         std::fs::create_dir_all(path.parent().expect("a file is in a folder"))
-            .and_then(|()| std::fs::write(&path, normalise(&terminal.screen())))
+            .and_then(|()| std::fs::write(&path, normalize(&terminal.screen())))
             .unwrap_or_else(|e| panic!("{}: {e}", path.display()));
         return;
     }
-    let kept = std::fs::read_to_string(&path)
-        .unwrap_or_else(|e| panic!("{}: {e}; {UPDATE}=1 creates it", path.display()));
-    let same = |screen: &vt100::Screen| (normalise(&whole(screen)) == kept).then_some(());
-    if terminal.waits_within(crate::wait::PATIENCE, same).is_none() {
-        let now = normalise(&terminal.screen());
-        panic!("{}", difference(name, &kept, &now));
+    let expected = std::fs::read_to_string(&path)
+        .unwrap_or_else(|e| panic!("{}: {e}; {UPDATE_VAR}=1 creates it", path.display()));
+    let is_match = |screen: &vt100::Screen| (normalize(&screen_text(screen)) == expected).then_some(());
+    if terminal.wait_for_within(crate::wait::DEFAULT_TIMEOUT, is_match).is_none() {
+        let actual = normalize(&terminal.screen());
+        panic!("{}", diff(name, &expected, &actual));
     }
 }
 
-fn whole(screen: &vt100::Screen) -> String {
+fn screen_text(screen: &vt100::Screen) -> String {
     super::screen::lines(screen).join("\n") + "\n"
 }
 
 /// Both screens, with a mark at each line that differs.
-fn difference(name: &str, kept: &str, now: &str) -> String {
-    let (kept, now): (Vec<&str>, Vec<&str>) = (kept.lines().collect(), now.lines().collect());
-    let marked = |these: &[&str], others: &[&str]| -> String {
-        let mark = |row: usize| if these.get(row) == others.get(row) { ' ' } else { '>' };
-        these.iter().enumerate().map(|(row, line)| format!("{}|{line}\n", mark(row))).collect()
+fn diff(name: &str, expected: &str, actual: &str) -> String {
+    let (expected, actual): (Vec<&str>, Vec<&str>) = (expected.lines().collect(), actual.lines().collect());
+    let marked = |lines: &[&str], other_lines: &[&str]| -> String {
+        let mark = |row: usize| if lines.get(row) == other_lines.get(row) { ' ' } else { '>' };
+        lines.iter().enumerate().map(|(row, line)| format!("{}|{line}\n", mark(row))).collect()
     };
     format!(
-        "the screen is not {name}.txt; if the new one is right, run with {UPDATE}=1\n\
+        "the screen is not {name}.txt; if the new one is right, run with {UPDATE_VAR}=1\n\
          --- kept\n{}--- now\n{}---",
-        marked(&kept, &now),
-        marked(&now, &kept)
+        marked(&expected, &actual),
+        marked(&actual, &expected)
     )
 }
 
 #[cfg(test)]
 mod tests {
-    use super::difference;
+    use super::diff;
 
     #[test]
-    fn lines_that_differ_are_marked_in_both_screens() {
-        let text = difference("x", "same\nold\n", "same\nnew\nmore\n");
+    fn differing_lines_are_marked_in_both_screens() {
+        let text = diff("x", "same\nold\n", "same\nnew\nmore\n");
         assert!(text.contains("--- kept\n |same\n>|old\n--- now\n |same\n>|new\n>|more\n"), "{text}");
     }
 }

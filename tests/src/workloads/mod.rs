@@ -14,9 +14,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// The latency limit of `docs/internals/benchmarks.md`.
-const LIMIT: Duration = Duration::from_millis(100);
+const LATENCY_LIMIT: Duration = Duration::from_millis(100);
 /// The latency limit beside a fan-out of the largest messages.
-const BULK_LIMIT: Duration = Duration::from_millis(300);
+const BULK_LATENCY_LIMIT: Duration = Duration::from_millis(300);
 const PING_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Runs the measured part of a workload, after its set-up.
@@ -79,19 +79,19 @@ impl Protocol {
                 let mut socket = hub.socket();
                 Box::new(move || {
                     socket.send("ping\n");
-                    while socket.must_line() != "ok pong" {}
+                    while socket.expect_line() != "ok pong" {}
                 })
             }
             Protocol::Http => {
                 let mut socket = hub.socket();
-                Box::new(move || drop(crate::http::ask_on(&mut socket, "GET /v1/health", &[], "").ok()))
+                Box::new(move || drop(crate::http::request_on(&mut socket, "GET /v1/health", &[], "").ok()))
             }
             Protocol::Mqtt => {
-                let mut client = Connect::default().to(hub);
-                Box::new(move || client.nothing_more())
+                let mut client = Connect::default().connect(hub);
+                Box::new(move || client.assert_no_packets())
             }
             Protocol::Nats => {
-                let mut client = Nats::to(hub, "");
+                let mut client = Nats::connect(hub, "");
                 Box::new(move || nats::flush(&mut client))
             }
         }
@@ -101,7 +101,7 @@ impl Protocol {
 impl Workload {
     /// Runs the workload on a new hub. Returns the slowest ping of a bystander on each of [`Protocol::ALL`].
     pub fn measure(&self, clock: Clock) -> [Duration; 4] {
-        process::many_descriptors();
+        process::raise_descriptor_limit();
         wait::allow_long_operations();
         let hub = Hub::with(["--max-clients", "6000", "--nats", "127.0.0.1:0"]);
         let mut worst = None;

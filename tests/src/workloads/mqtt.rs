@@ -1,19 +1,19 @@
 //! The largest and hostile MQTT packets.
 
-use super::{drain, Measure, Workload, BULK_LIMIT, LIMIT};
+use super::{drain, Measure, Workload, BULK_LATENCY_LIMIT, LATENCY_LIMIT};
 use crate::brokers::{packet, text, Connect};
 use crate::{noise, Hub};
 
 pub(super) const WORKLOADS: &[Workload] = &[
-    Workload { name: "700 kB of binary data to 200 subscribers, QoS 0 and 1", limit: BULK_LIMIT, run: bulk },
-    Workload { name: "20,000 small publishes to 100 subscribers", limit: LIMIT, run: burst },
-    Workload { name: "500 wildcard filters over 5,000 retained messages", limit: LIMIT, run: retained },
-    Workload { name: "packets with 100,000 filters or user properties", limit: LIMIT, run: repetitions },
+    Workload { name: "700 kB of binary data to 200 subscribers, QoS 0 and 1", limit: BULK_LATENCY_LIMIT, run: bulk },
+    Workload { name: "20,000 small publishes to 100 subscribers", limit: LATENCY_LIMIT, run: burst },
+    Workload { name: "500 wildcard filters over 5,000 retained messages", limit: LATENCY_LIMIT, run: retained },
+    Workload { name: "packets with 100,000 filters or user properties", limit: LATENCY_LIMIT, run: repeated_fields },
 ];
 
-fn subscribers(hub: &Hub, count: u8, qos: impl Fn(u8) -> u8) {
+fn add_subscribers(hub: &Hub, count: u8, qos: impl Fn(u8) -> u8) {
     let subscriber = |n| {
-        let mut client = Connect::default().to(hub);
+        let mut client = Connect::default().connect(hub);
         assert_eq!(client.subscribe("wide", qos(n)), qos(n));
         client.socket
     };
@@ -25,11 +25,11 @@ fn subscribe_packet(filters: impl Iterator<Item = String>) -> Vec<u8> {
     packet(0x82, &[&[0, 1, 0], &filters])
 }
 
-fn bulk(hub: &Hub, measured: Measure<'_>) {
-    subscribers(hub, 200, |n| n % 2);
-    let mut publisher = Connect::default().to(hub);
+fn bulk(hub: &Hub, measure: Measure<'_>) {
+    add_subscribers(hub, 200, |n| n % 2);
+    let mut publisher = Connect::default().connect(hub);
     let publish = packet(0x32, &[&text("wide"), &[0, 1, 0], &noise(1, 700_000)]);
-    measured(&mut || {
+    measure(&mut || {
         for _ in 0..3 {
             publisher.socket.send(&publish);
             assert_eq!(publisher.expect(0x40).get(2).unwrap_or(&0), &0);
@@ -37,31 +37,31 @@ fn bulk(hub: &Hub, measured: Measure<'_>) {
     });
 }
 
-fn burst(hub: &Hub, measured: Measure<'_>) {
-    subscribers(hub, 100, |_| 0);
-    let mut publisher = Connect::default().to(hub);
+fn burst(hub: &Hub, measure: Measure<'_>) {
+    add_subscribers(hub, 100, |_| 0);
+    let mut publisher = Connect::default().connect(hub);
     let publishes = packet(0x30, &[&text("wide"), b"\0x"]).repeat(20_000);
-    measured(&mut || {
+    measure(&mut || {
         publisher.socket.send(&publishes);
-        publisher.nothing_more();
+        publisher.assert_no_packets();
     });
 }
 
-fn retained(hub: &Hub, measured: Measure<'_>) {
-    let mut client = Connect::default().to(hub);
+fn retained(hub: &Hub, measure: Measure<'_>) {
+    let mut client = Connect::default().connect(hub);
     for n in 0..5_000 {
         client.socket.send(packet(0x31, &[&text(&format!("home/{n}/state")), b"\0on"]));
     }
     assert!(client.publish("home/last/state", "on", true) < 0x80);
     let subscribe = subscribe_packet((0..500).map(|n| format!("+/+/absent{n}")));
-    measured(&mut || {
+    measure(&mut || {
         client.socket.send(&subscribe);
         client.expect(0x90);
-        client.nothing_more();
+        client.assert_no_packets();
     });
 }
 
-fn repetitions(hub: &Hub, measured: Measure<'_>) {
+fn repeated_fields(hub: &Hub, measure: Measure<'_>) {
     let names = || (0..100_000).map(|n| format!("{n:x}"));
     let filters: Vec<u8> = names().flat_map(|name| text(&name)).collect();
     let properties: Vec<u8> = names().flat_map(|name| [vec![0x26], text(&name), text("")].concat()).collect();
@@ -71,9 +71,9 @@ fn repetitions(hub: &Hub, measured: Measure<'_>) {
         // Properties have the same length prefix as a packet.
         packet(0x32, &[&text("ops"), &[0, 1], &packet(0, &[&properties])[1..]]),
     ];
-    measured(&mut || {
+    measure(&mut || {
         for packet in &packets {
-            let mut client = Connect::default().to(hub);
+            let mut client = Connect::default().connect(hub);
             client.socket.send(packet);
             // An acknowledgement or a DISCONNECT.
             client.socket.bytes(1);

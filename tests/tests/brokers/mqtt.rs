@@ -4,66 +4,66 @@ use hubbub_tests::brokers::{packet, text, Connect};
 use hubbub_tests::{noise, wait, Encoding, Hub};
 
 #[test]
-fn no_more_messages_are_in_flight_than_the_client_wants() {
+fn receive_maximum_limits_messages_in_flight() {
     let hub = Hub::start();
-    let mut reader = Connect { properties: &[0x21, 0, 2], ..Connect::default() }.to(&hub);
+    let mut reader = Connect { properties: &[0x21, 0, 2], ..Connect::default() }.connect(&hub);
     reader.subscribe("a", 1);
-    let mut writer = Connect::default().to(&hub);
+    let mut writer = Connect::default().connect(&hub);
     assert_eq!(["1", "2", "3"].map(|n| writer.publish("a", n, false)), [0; 3]);
     let [_, second] = [(); 2].map(|()| reader.message());
-    reader.nothing_more();
-    reader.socket.send(packet(0x40, &[&second.packet]));
-    assert_eq!(reader.take(), "a 3");
+    reader.assert_no_packets();
+    reader.socket.send(packet(0x40, &[&second.packet_id]));
+    assert_eq!(reader.receive_and_ack(), "a 3");
 }
 
 #[test]
-fn a_silent_client_is_closed_and_its_will_is_published() {
+fn keep_alive_timeout_closes_client_and_publishes_will() {
     let hub = Hub::start();
-    let mut reader = Connect::default().to(&hub);
+    let mut reader = Connect::default().connect(&hub);
     reader.subscribe("will", 0);
-    let mut silent = Connect { keep_alive_s: 1, will: Some(("will", 0)), ..Connect::default() }.to(&hub);
-    assert_eq!((silent.expect(0xe0)[0], &*reader.take()), (0x8d, "will gone"));
+    let mut idle = Connect { keep_alive_s: 1, will: Some(("will", 0)), ..Connect::default() }.connect(&hub);
+    assert_eq!((idle.expect(0xe0)[0], &*reader.receive_and_ack()), (0x8d, "will gone"));
 }
 
 #[test]
-fn the_will_of_a_connection_comes_before_the_messages_of_the_one_that_takes_over() {
+fn will_precedes_new_messages_after_session_takeover() {
     let hub = Hub::start();
-    let mut reader = Connect::default().to(&hub);
+    let mut reader = Connect::default().connect(&hub);
     reader.subscribe("state", 0);
     let sensor = Connect { id: "sensor", will: Some(("state", 0)), ..Connect::default() };
-    let (mut old, mut new) = (sensor.to(&hub), sensor.to(&hub));
+    let (mut old, mut new) = (sensor.connect(&hub), sensor.connect(&hub));
     new.publish("state", "here", false);
     assert_eq!(old.expect(0xe0)[0], 0x8e);
-    assert_eq!([reader.take(), reader.take()], ["state gone", "state here"]);
+    assert_eq!([reader.receive_and_ack(), reader.receive_and_ack()], ["state gone", "state here"]);
 }
 
 #[test]
-fn more_retained_messages_arrive_than_a_queue_holds() {
+fn retained_messages_may_exceed_queue_limit() {
     let (hub, payload) = (Hub::start(), "x".repeat(4_000));
-    let mut writer = Connect::default().to(&hub);
+    let mut writer = Connect::default().connect(&hub);
     (0..3_000).for_each(|n| {
         writer.socket.send(packet(0x33, &[&text(&format!("a/{n:04}")), &[0, 1, 0], payload.as_bytes()]))
     });
     (0..3_000).for_each(|_| drop(writer.expect(0x40)));
     for qos in [0, 1] {
-        let mut reader = Connect::default().to(&hub);
+        let mut reader = Connect::default().connect(&hub);
         reader.subscribe("#", qos);
-        (0..3_000).for_each(|n| assert_eq!(reader.take(), format!("a/{n:04} {payload}")));
-        reader.nothing_more();
+        (0..3_000).for_each(|n| assert_eq!(reader.receive_and_ack(), format!("a/{n:04} {payload}")));
+        reader.assert_no_packets();
     }
 }
 
 #[test]
-fn retained_messages_precede_live_ones_and_none_comes_twice() {
+fn retained_messages_precede_live_messages_without_duplicates() {
     let hub = Hub::start();
-    let mut writer = Connect::default().to(&hub);
+    let mut writer = Connect::default().connect(&hub);
     for (id, expiry_s) in [("clean", 0), ("persistent", 255)] {
         let topic = |name| format!("{id}/{name}");
         for name in ["a", "b", "c", "d", "e"] {
             writer.publish(&topic(name), "old", true);
         }
         // With a window of one message, the scan stands still until the reader acknowledges the first.
-        let mut reader = Connect { id, expiry_s, properties: &[0x21, 0, 1], ..Connect::default() }.to(&hub);
+        let mut reader = Connect { id, expiry_s, properties: &[0x21, 0, 1], ..Connect::default() }.connect(&hub);
         reader.subscribe("other", 0);
         reader.subscribe(&topic("#"), 1);
         let first = reader.message();
@@ -72,74 +72,74 @@ fn retained_messages_precede_live_ones_and_none_comes_twice() {
         writer.publish(&topic("a"), "new", true);
         writer.publish(&topic("d"), "new", true);
 
-        reader.socket.send(packet(0x40, &[&first.packet]));
-        assert_eq!([(); 3].map(|()| reader.take()), ["b old", "c old", "e old"].map(topic));
-        assert_eq!([(); 3].map(|()| reader.take()), ["other live".into(), topic("a new"), topic("d new")]);
-        reader.nothing_more();
+        reader.socket.send(packet(0x40, &[&first.packet_id]));
+        assert_eq!([(); 3].map(|()| reader.receive_and_ack()), ["b old", "c old", "e old"].map(topic));
+        assert_eq!([(); 3].map(|()| reader.receive_and_ack()), ["other live".into(), topic("a new"), topic("d new")]);
+        reader.assert_no_packets();
     }
 }
 
 #[test]
-fn deferred_messages_outlive_the_connection_and_the_scan() {
+fn messages_deferred_by_retained_scan_survive_reconnect() {
     let hub = Hub::start();
-    let mut writer = Connect::default().to(&hub);
+    let mut writer = Connect::default().connect(&hub);
     for topic in ["r/a", "r/b", "r/c"] {
         writer.publish(topic, "old", true);
     }
     let app = Connect { id: "app", expiry_s: 255, properties: &[0x21, 0, 1], ..Connect::default() };
-    let mut reader = app.to(&hub);
+    let mut reader = app.connect(&hub);
     reader.subscribe("live", 1);
     reader.subscribe("r/#", 1);
     reader.message();
     assert_eq!(writer.publish("live", "1", false), 0);
     reader.socket.send(packet(0xa2, &[&[0, 2, 0], &text("r/#")]));
     reader.expect(0xb0);
-    reader.leave();
+    reader.disconnect();
 
-    let mut reader = app.to(&hub);
+    let mut reader = app.connect(&hub);
     writer.publish("live", "2", false);
-    let mut live = std::iter::repeat_with(|| reader.take()).filter(|text| text.starts_with("live"));
+    let mut live = std::iter::repeat_with(|| reader.receive_and_ack()).filter(|text| text.starts_with("live"));
     assert_eq!([live.next().unwrap(), live.next().unwrap()], ["live 1", "live 2"]);
 }
 
 #[test]
-fn one_client_subscribes_to_five_thousand_retained_topics() {
+fn client_subscribes_to_five_thousand_retained_topics() {
     wait::allow_long_operations();
     let hub = Hub::start();
     let topics: Vec<_> = (0..5_000).map(|n| format!("home/{n}")).collect();
-    let mut writer = Connect::default().to(&hub);
+    let mut writer = Connect::default().connect(&hub);
     writer
         .socket
         .send(topics.iter().flat_map(|topic| packet(0x31, &[&text(topic), b"\0on"])).collect::<Vec<u8>>());
-    writer.nothing_more();
+    writer.assert_no_packets();
 
-    let mut reader = Connect { id: "home", expiry_s: 255, ..Connect::default() }.to(&hub);
+    let mut reader = Connect { id: "home", expiry_s: 255, ..Connect::default() }.connect(&hub);
     let filters: Vec<u8> = topics.iter().flat_map(|topic| [text(topic), vec![1]].concat()).collect();
     reader.socket.send(packet(0x82, &[&[0, 1, 0], &filters]));
     assert_eq!(reader.expect(0x90)[3..], [1; 5_000]);
     writer.publish("home/0", "off", false);
     for topic in &topics {
-        assert_eq!(reader.take(), format!("{topic} on"));
+        assert_eq!(reader.receive_and_ack(), format!("{topic} on"));
     }
-    assert_eq!(reader.take(), "home/0 off");
+    assert_eq!(reader.receive_and_ack(), "home/0 off");
 
     let filters: Vec<u8> = topics[..1_000].iter().flat_map(|topic| text(topic)).collect();
     reader.socket.send(packet(0xa2, &[&[0, 2, 0], &filters]));
     assert_eq!(reader.expect(0xb0)[3..], [0; 1_000]);
     writer.publish("home/999", "off", false);
     writer.publish("home/1000", "off", false);
-    assert_eq!(reader.take(), "home/1000 off");
+    assert_eq!(reader.receive_and_ack(), "home/1000 off");
 }
 
 #[test]
-fn pipelined_subscriptions_are_all_acknowledged_and_get_their_retained_messages() {
+fn pipelined_subscriptions_are_acknowledged_and_receive_retained_messages() {
     let (hub, numbers) = (Hub::start(), 1..=200_u8);
-    let mut writer = Connect::default().to(&hub);
+    let mut writer = Connect::default().connect(&hub);
     let publish = |n| packet(0x31, &[&text(&format!("home/{n}/state")), b"\0on"]);
     writer.socket.send(numbers.clone().flat_map(publish).collect::<Vec<u8>>());
-    writer.nothing_more();
+    writer.assert_no_packets();
 
-    let mut reader = Connect { id: "home", expiry_s: 255, ..Connect::default() }.to(&hub);
+    let mut reader = Connect { id: "home", expiry_s: 255, ..Connect::default() }.connect(&hub);
     let subscribe = |n| packet(0x82, &[&[0, n, 0], &text(&format!("+/{n}/#")), &[1]]);
     reader.socket.send(numbers.clone().flat_map(subscribe).collect::<Vec<u8>>());
     let (mut acknowledged, mut retained) = (0, 0);
@@ -149,22 +149,22 @@ fn pipelined_subscriptions_are_all_acknowledged_and_get_their_retained_messages(
                 acknowledged += 1;
                 assert_eq!(body, [0, acknowledged, 0, 1]);
             }
-            found => {
+            received => {
                 retained += 1;
-                assert_eq!(found, (0x31, [&text(&format!("home/{retained}/state"))[..], b"\0on"].concat()));
+                assert_eq!(received, (0x31, [&text(&format!("home/{retained}/state"))[..], b"\0on"].concat()));
                 assert!(retained <= acknowledged);
             }
         }
     }
-    reader.nothing_more();
+    reader.assert_no_packets();
 }
 
 #[test]
-fn a_device_list_and_a_camera_image_fit_by_default() {
+fn default_limits_allow_device_list_and_camera_image() {
     let hub = Hub::start();
     let devices = r#"{"ieee_address":"0x00158d0001","type":"Router"},"#.repeat(45_000).into_bytes();
     for (topic, payload) in [("devices", devices), ("camera", noise(1, (4 << 20) - 16))] {
-        let [mut writer, mut live, mut late] = [(); 3].map(|()| Connect::default().to(&hub));
+        let [mut writer, mut live, mut late] = [(); 3].map(|()| Connect::default().connect(&hub));
         let body = [&text(topic)[..], &[0], &payload].concat();
         live.subscribe(topic, 0);
         writer.socket.send(packet(0x33, &[&text(topic), &[0, 1, 0], &payload]));
@@ -176,36 +176,36 @@ fn a_device_list_and_a_camera_image_fit_by_default() {
 }
 
 #[test]
-fn the_packet_limit_follows_a_changed_frame_limit() {
+fn packet_limit_follows_configured_frame_limit() {
     for option in ["--max-frame", "--max-packet"] {
         let hub = Hub::with([option, "1KiB"]);
-        let mut client = Connect::default().to(&hub);
+        let mut client = Connect::default().connect(&hub);
         client.start_publish("a", &"x".repeat(1_024), false);
         assert_eq!(client.expect(0xe0)[0], 0x95, "{option}");
     }
 }
 
 #[test]
-fn one_share_name_with_different_filters_is_different_groups() {
+fn share_name_forms_one_group_per_filter() {
     let hub = Hub::start();
-    let [mut one, mut other, mut levels, mut exact] = ["s/+/t", "s/+/t", "s/#", "s/1/t"].map(|filter| {
-        let mut member = Connect::default().to(&hub);
+    let [mut first, mut second, mut multi_level, mut exact] = ["s/+/t", "s/+/t", "s/#", "s/1/t"].map(|filter| {
+        let mut member = Connect::default().connect(&hub);
         assert_eq!(member.subscribe(&format!("$share/g/{filter}"), 1), 1);
         member
     });
-    let mut writer = Connect::default().to(&hub);
+    let mut writer = Connect::default().connect(&hub);
     assert_eq!(["1", "2"].map(|n| writer.publish("s/1/t", n, false)), [0; 2]);
 
-    let mut shared = [one.take(), other.take()];
+    let mut shared = [first.receive_and_ack(), second.receive_and_ack()];
     shared.sort();
-    for received in [shared, [levels.take(), levels.take()], [exact.take(), exact.take()]] {
+    for received in [shared, [multi_level.receive_and_ack(), multi_level.receive_and_ack()], [exact.receive_and_ack(), exact.receive_and_ack()]] {
         assert_eq!(received, ["s/1/t 1", "s/1/t 2"]);
     }
-    one.nothing_more();
+    first.assert_no_packets();
 }
 
 #[test]
-fn a_client_of_mqtt_31_resumes_an_exchange_with_qos_2() {
+fn mqtt_31_client_resumes_qos_2_exchange() {
     let hub = Hub::start();
     let connect = || {
         let mut socket = hub.socket();
@@ -222,30 +222,30 @@ fn a_client_of_mqtt_31_resumes_an_exchange_with_qos_2() {
 }
 
 #[test]
-fn acknowledgements_keep_their_order_while_a_kept_channel_waits_for_the_disk() {
+fn pubacks_stay_ordered_across_durable_and_ordinary_channels() {
     let hub = Hub::with(["--keep", "kept=1d"]);
-    let mut writer = Connect::default().to(&hub);
+    let mut writer = Connect::default().connect(&hub);
     let publish = |n: u8| packet(0x32, &[&text(["kept", "recent"][usize::from(n % 2)]), &[0, n, 0], b"x"]);
     writer.socket.send((1..=100).flat_map(publish).collect::<Vec<u8>>());
     (1..=100).for_each(|n| assert_eq!(writer.expect(0x40)[1], n));
-    assert_eq!(hub.client(Encoding::Text).ask("history kept").rows().len(), 50);
+    assert_eq!(hub.client(Encoding::Text).call("history kept").rows().len(), 50);
 }
 
 const UPGRADE: [&str; 3] = ["Upgrade: websocket", "Sec-WebSocket-Key: a", "Sec-WebSocket-Protocol: mqtt"];
 
 #[test]
-fn the_frames_of_a_websocket_may_cut_packets_anywhere() {
+fn websocket_frames_may_split_packets_anywhere() {
     let hub = Hub::start();
     let message = packet(0x30, &[&text("a"), b"hi"]);
-    let all = [
+    let packets = [
         packet(0x10, &[b"\0\x04MQTT\x04\x02\0\0\0\0"]),
         packet(0x82, &[b"\0\x01\0\x01a\0"]),
         message.clone(),
     ]
     .concat();
-    for length in [1, 5, all.len()] {
+    for length in [1, 5, packets.len()] {
         let mut socket = hub.stream("/mqtt", &UPGRADE);
-        all.chunks(length)
+        packets.chunks(length)
             .for_each(|part| socket.send([&[0x82, 0x80 | part.len() as u8, 0, 0, 0, 0], part].concat()));
         let expected = [b"\x82\x04\x20\x02\0\0\x82\x05\x90\x03\0\x01\0\x82\x07", &message[..]].concat();
         assert_eq!(socket.bytes(expected.len()), expected);
@@ -253,60 +253,60 @@ fn the_frames_of_a_websocket_may_cut_packets_anywhere() {
 }
 
 #[test]
-fn a_websocket_carries_packets_up_to_the_packet_limit() {
+fn websocket_carries_packets_up_to_packet_limit() {
     let hub = Hub::with(["--max-frame", "1KiB", "--max-packet", "8KiB"]);
     let mut socket = hub.stream("/mqtt", &UPGRADE);
     let header = |length: usize| [&[0x82, 0xfe][..], &(length as u16).to_be_bytes(), &[0; 4]].concat();
-    let all = [
+    let packets = [
         packet(0x10, &[b"\0\x04MQTT\x04\x02\0\0\0\0"]),
         packet(0x32, &[&text("a"), &[0, 1], &[b'x'; 8_000]]),
     ]
     .concat();
-    socket.send([header(all.len()), all].concat());
+    socket.send([header(packets.len()), packets].concat());
     assert_eq!(socket.bytes(12), b"\x82\x04\x20\x02\0\0\x82\x04\x40\x02\0\x01");
     socket.send(header(9_000));
     assert_eq!(socket.bytes(4)[2..], 1009_u16.to_be_bytes());
 }
 
 #[test]
-fn a_page_of_another_origin_cannot_open_the_websocket() {
+fn cross_origin_websocket_is_rejected() {
     let hub = Hub::start();
-    for start in ["GET /mqtt", "GET /"] {
+    for request_line in ["GET /mqtt", "GET /"] {
         assert_eq!(
-            hub.http(start, &[&UPGRADE[..], &["Origin: http://evil.example"]].concat(), "").code(),
+            hub.http(request_line, &[&UPGRADE[..], &["Origin: http://evil.example"]].concat(), "").code(),
             40301
         );
     }
 }
 
 #[test]
-fn the_log_says_why_a_client_was_closed_for_a_limit() {
+fn disconnect_for_exceeded_limit_is_logged() {
     let hub = Hub::with(["--max-queue", "512KiB"]);
-    let [mut large, mut slow, mut writer] = [(); 3].map(|()| Connect::default().to(&hub));
+    let [mut large, mut slow, mut writer] = [(); 3].map(|()| Connect::default().connect(&hub));
     large.socket.send([0x30, 0xff, 0xff, 0xff, 0x7f]);
-    hub.logged("too-large");
+    hub.wait_for_log("too-large");
 
     slow.subscribe("a", 0);
     while writer.publish("a", &"x".repeat(100_000), false) == 0 {}
-    hub.logged("slow-consumer");
+    hub.wait_for_log("slow-consumer");
 }
 
 #[test]
-fn a_burst_of_large_messages_with_qos_0_waits_for_a_slow_subscriber() {
+fn large_qos_0_burst_waits_for_slow_subscriber() {
     let hub = Hub::with(["--stall-timeout", "5m"]);
-    let [mut first, mut second, mut camera] = [(); 3].map(|()| Connect::default().to(&hub));
+    let [mut first, mut second, mut camera] = [(); 3].map(|()| Connect::default().connect(&hub));
     assert_eq!([first.subscribe("cam/+", 0), second.subscribe("cam/+", 1)], [0, 1]);
     let image = vec![0xff; 900_000];
     for n in 0..20 {
         camera.socket.send(packet(0x30, &[&text(&format!("cam/{n:02}")), &[0], &image]));
     }
     camera.socket.send(packet(0x30, &[&text("cam/end"), &[0]]));
-    camera.nothing_more();
+    camera.assert_no_packets();
 
     for subscriber in [&mut first, &mut second] {
         for n in 0..20 {
             assert!(subscriber.expect(0x30) == [&text(&format!("cam/{n:02}"))[..], &[0], &image].concat());
         }
-        assert_eq!(subscriber.take(), "cam/end ");
+        assert_eq!(subscriber.receive_and_ack(), "cam/end ");
     }
 }

@@ -6,46 +6,46 @@ use hubbub_tests::{Cluster, Encoding, Hub, Socket};
 use serde_json::json;
 
 #[test]
-fn a_name_is_shown_as_written_on_every_server() {
+fn unicode_name_is_preserved_across_protocols_and_servers() {
     let (topic, channel) = ("z2m/Датчик в детской", "z2m.Датчик в детской");
     let cluster = Cluster::with(2, |_, hub| hub.args(PORTS));
     cluster.wait_joined();
     let hub = cluster.hub(1);
-    let (mut person, mut mqtt, mut nats) =
-        (hub.client(Encoding::Text), Connect::default().to(hub), Nats::to(hub, ""));
-    assert!(person
-        .ask(&format!("subscribe \"{channel}\" büro"))
+    let (mut native, mut mqtt, mut nats) =
+        (hub.client(Encoding::Text), Connect::default().connect(hub), Nats::connect(hub, ""));
+    assert!(native
+        .call(&format!("subscribe \"{channel}\" büro"))
         .ok()
         .ends_with(&format!("\"{channel}\" büro")));
     mqtt.subscribe(topic, 0);
-    nats.say("SUB z2m.* 1");
+    nats.exchange("SUB z2m.* 1");
     let mut stream = hub.stream(&format!("/{}/json", channel.replace(' ', "%20")), &[]);
     cluster.wait_joined();
 
-    Connect { id: "sensor", ..Connect::default() }.to(cluster.hub(0)).publish(topic, "21", false);
-    assert_eq!(person.line(), format!("[\"{channel}\"] sensor: 21"));
-    assert_eq!(mqtt.take(), format!("{topic} 21"));
+    Connect { id: "sensor", ..Connect::default() }.connect(cluster.hub(0)).publish(topic, "21", false);
+    assert_eq!(native.line(), format!("[\"{channel}\"] sensor: 21"));
+    assert_eq!(mqtt.receive_and_ack(), format!("{topic} 21"));
     assert_eq!(nats.lines(2), "MSG z2m.Датчик%20в%20детской 1 2|21");
-    while !stream.must_line().contains(&format!(r#""topic":"{channel}","message":"21""#)) {}
-    assert!(person.ask(&format!("history \"{channel}\" 1")).rows()[0].contains("21"));
-    assert_eq!(hub.client(Encoding::Json).ask("channels z2m.>").json()["channels"][0]["name"], channel);
+    while !stream.expect_line().contains(&format!(r#""topic":"{channel}","message":"21""#)) {}
+    assert!(native.call(&format!("history \"{channel}\" 1")).rows()[0].contains("21"));
+    assert_eq!(hub.client(Encoding::Json).call("channels z2m.>").json()["channels"][0]["name"], channel);
 }
 
 #[test]
-fn the_longest_names_cross_servers_byte_for_byte() {
+fn longest_names_cross_servers_unchanged() {
     let cluster = Cluster::with(2, |_, hub| hub.args(PORTS));
     cluster.wait_joined();
-    let mut reader = Connect { id: "reader", ..Connect::default() }.to(cluster.hub(1));
+    let mut reader = Connect { id: "reader", ..Connect::default() }.connect(cluster.hub(1));
     reader.subscribe("a/#", 0);
     cluster.wait_joined();
 
-    let mut writer = Connect { id: "writer", ..Connect::default() }.to(cluster.hub(0));
+    let mut writer = Connect { id: "writer", ..Connect::default() }.connect(cluster.hub(0));
     let (long, deep) = (format!("a/{}", "ü".repeat(511)), ["a"; 32].join("/"));
     for topic in
         [&long, &deep, &format!("a/{}", "v.".repeat(511)), "a/bu\u{308}ro", "a/b%C3%BCro", "a/ 50% /"]
     {
         assert_eq!(writer.publish(topic, "x", false), 0, "{topic}");
-        assert_eq!(reader.take(), format!("{topic} x"));
+        assert_eq!(reader.receive_and_ack(), format!("{topic} x"));
     }
     for topic in [long + "a", deep + "/a"] {
         assert!(writer.publish(&topic, "x", false) >= 0x80, "{topic}");
@@ -53,27 +53,27 @@ fn the_longest_names_cross_servers_byte_for_byte() {
 }
 
 #[test]
-fn a_topic_that_is_too_long_is_not_acknowledged_in_mqtt_3() {
+fn overlong_topic_is_not_acknowledged_in_mqtt_3() {
     let hub = Hub::with(PORTS);
     let mut socket = Socket::connect(hub.port("mqtt"));
     socket.send(packet(0x10, &[&text("MQTT"), b"\x04\x02\0\0", &text("sensor")]));
-    let mut sensor = Mqtt { socket, was_there: false, code: 0 };
+    let mut sensor = Mqtt { socket, session_present: false, code: 0 };
     sensor.expect(0x20);
     sensor.socket.send(packet(0x32, &[&text(&"a".repeat(1025)), b"\0\x01x"]));
     assert_eq!(sensor.socket.line(), None);
 }
 
 #[test]
-fn no_second_spelling_bypasses_a_rule() {
+fn alternative_spellings_do_not_bypass_acl() {
     let hub = Hub::with(PORTS);
     let mut admin = hub.operator();
     for line in ["allow everyone > read-write", "deny everyone home.büro", "deny everyone \"home.a b\""] {
-        admin.ask(line).ok();
+        admin.call(line).ok();
     }
-    assert_eq!(admin.ask("deny everyone home/+/lock").code(), "bad-channel");
-    admin.ask("account add ann role=admin correct horse").ok();
-    admin.ask("token create ann can=\"read=home.a b\"").ok();
-    admin.ask("subscribe home.büro \"home.a b\"").ok();
+    assert_eq!(admin.call("deny everyone home/+/lock").code(), "bad-channel");
+    admin.call("account add ann role=admin correct horse").ok();
+    admin.call("token create ann can=\"read=home.a b\"").ok();
+    admin.call("subscribe home.büro \"home.a b\"").ok();
 
     let mut eve = hub.client(Encoding::Json);
     for (channel, code) in [
@@ -88,12 +88,12 @@ fn no_second_spelling_bypasses_a_rule() {
         ("home.a\u{a0}b", "bad-channel"),
     ] {
         assert_eq!(
-            eve.ask_object(json!({"op": "publish", "channel": channel, "data": 1})).code(),
+            eve.call_json(json!({"op": "publish", "channel": channel, "data": 1})).code(),
             code,
             "{channel}"
         );
         assert_eq!(
-            eve.ask_object(json!({"op": "subscribe", "channels": [channel]})).code(),
+            eve.call_json(json!({"op": "subscribe", "channels": [channel]})).code(),
             code,
             "{channel}"
         );
@@ -103,13 +103,13 @@ fn no_second_spelling_bypasses_a_rule() {
     for path in ["/home.b%C3%BCro", "/home.b%c3%bcro", "/home.büro", "/home.a%20b"] {
         assert_eq!(hub.http(&format!("POST {path}"), &[], "x").code() / 100, 403, "{path}");
     }
-    assert!(Nats::to(&hub, "").say("PUB home.a%20b 0|").contains("Permissions Violation"));
+    assert!(Nats::connect(&hub, "").exchange("PUB home.a%20b 0|").contains("Permissions Violation"));
 
     // In MQTT these are other topics, and stay so.
-    let mut mqtt = Connect::default().to(&hub);
+    let mut mqtt = Connect::default().connect(&hub);
     assert_eq!(mqtt.publish("home/büro", "x", false), 0x87);
     for topic in ["home/b%C3%BCro", "home/bu\u{308}ro", "home/a%20b"] {
         assert!(mqtt.publish(topic, "x", false) < 0x80, "{topic}");
     }
-    admin.nothing_more();
+    admin.assert_no_events();
 }

@@ -8,71 +8,71 @@ use rustix::process::Signal;
 use serde_json::json;
 
 #[test]
-fn errors_of_services_cross_in_both_directions() {
+fn service_errors_are_translated_in_both_directions() {
     let hub = Hub::with(PORTS);
-    let (mut nats, mut native) = (Nats::to(&hub, ""), hub.client(Encoding::Json));
-    assert!(nats.say("SUB _INBOX.a 1|PUB fibonacci _INBOX.a 1|x").contains("|Nats-Service-Error-Code: 400|"));
-    assert!(nats.say("PUB $JS.API.INFO _INBOX.a 0|").contains("JetStream not enabled"));
-    nats.say("SUB add q 2|SUB $SRV.PING 3");
-    native.say("request add 1");
+    let (mut nats, mut native) = (Nats::connect(&hub, ""), hub.client(Encoding::Json));
+    assert!(nats.exchange("SUB _INBOX.a 1|PUB fibonacci _INBOX.a 1|x").contains("|Nats-Service-Error-Code: 400|"));
+    assert!(nats.exchange("PUB $JS.API.INFO _INBOX.a 0|").contains("JetStream not enabled"));
+    nats.exchange("SUB add q 2|SUB $SRV.PING 3");
+    native.send("request add 1");
     let request = nats.lines(2);
-    nats.say(&format!(
+    nats.exchange(&format!(
         "HPUB {} 36 36|NATS/1.0|Nats-Service-Error: no|||UNSUB 2",
         request.split(' ').nth(3).unwrap()
     ));
-    assert_eq!(native.reply("request").refusal(), ("internal", "add: no".to_owned()));
-    assert_eq!(native.ask("request add 1").code(), "no-responders");
+    assert_eq!(native.reply("request").error(), ("internal", "add: no".to_owned()));
+    assert_eq!(native.call("request add 1").code(), "no-responders");
 }
 
 #[test]
-fn replies_leave_no_channels_behind_on_any_server() {
+fn reply_inboxes_do_not_leak_channels() {
     let cluster = Cluster::with(2, |_, hub| hub.args(PORTS));
     cluster.wait_joined();
-    let [mut asker, mut replier] = [0, 1].map(|at| Nats::to(cluster.hub(at), ""));
-    asker.say("SUB _INBOX.a.* 1");
+    let [mut requester, mut replier] = [0, 1].map(|index| Nats::connect(cluster.hub(index), ""));
+    requester.exchange("SUB _INBOX.a.* 1");
     cluster.wait_joined();
     for n in 0..100 {
-        replier.say(&format!("PUB _INBOX.a.{n} 1|x"));
-        assert_eq!(asker.lines(2), format!("MSG _INBOX.a.{n} 1 1|x"));
+        replier.exchange(&format!("PUB _INBOX.a.{n} 1|x"));
+        assert_eq!(requester.lines(2), format!("MSG _INBOX.a.{n} 1 1|x"));
     }
     assert!(cluster.hubs().iter().all(|hub| hub.stat("channels") < 20));
 }
 
 #[test]
-fn clients_hear_of_new_servers_and_that_theirs_stops() {
+fn info_announces_new_servers_and_shutdown() {
     let cluster = Cluster::with(1, |_, hub| hub.args(PORTS));
-    let mut client = Nats::to(cluster.hub(0), "");
-    client.say(r#"CONNECT {"protocol":1}"#);
-    let other = cluster.of(1).start();
+    let mut client = Nats::connect(cluster.hub(0), "");
+    client.exchange(r#"CONNECT {"protocol":1}"#);
+    let other = cluster.builder_for(1).start();
     assert_eq!(client.next_info()["connect_urls"], json!([cluster.hub(0).port("nats"), other.port("nats")]));
     cluster.hub(0).terminate();
     while client.next_info()["ldm"] != true {}
     assert_eq!(client.info["connect_urls"], json!([other.port("nats")]));
     assert!(
-        !client.socket.rest_lines().concat().contains("-ERR"),
+        !client.socket.read_lines_to_end().concat().contains("-ERR"),
         "libraries do not come back after an error"
     );
 }
 
 #[test]
-fn a_flush_waits_for_kept_channels() {
+fn flush_waits_for_durable_commit() {
     let data = tempfile::tempdir().unwrap();
     let start = || hub::builder().args(PORTS).args(["--keep", ">=1d"]).data_dir(data.path()).start();
     let hub = start();
-    assert_eq!(Nats::to(&hub, "").say(&["PUB a 1|x|PUB b 1|x"; 50].join("|")), "");
+    assert_eq!(Nats::connect(&hub, "").exchange(&["PUB a 1|x|PUB b 1|x"; 50].join("|")), "");
     hub.kill();
-    assert_eq!(start().client(Encoding::Text).ask("history b").rows().len(), 50);
+    assert_eq!(start().client(Encoding::Text).call("history b").rows().len(), 50);
 }
 
 #[test]
-fn each_subscription_gets_a_very_large_message_under_its_own_id() {
+fn large_message_carries_sid_of_each_subscription() {
     let hub = Hub::with(PORTS);
-    let (mut subscriber, mut publisher) = (Nats::to(&hub, ""), Nats::to(&hub, ""));
-    subscriber.say("SUB wide 7|SUB wide word|SUB * 8|SUB wide workers 9|SUB wide 10|UNSUB 10 1");
+    let (mut subscriber, mut publisher) = (Nats::connect(&hub, ""), Nats::connect(&hub, ""));
+    subscriber.exchange("SUB wide 7|SUB wide word|SUB * 8|SUB wide workers 9|SUB wide 10|UNSUB 10 1");
     let payload = "x".repeat(50_000);
-    publisher.say(&format!("PUB wide answers 50000|{payload}|PUB wide 2|hi"));
+    publisher.exchange(&format!("PUB wide answers 50000|{payload}|PUB wide 2|hi"));
 
-    let received = subscriber.say("PONG");
+    let received = subscriber.exchange("PONG");
     for sid in ["7", "word", "8", "9", "10"] {
         assert_eq!(received.matches(&format!("MSG wide {sid} answers 50000|{payload}|")).count(), 1, "{sid}");
         assert_eq!(received.contains(&format!("MSG wide {sid} 2|hi")), sid != "10", "{sid}");
@@ -80,41 +80,41 @@ fn each_subscription_gets_a_very_large_message_under_its_own_id() {
 }
 
 #[test]
-fn the_signals_of_scripts_for_nats_server_end_nothing_uncleanly() {
+fn sigusr1_is_ignored_and_sigusr2_stops_cleanly() {
     let mut hub = Hub::with(PORTS);
     hub.process().signal(Signal::USR1);
-    hub.logged("ignored SIGUSR1");
-    assert_eq!(Nats::to(&hub, "").say("SUB a 1"), "");
+    hub.wait_for_log("ignored SIGUSR1");
+    assert_eq!(Nats::connect(&hub, "").exchange("SUB a 1"), "");
     hub.process().signal(Signal::USR2);
-    assert!(hub.wait_end().success());
+    assert!(hub.wait_exit().success());
 }
 
 #[test]
-fn built_in_services_do_not_answer_discovery_before_those_of_users() {
+fn user_services_take_precedence_in_discovery() {
     let hub = Hub::with(PORTS);
-    let [mut service, mut caller] = [(); 2].map(|()| Nats::to(&hub, ""));
-    assert!(caller.say("SUB _INBOX.a 1|PUB $SRV.PING _INBOX.a 0|").contains("fibonacci"));
-    service.say("SUB $SRV.> 1");
-    assert_eq!(caller.say("PUB $SRV.PING _INBOX.a 0|"), "");
-    assert!(caller.say("PUB $SRV.PING.fibonacci _INBOX.a 0|").contains("ping_response"));
+    let [mut service, mut caller] = [(); 2].map(|()| Nats::connect(&hub, ""));
+    assert!(caller.exchange("SUB _INBOX.a 1|PUB $SRV.PING _INBOX.a 0|").contains("fibonacci"));
+    service.exchange("SUB $SRV.> 1");
+    assert_eq!(caller.exchange("PUB $SRV.PING _INBOX.a 0|"), "");
+    assert!(caller.exchange("PUB $SRV.PING.fibonacci _INBOX.a 0|").contains("ping_response"));
 }
 
 #[test]
 fn lame_duck_mode_serves_connected_clients_and_rejects_new_ones() {
     let mut hub = Hub::with(PORTS);
-    let mut client = Nats::to(&hub, "");
-    client.say(r#"CONNECT {"protocol":1}|SUB a 1"#);
+    let mut client = Nats::connect(&hub, "");
+    client.exchange(r#"CONNECT {"protocol":1}|SUB a 1"#);
     hub.process().signal(Signal::USR2);
     assert_eq!(client.next_info()["ldm"], true);
 
-    assert!(Socket::connect(hub.port("nats")).rest().is_empty());
-    assert_eq!(client.say("PUB a 1|x"), "MSG a 1 1|x");
+    assert!(Socket::connect(hub.port("nats")).read_to_end().is_empty());
+    assert_eq!(client.exchange("PUB a 1|x"), "MSG a 1 1|x");
     drop(client);
-    assert!(hub.wait_end().success());
+    assert!(hub.wait_exit().success());
 }
 
 #[test]
-fn clients_connect_over_a_websocket_and_with_the_tls_handshake_first() {
+fn clients_connect_over_websocket_and_tls_first() {
     let data = tempfile::tempdir().unwrap();
     let hub =
         hub::builder().args(PORTS).args(["--tls", "self-signed,nats-first"]).data_dir(data.path()).start();
@@ -131,11 +131,11 @@ fn clients_connect_over_a_websocket_and_with_the_tls_handshake_first() {
 }
 
 #[test]
-fn nkeys_and_jwts_do_not_log_in() {
+fn nkey_and_jwt_logins_are_rejected() {
     let hub = Hub::with(PORTS);
     let mut operator = hub.operator();
-    operator.ask("account add root role=admin").ok();
-    operator.ask("deny everyone >").ok();
+    operator.call("account add root role=admin").ok();
+    operator.call("deny everyone >").ok();
 
     let mut client = Nats { socket: Socket::connect(hub.port("nats")), info: json!(null) };
     assert!(client.next_info().get("nonce").is_none());
@@ -144,11 +144,11 @@ fn nkeys_and_jwts_do_not_log_in() {
 }
 
 #[test]
-fn a_slow_client_is_closed_at_the_queue_limit() {
+fn slow_consumer_is_disconnected_at_queue_limit() {
     let hub = Hub::with(PORTS);
-    let [mut subscriber, mut publisher] = [(); 2].map(|()| Nats::to(&hub, ""));
-    subscriber.say("SUB a 1");
+    let [mut subscriber, mut publisher] = [(); 2].map(|()| Nats::connect(&hub, ""));
+    subscriber.exchange("SUB a 1");
     let message = format!("PUB a 1000000|{}", "x".repeat(1_000_000));
     // The kernel buffers some megabytes too. nats-server would queue 64 MiB.
-    assert!((0..60).any(|_| publisher.say(&message).is_empty() && hub.stat("slow_consumers") == 1));
+    assert!((0..60).any(|_| publisher.exchange(&message).is_empty() && hub.stat("slow_consumers") == 1));
 }

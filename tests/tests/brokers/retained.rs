@@ -9,11 +9,11 @@ use std::sync::Arc;
 const END_SESSION: [u8; 9] = [0xe0, 7, 0, 5, 0x11, 0, 0, 0, 0];
 
 /// Subscribes repeatedly at `reader` while a retained counter runs at `writer`. Each subscriber must see consecutive values.
-fn count_without_repetitions(writer: &Hub, reader: &Hub, expiry_s: u8) {
-    let (mut writer, is_done) = (Connect::default().to(writer), Arc::new(AtomicBool::new(false)));
+fn assert_consecutive_values(writer: &Hub, reader: &Hub, expiry_s: u8) {
+    let (mut writer, is_done) = (Connect::default().connect(writer), Arc::new(AtomicBool::new(false)));
     writer.publish("counter", "0", true);
     let is_stopped = is_done.clone();
-    let counting = std::thread::spawn(move || {
+    let publisher = std::thread::spawn(move || {
         for first in (1..).step_by(4).take_while(|_| !is_stopped.load(Ordering::Relaxed)) {
             (first..first + 4).for_each(|n: u32| writer.start_publish("counter", &n.to_string(), true));
             (0..4).for_each(|_| assert!(writer.puback() < 0x80));
@@ -21,29 +21,29 @@ fn count_without_repetitions(writer: &Hub, reader: &Hub, expiry_s: u8) {
     });
 
     for round in 0..10 {
-        let mut app = Connect { id: &format!("app{round}"), expiry_s, ..Connect::default() }.to(reader);
+        let mut app = Connect { id: &format!("app{round}"), expiry_s, ..Connect::default() }.connect(reader);
         app.subscribe("counter", 1);
-        let seen = [(); 6].map(|()| app.take()["counter ".len()..].parse::<u32>().unwrap());
-        assert!(seen.windows(2).all(|pair| pair[0] + 1 == pair[1]), "{seen:?}");
+        let values = [(); 6].map(|()| app.receive_and_ack()["counter ".len()..].parse::<u32>().unwrap());
+        assert!(values.windows(2).all(|pair| pair[0] + 1 == pair[1]), "{values:?}");
         app.socket.send(END_SESSION);
-        app.socket.rest();
+        app.socket.read_to_end();
     }
     is_done.store(true, Ordering::Relaxed);
-    counting.join().unwrap();
+    publisher.join().unwrap();
 }
 
 #[test]
-fn a_durable_message_comes_either_retained_or_live() {
+fn durable_message_is_delivered_either_retained_or_live() {
     let hub = Hub::with(["--keep", "counter=1d"]);
     for expiry_s in [0, 255] {
-        count_without_repetitions(&hub, &hub, expiry_s);
+        assert_consecutive_values(&hub, &hub, expiry_s);
     }
 }
 
 #[test]
-fn a_message_of_another_server_comes_either_retained_or_live() {
+fn remote_message_is_delivered_either_retained_or_live() {
     let cluster = Cluster::joined(2);
     for expiry_s in [0, 255] {
-        count_without_repetitions(cluster.hub(0), cluster.hub(1), expiry_s);
+        assert_consecutive_values(cluster.hub(0), cluster.hub(1), expiry_s);
     }
 }

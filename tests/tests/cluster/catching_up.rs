@@ -9,14 +9,14 @@ use std::thread;
 use std::time::Duration;
 
 /// Publishes numbers on one server until it is told to stop. Returns how many.
-fn publish(cluster: &Cluster, at: usize, stop: &AtomicBool) -> u64 {
-    let mut client = cluster.client(at, Encoding::Json);
+fn publish(cluster: &Cluster, index: usize, stop: &AtomicBool) -> u64 {
+    let mut client = cluster.client(index, Encoding::Json);
     for n in 1.. {
         if stop.load(Ordering::Relaxed) {
             return n - 1;
         }
         client
-            .ask_object(json!({"op": "publish", "channel": format!("load.{}", n % 3), "data": [at, n]}))
+            .call_json(json!({"op": "publish", "channel": format!("load.{}", n % 3), "data": [index, n]}))
             .ok();
         thread::sleep(Duration::from_millis(1));
     }
@@ -24,38 +24,38 @@ fn publish(cluster: &Cluster, at: usize, stop: &AtomicBool) -> u64 {
 }
 
 fn subscribe(client: &mut Client, since: Value) {
-    client.ask_object(json!({"op": "hello", "ids": true})).ok();
-    client.ask_object(json!({"op": "subscribe", "channel": "load.*", "since": since})).ok();
+    client.call_json(json!({"op": "hello", "ids": true})).ok();
+    client.call_json(json!({"op": "subscribe", "channel": "load.*", "since": since})).ok();
 }
 
 #[test]
-fn who_moves_from_server_to_server_misses_nothing() {
+fn subscriber_moving_between_servers_misses_nothing() {
     let cluster = Cluster::joined(3);
     let stop = AtomicBool::new(false);
-    let (mut seen, mut last) = (BTreeMap::<String, Value>::new(), json!("1h"));
-    let mut take = |client: &mut Client, last: &mut Value| {
-        for event in client.events_so_far().into_iter().filter(hubbub_tests::Event::is_message) {
+    let (mut received, mut cursor) = (BTreeMap::<String, Value>::new(), json!("1h"));
+    let mut collect = |client: &mut Client, cursor: &mut Value| {
+        for event in client.drain_events().into_iter().filter(hubbub_tests::Event::is_message) {
             let id = event.get("id").as_str().unwrap().to_owned();
-            seen.insert(id.clone(), event.get("data").clone());
-            if last.as_str() == Some("1h") || last.as_str() < Some(&id) {
-                *last = id.into();
+            received.insert(id.clone(), event.get("data").clone());
+            if cursor.as_str() == Some("1h") || cursor.as_str() < Some(&id) {
+                *cursor = id.into();
             }
         }
     };
     let published: Vec<u64> = thread::scope(|scope| {
         let publishers: Vec<_> = (0..3)
-            .map(|at| {
+            .map(|index| {
                 scope.spawn({
                     let (cluster, stop) = (&cluster, &stop);
-                    move || publish(cluster, at, stop)
+                    move || publish(cluster, index, stop)
                 })
             })
             .collect();
         for round in 0..12 {
             let mut client = cluster.client(round % 3, Encoding::Json);
-            subscribe(&mut client, last.clone());
+            subscribe(&mut client, cursor.clone());
             thread::sleep(Duration::from_millis(30));
-            take(&mut client, &mut last);
+            collect(&mut client, &mut cursor);
             drop(client);
             thread::sleep(Duration::from_millis(30));
         }
@@ -63,11 +63,11 @@ fn who_moves_from_server_to_server_misses_nothing() {
         publishers.into_iter().map(|publisher| publisher.join().unwrap()).collect()
     });
     let mut client = cluster.client(0, Encoding::Json);
-    subscribe(&mut client, last.clone());
-    take(&mut client, &mut last);
-    for (at, count) in published.into_iter().enumerate() {
-        let of_server: Vec<u64> =
-            seen.values().filter(|data| data[0] == at).map(|data| data[1].as_u64().unwrap()).collect();
-        assert_eq!(of_server, (1..=count).collect::<Vec<_>>(), "server {at}");
+    subscribe(&mut client, cursor.clone());
+    collect(&mut client, &mut cursor);
+    for (index, count) in published.into_iter().enumerate() {
+        let from_server: Vec<u64> =
+            received.values().filter(|data| data[0] == index).map(|data| data[1].as_u64().unwrap()).collect();
+        assert_eq!(from_server, (1..=count).collect::<Vec<_>>(), "server {index}");
     }
 }

@@ -1,17 +1,17 @@
 //! Whoever reaches the peer port without belonging to the cluster: not answered, not waited for, and no harm.
 
-use crate::{told, took};
-use hubbub_tests::cluster::wait_one_hub;
+use crate::{sys_events, report_time};
+use hubbub_tests::cluster::wait_converged;
 use hubbub_tests::{hub, noise, wait, Canary, Cluster, Encoding, Socket};
 use std::collections::VecDeque;
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
 /// What the servers may grow by: handshakes that wait, buffers, what the allocator keeps.
-const SLACK: u64 = 32 << 20;
+const MAX_RSS_GROWTH: u64 = 32 << 20;
 
 #[test]
-fn whoever_connects_to_the_peer_port_without_belonging_there_is_not_answered() {
+fn unauthenticated_peer_connections_get_no_response() {
     let mut cluster = Cluster::joined(2);
     let canary = Canary::start(cluster.hub(0));
     let before = cluster.hub(0).process().rss();
@@ -33,43 +33,43 @@ fn whoever_connects_to_the_peer_port_without_belonging_there_is_not_answered() {
     ];
     let started = Instant::now();
     let mut sockets: Vec<(&str, Socket)> = Vec::new();
-    for (what, bytes) in &attacks {
+    for (label, bytes) in &attacks {
         let mut socket = Socket::connect(cluster.hub(0).peer_addr());
         // It may be closed before all is said.
         let _ = socket.try_send(bytes);
-        sockets.push((what, socket));
+        sockets.push((label, socket));
     }
     // Far more than may prove themselves at once.
     let idle: Vec<Socket> =
         (0..400).filter_map(|_| Socket::try_connect(cluster.hub(0).peer_addr()).ok()).collect();
-    for (what, mut socket) in sockets {
-        let answer = socket.rest();
-        assert!(answer.is_empty(), "{what} was answered: {answer:?}");
+    for (label, mut socket) in sockets {
+        let response = socket.read_to_end();
+        assert!(response.is_empty(), "{label} was answered: {response:?}");
     }
     for mut socket in idle {
-        assert!(socket.rest().is_empty());
+        assert!(socket.read_to_end().is_empty());
     }
-    took("the last intruder was closed after", started.elapsed());
-    let grown = cluster.hub(0).process().peak_rss().saturating_sub(before);
-    assert!(grown < SLACK, "grew by {} KiB", grown >> 10);
-    canary.unharmed();
-    cluster.push(cluster.of(2).start());
+    report_time("the last intruder was closed after", started.elapsed());
+    let growth = cluster.hub(0).process().peak_rss().saturating_sub(before);
+    assert!(growth < MAX_RSS_GROWTH, "grew by {} KiB", growth >> 10);
+    canary.assert_healthy();
+    cluster.push(cluster.builder_for(2).start());
     cluster.wait_joined();
 }
 
 #[test]
-fn strangers_who_keep_connections_open_keep_no_server_out() {
+fn idle_connections_do_not_prevent_peer_from_joining() {
     let mut cluster = Cluster::start(1);
-    let at = cluster.hub(0).peer_addr();
+    let addr = cluster.hub(0).peer_addr();
     std::thread::scope(|scope| {
-        let mut idle: VecDeque<Socket> = (0..60).flat_map(|_| Socket::try_connect(at)).collect();
+        let mut idle: VecDeque<Socket> = (0..60).flat_map(|_| Socket::try_connect(addr)).collect();
         let joining = scope.spawn(|| {
-            cluster.push(cluster.of(1).start());
+            cluster.push(cluster.builder_for(1).start());
             cluster.wait_joined();
         });
         // Connections are replaced before their handshake times out, so waiting frees no slot.
         while !joining.is_finished() {
-            idle.extend(Socket::try_connect(at));
+            idle.extend(Socket::try_connect(addr));
             idle.pop_front();
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -77,11 +77,11 @@ fn strangers_who_keep_connections_open_keep_no_server_out() {
 }
 
 #[test]
-fn packets_of_strangers_are_worth_nothing() {
+fn invalid_datagrams_are_ignored() {
     const PACKETS: u64 = 20_000;
     let cluster = Cluster::joined(2);
     let mut watcher = cluster.client(1, Encoding::Json);
-    watcher.ask("subscribe $sys.server.*").ok();
+    watcher.call("subscribe $sys.server.*").ok();
     let canary = Canary::start(cluster.hub(0));
     let before = cluster.hub(0).process().rss();
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -99,36 +99,36 @@ fn packets_of_strangers_are_worth_nothing() {
         }
         let _ = socket.send(&packet);
     }
-    canary.unharmed();
-    let grown = cluster.hub(0).process().peak_rss().saturating_sub(before);
-    assert!(grown < SLACK, "grew by {} KiB", grown >> 10);
+    canary.assert_healthy();
+    let growth = cluster.hub(0).process().peak_rss().saturating_sub(before);
+    assert!(growth < MAX_RSS_GROWTH, "grew by {} KiB", growth >> 10);
     socket.set_nonblocking(true).unwrap();
-    let answer = socket.recv(&mut [0; 2_000]);
-    assert!(answer.is_err(), "strangers are not answered: {answer:?}");
+    let response = socket.recv(&mut [0; 2_000]);
+    assert!(response.is_err(), "strangers are not answered: {response:?}");
     let warnings = cluster.hub(0).log().matches("a packet cannot be opened").count();
     assert_eq!(warnings, 1, "they cannot fill the log");
     cluster.wait_joined();
-    watcher.nothing_more();
+    watcher.assert_no_events();
 }
 
 #[test]
-fn packets_of_a_server_that_is_gone_do_not_bring_it_back() {
+fn replayed_datagrams_do_not_revive_dead_server() {
     let mut cluster = Cluster::joined(2);
     let mut watcher = cluster.client(1, Encoding::Json);
-    watcher.ask("subscribe $sys.server.*").ok();
+    watcher.call("subscribe $sys.server.*").ok();
     // A server of this cluster looks for others where somebody listens who keeps what it says.
     let tap = UdpSocket::bind("127.0.0.1:0").unwrap();
-    tap.set_read_timeout(Some(wait::PATIENCE)).unwrap();
+    tap.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).unwrap();
     let join = tap.local_addr().unwrap().to_string();
     let mut ghost = hub::builder().name("ghost").args(["--join", &join]).start();
     let mut packets: Vec<Vec<u8>> = Vec::new();
-    let mut room = [0; 2_000];
+    let mut buffer = [0; 2_000];
     while packets.len() < 3 {
-        let length = tap.recv(&mut room).unwrap();
-        packets.push(room[..length].to_vec());
+        let length = tap.recv(&mut buffer).unwrap();
+        packets.push(buffer[..length].to_vec());
     }
     ghost.process().signal(rustix::process::Signal::KILL);
-    ghost.wait_end();
+    ghost.wait_exit();
     for _ in 0..200 {
         for packet in &packets {
             tap.send_to(packet, cluster.hub(0).peer_addr()).unwrap();
@@ -136,18 +136,18 @@ fn packets_of_a_server_that_is_gone_do_not_bring_it_back() {
     }
     // The first of them may be believed, until nobody is found there.
     wait::until("the ghost to be gone", || {
-        let servers = cluster.client(1, Encoding::Json).ask("servers").json()["servers"].clone();
-        servers.as_array().unwrap().iter().all(|s| s["name"] != "ghost" || s["state"] == "down").then_some(())
+        let servers = cluster.client(1, Encoding::Json).call("servers").json()["servers"].clone();
+        servers.as_array().unwrap().iter().all(|server| server["name"] != "ghost" || server["state"] == "down").then_some(())
     });
     for packet in packets.iter().cycle().take(300) {
         tap.send_to(packet, cluster.hub(0).peer_addr()).unwrap();
     }
-    wait_one_hub(&[cluster.hub(0), cluster.hub(1)], wait::PATIENCE);
+    wait_converged(&[cluster.hub(0), cluster.hub(1)], wait::DEFAULT_TIMEOUT);
     // Who comes now passes the news of the ghost on, if there is any.
-    cluster.push(cluster.of(2).start());
+    cluster.push(cluster.builder_for(2).start());
     cluster.wait_joined();
-    let told = told(&mut watcher);
-    let joined = told.iter().filter(|event| *event == "$sys.server.joined ghost").count();
-    let down = told.iter().filter(|event| *event == "$sys.server.down ghost").count();
-    assert!(joined <= 1 && down == joined, "{told:?}");
+    let events = sys_events(&mut watcher);
+    let joined = events.iter().filter(|event| *event == "$sys.server.joined ghost").count();
+    let down = events.iter().filter(|event| *event == "$sys.server.down ghost").count();
+    assert!(joined <= 1 && down == joined, "{events:?}");
 }

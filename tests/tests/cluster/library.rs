@@ -8,54 +8,54 @@ use std::sync::mpsc::{channel, Receiver};
 use std::time::Instant;
 
 /// A stream whose items come with the moment when they came.
-pub struct Items<T>(Receiver<(Instant, T)>);
+pub struct TimedStream<T>(Receiver<(Instant, T)>);
 
-impl<T: Send + 'static> Items<T> {
+impl<T: Send + 'static> TimedStream<T> {
     /// Reads a stream from now on, in a thread that ends with it or with the test.
-    pub fn of(stream: impl Stream<Item = T> + Send + Unpin + 'static) -> Items<T> {
-        let (send, items) = channel();
+    pub fn spawn(stream: impl Stream<Item = T> + Send + Unpin + 'static) -> TimedStream<T> {
+        let (sender, receiver) = channel();
         std::thread::spawn(move || {
             for item in block_on_stream(stream) {
-                if send.send((Instant::now(), item)).is_err() {
+                if sender.send((Instant::now(), item)).is_err() {
                     return;
                 }
             }
         });
-        Items(items)
+        TimedStream(receiver)
     }
 
     /// The next one.
     pub fn next(&self) -> (Instant, T) {
-        self.0.recv_timeout(wait::PATIENCE).expect("something more was due")
+        self.0.recv_timeout(wait::DEFAULT_TIMEOUT).expect("something more was due")
     }
 
     /// All that have come.
-    pub fn so_far(&self) -> Vec<(Instant, T)> {
+    pub fn drain(&self) -> Vec<(Instant, T)> {
         self.0.try_iter().collect()
     }
 }
 
 /// A client of the library.
-pub struct Member {
+pub struct LibraryClient {
     pub client: Client,
-    pub events: Items<Event>,
+    pub events: TimedStream<Event>,
 }
 
 /// Connects by the library to the first of these addresses.
-pub fn member(addrs: &str, name: &str) -> Member {
+pub fn library_client(addrs: &str, name: &str) -> LibraryClient {
     let client = block_on(Options::from_servers(addrs).name(name).connect()).expect("the hub is there");
-    let events = Items::of(client.events());
-    Member { client, events }
+    let events = TimedStream::spawn(client.events());
+    LibraryClient { client, events }
 }
 
-impl Member {
+impl LibraryClient {
     /// Subscribes.
-    pub fn subscribe(&self, pattern: &str) -> Items<Delivery> {
-        Items::of(block_on(self.client.subscribe([pattern])).expect("the hub takes it"))
+    pub fn subscribe(&self, pattern: &str) -> TimedStream<Delivery> {
+        TimedStream::spawn(block_on(self.client.subscribe([pattern])).expect("the hub takes it"))
     }
 
     /// Waits until it has a connection again: when, and to which server.
-    pub fn reconnected(&self) -> (Instant, String) {
+    pub fn wait_reconnected(&self) -> (Instant, String) {
         loop {
             if let (at, Event::Reconnected { server, .. }) = self.events.next() {
                 return (at, server);

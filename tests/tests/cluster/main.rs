@@ -28,48 +28,48 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 /// Waits until every server knows a client, given as `name@server`.
-fn wait_known(cluster: &Cluster, name: &str) {
+fn wait_resolvable(cluster: &Cluster, name: &str) {
     for hub in cluster.hubs() {
         let mut client = hub.client(Encoding::Text);
         wait::until(&format!("{name} to be known"), || {
-            client.ask(&format!("whois {name}")).lines().last().unwrap().starts_with("ok").then_some(())
+            client.call(&format!("whois {name}")).lines().last().unwrap().starts_with("ok").then_some(())
         });
         let bare = name.split('@').next().unwrap();
         // The directory knows it too, by which bare names are found.
         wait::until(&format!("{bare} to be known"), || {
-            let reply = client.ask(&format!("whois {bare}"));
+            let reply = client.call(&format!("whois {bare}"));
             (!reply.lines().last().unwrap().starts_with("error no-such")).then_some(())
         });
     }
 }
 
 /// The events that a watcher of `$sys` channels was sent so far, as `channel name`.
-fn told(watcher: &mut Client) -> Vec<String> {
-    let shown = |event: hubbub_tests::Event| {
+fn sys_events(watcher: &mut Client) -> Vec<String> {
+    let describe = |event: hubbub_tests::Event| {
         let channel = event.get("channel").as_str().unwrap().to_owned();
         format!("{channel} {}", event.get("data")["name"].as_str().unwrap())
     };
-    watcher.events_so_far().into_iter().filter(Event::is_message).map(shown).collect()
+    watcher.drain_events().into_iter().filter(Event::is_message).map(describe).collect()
 }
 
 /// Prints how long something took; `cargo test -- --nocapture` shows it.
-fn took(what: &str, time: Duration) {
-    println!("{what}: {time:?}");
+fn report_time(label: &str, time: Duration) {
+    println!("{label}: {time:?}");
 }
 
 /// What a subscriber has heard of each origin's messages of each channel: never the same twice.
 #[derive(Debug, Default)]
-struct Heard {
+struct SequenceTracker {
     last: HashMap<(String, String), u64>,
     /// How many are missing between those that came.
     missed: u64,
 }
 
-impl Heard {
-    fn note(&mut self, event: &Event) {
-        let text = |key: &str| event.get(key).as_str().unwrap().to_owned();
+impl SequenceTracker {
+    fn record(&mut self, event: &Event) {
+        let field = |key: &str| event.get(key).as_str().unwrap().to_owned();
         let seq = event.get("seq").as_u64().unwrap();
-        let last = self.last.entry((text("origin"), text("channel"))).or_insert(seq - 1);
+        let last = self.last.entry((field("origin"), field("channel"))).or_insert(seq - 1);
         assert!(seq > *last, "a duplicate, or out of order: {event:?} after {last}");
         self.missed += seq - *last - 1;
         *last = seq;

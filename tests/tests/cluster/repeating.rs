@@ -11,17 +11,17 @@ use std::time::Duration;
 fn lines_arrive_once_and_in_order_while_each_server_restarts() {
     let mut cluster = Cluster::joined(3);
     let mut reader = cluster.client(2, Encoding::Json);
-    reader.ask("subscribe logs").ok();
+    reader.call("subscribe logs").ok();
     let mut command = hubbub_command();
     let servers = format!("{},{}", cluster.hub(0).addr(), cluster.hub(1).addr());
     command.args(["--server", &servers, "pub", "logs", "-"]);
     let mut program = Program::start(command);
     let mut stdin = program.stdin();
-    let (is_enough, written, read) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+    let (stop, written, read) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for number in 1.. {
-                if is_enough.load(Ordering::Acquire) || writeln!(stdin, "{number}").is_err() {
+                if stop.load(Ordering::Acquire) || writeln!(stdin, "{number}").is_err() {
                     break;
                 }
                 written.store(number, Ordering::Release);
@@ -42,79 +42,79 @@ fn lines_arrive_once_and_in_order_while_each_server_restarts() {
                 read.store(next, Ordering::Release);
             }
         });
-        let some_more = || {
-            let wanted = written.load(Ordering::Acquire) + 500;
-            wait::until("lines to flow", || (read.load(Ordering::Acquire) >= wanted).then_some(()));
+        let wait_for_progress = || {
+            let target = written.load(Ordering::Acquire) + 500;
+            wait::until("lines to flow", || (read.load(Ordering::Acquire) >= target).then_some(()));
         };
-        for (at, is_killed) in [(0, false), (1, false), (0, true), (1, true), (0, true)] {
-            some_more();
+        for (index, is_killed) in [(0, false), (1, false), (0, true), (1, true), (0, true)] {
+            wait_for_progress();
             match is_killed {
-                true => cluster.kill(at),
-                false => cluster.terminate(at),
+                true => cluster.kill(index),
+                false => cluster.terminate(index),
             }
-            some_more();
-            cluster.restart_in_place(at);
+            wait_for_progress();
+            cluster.restart_in_place(index);
             cluster.wait_joined();
         }
-        is_enough.store(true, Ordering::Release);
+        stop.store(true, Ordering::Release);
         let finished = program.finish();
-        let all = written.load(Ordering::Acquire);
-        assert_eq!(finished.ok(), format!("published {all} messages to logs\n"));
+        let total = written.load(Ordering::Acquire);
+        assert_eq!(finished.ok(), format!("published {total} messages to logs\n"));
         assert_eq!(finished.stderr, "", "scripts hear nothing of it");
-        wait::until("the last line", || (read.load(Ordering::Acquire) == all).then_some(()));
-        cluster.client(2, Encoding::Json).ask("publish logs end").ok();
+        wait::until("the last line", || (read.load(Ordering::Acquire) == total).then_some(()));
+        cluster.client(2, Encoding::Json).call("publish logs end").ok();
     });
 }
 
 #[test]
-fn a_message_repeated_at_another_server_is_known_there() {
+fn retry_on_another_server_is_deduplicated() {
     let cluster = Cluster::joined(3);
     let mut reader = cluster.client(2, Encoding::Json);
-    reader.ask("subscribe ops").ok();
+    reader.call("subscribe ops").ok();
     let publish = |data: u64, repeat: bool| -> Value {
         json!({"op": "publish", "channel": "ops", "data": data, "once": format!("k{data}"), "repeat": repeat})
     };
     let mut first = cluster.client(0, Encoding::Json);
-    let answers: Vec<Value> = (1..=3).map(|n| first.ask_object(publish(n, false)).json().clone()).collect();
+    let receipts: Vec<Value> = (1..=3).map(|n| first.call_json(publish(n, false)).json().clone()).collect();
     // It has no subscribers, so it has heard nothing of them, and asks.
     let mut second = cluster.client(1, Encoding::Json);
     for n in [2, 3, 4, 1] {
-        let answer = second.ask_object(publish(n, true));
-        match answers.get(n as usize - 1) {
-            Some(before) => ["origin", "seq", "subscribers"].iter().for_each(|key| {
-                assert_eq!(answer.json()[key], before[key]);
+        let reply = second.call_json(publish(n, true));
+        match receipts.get(n as usize - 1) {
+            Some(original) => ["origin", "seq", "subscribers"].iter().for_each(|key| {
+                assert_eq!(reply.json()[key], original[key]);
             }),
-            None => assert_eq!(answer.json()["origin"], cluster.hub(1).origin()),
+            None => assert_eq!(reply.json()["origin"], cluster.hub(1).origin()),
         }
     }
     for n in 1..=4 {
         assert_eq!(reader.message().get("data"), n);
     }
     // Even if nobody asks, a server never gives its subscribers the same message twice.
-    second.ask_object(publish(5, false)).ok();
-    first.ask_object(publish(5, false)).ok();
-    first.ask_object(publish(6, false)).ok();
+    second.call_json(publish(5, false)).ok();
+    first.call_json(publish(5, false)).ok();
+    first.call_json(publish(6, false)).ok();
     assert_eq!((reader.message().get("data"), reader.message().get("data")), (&json!(5), &json!(6)));
 }
 
 #[test]
-fn a_killed_server_has_told_the_others_what_it_took() {
+fn idempotency_keys_survive_crash_of_accepting_server() {
     let mut cluster = Cluster::joined(3);
     let mut reader = cluster.client(2, Encoding::Json);
-    reader.ask("subscribe ops").ok();
+    reader.call("subscribe ops").ok();
     let mut publish = json!({"op": "publish", "channel": "ops", "data": 1, "once": "k"});
-    let before = cluster.client(0, Encoding::Json).ask_object(publish.clone()).json().clone();
+    let original = cluster.client(0, Encoding::Json).call_json(publish.clone()).json().clone();
     assert_eq!(reader.message().get("data"), 1);
     cluster.kill(0);
     publish["repeat"] = json!(true);
-    let answer = cluster.client(1, Encoding::Json).ask_object(publish);
-    assert_eq!((&answer.json()["origin"], &answer.json()["seq"]), (&before["origin"], &before["seq"]));
-    let more = reader.events_so_far().into_iter().filter(hubbub_tests::Event::is_message).count();
-    assert_eq!(more, 0);
+    let reply = cluster.client(1, Encoding::Json).call_json(publish);
+    assert_eq!((&reply.json()["origin"], &reply.json()["seq"]), (&original["origin"], &original["seq"]));
+    let duplicates = reader.drain_events().into_iter().filter(hubbub_tests::Event::is_message).count();
+    assert_eq!(duplicates, 0);
 }
 
 #[test]
-fn a_publisher_waits_for_a_hub_that_is_not_there_yet() {
+fn publisher_waits_for_server_to_start() {
     let cluster = Cluster::start(1);
     let hub = cluster.builder().start();
     let (addr, _) = hub.kill();

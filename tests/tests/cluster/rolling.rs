@@ -1,7 +1,7 @@
 //! Servers that are ended in good order, one after the other, while clients publish and listen.
 
-use crate::library::{member, Items, Member};
-use crate::took;
+use crate::library::{library_client, TimedStream, LibraryClient};
+use crate::report_time;
 use futures::executor::block_on;
 use hubbub_client::{Client, Delivery};
 use hubbub_tests::{wait, Cluster, Encoding};
@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 #[test]
-fn a_server_that_stops_tells_its_clients_where_to_go() {
+fn draining_server_redirects_clients_to_peers() {
     let mut cluster = Cluster::joined(3);
     let mut json = cluster.client(0, Encoding::Json);
-    json.ask("subscribe room").ok();
+    json.call("subscribe room").ok();
     let mut text = cluster.client(0, Encoding::Text);
-    text.ask("subscribe room").ok();
+    text.call("subscribe room").ok();
     let others = [cluster.hub(1).addr().to_string(), cluster.hub(2).addr().to_string()];
     cluster.terminate(0);
     let closing = loop {
@@ -25,24 +25,24 @@ fn a_server_that_stops_tells_its_clients_where_to_go() {
         }
     };
     assert_eq!(closing["code"], "draining");
-    let mut named: Vec<&str> =
-        closing["try"].as_array().unwrap().iter().map(|a| a.as_str().unwrap()).collect();
-    let mut wanted: Vec<&str> = others.iter().map(String::as_str).collect();
-    named.sort_unstable();
-    wanted.sort_unstable();
+    let mut suggested: Vec<&str> =
+        closing["try"].as_array().unwrap().iter().map(|addr| addr.as_str().unwrap()).collect();
+    let mut expected: Vec<&str> = others.iter().map(String::as_str).collect();
+    suggested.sort_unstable();
+    expected.sort_unstable();
     // Although they have just met, and need not have told yet how they are.
-    assert_eq!(named, wanted, "{closing}");
+    assert_eq!(suggested, expected, "{closing}");
     let notice = text.line();
     assert!(others.iter().any(|addr| notice.contains(addr)), "a person is told as well: {notice}");
-    text.closed_with("draining");
+    text.expect_close("draining");
 }
 
 #[test]
-fn a_server_that_stops_right_after_another_one_sends_its_clients_to_the_third() {
+fn consecutive_shutdowns_redirect_to_remaining_server() {
     for restarts in [false, true] {
         let mut cluster = Cluster::joined(3);
         let mut client = cluster.client(0, Encoding::Json);
-        client.ask("ping").ok();
+        client.call("ping").ok();
         cluster.terminate(1);
         if restarts {
             cluster.restart(1);
@@ -50,31 +50,31 @@ fn a_server_that_stops_right_after_another_one_sends_its_clients_to_the_third() 
         cluster.hub(0).terminate();
         let closing = std::iter::repeat_with(|| client.event().json).find(|json| json["event"] == "closing");
         let closing = closing.unwrap();
-        let to = closing["try"].as_array().unwrap();
-        assert!(to.iter().any(|addr| *addr == cluster.hub(2).addr().to_string()), "{closing}");
+        let suggested = closing["try"].as_array().unwrap();
+        assert!(suggested.iter().any(|addr| *addr == cluster.hub(2).addr().to_string()), "{closing}");
         assert!(closing["retry_ms"].as_u64().unwrap() < 200, "{closing}");
     }
 }
 
 #[test]
-fn commands_that_wait_for_a_silent_server_are_answered_before_a_drain_ends() {
+fn commands_awaiting_unresponsive_peer_complete_before_drain_ends() {
     // The peer timeout must be shorter than the drain, which refuses the commands that still wait at its end.
     let mut cluster = Cluster::with_default_peer_timeout(2);
-    cluster.client(0, Encoding::Json).ask("create room").ok();
-    cluster.stop(1);
+    cluster.client(0, Encoding::Json).call("create room").ok();
+    cluster.pause(1);
     let commands = ["clients", "who room", "history room", "channels", "services", "subscribe room"];
     let mut waiting = commands.map(|command| {
         let mut client = cluster.client(0, Encoding::Json);
         // Once the connection is being served, the command is read before the ping below.
-        client.ask("ping").ok();
-        client.say(command);
+        client.call("ping").ok();
+        client.send(command);
         (command, client)
     });
-    cluster.client(0, Encoding::Json).ask("ping").ok();
+    cluster.client(0, Encoding::Json).call("ping").ok();
     cluster.terminate(0);
     for (command, client) in &mut waiting {
         client.reply(command).json();
-        client.closed_with("draining");
+        client.expect_close("draining");
     }
 }
 
@@ -90,8 +90,8 @@ fn publish(client: &Client, stop: &AtomicBool, count: &AtomicUsize) -> Acked {
         }
         // What became of one that failed is not known; the next one will tell.
         if let Ok(published) = block_on(client.publish("flow", n)) {
-            let before = acked.insert((published.origin.clone(), published.seq), Instant::now());
-            assert!(before.is_none(), "acknowledged twice: {published:?}");
+            let previous = acked.insert((published.origin.clone(), published.seq), Instant::now());
+            assert!(previous.is_none(), "acknowledged twice: {published:?}");
             count.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -105,18 +105,18 @@ struct Received {
     /// By origin.
     gaps: BTreeMap<String, u64>,
     /// From losing a connection to having one again.
-    away: Vec<(Instant, Instant)>,
+    outages: Vec<(Instant, Instant)>,
 }
 
 impl Received {
     /// Returns whether the connection was lost between the neighbours of a missing message, near its acknowledgement.
-    fn was_away(&self, origin: &str, seq: u64, acked: Instant) -> bool {
+    fn was_disconnected(&self, origin: &str, seq: u64, acked: Instant) -> bool {
         // The first and last messages of an origin have only one neighbour, so order alone would excuse too much.
         const MARGIN: Duration = Duration::from_secs(3);
         let key = |seq| (origin.to_owned(), seq);
         let previous = self.messages.range(key(0)..key(seq)).next_back();
         let next = self.messages.range(key(seq)..key(u64::MAX)).next();
-        self.away.iter().any(|(from, to)| {
+        self.outages.iter().any(|(from, to)| {
             previous.is_none_or(|(_, at)| at <= to)
                 && next.is_none_or(|(_, at)| at >= from)
                 && acked + MARGIN >= *from
@@ -127,59 +127,59 @@ impl Received {
 
 /// Reads until the `end` message of each publisher, and until the subscriber is connected. A replay may contain those messages,
 /// and precedes [`Delivery::Reconnected`].
-fn receive(items: &Items<Delivery>, mut publishers: usize) -> Received {
+fn receive(deliveries: &TimedStream<Delivery>, mut publishers: usize) -> Received {
     let mut received = Received::default();
     let mut lost = None;
     while publishers > 0 || lost.is_some() {
-        let (at, delivery) = items.next();
+        let (at, delivery) = deliveries.next();
         match delivery {
             Delivery::Message(message) => {
-                let before = received.messages.insert((message.origin.clone(), message.seq), at);
-                assert!(before.is_none(), "twice: {} {}", message.origin, message.seq);
+                let previous = received.messages.insert((message.origin.clone(), message.seq), at);
+                assert!(previous.is_none(), "twice: {} {}", message.origin, message.seq);
                 publishers -= usize::from(message.data.get() == r#""end""#);
             }
             Delivery::Gap(gap) => *received.gaps.entry(gap.origin).or_default() += gap.missed,
             Delivery::Disconnected => lost = lost.or(Some(at)),
-            Delivery::Reconnected => received.away.extend(lost.take().map(|lost| (lost, at))),
+            Delivery::Reconnected => received.outages.extend(lost.take().map(|lost| (lost, at))),
         }
     }
     received
 }
 
 #[test]
-fn three_servers_restart_one_after_the_other_and_nothing_is_lost_in_silence() {
+fn rolling_restart_causes_no_unreported_loss() {
     let mut cluster = Cluster::joined(3);
-    let publishers: Vec<Member> = (0..3).map(|at| member(&cluster.addrs(at), &format!("pub{at}"))).collect();
-    let subscribers: Vec<Member> = (0..3).map(|at| member(&cluster.addrs(at), &format!("sub{at}"))).collect();
-    let streams: Vec<Items<Delivery>> = subscribers.iter().map(|member| member.subscribe("flow")).collect();
+    let publishers: Vec<LibraryClient> = (0..3).map(|index| library_client(&cluster.addrs(index), &format!("pub{index}"))).collect();
+    let subscribers: Vec<LibraryClient> = (0..3).map(|index| library_client(&cluster.addrs(index), &format!("sub{index}"))).collect();
+    let streams: Vec<TimedStream<Delivery>> = subscribers.iter().map(|subscriber| subscriber.subscribe("flow")).collect();
     let (stop, count) = (AtomicBool::new(false), AtomicUsize::new(0));
     let acked: Acked = std::thread::scope(|scope| {
-        let start = |publisher: &Member| {
+        let start = |publisher: &LibraryClient| {
             let (client, stop, count) = (publisher.client.clone(), &stop, &count);
             scope.spawn(move || publish(&client, stop, count))
         };
-        let running: Vec<_> = publishers.iter().map(start).collect();
-        let some_more = || {
-            let wanted = count.load(Ordering::Relaxed) + 600;
-            wait::until("messages to flow", || (count.load(Ordering::Relaxed) >= wanted).then_some(()));
+        let threads: Vec<_> = publishers.iter().map(start).collect();
+        let wait_for_progress = || {
+            let target = count.load(Ordering::Relaxed) + 600;
+            wait::until("messages to flow", || (count.load(Ordering::Relaxed) >= target).then_some(()));
         };
-        for at in 0..3 {
-            some_more();
+        for index in 0..3 {
+            wait_for_progress();
             let started = Instant::now();
-            cluster.terminate(at);
-            took("a server under load ended after", started.elapsed());
-            cluster.restart_in_place(at);
+            cluster.terminate(index);
+            report_time("a server under load ended after", started.elapsed());
+            cluster.restart_in_place(index);
             cluster.wait_joined();
         }
-        some_more();
+        wait_for_progress();
         stop.store(true, Ordering::Release);
-        running.into_iter().flat_map(|running| running.join().unwrap()).collect()
+        threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
     });
     // The last words: whoever has heard them has heard what came before.
     for publisher in &publishers {
         wait::until("everyone to be subscribed", || {
-            let said = block_on(publisher.client.publish("flow", "check"));
-            said.is_ok_and(|said| said.subscribers == 3).then_some(())
+            let receipt = block_on(publisher.client.publish("flow", "check"));
+            receipt.is_ok_and(|receipt| receipt.subscribers == 3).then_some(())
         });
         block_on(publisher.client.publish("flow", "end")).unwrap();
     }
@@ -187,24 +187,24 @@ fn three_servers_restart_one_after_the_other_and_nothing_is_lost_in_silence() {
     let origins: std::collections::BTreeSet<&str> = acked.keys().map(|(origin, _)| origin.as_str()).collect();
     println!("{} messages of {} runs were acknowledged", acked.len(), origins.len());
     assert!(acked.len() >= 2_400, "{}", acked.len());
-    for (at, received) in received.iter().enumerate() {
+    for (index, received) in received.iter().enumerate() {
         let mut unexplained: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
         let mut excused = 0;
-        for ((origin, seq), when) in &acked {
+        for ((origin, seq), acked_at) in &acked {
             if received.messages.contains_key(&(origin.clone(), *seq)) {
                 continue;
             }
-            match received.was_away(origin, *seq, *when) {
+            match received.was_disconnected(origin, *seq, *acked_at) {
                 true => excused += 1,
                 false => unexplained.entry(origin).or_default().push(*seq),
             }
         }
-        let away: Vec<Duration> = received.away.iter().map(|(from, to)| *to - *from).collect();
-        let came = received.messages.len();
-        println!("sub{at}: {came} came, {excused} lost while away for {away:?}, gaps {:?}", received.gaps);
+        let outages: Vec<Duration> = received.outages.iter().map(|(from, to)| *to - *from).collect();
+        let delivered = received.messages.len();
+        println!("sub{index}: {delivered} came, {excused} lost while away for {outages:?}, gaps {:?}", received.gaps);
         for (origin, lost) in unexplained {
-            let told = received.gaps.get(origin).copied().unwrap_or_default();
-            assert!(lost.len() as u64 <= told, "sub{at} lost {lost:?} of {origin} and was told of {told}");
+            let reported = received.gaps.get(origin).copied().unwrap_or_default();
+            assert!(lost.len() as u64 <= reported, "sub{index} lost {lost:?} of {origin} and was told of {reported}");
         }
     }
 }

@@ -4,35 +4,35 @@ use hubbub_tests::{hubbub, Cluster, Encoding};
 use std::collections::BTreeSet;
 
 #[test]
-fn schedules_are_listed_and_cancelled_on_any_server() {
+fn schedules_are_listed_and_canceled_on_any_server() {
     let cluster = Cluster::joined(2);
     let mut eve = cluster.named(1, Encoding::Text, "eve");
-    eve.ask("subscribe ops").ok();
+    eve.call("subscribe ops").ok();
     let mut bob = cluster.named(0, Encoding::Text, "bob");
-    bob.ask("schedule ops 1h later").ok();
-    bob.ask("schedule ops 1ms soon").ok();
+    bob.call("schedule ops 1h later").ok();
+    bob.call("schedule ops 1ms soon").ok();
     assert_eq!(eve.line(), "[ops] bob: soon");
-    let rows = eve.ask("schedules").rows().to_vec();
+    let rows = eve.call("schedules").rows().to_vec();
     assert!(rows.len() == 1 && rows[0].ends_with("[ops] bob: later"), "{rows:?}");
     let cancel = format!("cancel {}", rows[0].split_whitespace().next().unwrap());
-    assert_eq!(eve.ask(&cancel).code(), "not-allowed");
-    cluster.named(1, Encoding::Text, "bob").ask(&cancel).ok();
-    assert_eq!(eve.ask(&cancel).code(), "bad-argument");
-    assert!(bob.ask("schedules").rows().is_empty());
+    assert_eq!(eve.call(&cancel).code(), "not-allowed");
+    cluster.named(1, Encoding::Text, "bob").call(&cancel).ok();
+    assert_eq!(eve.call(&cancel).code(), "bad-argument");
+    assert!(bob.call("schedules").rows().is_empty());
 }
 
 #[test]
-fn an_export_has_the_messages_of_all_servers_once_and_in_order() {
+fn export_merges_all_servers_in_order_without_duplicates() {
     let cluster = Cluster::joined(2);
-    for at in [0, 1] {
-        cluster.client(at, Encoding::Text).ask("create alerts keep=forever").ok();
+    for index in [0, 1] {
+        cluster.client(index, Encoding::Text).call("create alerts keep=forever").ok();
     }
-    let publish = |at: usize| {
-        let mut client = cluster.client(at, Encoding::Json);
-        (0..1200).for_each(|n| drop(client.ask(&format!("publish alerts {at}-{n}"))));
+    let publish = |index: usize| {
+        let mut client = cluster.client(index, Encoding::Json);
+        (0..1200).for_each(|n| drop(client.call(&format!("publish alerts {index}-{n}"))));
     };
     std::thread::scope(|scope| {
-        [0, 1].map(|at| scope.spawn(move || publish(at))).map(|done| done.join().unwrap())
+        [0, 1].map(|index| scope.spawn(move || publish(index))).map(|thread| thread.join().unwrap())
     });
     let exported = hubbub(cluster.hub(1), ["history", "alerts", "--export"]).ok().to_owned();
     let ids: Vec<String> = exported

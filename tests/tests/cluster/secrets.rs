@@ -1,7 +1,7 @@
 //! The cluster's secret: who has it belongs to the hub, and nobody else.
 
-use crate::told;
-use hubbub_tests::cluster::wait_one_hub;
+use crate::sys_events;
+use hubbub_tests::cluster::wait_converged;
 use hubbub_tests::{hub, wait, Cluster, Encoding};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ fn with_secret(builder: hub::Builder, file: &Path) -> hub::Builder {
 }
 
 #[test]
-fn who_has_the_secret_joins_and_who_has_another_or_none_does_not() {
+fn only_servers_with_correct_secret_join() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str, secret: &str| {
         let path = dir.path().join(name);
@@ -31,53 +31,53 @@ fn who_has_the_secret_joins_and_who_has_another_or_none_does_not() {
     let join = ["--join".to_owned(), alpha.peer_addr().to_string()];
     let builder = |name: &str| hub::builder().name(name).args(join.clone());
     let beta = with_secret(builder("beta"), &right).start();
-    wait_one_hub(&[&alpha, &beta], wait::PATIENCE);
-    let stranger = with_secret(builder("stranger"), &wrong).start();
-    let naked = builder("naked").args(["--store", "memory"]).start();
+    wait_converged(&[&alpha, &beta], wait::DEFAULT_TIMEOUT);
+    let wrong_secret = with_secret(builder("stranger"), &wrong).start();
+    let no_secret = builder("naked").args(["--store", "memory"]).start();
     // Those who are outside are told why they may be; those who are inside who knocked.
-    for hub in [&stranger, &naked, &alpha] {
+    for hub in [&wrong_secret, &no_secret, &alpha] {
         let is_warning = |line: &str| line.contains("\"level\":\"warn\"") && line.contains("secret");
         let log = wait::until("a warning about the secret", || {
             Some(hub.log()).filter(|log| log.lines().any(is_warning))
         });
         assert!(!log.contains(OLD) && !log.contains(NEW), "no secret is ever logged");
     }
-    wait_one_hub(&[&alpha, &beta], wait::PATIENCE);
-    wait_one_hub(&[&stranger], wait::PATIENCE);
-    wait_one_hub(&[&naked], wait::PATIENCE);
+    wait_converged(&[&alpha, &beta], wait::DEFAULT_TIMEOUT);
+    wait_converged(&[&wrong_secret], wait::DEFAULT_TIMEOUT);
+    wait_converged(&[&no_secret], wait::DEFAULT_TIMEOUT);
 }
 
 #[test]
-fn without_a_secret_no_server_listens_beyond_this_machine() {
+fn non_loopback_peering_requires_secret() {
     for (store, fix) in [("memory", "--cluster-secret-file"), ("hubbub.db", "--store postgres://")] {
         let builder = || hub::builder().args(["--store", store]);
-        let refused = builder().peer_listen("0.0.0.0:0").try_start().err().expect("it is refused");
-        assert!(refused.contains(fix) && refused.contains("peer-listen"), "{refused}");
-        let refused = builder().args(["--join", "192.0.2.1:7412"]).try_start().err().expect("refused");
-        assert!(refused.contains(fix) && refused.contains("192.0.2.1"), "{refused}");
+        let error = builder().peer_listen("0.0.0.0:0").try_start().err().expect("it is refused");
+        assert!(error.contains(fix) && error.contains("peer-listen"), "{error}");
+        let error = builder().args(["--join", "192.0.2.1:7412"]).try_start().err().expect("refused");
+        assert!(error.contains(fix) && error.contains("192.0.2.1"), "{error}");
     }
 }
 
 #[test]
-fn a_secret_is_replaced_step_by_step_and_the_servers_are_never_apart() {
+fn rolling_secret_rotation_keeps_cluster_connected() {
     let dir = tempfile::tempdir().unwrap();
-    let path = |at: usize| dir.path().join(format!("secrets-{at}"));
+    let path = |index: usize| dir.path().join(format!("secrets-{index}"));
     let paths: [PathBuf; 3] = [path(0), path(1), path(2)];
     paths.iter().for_each(|path| write_secrets(path, &[OLD]));
     let files = paths.clone();
-    let mut cluster = Cluster::with(3, move |at, builder| with_secret(builder, &files[at]));
+    let mut cluster = Cluster::with(3, move |index, builder| with_secret(builder, &files[index]));
     cluster.wait_joined();
     for secrets in [&[OLD, NEW] as &[&str], &[NEW, OLD], &[NEW]] {
-        for (at, path) in paths.iter().enumerate() {
-            let mut watcher = cluster.client((at + 1) % 3, Encoding::Json);
-            watcher.ask("subscribe $sys.server.*").ok();
+        for (index, path) in paths.iter().enumerate() {
+            let mut watcher = cluster.client((index + 1) % 3, Encoding::Json);
+            watcher.call("subscribe $sys.server.*").ok();
             write_secrets(path, secrets);
-            cluster.terminate(at);
-            cluster.restart(at);
+            cluster.terminate(index);
+            cluster.restart(index);
             cluster.wait_joined();
-            let name = hubbub_tests::cluster::NAMES[at];
-            let wanted = [format!("$sys.server.left {name}"), format!("$sys.server.joined {name}")];
-            assert_eq!(told(&mut watcher), wanted, "nobody else was ever away");
+            let name = hubbub_tests::cluster::NAMES[index];
+            let expected = [format!("$sys.server.left {name}"), format!("$sys.server.joined {name}")];
+            assert_eq!(sys_events(&mut watcher), expected, "nobody else was ever away");
         }
     }
 }

@@ -8,22 +8,22 @@ use serde_json::Value;
 use std::net::TcpListener;
 use std::path::Path;
 
-fn with_legacy() -> Hub {
+fn start_hub() -> Hub {
     hub::builder().args(["--legacy", "blob=127.0.0.1:0"]).start()
 }
 
-fn blob(hub: &Hub, words: &str) -> Finished {
+fn blob(hub: &Hub, args: &str) -> Finished {
     let mut command = hubbub_command();
     command
         .args(["legacy", "blob"])
-        .args(words.split(' '))
+        .args(args.split(' '))
         .args(["--at", &hub.legacy_addr("blob").to_string()]);
     Program::start(command).finish()
 }
 
 #[test]
-fn each_kind_is_answered_with_and_without_a_length() {
-    let hub = with_legacy();
+fn requests_work_with_and_without_length_prefix() {
+    let hub = start_hub();
     for bare in ["", " --bare"] {
         assert_eq!(blob(&hub, &format!("factor 75{bare}")).ok(), "[3, 5, 5]\n");
         assert_eq!(blob(&hub, &format!("palindrome was it a cat i saw{bare}")).ok(), "true\n");
@@ -37,36 +37,36 @@ fn each_kind_is_answered_with_and_without_a_length() {
 }
 
 #[test]
-fn the_address_may_stand_before_the_kind_and_behind_it() {
-    let hub = with_legacy();
-    let at = hub.legacy_addr("blob").to_string();
-    let run = |words: &[&str]| {
+fn address_may_precede_or_follow_subcommand() {
+    let hub = start_hub();
+    let addr = hub.legacy_addr("blob").to_string();
+    let run = |args: &[&str]| {
         let mut command = hubbub_command();
-        command.args(words);
+        command.args(args);
         Program::start(command).finish()
     };
-    for words in [["factor", "75"], ["palindrome", "été"], ["fibonacci", "12"], ["busy", "--clients=2"]] {
-        run(&[&["legacy", "blob", "--at", &at][..], &words].concat()).ok();
-        run(&[&["legacy", "blob"][..], &words, &["--at", &at]].concat()).ok();
+    for args in [["factor", "75"], ["palindrome", "été"], ["fibonacci", "12"], ["busy", "--clients=2"]] {
+        run(&[&["legacy", "blob", "--at", &addr][..], &args].concat()).ok();
+        run(&[&["legacy", "blob"][..], &args, &["--at", &addr]].concat()).ok();
     }
     assert_eq!(
-        run(&["legacy", "blob", "--at", "127.0.0.1:1", "factor", "75", "--at", &at]).ok(),
+        run(&["legacy", "blob", "--at", "127.0.0.1:1", "factor", "75", "--at", &addr]).ok(),
         "[3, 5, 5]\n"
     );
-    run(&["legacy", "blob", "--at", &at, "demo"]).ok();
+    run(&["legacy", "blob", "--at", &addr, "demo"]).ok();
     assert!(run(&["legacy", "blob", "--at", "nowhere", "start"])
         .failed(2)
         .contains("such as 127.0.0.1:9500"));
 }
 
 #[test]
-fn the_demo_is_logged_as_it_was() {
-    let hub = with_legacy();
+fn demo_log_matches_legacy_format() {
+    let hub = start_hub();
     let finished = blob(&hub, "demo");
-    let said: Vec<&str> =
+    let lines: Vec<&str> =
         finished.ok().lines().map(|line| &line["2026-05-01 09:30:00,123 ".len()..]).collect();
     assert_eq!(
-        said,
+        lines,
         [
             "Sent 14 bytes: {\"factor\": 75}",
             "Received 9 bytes: [3, 5, 5]",
@@ -79,28 +79,28 @@ fn the_demo_is_logged_as_it_was() {
 }
 
 #[test]
-fn twenty_clients_at_once_are_all_answered_rightly() {
-    let hub = with_legacy();
-    for words in ["busy --clients 20 --json", "busy --clients 5 --processes --json"] {
-        let figures = blob(&hub, words).json().remove(0);
-        assert_eq!(figures["failed"], 0, "{figures}");
-        assert_eq!(figures["requests"].as_u64(), figures["clients"].as_u64().map(|n| 4 * n), "{figures}");
+fn concurrent_clients_all_receive_correct_responses() {
+    let hub = start_hub();
+    for args in ["busy --clients 20 --json", "busy --clients 5 --processes --json"] {
+        let report = blob(&hub, args).json().remove(0);
+        assert_eq!(report["failed"], 0, "{report}");
+        assert_eq!(report["requests"].as_u64(), report["clients"].as_u64().map(|n| 4 * n), "{report}");
     }
     assert!(blob(&hub, "busy --clients 3").ok().contains("the old server optimised"));
 }
 
 /// `hubbub legacy blob` with folders of its own.
-fn life(dir: &Path, words: &[&str]) -> Finished {
-    life_with(dir, words, &[])
+fn blob_in(dir: &Path, args: &[&str]) -> Finished {
+    blob_in_with_env(dir, args, &[])
 }
 
 /// The same with variables of the environment.
-fn life_with(dir: &Path, words: &[&str], env: &[(&str, &str)]) -> Finished {
+fn blob_in_with_env(dir: &Path, args: &[&str], env: &[(&str, &str)]) -> Finished {
     let mut command = hubbub_command();
     command
         .envs(env.iter().copied())
         .args(["legacy", "blob"])
-        .args(words)
+        .args(args)
         .arg("--run-dir")
         .arg(dir.join("run"))
         .arg("--data-dir")
@@ -109,16 +109,16 @@ fn life_with(dir: &Path, words: &[&str], env: &[(&str, &str)]) -> Finished {
 }
 
 /// A server that this test started; it ends with it.
-struct Started(Process);
+struct ServerGuard(Process);
 
-impl Started {
-    fn by(finished: &Finished) -> Started {
-        let told = &finished.json()[0];
-        Started(Process(told["pid"].as_u64().and_then(|pid| pid.try_into().ok()).unwrap()))
+impl ServerGuard {
+    fn from_output(finished: &Finished) -> ServerGuard {
+        let report = &finished.json()[0];
+        ServerGuard(Process(report["pid"].as_u64().and_then(|pid| pid.try_into().ok()).unwrap()))
     }
 }
 
-impl Drop for Started {
+impl Drop for ServerGuard {
     fn drop(&mut self) {
         if self.0.is_alive() {
             self.0.signal(Signal::TERM);
@@ -127,77 +127,77 @@ impl Drop for Started {
 }
 
 #[test]
-fn a_server_is_started_found_and_ended() {
+fn server_start_status_and_shutdown() {
     let dir = tempfile::tempdir().unwrap();
-    assert_eq!(life(dir.path(), &["status"]).code, Some(1));
-    assert_eq!(life(dir.path(), &["status"]).stdout, "blob server not running\n");
-    assert!(life(dir.path(), &["shutdown"]).failed(1).contains("is not running"));
+    assert_eq!(blob_in(dir.path(), &["status"]).code, Some(1));
+    assert_eq!(blob_in(dir.path(), &["status"]).stdout, "blob server not running\n");
+    assert!(blob_in(dir.path(), &["shutdown"]).failed(1).contains("is not running"));
 
     binaries::hubbubd();
-    let started = life(dir.path(), &["start", "--at", "127.0.0.1:0", "--json"]);
-    let server = Started::by(&started);
+    let started = blob_in(dir.path(), &["start", "--at", "127.0.0.1:0", "--json"]);
+    let server = ServerGuard::from_output(&started);
     let (pid, addr) = (server.0 .0, started.json()[0]["address"].as_str().unwrap().to_owned());
     // A session of its own: the sixth field of stat.
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     let session = stat.rsplit_once(')').unwrap().1.split_whitespace().nth(3).unwrap().to_owned();
     assert_eq!(session, pid.to_string());
 
-    let status = life(dir.path(), &["status"]);
+    let status = blob_in(dir.path(), &["status"]);
     assert!(
         status.ok().starts_with(&format!("blob server running: pid {pid}, {addr}, since 20")),
         "{status:?}"
     );
-    let status = life(dir.path(), &["status", "--json"]).json().remove(0);
+    let status = blob_in(dir.path(), &["status", "--json"]).json().remove(0);
     assert_eq!(
         (&status["running"], &status["own"], &status["pid"]),
         (&true.into(), &true.into(), &pid.into())
     );
-    let again = life(dir.path(), &["start", "--at", "127.0.0.1:0"]);
-    assert_eq!(again.failed(1), format!("hubbub: already running: pid {pid}, {addr}\n"));
+    let second_start = blob_in(dir.path(), &["start", "--at", "127.0.0.1:0"]);
+    assert_eq!(second_start.failed(1), format!("hubbub: already running: pid {pid}, {addr}\n"));
     let mut command = hubbub_command();
     command.args(["legacy", "blob", "factor", "75", "--at", &addr]);
     assert_eq!(Program::start(command).finish().ok(), "[3, 5, 5]\n");
 
-    let elsewhere = life(dir.path(), &["--at", "127.0.0.1:1", "status"]);
-    assert_eq!((elsewhere.code, &*elsewhere.stdout), (Some(1), "blob server not running at 127.0.0.1:1\n"));
-    let elsewhere = life(dir.path(), &["shutdown", "--at", "127.0.0.2"]);
-    assert!(elsewhere.failed(1).contains("is not running at 127.0.0.2:9500"), "{elsewhere:?}");
-    let without_uptime = |args: &[&str]| life(dir.path(), args).ok().split(" (").next().unwrap().to_owned();
+    let wrong_addr = blob_in(dir.path(), &["--at", "127.0.0.1:1", "status"]);
+    assert_eq!((wrong_addr.code, &*wrong_addr.stdout), (Some(1), "blob server not running at 127.0.0.1:1\n"));
+    let wrong_addr = blob_in(dir.path(), &["shutdown", "--at", "127.0.0.2"]);
+    assert!(wrong_addr.failed(1).contains("is not running at 127.0.0.2:9500"), "{wrong_addr:?}");
+    let without_uptime = |args: &[&str]| blob_in(dir.path(), args).ok().split(" (").next().unwrap().to_owned();
     assert_eq!(without_uptime(&["status", "--at", &addr]), without_uptime(&["status"]));
 
-    let ended = life(dir.path(), &["--at", &addr, "shutdown"]);
-    assert_eq!(ended.ok(), format!("blob server ended: pid {pid}, {addr}\n"));
+    let shutdown = blob_in(dir.path(), &["--at", &addr, "shutdown"]);
+    assert_eq!(shutdown.ok(), format!("blob server ended: pid {pid}, {addr}\n"));
     wait::until("its process to be gone", || (!server.0.is_alive()).then_some(()));
-    assert_eq!(life(dir.path(), &["status", "--json"]).stdout, "{\"running\":false}\n");
+    assert_eq!(blob_in(dir.path(), &["status", "--json"]).stdout, "{\"running\":false}\n");
 
     let hubbubd = binaries::hubbubd();
-    let words = ["start", "--at", "127.0.0.1:0", "--json", "--hubbubd", hubbubd.to_str().unwrap()];
-    let server = Started::by(&life(dir.path(), &words));
+    let args = ["start", "--at", "127.0.0.1:0", "--json", "--hubbubd", hubbubd.to_str().unwrap()];
+    let server = ServerGuard::from_output(&blob_in(dir.path(), &args));
     server.0.signal(Signal::KILL);
     wait::until("its process to be gone", || (!server.0.is_alive()).then_some(()));
     // What a crash left counts as nothing, as soon as the last of its threads has let go of the lock.
-    wait::until("its server not to run", || (life(dir.path(), &["status"]).code == Some(1)).then_some(()));
+    wait::until("its server not to run", || (blob_in(dir.path(), &["status"]).code == Some(1)).then_some(()));
     assert!(dir.path().join("data/hubbubd.log.old").exists());
 }
 
 #[test]
-fn what_ends_or_moves_other_servers_is_not_for_it() {
+fn server_ignores_inherited_hubbub_variables() {
     let dir = tempfile::tempdir().unwrap();
     binaries::hubbubd();
     let env = [("HUBBUB_UNTIL_STDIN_ENDS", "true"), ("HUBBUB_DOORS", "all"), ("HUBBUB_JOIN", "127.0.0.1:1")];
-    let started = life_with(dir.path(), &["start", "--at", "127.0.0.1:0", "--json"], &env);
-    let server = Started::by(&started);
+    let started = blob_in_with_env(dir.path(), &["start", "--at", "127.0.0.1:0", "--json"], &env);
+    let server = ServerGuard::from_output(&started);
     // It serves, and does so still when it has long read its empty input.
-    let at = started.json()[0]["address"].as_str().unwrap().to_owned();
+    let addr = started.json()[0]["address"].as_str().unwrap().to_owned();
     for _ in 0..20 {
-        life(dir.path(), &["factor", "75", "--at", &at]).ok();
+        blob_in(dir.path(), &["factor", "75", "--at", &addr]).ok();
     }
     assert!(server.0.is_alive());
-    life(dir.path(), &["shutdown"]).ok();
+    blob_in(dir.path(), &["shutdown"]).ok();
 }
 
 #[test]
-fn it_listens_where_a_server_would_and_takes_no_descriptors_with_it() {
+fn server_resolves_address_and_inherits_no_descriptors() {
     let dir = tempfile::tempdir().unwrap();
     binaries::hubbubd();
     let lock = dir.path().join("lock");
@@ -214,7 +214,7 @@ fn it_listens_where_a_server_would_and_takes_no_descriptors_with_it() {
     shell.arg("--data-dir").arg(dir.path().join("data"));
     let finished = Program::start(shell).finish();
     assert!(!finished.ok().contains("held"), "{finished:?}");
-    let server = Started::by(&finished);
+    let server = ServerGuard::from_output(&finished);
     assert!(server.0.is_alive());
     let addr: std::net::SocketAddr = finished.json()[0]["address"].as_str().unwrap().parse().unwrap();
     assert!(addr.ip().is_loopback() && addr.port() > 0);
@@ -222,64 +222,64 @@ fn it_listens_where_a_server_would_and_takes_no_descriptors_with_it() {
     let mut command = hubbub_command();
     command.args(["legacy", "blob", "factor", "75", "--at", &addr.port().to_string()]);
     assert_eq!(Program::start(command).finish().ok(), "[3, 5, 5]\n");
-    let at = addr.port().to_string();
-    assert!(life(dir.path(), &["status", "--at", &at]).ok().contains(&at));
-    life(dir.path(), &["shutdown", "--at", &at]).ok();
+    let port = addr.port().to_string();
+    assert!(blob_in(dir.path(), &["status", "--at", &port]).ok().contains(&port));
+    blob_in(dir.path(), &["shutdown", "--at", &port]).ok();
 }
 
 #[test]
-fn of_two_starts_at_the_same_moment_one_wins() {
+fn only_one_concurrent_start_succeeds() {
     let dir = tempfile::tempdir().unwrap();
     binaries::hubbubd();
-    let starting = || {
+    let spawn_start = || {
         let path = dir.path().to_owned();
-        std::thread::spawn(move || life(&path, &["start", "--at", "127.0.0.1:0", "--json"]))
+        std::thread::spawn(move || blob_in(&path, &["start", "--at", "127.0.0.1:0", "--json"]))
     };
-    let both = [starting(), starting(), starting()].map(|thread| thread.join().unwrap());
-    let won: Vec<&Finished> = both.iter().filter(|finished| finished.code == Some(0)).collect();
-    assert_eq!(won.len(), 1, "{both:?}");
-    let server = Started::by(won[0]);
-    for lost in both.iter().filter(|finished| finished.code != Some(0)) {
-        assert!(lost.failed(1).contains(&format!("already running: pid {}", server.0 .0)), "{lost:?}");
+    let results = [spawn_start(), spawn_start(), spawn_start()].map(|thread| thread.join().unwrap());
+    let winners: Vec<&Finished> = results.iter().filter(|finished| finished.code == Some(0)).collect();
+    assert_eq!(winners.len(), 1, "{results:?}");
+    let server = ServerGuard::from_output(winners[0]);
+    for loser in results.iter().filter(|finished| finished.code != Some(0)) {
+        assert!(loser.failed(1).contains(&format!("already running: pid {}", server.0 .0)), "{loser:?}");
     }
-    life(dir.path(), &["shutdown"]).ok();
+    blob_in(dir.path(), &["shutdown"]).ok();
 }
 
 #[test]
-fn a_server_that_does_not_come_up_tells_the_end_of_its_log() {
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let addr = taken.local_addr().unwrap().to_string();
+fn failed_start_prints_log_tail() {
+    let occupied = TcpListener::bind("127.0.0.1:0").unwrap();
+    let addr = occupied.local_addr().unwrap().to_string();
     let dir = tempfile::tempdir().unwrap();
     binaries::hubbubd();
-    let failed = life(dir.path(), &["start", "--at", &addr]);
+    let failed = blob_in(dir.path(), &["start", "--at", &addr]);
     assert!(
         failed.failed(1).contains(&format!("cannot listen for clients of the blob system at {addr}")),
         "{failed:?}"
     );
     assert!(failed.stderr.contains("hubbubd ended before it served, exit code 1"), "{failed:?}");
     assert!(failed.stderr.contains("data/hubbubd.log"), "{failed:?}");
-    let failed = life(dir.path(), &["start", "--hubbubd", "/bin/false"]);
+    let failed = blob_in(dir.path(), &["start", "--hubbubd", "/bin/false"]);
     assert!(failed.failed(1).contains("it wrote nothing to"), "{failed:?}");
 }
 
 #[test]
-fn a_hub_that_has_the_door_among_others_is_not_ended() {
+fn shutdown_spares_hub_that_also_serves_blob() {
     let dir = tempfile::tempdir().unwrap();
     let args = ["--name", "alpha", "--legacy", "blob=127.0.0.1:0"];
     let mut hub = hub::builder().args(args).run_dir(&dir.path().join("run")).start();
     let (pid, addr) = (hub.process().0, hub.legacy_addr("blob"));
-    let status = life(dir.path(), &["status"]);
+    let status = blob_in(dir.path(), &["status"]);
     assert!(
         status.ok().starts_with(&format!("blob protocol served by the hub alpha: pid {pid}, {addr}")),
         "{status:?}"
     );
-    let failed = life(dir.path(), &["start"]);
+    let failed = blob_in(dir.path(), &["start"]);
     assert_eq!(failed.failed(1), format!("hubbub: already running: pid {pid}, {addr} (the hub alpha)\n"));
-    let failed = life(dir.path(), &["shutdown"]);
+    let failed = blob_in(dir.path(), &["shutdown"]);
     assert!(failed.failed(1).contains("`hubbubd shutdown --name alpha --cluster hubbub`"), "{failed:?}");
     assert!(hub.process().is_alive());
     hub.process().signal(Signal::TERM);
-    hub.wait_end();
-    let status: Value = serde_json::from_str(&life(dir.path(), &["status", "--json"]).stdout).unwrap();
+    hub.wait_exit();
+    let status: Value = serde_json::from_str(&blob_in(dir.path(), &["status", "--json"]).stdout).unwrap();
     assert_eq!(status["running"], false);
 }

@@ -10,36 +10,36 @@ fn bench(hub: &Hub, args: &[&str]) -> Value {
 }
 
 #[test]
-fn what_is_published_is_counted_at_both_ends() {
+fn bench_pub_counts_sent_and_received_messages() {
     let hub = Hub::start();
     let result =
         bench(&hub, &["pub", "load", "--msgs", "2000", "--pubs", "2", "--subs", "3", "--size", "64"]);
     assert_eq!(result["publishers"]["messages"], 2000);
     assert_eq!(result["subscribers"]["messages"], 6000);
     assert_eq!(result["lost"], 0);
-    assert_eq!(hub.client(Encoding::Json).ask("channels load").json()["channels"][0]["messages"], 2000);
+    assert_eq!(hub.client(Encoding::Json).call("channels load").json()["channels"][0]["messages"], 2000);
     let acked = bench(&hub, &["pub", "load", "--msgs", "100", "--ack"]);
     assert_eq!(acked["acknowledged_us"]["count"], 100);
-    let words = hubbub(&hub, ["bench", "pub", "load", "--msgs", "100", "--subs", "1"]);
-    assert!(words.ok().contains("publishers") && words.ok().contains("lost 0"), "{words:?}");
+    let text = hubbub(&hub, ["bench", "pub", "load", "--msgs", "100", "--subs", "1"]);
+    assert!(text.ok().contains("publishers") && text.ok().contains("lost 0"), "{text:?}");
 }
 
 #[test]
-fn what_others_publish_is_counted() {
+fn bench_sub_counts_messages_from_other_clients() {
     let hub = Hub::start();
     let mut sub =
         Program::hubbub(&hub, ["--json", "bench", "sub", "load.*", "--msgs", "50", "--timeout", "20s"]);
-    sub.says_aside("subscribed");
+    sub.wait_for_stderr("subscribed");
     let mut writer = hub.client(Encoding::Json);
     for n in 0..50 {
-        writer.ask(&format!("publish load.{n} hi")).ok();
+        writer.call(&format!("publish load.{n} hi")).ok();
     }
     let result = sub.finish().json().remove(0);
     assert_eq!((&result["subscribers"]["messages"], &result["lost"]), (&50.into(), &0.into()), "{result}");
 }
 
 #[test]
-fn a_service_is_measured_and_its_absence_is_told() {
+fn bench_request_counts_responses_and_reports_missing_service() {
     let hub = Hub::start();
     let result = bench(&hub, &["request", "echo", "--msgs", "100"]);
     assert_eq!((&result["answered_us"]["count"], &result["failed"]), (&100.into(), &0.into()), "{result}");

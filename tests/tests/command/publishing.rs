@@ -5,13 +5,13 @@ use serde_json::json;
 use std::collections::BTreeSet;
 
 #[test]
-fn one_message_is_told_with_its_place() {
+fn pub_prints_subscriber_count_and_sequence_number() {
     let hub = Hub::start();
     let mut reader = hub.client(Encoding::Json);
-    reader.ask("subscribe ops").ok();
-    let done = hubbub(&hub, ["--name", "bob", "pub", "ops", "Build", "512", "failed"]);
-    assert_eq!(done.ok(), "published to ops, 1 subscriber (seq 1)\n");
-    assert_eq!(done.stderr, "");
+    reader.call("subscribe ops").ok();
+    let finished = hubbub(&hub, ["--name", "bob", "pub", "ops", "Build", "512", "failed"]);
+    assert_eq!(finished.ok(), "published to ops, 1 subscriber (seq 1)\n");
+    assert_eq!(finished.stderr, "");
     let event = reader.event();
     assert_eq!(event.line, "[ops] bob: Build 512 failed");
     let json = hubbub(
@@ -28,7 +28,7 @@ fn one_message_is_told_with_its_place() {
 }
 
 #[test]
-fn an_attachment_is_shown_with_its_name_and_url() {
+fn attachment_is_shown_with_name_and_url() {
     let hub = Hub::start();
     for (args, name, before_url) in
         [(&["big", "--filename", "f.txt"][..], "f.txt", "big f.txt"), (&[], "stdin", "ann: stdin")]
@@ -36,8 +36,8 @@ fn an_attachment_is_shown_with_its_name_and_url() {
         let mut program =
             Program::hubbub(&hub, [&["--name", "ann", "pub", "ops", "--file", "-"], args].concat());
         program.feed("content");
-        let done = program.finish();
-        let (_, url) = done.ok().trim_end().split_once(&format!("\nattached {name}: ")).unwrap();
+        let finished = program.finish();
+        let (_, url) = finished.ok().trim_end().split_once(&format!("\nattached {name}: ")).unwrap();
         let history = hubbub(&hub, ["history", "ops", "1"]);
         assert!(history.ok().ends_with(&format!(" {before_url} {url}\n")), "{history:?}");
         let path = &url[url.find("/file/").unwrap()..];
@@ -46,58 +46,58 @@ fn an_attachment_is_shown_with_its_name_and_url() {
 }
 
 #[test]
-fn a_notification_has_a_title_a_priority_tags_and_links() {
+fn notification_flags_set_title_priority_tags_and_links() {
     let hub = Hub::start();
-    let (mut reader, mut person) = (hub.client(Encoding::Json), hub.client(Encoding::Text));
-    reader.ask("subscribe ops").ok();
-    person.ask("subscribe ops").ok();
-    let look = ["--title", "db1", "--priority", "4", "--tag", "disk", "--tag", "eu-1", "--markdown"];
+    let (mut reader, mut text_client) = (hub.client(Encoding::Json), hub.client(Encoding::Text));
+    reader.call("subscribe ops").ok();
+    text_client.call("subscribe ops").ok();
+    let style = ["--title", "db1", "--priority", "4", "--tag", "disk", "--tag", "eu-1", "--markdown"];
     let links = ["--click", "https://db1.example", "--icon", "https://db1.example/icon.png"];
     let publish = ["--name", "ann", "pub", "ops"];
-    let all = json!({
+    let headers = json!({
         "title": "db1", "priority": "high", "tags": "disk,eu-1", "content-type": "text/markdown",
         "click": "https://db1.example", "icon": "https://db1.example/icon.png",
     });
-    for how in [&["disk full"][..], &["disk full", "--in", "10ms"], &["-"]] {
-        let mut program = Program::hubbub(&hub, [&publish, how, &look, &links].concat());
+    for source in [&["disk full"][..], &["disk full", "--in", "10ms"], &["-"]] {
+        let mut program = Program::hubbub(&hub, [&publish, source, &style, &links].concat());
         program.feed("disk full\n");
         program.finish().ok();
-        assert_eq!(reader.event().get("headers"), &all);
-        assert_eq!(person.line(), "[ops] ann: db1: disk full");
+        assert_eq!(reader.event().get("headers"), &headers);
+        assert_eq!(text_client.line(), "[ops] ann: db1: disk full");
     }
     let line = hubbub(&hub, ["history", "ops", "1"]);
     assert!(line.ok().ends_with(" [ops] ann: db1: disk full\n"), "{line:?}");
-    let rows = person.ask("history ops 1");
+    let rows = text_client.call("history ops 1");
     assert!(rows.rows()[0].ends_with(" [ops] ann: db1: disk full"), "{rows:?}");
     hubbub(&hub, ["pub", "ops", "standup", "--title", "Today", "--in", "1h"]).ok();
     assert!(hubbub(&hub, ["schedules"]).ok().ends_with("Today: standup\n"));
-    for (wrong, right) in
+    for (invalid, hint) in
         [(["--priority", "6"], "min, low, default, high, max"), (["--click", "db1"], "https://")]
     {
-        assert!(hubbub(&hub, [&publish, &["x"][..], &wrong].concat()).failed(2).contains(right));
+        assert!(hubbub(&hub, [&publish, &["x"][..], &invalid].concat()).failed(2).contains(hint));
     }
 }
 
 #[test]
-fn scripts_that_all_have_the_same_name_are_all_heard() {
+fn concurrent_publishers_can_share_name() {
     let hub = Hub::start();
     let mut reader = hub.client(Encoding::Json);
-    reader.ask("subscribe ops").ok();
+    reader.call("subscribe ops").ok();
     let words: BTreeSet<String> = (10..30).map(|n| n.to_string()).collect();
     let start = |word| Program::hubbub(&hub, ["--name", "backup", "pub", "ops", word]);
     let programs: Vec<Program> = words.iter().map(|word| start(word)).collect();
     for program in programs {
         program.finish().ok();
     }
-    let heard: BTreeSet<String> = words.iter().map(|_| reader.line()).collect();
-    assert_eq!(heard, words.iter().map(|word| format!("[ops] backup: {word}")).collect());
+    let received: BTreeSet<String> = words.iter().map(|_| reader.line()).collect();
+    assert_eq!(received, words.iter().map(|word| format!("[ops] backup: {word}")).collect());
 }
 
 #[test]
-fn lines_of_standard_input_are_messages_of_their_own() {
+fn dash_publishes_each_stdin_line_separately() {
     let hub = Hub::start();
     let mut reader = hub.client(Encoding::Json);
-    reader.ask("subscribe ops").ok();
+    reader.call("subscribe ops").ok();
     let mut program = Program::hubbub(&hub, ["pub", "ops", "-"]);
     program.feed("one\r\n\ntwo  words\nlast without an end");
     assert_eq!(program.finish().ok(), "published 4 messages to ops\n");
@@ -116,7 +116,7 @@ fn lines_arrive_as_they_are_written() {
     use std::io::Write;
     let hub = Hub::start();
     let mut reader = hub.client(Encoding::Json);
-    reader.ask("subscribe ops").ok();
+    reader.call("subscribe ops").ok();
     let mut program = Program::hubbub(&hub, ["pub", "ops", "-"]);
     let mut stdin = program.stdin();
     for n in 0..5 {
@@ -129,10 +129,10 @@ fn lines_arrive_as_they_are_written() {
 }
 
 #[test]
-fn all_of_standard_input_is_one_message() {
+fn stdin_without_dash_is_one_message() {
     let hub = Hub::start();
     let mut reader = hub.client(Encoding::Json);
-    reader.ask("subscribe ops").ok();
+    reader.call("subscribe ops").ok();
     let mut program = Program::hubbub(&hub, ["pub", "ops"]);
     program.feed("one\ntwo\n");
     program.finish().ok();
@@ -141,15 +141,15 @@ fn all_of_standard_input_is_one_message() {
 }
 
 #[test]
-fn a_wrong_line_is_named_and_those_before_it_are_published() {
+fn invalid_line_is_reported_after_publishing_earlier_lines() {
     let hub = Hub::start();
     let mut reader = hub.client(Encoding::Json);
-    reader.ask("subscribe ops").ok();
+    reader.call("subscribe ops").ok();
     let mut program = Program::hubbub(&hub, ["pub", "ops", "-"]);
     program.feed(format!("one\ntwo\n{}\nfour\n", "x".repeat(2 << 20)));
     let failed = program.finish();
     assert!(failed.failed(2).contains("line 3") && failed.stderr.contains("2 messages"), "{failed:?}");
-    assert_eq!(reader.events_so_far().len(), 2);
+    assert_eq!(reader.drain_events().len(), 2);
     let mut program = Program::hubbub(&hub, ["pub", "ops", "-", "--json"]);
     program.feed("1\n{\n3\n");
     assert!(program.finish().failed(2).contains("line 2"));
@@ -159,10 +159,10 @@ fn a_wrong_line_is_named_and_those_before_it_are_published() {
 }
 
 #[test]
-fn a_text_may_be_repeated_with_placeholders() {
+fn template_placeholders_are_expanded() {
     let hub = Hub::start();
     let mut reader = hub.client(Encoding::Json);
-    reader.ask("subscribe ops").ok();
+    reader.call("subscribe ops").ok();
     let args =
         ["pub", "ops", "beat {{Count}} {{Random 4 4}}", "--template", "--count", "3", "--interval", "10ms"];
     assert_eq!(hubbub(&hub, args).ok(), "published 3 messages to ops\n");
@@ -171,25 +171,25 @@ fn a_text_may_be_repeated_with_placeholders() {
         assert!(text.starts_with(&format!("beat {n} ")) && text.len() == 11, "{text}");
     }
     // Without the flag a text is published as it is; old scripts may say so.
-    for more in [&[][..], &["--no-templates"]] {
-        hubbub(&hub, [&["pub", "ops", "beat {{Count}}"], more].concat()).ok();
+    for extra_args in [&[][..], &["--no-templates"]] {
+        hubbub(&hub, [&["pub", "ops", "beat {{Count}}"], extra_args].concat()).ok();
         assert_eq!(reader.event().get("data"), "beat {{Count}}");
     }
     hubbub(&hub, ["pub", "ops", "-", "--template"]).failed(2);
 }
 
 #[test]
-fn a_text_may_start_with_a_dash() {
+fn text_may_start_with_dash() {
     let hub = Hub::start();
     let mut reader = hub.client(Encoding::Json);
-    reader.ask("subscribe ops").ok();
-    for (words, text) in [
+    reader.call("subscribe ops").ok();
+    for (args, text) in [
         (&["-5 degrees"][..], "-5 degrees"),
         (&["-5", "degrees", "--quiet"], "-5 degrees"),
         (&["--quiet", "- an item"], "- an item"),
         (&["--", "--quiet", "-q"], "--quiet -q"),
     ] {
-        hubbub(&hub, [&["pub", "ops"], words].concat()).ok();
+        hubbub(&hub, [&["pub", "ops"], args].concat()).ok();
         assert_eq!(reader.event().get("data"), text);
     }
     assert!(hubbub(&hub, ["pub", "ops", "hi", "--quite"]).failed(2).contains("--quiet"));
@@ -203,11 +203,11 @@ fn a_text_may_start_with_a_dash() {
 }
 
 #[test]
-fn msg_goes_to_one_client() {
+fn msg_sends_direct_message() {
     let hub = Hub::start();
     let mut bob = hub.named(Encoding::Text, "bob");
-    let done = hubbub(&hub, ["--name", "eve", "msg", "bob", "Lunch?"]);
-    assert_eq!(done.ok(), "sent to bob (1 client)\n");
+    let finished = hubbub(&hub, ["--name", "eve", "msg", "bob", "Lunch?"]);
+    assert_eq!(finished.ok(), "sent to bob (1 client)\n");
     assert_eq!(bob.line(), "<eve> Lunch?");
     let mut program = Program::hubbub(&hub, ["-n", "eve", "msg", "bob", "--json", "-"]);
     program.feed("{\"lunch\":true}\n");

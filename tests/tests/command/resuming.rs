@@ -14,55 +14,55 @@ fn sub(servers: &str, state: &Path, args: &[&str]) -> Program {
         command.arg("--raw");
     }
     let mut program = Program::start(command);
-    program.says_aside("subscribed to ");
+    program.wait_for_stderr("subscribed to ");
     program
 }
 
 fn publish(hub: &Hub, numbers: std::ops::RangeInclusive<u32>) {
     let mut publisher = hub.client(Encoding::Json);
     for n in numbers {
-        publisher.ask(&format!("publish ops {n}")).ok();
+        publisher.call(&format!("publish ops {n}")).ok();
     }
 }
 
 /// The next lines must be these numbers.
 #[track_caller]
-fn prints(program: &mut Program, numbers: std::ops::RangeInclusive<u32>) {
+fn expect_numbers(program: &mut Program, numbers: std::ops::RangeInclusive<u32>) {
     for n in numbers {
-        assert_eq!(program.must_line(), n.to_string());
+        assert_eq!(program.expect_line(), n.to_string());
     }
 }
 
 #[test]
-fn since_starts_in_the_past() {
+fn since_replays_history() {
     let hub = Hub::start();
     let (state, addr) = (tempfile::tempdir().unwrap(), hub.addr().to_string());
     publish(&hub, 1..=3);
-    let id = hub.client(Encoding::Json).ask("history ops").json()["messages"][1]["id"].clone();
-    let mut hour = sub(&addr, state.path(), &["--since", "1h"]);
-    prints(&mut hour, 1..=3);
-    let mut last = sub(&addr, state.path(), &["--since", id.as_str().unwrap(), "--count", "2"]);
+    let id = hub.client(Encoding::Json).call("history ops").json()["messages"][1]["id"].clone();
+    let mut since_age = sub(&addr, state.path(), &["--since", "1h"]);
+    expect_numbers(&mut since_age, 1..=3);
+    let mut since_id = sub(&addr, state.path(), &["--since", id.as_str().unwrap(), "--count", "2"]);
     publish(&hub, 4..=4);
-    prints(&mut last, 3..=4);
-    prints(&mut hour, 4..=4);
-    last.finish().ok();
-    let wrong = hubbub_tests::hubbub(&hub, ["sub", "ops", "--since", "yesterday"]);
-    assert!(wrong.failed(2).contains("an age such as 10m"), "{wrong:?}");
+    expect_numbers(&mut since_id, 3..=4);
+    expect_numbers(&mut since_age, 4..=4);
+    since_id.finish().ok();
+    let invalid = hubbub_tests::hubbub(&hub, ["sub", "ops", "--since", "yesterday"]);
+    assert!(invalid.failed(2).contains("an age such as 10m"), "{invalid:?}");
 }
 
 #[test]
-fn a_run_goes_on_where_the_last_one_ended_though_both_were_killed() {
+fn resume_continues_after_client_and_server_crashes() {
     let (data, state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let hub = hub::builder().name("alpha").data_dir(data.path()).start();
     let addr = hub.addr().to_string();
     publish(&hub, 1..=3);
-    let place = ["--resume", "mailer"];
-    let mut first = sub(&addr, state.path(), &place);
+    let resume_args = ["--resume", "mailer"];
+    let mut first = sub(&addr, state.path(), &resume_args);
     let mut command = hubbub_command();
     command.env("XDG_STATE_HOME", state.path()).args(["--server", &addr, "sub", "ops", "--resume", "mailer"]);
     assert!(Program::start(command).finish().failed(2).contains("another program"));
     publish(&hub, 4..=6);
-    prints(&mut first, 4..=6);
+    expect_numbers(&mut first, 4..=6);
     let file = state.path().join("hubbub/resume/mailer.json");
     wait::until("the place to be saved", || {
         std::fs::read_to_string(&file).is_ok_and(|text| text.contains(",6]")).then_some(())
@@ -80,68 +80,68 @@ fn a_run_goes_on_where_the_last_one_ended_though_both_were_killed() {
     publish(&hub, 10..=10);
     let addr = hub.addr().to_string();
     let mut second = sub(&addr, state.path(), &["--resume", "mailer", "--count", "4"]);
-    prints(&mut second, 7..=10);
+    expect_numbers(&mut second, 7..=10);
     second.finish().ok();
     publish(&hub, 11..=12);
     // A message counts when its command has ended.
     let command = "read n; test $n = 12 && kill -9 $PPID; echo did $n";
     let mut third = sub(&addr, state.path(), &["--resume", "mailer", "--exec", command]);
-    assert_eq!(third.must_line(), "did 11");
+    assert_eq!(third.expect_line(), "did 11");
     third.finish();
     let mut fourth = sub(&addr, state.path(), &["--resume", "mailer", "--count", "1"]);
-    prints(&mut fourth, 12..=12);
+    expect_numbers(&mut fourth, 12..=12);
     fourth.finish().ok();
 }
 
 #[test]
-fn a_subscriber_gets_every_number_though_its_hub_is_killed() {
+fn subscriber_misses_nothing_across_server_crashes() {
     let (data, state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let start = |listen: &str| hub::builder().name("alpha").data_dir(data.path()).listen(listen).start();
     let mut hub = start(&hubbub_tests::port::reserve().to_string());
-    let mut listener = sub(&hub.addr().to_string(), state.path(), &[]);
-    for run in 0..5 {
-        publish(&hub, 100 * run + 1..=100 * run + 50);
-        prints(&mut listener, 100 * run + 1..=100 * run + 50);
+    let mut subscriber = sub(&hub.addr().to_string(), state.path(), &[]);
+    for round in 0..5 {
+        publish(&hub, 100 * round + 1..=100 * round + 50);
+        expect_numbers(&mut subscriber, 100 * round + 1..=100 * round + 50);
         let (addr, _) = hub.kill();
         hub = start(&addr.to_string());
         // It comes back somewhere in between.
-        publish(&hub, 100 * run + 51..=100 * run + 100);
-        prints(&mut listener, 100 * run + 51..=100 * run + 100);
+        publish(&hub, 100 * round + 51..=100 * round + 100);
+        expect_numbers(&mut subscriber, 100 * round + 51..=100 * round + 100);
     }
 }
 
 #[test]
-fn a_subscriber_moves_between_servers_under_load_and_gets_every_number_once() {
+fn failover_under_load_delivers_each_message_once() {
     let args = ["--history-messages", "100000", "--history-bytes", "64MiB"];
     let mut cluster = Cluster::with(3, move |_, builder| builder.args(args));
     cluster.wait_joined();
     let state = tempfile::tempdir().unwrap();
     // It may go to the first two. The publishers stay at the third.
     let servers = format!("{},{}", cluster.hub(0).addr(), cluster.hub(1).addr());
-    let mut listener = sub(&servers, state.path(), &["--resume", "mover"]);
+    let mut subscriber = sub(&servers, state.path(), &["--resume", "mover"]);
     let mut publishers = ["a", "b"].map(|name| {
         let mut publisher = Program::hubbub(cluster.hub(2), ["pub", "ops", "-"]);
         (name, publisher.stdin(), publisher)
     });
     let (mut written, mut read) = (0, HashMap::from([("a".to_owned(), 0), ("b".to_owned(), 0)]));
     // Each time, it leaves the server that is killed for the other one, which was killed before.
-    for at in [0, 1, 0, 1] {
+    for server in [0, 1, 0, 1] {
         for n in written..written + 2_000 {
             publishers.iter_mut().for_each(|(name, stdin, _)| writeln!(stdin, "{name} {n}").unwrap());
             if n == written + 1_000 {
-                cluster.kill(at);
+                cluster.kill(server);
             }
         }
         written += 2_000;
         while read.values().any(|n| *n < written) {
-            let line = listener.must_line();
+            let line = subscriber.expect_line();
             let (name, n) = line.split_once(' ').unwrap();
             let next = read.get_mut(name).unwrap();
             assert_eq!(n.parse::<u32>().unwrap(), *next, "of {name}");
             *next += 1;
         }
-        listener.says_aside("connected to ");
-        cluster.restart_in_place(at);
+        subscriber.wait_for_stderr("connected to ");
+        cluster.restart_in_place(server);
         cluster.wait_joined();
     }
     for (_, stdin, publisher) in publishers {

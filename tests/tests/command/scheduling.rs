@@ -3,14 +3,14 @@
 use hubbub_tests::{hubbub, Encoding, Hub};
 
 #[test]
-fn a_message_is_published_later() {
+fn delayed_message_is_published() {
     let hub = Hub::start();
     let mut reader = hub.client(Encoding::Json);
-    reader.ask("subscribe ops").ok();
-    let said = hubbub(&hub, ["-n", "bob", "pub", "ops", "standup", "--in", "300ms", "-H", "a=b"]);
+    reader.call("subscribe ops").ok();
+    let output = hubbub(&hub, ["-n", "bob", "pub", "ops", "standup", "--in", "300ms", "-H", "a=b"]);
     assert!(
-        said.ok().starts_with("will be published to ops t") && said.ok().contains("(schedule "),
-        "{said:?}"
+        output.ok().starts_with("will be published to ops t") && output.ok().contains("(schedule "),
+        "{output:?}"
     );
     let event = reader.event();
     assert_eq!(
@@ -20,7 +20,7 @@ fn a_message_is_published_later() {
 }
 
 #[test]
-fn schedules_are_a_table_and_can_be_cancelled() {
+fn schedules_are_listed_and_canceled() {
     let hub = Hub::start();
     let json = hubbub(&hub, ["pub", "ops", "{\"a\": 1}", "--at", "tomorrow 9:30", "--json"]).json();
     let id = json[0]["id"].as_str().unwrap().to_owned();
@@ -36,15 +36,15 @@ fn schedules_are_a_table_and_can_be_cancelled() {
 }
 
 #[test]
-fn wrong_times_are_explained() {
+fn invalid_times_are_explained() {
     let hub = Hub::start();
-    for (args, part) in [
+    for (args, expected) in [
         (["pub", "ops", "x", "--at", "whenever"], "try 9:30"),
         (["pub", "ops", "x", "--at", "2020-01-01 9:30"], "that was on 1 Jan 2020 at 9:30"),
         (["pub", "ops", "x", "--in", "soon"], "try 500ms"),
         (["pub", "ops", "-", "--in", "1h"], "one message"),
     ] {
-        assert!(hubbub(&hub, args).failed(2).contains(part), "{args:?}");
+        assert!(hubbub(&hub, args).failed(2).contains(expected), "{args:?}");
     }
 }
 
@@ -53,5 +53,5 @@ fn schedules_show_their_keys() {
     let hub = Hub::start();
     hubbub(&hub, ["pub", "ops", "overdue", "--in", "1h", "--schedule-key", "backup"]).ok();
     assert!(hubbub(&hub, ["schedules"]).ok().contains(" backup "));
-    assert!(hub.client(Encoding::Text).ask("schedules").rows()[0].contains(" key=backup [ops] "));
+    assert!(hub.client(Encoding::Text).call("schedules").rows()[0].contains(" key=backup [ops] "));
 }

@@ -5,12 +5,12 @@ use rustix::process::Signal;
 
 fn serve(hub: &Hub, args: &[&str]) -> Program {
     let mut program = Program::hubbub(hub, [&["serve"], args].concat());
-    program.says_aside("serving ");
+    program.wait_for_stderr("serving ");
     program
 }
 
 #[test]
-fn a_command_answers_with_its_output() {
+fn command_output_becomes_response() {
     let hub = Hub::start();
     let _upper = serve(&hub, &["upper", "--exec", "tr a-z A-Z", "--about", "makes it loud"]);
     assert_eq!(hubbub(&hub, ["request", "upper", "hello there"]).ok(), "HELLO THERE\n");
@@ -22,20 +22,20 @@ fn a_command_answers_with_its_output() {
 }
 
 #[test]
-fn a_command_that_fails_is_an_error_for_the_caller() {
+fn failed_command_returns_error_to_caller() {
     let hub = Hub::start();
     let mut program = serve(&hub, &["bad", "--exec", "echo out; echo no such thing >&2; exit 3"]);
     let failed = hubbub(&hub, ["request", "bad", "x"]);
     assert!(failed.failed(1).contains("no such thing"), "{failed:?}");
-    program.says_aside("no such thing");
+    program.wait_for_stderr("no such thing");
     let _slow = serve(&hub, &["slow", "--exec", "sleep 30", "--timeout", "200ms"]);
-    let late = hubbub(&hub, ["request", "slow", "x"]);
-    assert!(late.code == Some(1) || late.code == Some(4), "{late:?}");
-    assert!(!late.stderr.is_empty());
+    let timed_out = hubbub(&hub, ["request", "slow", "x"]);
+    assert!(timed_out.code == Some(1) || timed_out.code == Some(4), "{timed_out:?}");
+    assert!(!timed_out.stderr.is_empty());
 }
 
 #[test]
-fn requests_run_side_by_side() {
+fn requests_run_in_parallel() {
     let hub = Hub::start();
     // Each waits until the other has started: one after the other they would wait for ever.
     let dir = tempfile::tempdir().unwrap();
@@ -51,7 +51,7 @@ fn requests_run_side_by_side() {
 }
 
 #[test]
-fn a_signal_ends_the_offer_after_what_is_under_way() {
+fn sigterm_unregisters_service_and_finishes_pending_requests() {
     let hub = Hub::start();
     let dir = tempfile::tempdir().unwrap();
     let script = format!(
@@ -59,31 +59,31 @@ fn a_signal_ends_the_offer_after_what_is_under_way() {
         dir.path().display()
     );
     let service = serve(&hub, &["work", "--exec", &script]);
-    let asking = Program::hubbub(&hub, ["request", "work", "x", "--timeout", "20s"]);
+    let request = Program::hubbub(&hub, ["request", "work", "x", "--timeout", "20s"]);
     hubbub_tests::wait::until("the command to start", || dir.path().join("started").exists().then_some(()));
     service.process().signal(Signal::TERM);
     let mut other = hub.client(Encoding::Json);
     hubbub_tests::wait::until("the offer to end", || {
-        let reply = other.ask_object(serde_json::json!({"op": "services"}));
-        let gone = !reply.json()["services"]
+        let reply = other.call_json(serde_json::json!({"op": "services"}));
+        let is_unregistered = !reply.json()["services"]
             .as_array()
             .unwrap()
             .iter()
             .any(|s| s["name"] == "work" && s["providers"] == 1);
-        gone.then_some(())
+        is_unregistered.then_some(())
     });
     std::fs::write(dir.path().join("go"), "").unwrap();
-    assert_eq!(asking.finish().ok(), "done\n");
+    assert_eq!(request.finish().ok(), "done\n");
     service.finish().ok();
 }
 
 #[test]
-fn what_a_caller_sends_is_no_shell() {
+fn request_payload_cannot_inject_shell_commands() {
     let hub = Hub::start();
     let dir = tempfile::tempdir().unwrap();
-    let trap = dir.path().join("trapped");
+    let marker = dir.path().join("trapped");
     let _echo = serve(&hub, &["copy", "--exec", "cat"]);
-    let data = format!("$(touch {0}); `touch {0}` '; touch {0}", trap.display());
+    let data = format!("$(touch {0}); `touch {0}` '; touch {0}", marker.display());
     assert_eq!(hubbub(&hub, ["request", "copy", &data]).ok(), format!("{data}\n"));
-    assert!(!trap.exists());
+    assert!(!marker.exists());
 }

@@ -1,7 +1,7 @@
 //! Help, wrong usage, no connection, time limits: the exit codes that scripts rely on.
 
 use hubbub_tests::program::hubbub_command;
-use hubbub_tests::{hub, hubbub, Encoding, Finished, Hub, Nobody, Program};
+use hubbub_tests::{hub, hubbub, Encoding, Finished, Hub, ClosedPort, Program};
 use std::net::TcpListener;
 
 /// Runs `hubbub` without naming a server.
@@ -57,7 +57,7 @@ const SUBCOMMANDS: &[&str] = &[
 ];
 
 #[test]
-fn help_names_every_subcommand_and_each_has_examples() {
+fn help_lists_every_subcommand_with_examples() {
     let help = run(&["--help"]);
     let commands = help.ok().lines().skip_while(|line| *line != "Talk:").take_while(|line| !line.is_empty());
     // Some share a row: `create, delete  Create a channel…`.
@@ -65,8 +65,8 @@ fn help_names_every_subcommand_and_each_has_examples() {
     let names: Vec<&str> = names.flat_map(|names| names.split(", ")).collect();
     for name in SUBCOMMANDS {
         assert!(names.contains(name), "--help does not name {name}");
-        let own = run(&[name, "--help"]);
-        assert!(own.ok().contains(&format!("hubbub {name}")), "{name} --help has no example");
+        let subcommand_help = run(&[name, "--help"]);
+        assert!(subcommand_help.ok().contains(&format!("hubbub {name}")), "{name} --help has no example");
     }
     for name in names {
         assert!(SUBCOMMANDS.contains(&name), "{name} is tested nowhere");
@@ -86,7 +86,7 @@ fn help_names_every_subcommand_and_each_has_examples() {
 }
 
 #[test]
-fn wrong_usage_is_2_and_needs_no_hub() {
+fn usage_error_exits_2_without_connecting() {
     for args in [
         &["pubb"][..],
         &["pub"],
@@ -116,7 +116,7 @@ fn wrong_usage_is_2_and_needs_no_hub() {
 }
 
 #[test]
-fn a_refusal_is_1_with_its_code() {
+fn rejection_exits_1_and_prints_error_code() {
     let hub = Hub::start();
     for (args, code) in [
         (&["pub", "a..b", "x"][..], "bad-channel"),
@@ -136,14 +136,14 @@ fn a_refusal_is_1_with_its_code() {
         assert!(failed.failed(1).contains(code), "{args:?}: {failed:?}");
         assert_eq!(failed.stdout, "", "{args:?}");
     }
-    let Some(_bob) = hub.stranger(Encoding::Json, "bob") else { return };
+    let Some(_bob) = hub.remote_client(Encoding::Json, "bob") else { return };
     assert!(hubbub(&hub, ["--name", "BOB", "ping"]).failed(1).contains("name-taken"));
 }
 
 #[test]
-fn no_connection_is_3_and_names_the_address() {
-    let nobody = Nobody::hold();
-    let free = nobody.addr().to_string();
+fn connection_failure_exits_3_and_prints_address() {
+    let closed_port = ClosedPort::reserve();
+    let addr = closed_port.addr().to_string();
     for args in [
         &["ping"][..],
         &["pub", "ops", "x", "--timeout", RETRY_TIMEOUT],
@@ -152,44 +152,44 @@ fn no_connection_is_3_and_names_the_address() {
         &["clients"],
         &["serve", "x", "--exec", "true"],
     ] {
-        let failed = run(&[&["--server", &free], args].concat());
-        assert!(failed.failed(3).contains(&free), "{args:?}: {failed:?}");
+        let failed = run(&[&["--server", &addr], args].concat());
+        assert!(failed.failed(3).contains(&addr), "{args:?}: {failed:?}");
     }
 }
 
 #[test]
-fn a_time_limit_is_4() {
+fn timeout_exits_4() {
     let hub = Hub::start();
     let mut provider = hub.client(Encoding::Json);
-    provider.ask("serve slow").ok();
+    provider.call("serve slow").ok();
     hubbub(&hub, ["request", "slow", "x", "--timeout", "200ms"]).failed(4);
     hubbub(&hub, ["sub", "ops", "--timeout", "200ms"]).failed(4);
     // Something that accepts and says nothing.
-    let mute = TcpListener::bind("127.0.0.1:0").unwrap();
-    let addr = mute.local_addr().unwrap().to_string();
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let addr = silent.local_addr().unwrap().to_string();
     run(&["--server", &addr, "--timeout", "300ms", "ping"]).failed(4);
 }
 
 #[test]
-fn what_is_no_hub_is_told() {
-    let other = TcpListener::bind("127.0.0.1:0").unwrap();
-    let addr = other.local_addr().unwrap().to_string();
-    let answering = std::thread::spawn(move || {
+fn foreign_protocol_fails_without_panic() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let addr = listener.local_addr().unwrap().to_string();
+    let server = std::thread::spawn(move || {
         use std::io::Write;
-        let (mut stream, _) = other.accept().unwrap();
+        let (mut stream, _) = listener.accept().unwrap();
         stream.write_all(b"SSH-2.0-OpenSSH_9.2\r\n").unwrap();
     });
     let failed = run(&["--server", &addr, "--timeout", "2s", "ping"]);
     assert!(failed.code == Some(3) || failed.code == Some(4), "{failed:?}");
     assert!(!failed.stderr.contains("panicked"), "{failed:?}");
-    answering.join().unwrap();
+    server.join().unwrap();
 }
 
 #[test]
-fn the_server_comes_from_the_environment_and_there_may_be_several() {
+fn hubbub_server_variable_accepts_several_addresses() {
     let hub = Hub::start();
-    let nobody = Nobody::hold();
-    let dead = nobody.addr();
+    let closed_port = ClosedPort::reserve();
+    let dead = closed_port.addr();
     let mut command = hubbub_command();
     command.env("HUBBUB_SERVER", format!("{dead},{}", hub.addr())).args(["ping", "--count", "1"]);
     let finished = Program::start(command).finish();
@@ -197,7 +197,7 @@ fn the_server_comes_from_the_environment_and_there_may_be_several() {
 }
 
 #[test]
-fn a_closed_output_is_a_quiet_end() {
+fn broken_pipe_exits_silently() {
     let hub = Hub::start();
     let mut shell = std::process::Command::new("sh");
     let script = format!(
@@ -212,7 +212,7 @@ fn a_closed_output_is_a_quiet_end() {
 }
 
 #[test]
-fn operators_are_known_by_the_token_in_the_data_folder() {
+fn operator_authenticates_with_token_from_data_directory() {
     let hub = Hub::start();
     let data = hub.data_dir().to_str().unwrap().to_owned();
     hubbub(&hub, ["welcome", "--scope=server", "maintenance", "at", "noon", "--data-dir", &data]).ok();
@@ -221,26 +221,26 @@ fn operators_are_known_by_the_token_in_the_data_folder() {
     hubbub(&hub, ["create", "old"]).ok();
     assert_eq!(hubbub(&hub, ["delete", "old", "--data-dir", &data]).ok(), "deleted old\n");
     assert_eq!(hubbub(&hub, ["channels"]).ok(), "");
-    let elsewhere = tempfile::tempdir().unwrap();
-    let failed = hubbub(&hub, ["drain", "--data-dir", elsewhere.path().to_str().unwrap()]);
+    let empty_dir = tempfile::tempdir().unwrap();
+    let failed = hubbub(&hub, ["drain", "--data-dir", empty_dir.path().to_str().unwrap()]);
     assert!(failed.failed(2).contains("operator.token"));
     let mut drained = hub::builder().start();
     hubbub(&drained, ["drain", "--deadline", "1s", "--token", &drained.token()]).ok();
-    assert_eq!(drained.wait_end().code(), Some(0));
-    let mut again = hub::builder().start();
-    hubbub(&again, ["shutdown", "--data-dir", again.data_dir().to_str().unwrap()]).ok();
-    assert_eq!(again.wait_end().code(), Some(0));
+    assert_eq!(drained.wait_exit().code(), Some(0));
+    let mut stopped = hub::builder().start();
+    hubbub(&stopped, ["shutdown", "--data-dir", stopped.data_dir().to_str().unwrap()]).ok();
+    assert_eq!(stopped.wait_exit().code(), Some(0));
 }
 
 #[test]
-fn a_full_server_and_a_missing_one_are_told_apart() {
+fn full_and_unreachable_servers_give_different_errors() {
     let hub = hub::builder().args(["--max-clients", "1"]).start();
     let _only = hub.client(Encoding::Text);
     assert!(hubbub(&hub, ["pub", "ops", "hi"])
         .failed(1)
         .starts_with("hubbub: too-many: this server has room"));
-    let nobody = Nobody::hold();
-    let finished = run(&["--server", &nobody.addr().to_string(), "pub", "ops", "hi", "-t", RETRY_TIMEOUT]);
+    let closed_port = ClosedPort::reserve();
+    let finished = run(&["--server", &closed_port.addr().to_string(), "pub", "ops", "hi", "-t", RETRY_TIMEOUT]);
     assert!(
         finished.failed(3).contains("Connection refused") && finished.stderr.contains("; "),
         "{finished:?}"

@@ -1,12 +1,12 @@
 //! Checks what a client is told about its own commands and its own connection: each command has one answer, in time,
 //! and a connection ends with its reason.
 
-use crate::delivery::Delivery;
+use crate::delivery::DeliveryChecker;
 use crate::promises::{
-    Found, Promise, CLOSING_COMES, CLOSING_IS_LAST, CLOSING_REASON, CLOSING_RETRY, CLOSING_TRY,
+    Violations, Promise, CLOSING_COMES, CLOSING_IS_LAST, CLOSING_REASON, CLOSING_RETRY, CLOSING_TRY,
     DRAIN_ANSWERS, LIST_TIME, ONE_ANSWER, REQUESTS, REQUEST_TIME, SUBSCRIBE_TIME,
 };
-use crate::record::{Conn, Entry, Fault, Record, Time};
+use crate::record::{Conn, Entry, Fault, History, Time};
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -14,14 +14,14 @@ use std::time::Duration;
 /// What a slow machine may add to any time limit. A guess, generous.
 const SLACK: Duration = Duration::from_secs(8);
 /// A command that was sent so shortly before the hub began to stop may not have been read any more.
-const CROSSED: Duration = Duration::from_secs(2);
+const DRAIN_RACE_WINDOW: Duration = Duration::from_secs(2);
 
 /// Lists that ask all servers.
-const LISTS: [&str; 5] = ["clients", "channels", "who", "services", "history"];
+const LIST_COMMANDS: [&str; 5] = ["clients", "channels", "who", "services", "history"];
 
 #[derive(Debug)]
-struct Asked {
-    at: Time,
+struct PendingCommand {
+    sent_at: Time,
     command: Value,
 }
 
@@ -33,16 +33,16 @@ struct Provider {
 }
 
 #[derive(Debug, Default)]
-pub struct Answers {
+pub struct ReplyChecker {
     /// By connection and `id`.
-    open: BTreeMap<(usize, u64), Asked>,
+    pending: BTreeMap<(usize, u64), PendingCommand>,
     /// Publishes without an answer, on connections that the hub closed in good order.
-    unanswered: Vec<(usize, u64, Time)>,
+    unacked_publishes: Vec<(usize, u64, Time)>,
     providers: HashMap<usize, Provider>,
 }
 
-impl Answers {
-    pub fn note(&mut self, record: &Record, at: Time, entry: &Entry, found: &mut Found) {
+impl ReplyChecker {
+    pub fn observe(&mut self, history: &History, at: Time, entry: &Entry, violations: &mut Violations) {
         match entry {
             Entry::Sent { conn, command } => {
                 if command["op"] == "serve" {
@@ -50,57 +50,57 @@ impl Answers {
                     self.providers.insert(*conn, Provider { service, since: None });
                 }
                 let id = command["id"].as_u64().unwrap_or_default();
-                self.open.insert((*conn, id), Asked { at, command: command.clone() });
+                self.pending.insert((*conn, id), PendingCommand { sent_at: at, command: command.clone() });
             }
-            Entry::Got { conn, object } => {
-                let client = &record.conns[conn];
-                if client.closing.as_ref().is_some_and(|(closed, _)| *closed < at) {
-                    found.push(CLOSING_IS_LAST, at, format!("client {conn} then got {object}"));
+            Entry::Received { conn, object } => {
+                let client = &history.conns[conn];
+                if client.closing.as_ref().is_some_and(|(closed_at, _)| *closed_at < at) {
+                    violations.push(CLOSING_IS_LAST, at, format!("client {conn} then got {object}"));
                 } else if object["event"] == "closing" {
-                    check_closing(record, client, at, object, found);
+                    check_closing(history, client, at, object, violations);
                 } else if object.get("re").is_some() {
-                    self.answer(record, at, *conn, object, found);
+                    self.on_reply(history, at, *conn, object, violations);
                 }
             }
-            Entry::Ended { conn, by_client } => {
+            Entry::Closed { conn, by_client } => {
                 self.providers.remove(conn);
-                self.ended(record, at, *conn, *by_client, found);
+                self.on_disconnect(history, at, *conn, *by_client, violations);
             }
             _ => {}
         }
     }
 
-    fn answer(&mut self, record: &Record, at: Time, conn: usize, object: &Value, found: &mut Found) {
-        let asked = object["re"].as_u64().and_then(|id| self.open.remove(&(conn, id)));
-        let Some(asked) = asked else {
-            found.push(ONE_ANSWER, at, format!("client {conn} has not asked, or has its answer: {object}"));
+    fn on_reply(&mut self, history: &History, at: Time, conn: usize, object: &Value, violations: &mut Violations) {
+        let pending = object["re"].as_u64().and_then(|id| self.pending.remove(&(conn, id)));
+        let Some(pending) = pending else {
+            violations.push(ONE_ANSWER, at, format!("client {conn} has not asked, or has its answer: {object}"));
             return;
         };
-        let server = record.conns[&conn].server;
-        let op = asked.command["op"].as_str().unwrap_or_default();
+        let server = history.conns[&conn].server;
+        let op = pending.command["op"].as_str().unwrap_or_default();
         match op {
             "serve" => {
                 self.providers.entry(conn).and_modify(|p| p.since = object.get("ok").map(|_| at));
             }
-            "request" => self.check_request(record, at, server, &asked, object, found),
+            "request" => self.check_request(history, at, server, &pending, object, violations),
             _ => {}
         }
-        let late: Option<(Promise, Duration)> = match op {
+        let time_limit: Option<(Promise, Duration)> = match op {
             "subscribe" => Some((SUBSCRIBE_TIME, Duration::from_millis(250))),
             "request" => {
-                let limit = asked.command["timeout_ms"].as_u64().unwrap_or(5000);
+                let limit = pending.command["timeout_ms"].as_u64().unwrap_or(5000);
                 Some((REQUEST_TIME, Duration::from_millis(limit)))
             }
-            op if LISTS.contains(&op) => Some((LIST_TIME, Duration::from_secs(1))),
+            op if LIST_COMMANDS.contains(&op) => Some((LIST_TIME, Duration::from_secs(1))),
             _ => None,
         };
-        let took = at - asked.at;
-        let was_asleep = record.suffered(server, &[Fault::Pause, Fault::Hang], asked.at);
-        if let Some((promise, _)) = late.filter(|(_, limit)| took > *limit + SLACK && !was_asleep) {
-            found.push(
+        let elapsed = at - pending.sent_at;
+        let was_stopped = history.had_fault(server, &[Fault::Pause, Fault::Hang], pending.sent_at);
+        if let Some((promise, _)) = time_limit.filter(|(_, limit)| elapsed > *limit + SLACK && !was_stopped) {
+            violations.push(
                 promise,
                 at,
-                format!("client {conn} waited {took:?} for the answer to {}", asked.command),
+                format!("client {conn} waited {elapsed:?} for the answer to {}", pending.command),
             );
         }
     }
@@ -108,46 +108,47 @@ impl Answers {
     /// A request succeeds if a provider was there all the time and could be reached.
     fn check_request(
         &self,
-        record: &Record,
+        history: &History,
         at: Time,
         server: usize,
-        asked: &Asked,
+        pending: &PendingCommand,
         object: &Value,
-        found: &mut Found,
+        violations: &mut Violations,
     ) {
-        let what = || format!("a client of server {server} asked {} and got {object}", asked.command);
+        let describe = || format!("a client of server {server} asked {} and got {object}", pending.command);
         if let Some(ok) = object.get("ok") {
-            if ok["data"] != asked.command["data"] {
-                found.push(REQUESTS, at, what());
+            if ok["data"] != pending.command["data"] {
+                violations.push(REQUESTS, at, describe());
             }
             return;
         }
-        let is_there = |(conn, provider): (&usize, &Provider)| {
-            let theirs = record.conns[conn].server;
+        let is_available = |(conn, provider): (&usize, &Provider)| {
+            let provider_server = history.conns[conn].server;
             // Other servers hear of a service a little later.
-            let known = provider.since.is_some_and(|since| since + SLACK < asked.at);
-            provider.service == asked.command["service"]
-                && known
-                && !record.troubled(server, theirs, asked.at)
+            let is_propagated = provider.since.is_some_and(|since| since + SLACK < pending.sent_at);
+            provider.service == pending.command["service"]
+                && is_propagated
+                && !history.was_disrupted(server, provider_server, pending.sent_at)
         };
-        if let Some((conn, _)) = self.providers.iter().find(|provider| is_there(*provider)) {
-            found.push(REQUESTS, at, format!("{}, though client {conn} offers it", what()));
+        if let Some((conn, _)) = self.providers.iter().find(|provider| is_available(*provider)) {
+            violations.push(REQUESTS, at, format!("{}, though client {conn} offers it", describe()));
         }
     }
 
-    fn ended(&mut self, record: &Record, at: Time, conn: usize, by_client: bool, found: &mut Found) {
-        let (client, mut open) = (&record.conns[&conn], Vec::new());
-        self.open.retain(|(of, id), asked| {
-            if *of == conn {
-                open.push((*id, asked.at, asked.command.clone()));
+    fn on_disconnect(&mut self, history: &History, at: Time, conn: usize, by_client: bool, violations: &mut Violations) {
+        let client = &history.conns[&conn];
+        let mut outstanding = Vec::new();
+        self.pending.retain(|(owner, id), pending| {
+            if *owner == conn {
+                outstanding.push((*id, pending.sent_at, pending.command.clone()));
             }
-            *of != conn
+            *owner != conn
         });
-        if by_client || record.ended_by(Fault::Kill, client).is_some() {
+        if by_client || history.terminated_by(Fault::Kill, client).is_some() {
             return;
         }
         if client.closing.is_none() {
-            found.push(
+            violations.push(
                 CLOSING_COMES,
                 at,
                 format!("client {conn} of server {} was just cut off", client.server),
@@ -155,73 +156,73 @@ impl Answers {
             return;
         }
         // The client may have read late that its server closed the connection.
-        let drained = record.ended_by(Fault::Drain, client).unwrap_or(at);
-        for (id, asked, command) in open {
-            let was_asleep = record.suffered(client.server, &[Fault::Pause, Fault::Hang], asked);
-            if asked + CROSSED < drained && !was_asleep {
-                let what =
-                    format!("client {conn} asked {command} at {asked:.3?} and got no answer until the end");
-                found.push(DRAIN_ANSWERS, at, what);
+        let drain_started = history.terminated_by(Fault::Drain, client).unwrap_or(at);
+        for (id, sent_at, command) in outstanding {
+            let was_stopped = history.had_fault(client.server, &[Fault::Pause, Fault::Hang], sent_at);
+            if sent_at + DRAIN_RACE_WINDOW < drain_started && !was_stopped {
+                let details =
+                    format!("client {conn} asked {command} at {sent_at:.3?} and got no answer until the end");
+                violations.push(DRAIN_ANSWERS, at, details);
             } else if command["op"] == "publish" {
-                self.unanswered.push((conn, id, at));
+                self.unacked_publishes.push((conn, id, at));
             }
         }
     }
 
     /// Commands without an answer on connections that are still open.
-    pub fn awaited(&self) -> usize {
-        self.open.len()
+    pub fn pending_count(&self) -> usize {
+        self.pending.len()
     }
 
-    pub fn settle(&mut self, delivery: &Delivery, at: Time, found: &mut Found) {
-        for ((conn, _), asked) in &self.open {
-            let (command, when) = (&asked.command, asked.at);
-            found.push(
+    pub fn finish_round(&mut self, delivery: &DeliveryChecker, at: Time, violations: &mut Violations) {
+        for ((conn, _), pending) in &self.pending {
+            let (command, sent_at) = (&pending.command, pending.sent_at);
+            violations.push(
                 ONE_ANSWER,
                 at,
-                format!("client {conn} has no answer to {command}, sent at {when:.3?}"),
+                format!("client {conn} has no answer to {command}, sent at {sent_at:.3?}"),
             );
         }
-        for (conn, id, at) in self.unanswered.drain(..).filter(|(_, id, _)| delivery.was_heard(*id)) {
-            let what =
+        for (conn, id, at) in self.unacked_publishes.drain(..).filter(|(_, id, _)| delivery.was_received(*id)) {
+            let details =
                 format!("client {conn} got no answer to message {id}, which was delivered, until the end");
-            found.push(ONE_ANSWER, at, what);
+            violations.push(ONE_ANSWER, at, details);
         }
     }
 }
 
-fn check_closing(record: &Record, client: &Conn, at: Time, closing: &Value, found: &mut Found) {
+fn check_closing(history: &History, client: &Conn, at: Time, closing: &Value, violations: &mut Violations) {
     let server = client.server;
-    let mut wrong = |promise, why: &str| {
-        found.push(promise, at, format!("a client of server {server} got {closing}: {why}"));
+    let mut report = |promise, reason: &str| {
+        violations.push(promise, at, format!("a client of server {server} got {closing}: {reason}"));
     };
-    if closing["code"] != "draining" || record.ended_by(Fault::Drain, client).is_none() {
-        wrong(CLOSING_REASON, "nothing gave a reason for that");
+    if closing["code"] != "draining" || history.terminated_by(Fault::Drain, client).is_none() {
+        report(CLOSING_REASON, "nothing gave a reason for that");
         return;
     }
     if closing.get("text").is_some() {
         return; // text has no retry_ms and no try
     }
-    let named: Vec<&str> =
+    let suggested: Vec<&str> =
         closing["try"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     let retry = closing["retry_ms"].as_u64().unwrap_or(u64::MAX);
-    let is_right = if named.is_empty() { (200..=1500).contains(&retry) } else { retry < 200 };
-    if !is_right {
-        wrong(CLOSING_RETRY, "retry_ms does not fit");
+    let is_in_range = if suggested.is_empty() { (200..=1500).contains(&retry) } else { retry < 200 };
+    if !is_in_range {
+        report(CLOSING_RETRY, "retry_ms does not fit");
     }
-    let others = record.servers.iter().filter(|(other, _)| **other != server);
-    let others: Vec<(usize, &str)> = others.map(|(other, run)| (*other, run.addr.as_str())).collect();
-    for addr in &named {
-        match others.iter().find(|(_, other)| other == addr) {
-            None => wrong(CLOSING_TRY, &format!("{addr} is no other server")),
-            Some((other, _)) if record.is_long_gone(*other, at) => {
-                wrong(CLOSING_TRY, &format!("{addr} has been down for long"));
+    let peers = history.servers.iter().filter(|(peer, _)| **peer != server);
+    let peers: Vec<(usize, &str)> = peers.map(|(peer, info)| (*peer, info.addr.as_str())).collect();
+    for addr in &suggested {
+        match peers.iter().find(|(_, peer)| peer == addr) {
+            None => report(CLOSING_TRY, &format!("{addr} is no other server")),
+            Some((peer, _)) if history.is_known_dead(*peer, at) => {
+                report(CLOSING_TRY, &format!("{addr} has been down for long"));
             }
             Some(_) => {}
         }
     }
-    let reachable = others.iter().any(|(other, _)| record.should_know(server, *other, at));
-    if named.is_empty() && reachable {
-        wrong(CLOSING_TRY, "other servers are there");
+    let reachable = peers.iter().any(|(peer, _)| history.should_reach(server, *peer, at));
+    if suggested.is_empty() && reachable {
+        report(CLOSING_TRY, "other servers are there");
     }
 }

@@ -2,16 +2,16 @@
 //! learns of those that it does not receive.
 
 use crate::promises::{
-    Found, CLOSING_COMES, COUNTED, LOSS_SHOWS, ONE_COPY, ONE_MEMBER, ONE_NAME, ORDER, REACHES_ALL,
+    Violations, CLOSING_COMES, COUNTED, LOSS_SHOWS, ONE_COPY, ONE_MEMBER, ONE_NAME, ORDER, REACHES_ALL,
     SUBSCRIBERS,
 };
-use crate::record::{Conn, Entry, Record, Time, AGREED};
+use crate::record::{Conn, Entry, History, Time, CONVERGENCE_TIME};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 /// docs/guides/high-availability.md: a subscription is confirmed after 250 ms if a server does not respond.
-const CONFIRMED: Duration = Duration::from_millis(250);
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A message that a client has published. Its `id` is also what its data starts with.
 #[derive(Debug)]
@@ -19,8 +19,8 @@ struct Message {
     conn: usize,
     server: usize,
     channel: String,
-    sent: Time,
-    acked: Option<Ack>,
+    sent_at: Time,
+    ack: Option<Ack>,
 }
 
 #[derive(Debug)]
@@ -35,380 +35,380 @@ struct Ack {
 struct Subscription {
     /// The `id` of the command, and when it was sent.
     id: Value,
-    asked: Time,
+    requested_at: Time,
     pattern: String,
     group: Option<String>,
     /// When its `ok` came.
-    since: Option<Time>,
+    confirmed_at: Option<Time>,
 }
 
 /// What one connection has subscribed to and received.
 #[derive(Debug, Default)]
-struct Listener {
+struct Inbox {
     subscriptions: Vec<Subscription>,
-    heard: HashSet<u64>,
+    received: HashSet<u64>,
     /// By origin and channel: the first and last `seq`.
-    span: HashMap<(String, String), (u64, u64)>,
+    seq_ranges: HashMap<(String, String), (u64, u64)>,
     /// By publisher and channel: the last message.
     latest: HashMap<(usize, String), u64>,
     /// When it was told that messages may be missing.
-    notices: Vec<Time>,
+    gap_notices: Vec<Time>,
 }
 
 /// A client that is subscribed to a channel, or was.
-struct Hearer<'a> {
+struct Subscriber<'a> {
     conn: usize,
     client: &'a Conn,
-    listener: &'a Listener,
+    inbox: &'a Inbox,
     /// Since when it receives every message, and through how many subscriptions.
     since: Option<Time>,
     copies: u64,
     /// Whether a server did not respond before the subscription was confirmed. It may have learned of it later.
-    was_hasty: bool,
+    confirmed_by_timeout: bool,
     /// The group that it shares messages with, and since when.
     group: Option<(&'a str, Time)>,
 }
 
 /// All messages since everything was settled.
 #[derive(Debug, Default)]
-pub struct Delivery {
+pub struct DeliveryChecker {
     messages: BTreeMap<u64, Message>,
-    listeners: HashMap<usize, Listener>,
+    inboxes: HashMap<usize, Inbox>,
     /// By origin and channel: which `seq` names which message.
-    names: HashMap<(String, String), BTreeMap<u64, u64>>,
+    ids_by_seq: HashMap<(String, String), BTreeMap<u64, u64>>,
     /// How many messages were checked, and how many of them a subscriber lost and learned of it.
     pub checked: u64,
-    pub declared: u64,
+    pub detected_losses: u64,
 }
 
-impl Delivery {
-    pub fn note(&mut self, record: &Record, at: Time, entry: &Entry, found: &mut Found) {
+impl DeliveryChecker {
+    pub fn observe(&mut self, history: &History, at: Time, entry: &Entry, violations: &mut Violations) {
         match entry {
-            Entry::Sent { conn, command } => self.sent(record, at, *conn, command),
-            Entry::Got { conn, object } if object["event"] == "message" => {
-                self.message(at, *conn, object, found);
+            Entry::Sent { conn, command } => self.on_command(history, at, *conn, command),
+            Entry::Received { conn, object } if object["event"] == "message" => {
+                self.on_message(at, *conn, object, violations);
             }
-            Entry::Got { conn, object } if object["event"] == "notice" && object["code"] == "gap" => {
-                self.listeners.entry(*conn).or_default().notices.push(at);
+            Entry::Received { conn, object } if object["event"] == "notice" && object["code"] == "gap" => {
+                self.inboxes.entry(*conn).or_default().gap_notices.push(at);
             }
-            Entry::Got { conn, object } if object.get("re").is_some() => {
-                self.answer(at, *conn, object, found);
+            Entry::Received { conn, object } if object.get("re").is_some() => {
+                self.on_reply(at, *conn, object, violations);
             }
             _ => {}
         }
     }
 
-    fn sent(&mut self, record: &Record, at: Time, conn: usize, command: &Value) {
+    fn on_command(&mut self, history: &History, at: Time, conn: usize, command: &Value) {
         let channel = || command["channel"].as_str().unwrap_or_default().to_owned();
         match command["op"].as_str() {
             Some("publish") => {
-                let server = record.conns[&conn].server;
-                let message = Message { conn, server, channel: channel(), sent: at, acked: None };
+                let server = history.conns[&conn].server;
+                let message = Message { conn, server, channel: channel(), sent_at: at, ack: None };
                 self.messages.insert(command["id"].as_u64().unwrap_or_default(), message);
             }
             Some("subscribe") => {
-                let listener = self.listeners.entry(conn).or_default();
+                let inbox = self.inboxes.entry(conn).or_default();
                 let group = command["group"].as_str().map(str::to_owned);
                 let (id, pattern) = (command["id"].clone(), channel());
-                listener.subscriptions.push(Subscription { id, asked: at, pattern, group, since: None });
+                inbox.subscriptions.push(Subscription { id, requested_at: at, pattern, group, confirmed_at: None });
             }
             _ => {}
         }
     }
 
-    fn answer(&mut self, at: Time, conn: usize, object: &Value, found: &mut Found) {
-        if let Some(listener) = self.listeners.get_mut(&conn) {
-            let is_it = |s: &Subscription| s.id == object["re"] && s.since.is_none();
-            if let Some(place) = listener.subscriptions.iter().position(is_it) {
+    fn on_reply(&mut self, at: Time, conn: usize, object: &Value, violations: &mut Violations) {
+        if let Some(inbox) = self.inboxes.get_mut(&conn) {
+            let is_pending = |s: &Subscription| s.id == object["re"] && s.confirmed_at.is_none();
+            if let Some(index) = inbox.subscriptions.iter().position(is_pending) {
                 match object.get("ok") {
-                    Some(_) => listener.subscriptions[place].since = Some(at),
-                    None => drop(listener.subscriptions.remove(place)),
+                    Some(_) => inbox.subscriptions[index].confirmed_at = Some(at),
+                    None => drop(inbox.subscriptions.remove(index)),
                 }
             }
         }
-        let Some(n) = object["re"].as_u64() else { return };
-        let Some(message) = self.messages.get_mut(&n) else { return };
+        let Some(id) = object["re"].as_u64() else { return };
+        let Some(message) = self.messages.get_mut(&id) else { return };
         let ok = &object["ok"];
         let (Some(origin), Some(seq)) = (ok["origin"].as_str(), ok["seq"].as_u64()) else { return };
         let subscribers = ok["subscribers"].as_u64().unwrap_or_default();
-        message.acked = Some(Ack { at, origin: origin.to_owned(), seq, subscribers });
-        let name = (origin.to_owned(), message.channel.clone());
-        self.named(at, name, seq, n, found);
+        message.ack = Some(Ack { at, origin: origin.to_owned(), seq, subscribers });
+        let key = (origin.to_owned(), message.channel.clone());
+        self.record_seq(at, key, seq, id, violations);
     }
 
     /// Two messages must not have the same name.
-    fn named(&mut self, at: Time, name: (String, String), seq: u64, n: u64, found: &mut Found) {
-        let (origin, channel) = name.clone();
-        let before = self.names.entry(name).or_default().insert(seq, n);
-        if let Some(before) = before.filter(|before| *before != n) {
-            found.push(ONE_NAME, at, format!("{origin} {channel} {seq} is message {before} and message {n}"));
+    fn record_seq(&mut self, at: Time, key: (String, String), seq: u64, id: u64, violations: &mut Violations) {
+        let (origin, channel) = key.clone();
+        let previous = self.ids_by_seq.entry(key).or_default().insert(seq, id);
+        if let Some(previous) = previous.filter(|previous| *previous != id) {
+            violations.push(ONE_NAME, at, format!("{origin} {channel} {seq} is message {previous} and message {id}"));
         }
     }
 
-    fn message(&mut self, at: Time, conn: usize, object: &Value, found: &mut Found) {
+    fn on_message(&mut self, at: Time, conn: usize, object: &Value, violations: &mut Violations) {
         let text = |key: &str| object[key].as_str().unwrap_or_default().to_owned();
         let (channel, seq) = (text("channel"), object["seq"].as_u64().unwrap_or_default());
-        let listener = self.listeners.entry(conn).or_default();
-        let name = (text("origin"), channel.clone());
-        let shown = format!("client {conn}: {} {channel} {seq}", name.0);
-        let span = listener.span.entry(name.clone()).or_insert((seq, seq - 1));
-        let last = span.1;
-        span.1 = last.max(seq);
+        let inbox = self.inboxes.entry(conn).or_default();
+        let key = (text("origin"), channel.clone());
+        let label = format!("client {conn}: {} {channel} {seq}", key.0);
+        let range = inbox.seq_ranges.entry(key.clone()).or_insert((seq, seq - 1));
+        let last = range.1;
+        range.1 = last.max(seq);
         if channel.starts_with("$sys.") {
             // These come from the client's own server, so nothing excuses a gap.
             if seq != last + 1 {
-                found.push(COUNTED, at, format!("{shown} came after {last}"));
+                violations.push(COUNTED, at, format!("{label} came after {last}"));
             }
             return;
         }
         let data = text("data");
-        let Ok(n) = data.split(' ').next().unwrap_or_default().parse::<u64>() else { return };
-        if !listener.heard.insert(n) {
-            found.push(ONE_COPY, at, format!("{shown} (message {n}) came twice"));
+        let Ok(id) = data.split(' ').next().unwrap_or_default().parse::<u64>() else { return };
+        if !inbox.received.insert(id) {
+            violations.push(ONE_COPY, at, format!("{label} (message {id}) came twice"));
         } else if seq <= last {
-            found.push(COUNTED, at, format!("{shown} (message {n}) came after {last}"));
+            violations.push(COUNTED, at, format!("{label} (message {id}) came after {last}"));
         }
         // A message that was settled before still counts as one of its origin.
-        if let Some(message) = self.messages.get(&n) {
-            let latest = listener.latest.entry((message.conn, channel)).or_default();
-            if n < *latest {
-                found.push(
+        if let Some(message) = self.messages.get(&id) {
+            let latest = inbox.latest.entry((message.conn, channel)).or_default();
+            if id < *latest {
+                violations.push(
                     ORDER,
                     at,
-                    format!("{shown}: message {n} came after {latest} of the same publisher"),
+                    format!("{label}: message {id} came after {latest} of the same publisher"),
                 );
             }
-            *latest = n.max(*latest);
+            *latest = id.max(*latest);
         }
-        self.named(at, name, seq, n, found);
+        self.record_seq(at, key, seq, id, violations);
     }
 
     /// Whether anybody has received a message.
-    pub fn was_heard(&self, n: u64) -> bool {
-        self.listeners.values().any(|listener| listener.heard.contains(&n))
+    pub fn was_received(&self, id: u64) -> bool {
+        self.inboxes.values().any(|inbox| inbox.received.contains(&id))
     }
 
     /// Whether everything has arrived that was published since the calm.
-    pub fn is_complete(&self, record: &Record) -> bool {
-        let recent = |m: &&Message| record.calm.is_some_and(|calm| m.sent >= calm);
+    pub fn is_complete(&self, history: &History) -> bool {
+        let is_recent = |m: &&Message| history.converged_at.is_some_and(|converged_at| m.sent_at >= converged_at);
         let channels: BTreeSet<&str> =
-            self.messages.values().filter(recent).map(|m| m.channel.as_str()).collect();
+            self.messages.values().filter(is_recent).map(|m| m.channel.as_str()).collect();
         channels.into_iter().all(|channel| {
-            let audience = self.audience(record, channel);
-            let mut of_it = self.messages.iter().filter(|(_, m)| recent(m) && m.channel == channel);
-            of_it.all(|(n, message)| {
+            let audience = self.audience(history, channel);
+            let mut messages = self.messages.iter().filter(|(_, m)| is_recent(m) && m.channel == channel);
+            messages.all(|(id, message)| {
                 // By group: whether a member has received it. Clients without a group are groups of one.
                 let mut groups: HashMap<Result<&str, usize>, bool> = HashMap::new();
-                for hearer in audience.iter().filter(|hearer| hearer.client.ended.is_none()) {
-                    let group = hearer.group.filter(|_| hearer.copies == 0);
-                    let is_heard = groups.entry(group.map(|(name, _)| name).ok_or(hearer.conn)).or_default();
-                    *is_heard |= hearer.listener.heard.contains(n);
+                for subscriber in audience.iter().filter(|subscriber| subscriber.client.closed.is_none()) {
+                    let group = subscriber.group.filter(|_| subscriber.copies == 0);
+                    let is_received = groups.entry(group.map(|(name, _)| name).ok_or(subscriber.conn)).or_default();
+                    *is_received |= subscriber.inbox.received.contains(id);
                 }
-                message.acked.is_some() && groups.values().all(|is_heard| *is_heard)
+                message.ack.is_some() && groups.values().all(|is_received| *is_received)
             })
         })
     }
 
-    pub fn settle(&mut self, record: &Record, found: &mut Found) {
+    pub fn finish_round(&mut self, history: &History, violations: &mut Violations) {
         let channels: BTreeSet<&str> = self.messages.values().map(|m| m.channel.as_str()).collect();
-        let audiences: HashMap<&str, Vec<Hearer>> =
-            channels.into_iter().map(|channel| (channel, self.audience(record, channel))).collect();
-        let mut declared = 0;
-        for (n, message) in &self.messages {
-            if let Some(ack) = &message.acked {
+        let audiences: HashMap<&str, Vec<Subscriber>> =
+            channels.into_iter().map(|channel| (channel, self.audience(history, channel))).collect();
+        let mut detected_losses = 0;
+        for (id, message) in &self.messages {
+            if let Some(ack) = &message.ack {
                 let audience = &audiences[message.channel.as_str()];
-                declared += check_subscribers(record, audience, *n, message, ack, found);
-                check_groups(record, audience, *n, message, ack, found);
+                detected_losses += check_subscribers(history, audience, *id, message, ack, violations);
+                check_groups(history, audience, *id, message, ack, violations);
             }
         }
         self.checked += self.messages.len() as u64;
-        self.declared += declared;
-        self.check_counts(record, found);
+        self.detected_losses += detected_losses;
+        self.check_seq_gaps(history, violations);
         self.messages.clear();
-        self.listeners.retain(|conn, _| record.conns.get(conn).is_some_and(|conn| conn.ended.is_none()));
-        for listener in self.listeners.values_mut() {
-            listener.heard.clear();
-            listener.notices.clear();
-            listener.latest.clear();
+        self.inboxes.retain(|conn, _| history.conns.get(conn).is_some_and(|conn| conn.closed.is_none()));
+        for inbox in self.inboxes.values_mut() {
+            inbox.received.clear();
+            inbox.gap_notices.clear();
+            inbox.latest.clear();
         }
         // The last ones stay, so that the next ones must follow them.
-        let origins: BTreeSet<&str> = record.servers.values().map(|run| run.origin.as_str()).collect();
-        self.names.retain(|(origin, _), _| origins.contains(origin.as_str()));
-        for names in self.names.values_mut() {
-            let last = names.pop_last();
-            names.clear();
-            names.extend(last);
+        let origins: BTreeSet<&str> = history.servers.values().map(|info| info.origin.as_str()).collect();
+        self.ids_by_seq.retain(|(origin, _), _| origins.contains(origin.as_str()));
+        for ids_by_seq in self.ids_by_seq.values_mut() {
+            let last = ids_by_seq.pop_last();
+            ids_by_seq.clear();
+            ids_by_seq.extend(last);
         }
     }
 
     /// Who is subscribed to a channel, or was.
-    fn audience<'a>(&'a self, record: &'a Record, channel: &str) -> Vec<Hearer<'a>> {
-        let hearer = |(conn, listener): (&usize, &'a Listener)| {
-            let client = record.conns.get(conn)?;
-            let mut hearer = Hearer {
+    fn audience<'a>(&'a self, history: &'a History, channel: &str) -> Vec<Subscriber<'a>> {
+        let to_subscriber = |(conn, inbox): (&usize, &'a Inbox)| {
+            let client = history.conns.get(conn)?;
+            let mut subscriber = Subscriber {
                 conn: *conn,
                 client,
-                listener,
+                inbox,
                 since: None,
                 copies: 0,
-                was_hasty: false,
+                confirmed_by_timeout: false,
                 group: None,
             };
-            for subscription in listener.subscriptions.iter().filter(|s| matches(&s.pattern, channel)) {
-                let since = subscription.since.unwrap_or(Time::MAX);
+            for subscription in inbox.subscriptions.iter().filter(|s| matches(&s.pattern, channel)) {
+                let since = subscription.confirmed_at.unwrap_or(Time::MAX);
                 match &subscription.group {
-                    Some(name) => hearer.group = Some((name, since)),
+                    Some(name) => subscriber.group = Some((name, since)),
                     None => {
-                        hearer.since = Some(since.min(hearer.since.unwrap_or(Time::MAX)));
-                        hearer.copies += 1;
-                        hearer.was_hasty |= since - subscription.asked >= CONFIRMED;
+                        subscriber.since = Some(since.min(subscriber.since.unwrap_or(Time::MAX)));
+                        subscriber.copies += 1;
+                        subscriber.confirmed_by_timeout |= since - subscription.requested_at >= SUBSCRIBE_TIMEOUT;
                     }
                 }
             }
-            (hearer.copies > 0 || hearer.group.is_some()).then_some(hearer)
+            (subscriber.copies > 0 || subscriber.group.is_some()).then_some(subscriber)
         };
-        self.listeners.iter().filter_map(hearer).collect()
+        self.inboxes.iter().filter_map(to_subscriber).collect()
     }
 
     /// Each `seq` names a message. Only a publisher that got no answer can explain one that nobody knows.
-    fn check_counts(&self, record: &Record, found: &mut Found) {
-        for ((origin, channel), names) in &self.names {
-            let (Some((first, _)), Some((last, _))) = (names.first_key_value(), names.last_key_value())
+    fn check_seq_gaps(&self, history: &History, violations: &mut Violations) {
+        for ((origin, channel), ids_by_seq) in &self.ids_by_seq {
+            let (Some((first, _)), Some((last, _))) = (ids_by_seq.first_key_value(), ids_by_seq.last_key_value())
             else {
                 continue;
             };
-            let unknown = last - first + 1 - names.len() as u64;
-            let unanswered = self.messages.values().filter(|m| m.acked.is_none() && m.channel == *channel);
-            let unanswered = unanswered.count() as u64;
-            if unknown > unanswered {
-                let what = format!("{origin} {channel}: of {first} to {last}, nobody published {unknown}");
-                let at = record.calm.unwrap_or_default();
-                found.push(COUNTED, at, format!("{what}; {unanswered} publishes got no answer"));
+            let unknown = last - first + 1 - ids_by_seq.len() as u64;
+            let unacked = self.messages.values().filter(|m| m.ack.is_none() && m.channel == *channel);
+            let unacked = unacked.count() as u64;
+            if unknown > unacked {
+                let details = format!("{origin} {channel}: of {first} to {last}, nobody published {unknown}");
+                let at = history.converged_at.unwrap_or_default();
+                violations.push(COUNTED, at, format!("{details}; {unacked} publishes got no answer"));
             }
         }
     }
 }
 
 /// How long servers may disagree whether another one is dead: some pings, and the time for an objection.
-const DISAGREEMENT: Time = Time::from_secs(5);
+const DETECTION_SKEW: Time = Time::from_secs(5);
 
-impl Listener {
+impl Inbox {
     /// Whether the client can know that a message is missing: it received earlier and later ones of the same origin,
     /// or a notice.
-    fn learned(&self, message: &Message, ack: &Ack) -> bool {
-        let span = self.span.get(&(ack.origin.clone(), message.channel.clone()));
-        span.is_some_and(|(first, last)| (first + 1..*last).contains(&ack.seq)) || self.was_told(message)
+    fn can_detect_loss(&self, message: &Message, ack: &Ack) -> bool {
+        let range = self.seq_ranges.get(&(ack.origin.clone(), message.channel.clone()));
+        range.is_some_and(|(first, last)| (first + 1..*last).contains(&ack.seq)) || self.has_gap_notice_after(message)
     }
 
     /// Whether a notice came after a message to a group was sent, or shortly before: its server may have noticed later
     /// than others that the chosen one is dead.
-    fn was_told_lately(&self, message: &Message) -> bool {
-        self.notices.iter().any(|notice| *notice + DISAGREEMENT >= message.sent)
+    fn has_recent_gap_notice(&self, message: &Message) -> bool {
+        self.gap_notices.iter().any(|notice| *notice + DETECTION_SKEW >= message.sent_at)
     }
 
     /// Whether a notice came after a message was sent. An earlier one cannot mean this message.
-    fn was_told(&self, message: &Message) -> bool {
-        self.notices.iter().any(|notice| *notice >= message.sent)
+    fn has_gap_notice_after(&self, message: &Message) -> bool {
+        self.gap_notices.iter().any(|notice| *notice >= message.sent_at)
     }
 }
 
 /// Everybody who was subscribed before the message was sent receives it, or learns that it is lost. Returns how often it
 /// was lost that way.
 fn check_subscribers(
-    record: &Record,
-    audience: &[Hearer],
-    n: u64,
-    m: &Message,
+    history: &History,
+    audience: &[Subscriber],
+    id: u64,
+    message: &Message,
     ack: &Ack,
-    found: &mut Found,
+    violations: &mut Violations,
 ) -> u64 {
-    let mut declared = 0;
-    for Hearer { conn, client, listener, since, was_hasty, .. } in audience {
-        let Some(since) = since.filter(|since| *since < m.sent) else { continue };
-        if listener.heard.contains(&n) {
+    let mut detected_losses = 0;
+    for Subscriber { conn, client, inbox, since, confirmed_by_timeout, .. } in audience {
+        let Some(since) = since.filter(|since| *since < message.sent_at) else { continue };
+        if inbox.received.contains(&id) {
             continue;
         }
-        let shown = || {
-            let age = |origin: &str| {
-                (m.sent.saturating_sub(record.started(origin).unwrap_or(m.sent))).as_secs_f64()
+        let describe = || {
+            let uptime = |origin: &str| {
+                (message.sent_at.saturating_sub(history.start_time(origin).unwrap_or(message.sent_at))).as_secs_f64()
             };
             format!(
                 "client {conn} on server {} was subscribed at {:.3} s and did not receive {} {} {}, which server {} \
-                 accepted from client {} between {:.3} and {:.3} s (message {n}); the servers were up for {:.2} and \
+                 accepted from client {} between {:.3} and {:.3} s (message {id}); the servers were up for {:.2} and \
                  {:.2} s",
                 client.server,
                 since.as_secs_f64(),
                 ack.origin,
-                m.channel,
+                message.channel,
                 ack.seq,
-                m.server,
-                m.conn,
-                m.sent.as_secs_f64(),
+                message.server,
+                message.conn,
+                message.sent_at.as_secs_f64(),
                 ack.at.as_secs_f64(),
-                age(&client.origin),
-                age(&ack.origin),
+                uptime(&client.origin),
+                uptime(&ack.origin),
             )
         };
-        if client.ended.is_some() {
+        if client.closed.is_some() {
             if must_have_been_queued(client, ack) {
-                found.push(CLOSING_COMES, ack.at, shown());
+                violations.push(CLOSING_COMES, ack.at, describe());
             }
-        } else if !(record.may_lose(m.server, client.server, m.sent, since)
-            || *was_hasty && m.server != client.server && m.sent < since + AGREED)
+        } else if !(history.may_lose(message.server, client.server, message.sent_at, since)
+            || *confirmed_by_timeout && message.server != client.server && message.sent_at < since + CONVERGENCE_TIME)
         {
-            found.push(REACHES_ALL, ack.at, shown());
-        } else if listener.learned(m, ack) {
-            declared += 1;
+            violations.push(REACHES_ALL, ack.at, describe());
+        } else if inbox.can_detect_loss(message, ack) {
+            detected_losses += 1;
         } else {
-            found.push(LOSS_SHOWS, ack.at, shown());
+            violations.push(LOSS_SHOWS, ack.at, describe());
         }
     }
-    declared
+    detected_losses
 }
 
 /// One member of each group receives the message. If none does, because of a fault, a member must have been told, or have
 /// left.
-fn check_groups(record: &Record, audience: &[Hearer], n: u64, m: &Message, ack: &Ack, found: &mut Found) {
+fn check_groups(history: &History, audience: &[Subscriber], id: u64, message: &Message, ack: &Ack, violations: &mut Violations) {
     // By group: the members that received it, whether all were there all the time, and whether one was told of a loss.
     let mut groups: BTreeMap<&str, (Vec<usize>, bool, bool)> = BTreeMap::new();
     let (mut clients, mut copies) = (0, 0);
     // Who had left before does not matter.
-    for hearer in audience.iter().filter(|hearer| hearer.client.ended.is_none_or(|ended| ended > m.sent)) {
-        let heard = hearer.listener.heard.contains(&n);
-        match hearer.group {
+    for subscriber in audience.iter().filter(|subscriber| subscriber.client.closed.is_none_or(|closed| closed > message.sent_at)) {
+        let has_received = subscriber.inbox.received.contains(&id);
+        match subscriber.group {
             // A member that came later may receive it, but need not.
-            Some((_, since)) if hearer.copies == 0 && since >= m.sent && !heard => {}
-            Some((name, since)) if hearer.copies == 0 => {
-                let (receivers, steady, told) = groups.entry(name).or_insert((Vec::new(), true, false));
-                receivers.extend(heard.then_some(hearer.conn));
-                let stayed = hearer.client.ended.is_none();
-                *steady &= stayed && since < m.sent;
-                *told |= !stayed || hearer.listener.was_told_lately(m);
+            Some((_, since)) if subscriber.copies == 0 && since >= message.sent_at && !has_received => {}
+            Some((name, since)) if subscriber.copies == 0 => {
+                let (receivers, is_stable, is_detectable) = groups.entry(name).or_insert((Vec::new(), true, false));
+                receivers.extend(has_received.then_some(subscriber.conn));
+                let is_connected = subscriber.client.closed.is_none();
+                *is_stable &= is_connected && since < message.sent_at;
+                *is_detectable |= !is_connected || subscriber.inbox.has_recent_gap_notice(message);
             }
-            _ if heard => (clients, copies) = (clients + 1, copies + hearer.copies),
+            _ if has_received => (clients, copies) = (clients + 1, copies + subscriber.copies),
             _ => {}
         }
     }
-    for (group, (receivers, steady, told)) in &groups {
-        let shown = format!("message {n} ({} {} {})", ack.origin, m.channel, ack.seq);
+    for (group, (receivers, is_stable, is_detectable)) in &groups {
+        let label = format!("message {id} ({} {} {})", ack.origin, message.channel, ack.seq);
         if receivers.len() > 1 {
-            found.push(ONE_MEMBER, ack.at, format!("{shown} went to the members {receivers:?} of {group}"));
-        } else if receivers.is_empty() && *steady && !record.any_trouble_since(m.sent) {
-            found.push(ONE_MEMBER, ack.at, format!("{shown} went to no member of {group}"));
-        } else if receivers.is_empty() && !told {
-            found.push(
+            violations.push(ONE_MEMBER, ack.at, format!("{label} went to the members {receivers:?} of {group}"));
+        } else if receivers.is_empty() && *is_stable && !history.any_fault_since(message.sent_at) {
+            violations.push(ONE_MEMBER, ack.at, format!("{label} went to no member of {group}"));
+        } else if receivers.is_empty() && !is_detectable {
+            violations.push(
                 LOSS_SHOWS,
                 ack.at,
-                format!("{shown} went to no member of {group}, and none was told"),
+                format!("{label} went to no member of {group}, and none was told"),
             );
         }
     }
     // A client elsewhere with overlapping subscriptions may count more than once.
-    let reached = groups.values().filter(|(receivers, ..)| !receivers.is_empty()).count() as u64;
-    let may_count = clients + reached..=copies + reached;
-    if record.calm.is_some_and(|calm| calm < m.sent) && !may_count.contains(&ack.subscribers) {
-        let what = format!("message {n} to {} has subscribers={}", m.channel, ack.subscribers);
-        found.push(SUBSCRIBERS, ack.at, format!("{what}, and {may_count:?} received it"));
+    let groups_reached = groups.values().filter(|(receivers, ..)| !receivers.is_empty()).count() as u64;
+    let expected = clients + groups_reached..=copies + groups_reached;
+    if history.converged_at.is_some_and(|converged_at| converged_at < message.sent_at) && !expected.contains(&ack.subscribers) {
+        let details = format!("message {id} to {} has subscribers={}", message.channel, ack.subscribers);
+        violations.push(SUBSCRIBERS, ack.at, format!("{details}, and {expected:?} received it"));
     }
 }
 
@@ -424,10 +424,10 @@ pub fn matches(pattern: &str, channel: &str) -> bool {
         return false;
     }
     let mut tokens = channel.split('.');
-    for wanted in pattern.split('.') {
-        match (wanted, tokens.next()) {
+    for expected in pattern.split('.') {
+        match (expected, tokens.next()) {
             (">", Some(_)) => return true,
-            (wanted, Some(token)) if wanted == "*" || wanted == token => {}
+            (expected, Some(token)) if expected == "*" || expected == token => {}
             _ => return false,
         }
     }

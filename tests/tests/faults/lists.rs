@@ -18,7 +18,7 @@ const LISTS: [(&str, &[&str]); 4] = [
 pub struct View {
     pub server: String,
     /// The clients of the test as `name@server`, and the names of the servers that are alive.
-    pub present: BTreeSet<String>,
+    pub members: BTreeSet<String>,
     /// The rows of [`LISTS`].
     pub lists: Vec<BTreeSet<String>>,
     /// Servers that did not answer.
@@ -29,47 +29,47 @@ pub struct View {
 pub fn view(hub: &Hub) -> View {
     let mut client = hub.client(Encoding::Json);
     // Only the clients of the test have such names, and not the ones that ask here.
-    let clients = client.ask("clients c*").json()["clients"].clone();
-    let servers = client.ask("servers").json()["servers"].clone();
+    let clients = client.call("clients c*").json()["clients"].clone();
+    let servers = client.call("servers").json()["servers"].clone();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let client_name = |row: &Value| format!("{}@{}", text(&row["name"]), text(&row["server"]));
     let alive = rows(&servers).iter().filter(|row| row["state"] == "alive").map(|row| text(&row["name"]));
     let mut view = View {
         server: hub.origin().to_owned(),
-        present: rows(&clients).iter().map(client_name).chain(alive).collect(),
+        members: rows(&clients).iter().map(client_name).chain(alive).collect(),
         ..View::default()
     };
     for (list, keys) in LISTS {
-        let answer = client.ask(list).json().clone();
-        view.missing.extend(missing(&answer["missing"]));
-        let table = answer.as_object().into_iter().flatten().find(|(key, _)| *key != "missing");
-        let part = |row: &Value| keys.iter().map(|key| row[key].clone()).collect::<Value>().to_string();
-        view.lists.push(table.into_iter().flat_map(|(_, table)| rows(table)).map(part).collect());
+        let reply = client.call(list).json().clone();
+        view.missing.extend(missing(&reply["missing"]));
+        let table = reply.as_object().into_iter().flatten().find(|(key, _)| *key != "missing");
+        let project = |row: &Value| keys.iter().map(|key| row[key].clone()).collect::<Value>().to_string();
+        view.lists.push(table.into_iter().flat_map(|(_, table)| rows(table)).map(project).collect());
     }
     view
 }
 
 /// Says where the servers differ from the truth or from each other.
-pub fn differences(views: &[View], present: &BTreeSet<String>) -> Vec<String> {
-    let mut found = Vec::new();
+pub fn differences(views: &[View], members: &BTreeSet<String>) -> Vec<String> {
+    let mut differences = Vec::new();
     for view in views {
         let server = &view.server;
-        let mut compare = |what: &str, listed: &BTreeSet<String>, wanted: &BTreeSet<String>| {
-            if listed != wanted {
-                let extra: Vec<&String> = listed.difference(wanted).collect();
-                let lost: Vec<&String> = wanted.difference(listed).collect();
-                found.push(format!("{server} lists {what} with {extra:?} and without {lost:?}"));
+        let mut compare = |list: &str, listed: &BTreeSet<String>, expected: &BTreeSet<String>| {
+            if listed != expected {
+                let extra: Vec<&String> = listed.difference(expected).collect();
+                let absent: Vec<&String> = expected.difference(listed).collect();
+                differences.push(format!("{server} lists {list} with {extra:?} and without {absent:?}"));
             }
         };
-        compare("clients and servers", &view.present, present);
+        compare("clients and servers", &view.members, members);
         for (n, (list, _)) in LISTS.iter().enumerate() {
             compare(list, &view.lists[n], &views[0].lists[n]);
         }
         if !view.missing.is_empty() {
-            found.push(format!("{server} got no answer from {:?}", view.missing));
+            differences.push(format!("{server} got no answer from {:?}", view.missing));
         }
     }
-    found
+    differences
 }
 
 fn rows(list: &Value) -> &[Value] {

@@ -30,31 +30,31 @@ use std::time::{Duration, Instant};
 /// The seed unless `HUBBUB_SEED` is set. Its first round has four different faults, with or without namespaces.
 const DEFAULT_SEED: u64 = 639;
 /// Faults of one round. After each round, everything must be well again.
-const FAULTS: usize = 4;
+const FAULTS_PER_ROUND: usize = 4;
 /// What a slow machine may need for what the servers do in ten seconds at most, and the last messages.
-const PATIENCE: Duration = Duration::from_secs(25);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// A number from the environment.
-fn setting(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     let value = std::env::var(name).ok()?;
     Some(value.parse().unwrap_or_else(|_| panic!("{name}={value}: it must be a whole number")))
 }
 
 #[test]
-fn promises_hold_while_servers_fail() {
-    let seed = setting("HUBBUB_SEED").unwrap_or(DEFAULT_SEED);
-    let minutes = setting("HUBBUB_FAULTS_MINUTES").unwrap_or(0);
+fn guarantees_hold_under_faults() {
+    let seed = env_number("HUBBUB_SEED").unwrap_or(DEFAULT_SEED);
+    let minutes = env_number("HUBBUB_FAULTS_MINUTES").unwrap_or(0);
     println!("HUBBUB_SEED={seed}");
     let mut rng = Rng::with_seed(seed);
     let count = rng.usize(3..=if minutes > 0 { 5 } else { 3 });
     // Without namespaces, only partitions and packet loss are skipped.
-    let network = Network::of(count).map(std::sync::Arc::new);
-    let places = network.clone();
-    let mut cluster = Cluster::with(count, move |at, builder| match &places {
+    let network = Network::new(count).map(std::sync::Arc::new);
+    let namespaces = network.clone();
+    let mut cluster = Cluster::with(count, move |index, builder| match &namespaces {
         Some(network) => {
             // A run folder of its own: they must find each other through the network alone.
-            let own = builder.dir().join("run");
-            network.place(at, builder).run_dir(&own).args(network.joins())
+            let runtime_dir = builder.dir().join("run");
+            network.attach(index, builder).run_dir(&runtime_dir).args(network.join_args())
         }
         None => builder.default_peer_timeout(),
     });
@@ -63,61 +63,61 @@ fn promises_hold_while_servers_fail() {
     let addrs = cluster.hubs().iter().map(|hub| hub.addr()).collect();
     let mut clients = Clients::new(addrs, rng.fork());
     let started = Instant::now();
-    let mut story = format!("HUBBUB_SEED={seed}, {count} servers\n");
-    let mut is_broken = false;
+    let mut summary = format!("HUBBUB_SEED={seed}, {count} servers\n");
+    let mut has_violations = false;
     for round in 0.. {
-        let page = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("faults-{seed}-{round}.log"));
-        clients.write_to(&page);
+        let transcript = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("faults-{seed}-{round}.log"));
+        clients.open_transcript(&transcript);
         for server in 0..count {
             let now = clients.now();
-            clients.note(now, &faults::started_entry(&cluster, server));
+            clients.record(now, &faults::started_entry(&cluster, server));
         }
-        clients.renew();
-        clients.busy = true;
-        let steps = faults::choose(&mut rng, FAULTS, count, network.is_some());
-        let _ = writeln!(story, "round {round} at {:.3?}: {steps:?}", clients.now());
-        clients.during(|log| faults::inflict(&steps, &mut cluster, network.as_deref(), log));
-        settle(&mut clients, &cluster);
+        clients.reset_joiners();
+        clients.is_active = true;
+        let steps = faults::choose(&mut rng, FAULTS_PER_ROUND, count, network.is_some());
+        let _ = writeln!(summary, "round {round} at {:.3?}: {steps:?}", clients.now());
+        clients.run_during(|log| faults::inject(&steps, &mut cluster, network.as_deref(), log));
+        finish_round(&mut clients, &cluster);
         let delivery = &clients.checker.delivery;
-        let counts = format!("{} messages, {} times lost and declared", delivery.checked, delivery.declared);
+        let counts = format!("{} messages, {} times lost and declared", delivery.checked, delivery.detected_losses);
         println!("round {round} ended at {:.1?}: {counts}", clients.now());
-        let report = clients.conclude();
+        let report = clients.take_report();
         if report.is_empty() {
-            let _ = std::fs::remove_file(&page);
+            let _ = std::fs::remove_file(&transcript);
         } else {
-            is_broken = true;
-            let _ = writeln!(story, "{report}\nthe record is in {}\n", page.display());
+            has_violations = true;
+            let _ = writeln!(summary, "{report}\nthe record is in {}\n", transcript.display());
             println!("{steps:?}\n{report}");
         }
         if started.elapsed() >= Duration::from_secs(60 * minutes) {
             break;
         }
     }
-    assert!(!is_broken, "promises were broken:\n{story}");
+    assert!(!has_violations, "promises were broken:\n{summary}");
 }
 
 /// Waits until the servers agree, lets everybody say something once more, and checks everything.
-fn settle(clients: &mut Clients, cluster: &Cluster) {
-    clients.busy = false;
-    clients.until(PATIENCE, Clients::are_idle);
-    let names = clients.present().into_iter().map(|(name, at)| format!("{name}@{}", NAMES[at]));
+fn finish_round(clients: &mut Clients, cluster: &Cluster) {
+    clients.is_active = false;
+    clients.run_until(RECOVERY_TIMEOUT, Clients::are_idle);
+    let names = clients.connected().into_iter().map(|(name, index)| format!("{name}@{}", NAMES[index]));
     let servers = NAMES[..cluster.hubs().len()].iter().map(|name| (*name).to_owned());
-    let present = names.chain(servers).collect();
+    let members = names.chain(servers).collect();
     let mut differences = Vec::new();
-    let agreed = clients.during(|_| {
-        wait::within(PATIENCE, || {
+    let converged = clients.run_during(|_| {
+        wait::within(RECOVERY_TIMEOUT, || {
             let views: Vec<View> = cluster.hubs().iter().map(lists::view).collect();
-            differences = lists::differences(&views, &present);
+            differences = lists::differences(&views, &members);
             differences.is_empty().then_some(())
         })
     });
     let now = clients.now();
-    if agreed.is_none() {
-        clients.checker.found.push(AGREE, now, differences.join("\n        "));
+    if converged.is_none() {
+        clients.checker.violations.push(AGREE, now, differences.join("\n        "));
     }
-    clients.note(now, &Entry::Calm);
-    clients.last_words();
-    clients.until(PATIENCE, |clients| clients.checker.delivery.is_complete(&clients.checker.record));
+    clients.record(now, &Entry::Converged);
+    clients.publish_final_messages();
+    clients.run_until(RECOVERY_TIMEOUT, |clients| clients.checker.delivery.is_complete(&clients.checker.history));
     let now = clients.now();
-    clients.checker.settle(now);
+    clients.checker.finish_round(now);
 }

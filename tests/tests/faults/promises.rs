@@ -1,7 +1,7 @@
 //! The promises of the documents that are checked, word for word, and what breaks them. Each check names one.
 
-use crate::record::{Entry, Record, Time};
-use crate::{answers::Answers, delivery::Delivery, events::Events};
+use crate::record::{Entry, History, Time};
+use crate::{answers::ReplyChecker, delivery::DeliveryChecker, events::EventChecker};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use std::time::Duration;
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Clone, Copy)]
 pub struct Promise {
     pub document: &'static str,
-    pub says: &'static str,
+    pub quote: &'static str,
 }
 
 macro_rules! promises {
-    ($($document:literal: $($name:ident $says:literal,)*)*) => {
-        $($(pub const $name: Promise = Promise { document: $document, says: $says };)*)*
+    ($($document:literal: $($name:ident $quote:literal,)*)*) => {
+        $($(pub const $name: Promise = Promise { document: $document, quote: $quote };)*)*
         /// All of them.
         pub const ALL: &[Promise] = &[$($($name,)*)*];
     };
@@ -50,25 +50,25 @@ promises! {
 }
 
 /// Violations that follow each other so closely have one cause, as a rule.
-const BURST: Duration = Duration::from_millis(300);
+const BURST_GAP: Duration = Duration::from_millis(300);
 /// The most bursts of one kind in a report.
-const EXAMPLES: usize = 8;
+const MAX_BURSTS: usize = 8;
 
 /// A broken promise.
 #[derive(Debug)]
 pub struct Violation {
     pub promise: Promise,
     pub at: Time,
-    pub what: String,
+    pub details: String,
 }
 
 /// Where checks put what they find.
 #[derive(Debug, Default)]
-pub struct Found(pub Vec<Violation>);
+pub struct Violations(pub Vec<Violation>);
 
-impl Found {
-    pub fn push(&mut self, promise: Promise, at: Time, what: String) {
-        self.0.push(Violation { promise, at, what });
+impl Violations {
+    pub fn push(&mut self, promise: Promise, at: Time, details: String) {
+        self.0.push(Violation { promise, at, details });
     }
 
     /// By promise: how often it was broken, and the first example of each burst.
@@ -78,13 +78,13 @@ impl Found {
             by_promise.entry(violation.promise).or_default().push(violation);
         }
         let mut out = String::new();
-        for (promise, mut broken) in by_promise {
-            broken.sort_by_key(|violation| violation.at);
-            out += &format!("\n{} times: docs/{}: \"{}\"\n", broken.len(), promise.document, promise.says);
-            let bursts = broken.chunk_by(|a, b| b.at < a.at + BURST);
-            for burst in bursts.take(EXAMPLES) {
-                let (at, what) = (burst[0].at.as_secs_f64(), &burst[0].what);
-                out += &format!("    {} times from {at:.3} s on: {what}\n", burst.len());
+        for (promise, mut violations) in by_promise {
+            violations.sort_by_key(|violation| violation.at);
+            out += &format!("\n{} times: docs/{}: \"{}\"\n", violations.len(), promise.document, promise.quote);
+            let bursts = violations.chunk_by(|a, b| b.at < a.at + BURST_GAP);
+            for burst in bursts.take(MAX_BURSTS) {
+                let (at, details) = (burst[0].at.as_secs_f64(), &burst[0].details);
+                out += &format!("    {} times from {at:.3} s on: {details}\n", burst.len());
             }
         }
         out
@@ -94,26 +94,26 @@ impl Found {
 /// Reads a record entry by entry, and collects the promises that it breaks. It remembers only what it still needs.
 #[derive(Debug, Default)]
 pub struct Checker {
-    pub record: Record,
-    pub delivery: Delivery,
-    pub answers: Answers,
-    events: Events,
-    pub found: Found,
+    pub history: History,
+    pub delivery: DeliveryChecker,
+    pub replies: ReplyChecker,
+    events: EventChecker,
+    pub violations: Violations,
 }
 
 impl Checker {
-    pub fn note(&mut self, at: Time, entry: &Entry) {
-        self.record.note(at, entry);
-        self.delivery.note(&self.record, at, entry, &mut self.found);
-        self.answers.note(&self.record, at, entry, &mut self.found);
-        self.events.note(&self.record, at, entry, &mut self.found);
+    pub fn observe(&mut self, at: Time, entry: &Entry) {
+        self.history.observe(at, entry);
+        self.delivery.observe(&self.history, at, entry, &mut self.violations);
+        self.replies.observe(&self.history, at, entry, &mut self.violations);
+        self.events.observe(&self.history, at, entry, &mut self.violations);
     }
 
     /// Checks what can only be known at the end: call it when all faults are over and everything has arrived.
-    pub fn settle(&mut self, at: Time) {
-        self.answers.settle(&self.delivery, at, &mut self.found);
-        self.delivery.settle(&self.record, &mut self.found);
-        self.events.settle(&self.record, at, &mut self.found);
-        self.record.settle();
+    pub fn finish_round(&mut self, at: Time) {
+        self.replies.finish_round(&self.delivery, at, &mut self.violations);
+        self.delivery.finish_round(&self.history, &mut self.violations);
+        self.events.finish_round(&self.history, at, &mut self.violations);
+        self.history.finish_round();
     }
 }

@@ -9,11 +9,11 @@ use std::time::Duration;
 pub type Time = Duration;
 
 /// A message was under way for less than this when a fault struck. A guess, generous for slow machines.
-const UNDER_WAY: Duration = Duration::from_secs(5);
+const MAX_IN_FLIGHT: Duration = Duration::from_secs(5);
 /// A link survives a silence of 5 s (docs/guides/high-availability.md), and heartbeats may have been late before a pause began.
-const SHORT: Duration = Duration::from_millis(3500);
+const SHORT_PAUSE: Duration = Duration::from_millis(3500);
 /// docs/guides/high-availability.md: "Ten seconds after it heals, all servers agree again."
-pub const AGREED: Duration = Duration::from_secs(10);
+pub const CONVERGENCE_TIME: Duration = Duration::from_secs(10);
 
 /// What can be done to a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,13 +27,13 @@ pub enum Fault {
     /// SIGSTOP for longer than the others wait.
     Hang,
     /// It receives nothing from some of the others.
-    Deaf,
+    OneWayPartition,
     /// It and some of the others receive nothing from each other.
-    Apart,
+    Partition,
     /// It loses some of the packets that it is sent.
-    Loss,
+    PacketLoss,
     /// The machine is so busy that the test itself had no processor time, and perhaps no server had any.
-    Busy,
+    CpuStarvation,
 }
 
 /// One thing that happened.
@@ -42,21 +42,21 @@ pub enum Entry {
     /// A server accepts clients.
     Started { server: usize, addr: String, origin: String },
     /// A fault begins. It concerns the connections of a server with these others.
-    Fault { fault: Fault, server: usize, others: Vec<usize> },
+    Fault { fault: Fault, server: usize, peers: Vec<usize> },
     /// A server that was killed or drained has ended.
-    Gone { server: usize },
+    Exited { server: usize },
     /// The fault of a server is over. After a kill or a drain, the server accepts clients again.
     Healed { server: usize },
     /// All servers agree, and from now on nobody comes, goes or subscribes.
-    Calm,
+    Converged,
     /// A client has a connection.
     Opened { conn: usize, server: usize },
     /// It sends a command.
     Sent { conn: usize, command: Value },
     /// It receives an answer or event.
-    Got { conn: usize, object: Value },
+    Received { conn: usize, object: Value },
     /// Its connection has ended.
-    Ended { conn: usize, by_client: bool },
+    Closed { conn: usize, by_client: bool },
 }
 
 /// A connection. Each one is another client to the hub.
@@ -69,59 +69,59 @@ pub struct Conn {
     pub origin: String,
     /// When `closing` came, and what it said.
     pub closing: Option<(Time, Value)>,
-    pub ended: Option<Time>,
+    pub closed: Option<Time>,
 }
 
 /// A fault, from its beginning until all servers agree again.
 #[derive(Debug)]
-struct Trouble {
+struct Incident {
     fault: Fault,
     server: usize,
-    others: Vec<usize>,
-    from: Time,
-    gone: Option<Time>,
+    peers: Vec<usize>,
+    started: Time,
+    exited: Option<Time>,
     healed: Option<Time>,
 }
 
 /// A server's present run.
 #[derive(Debug)]
-pub struct Run {
+pub struct Incarnation {
     pub addr: String,
     pub origin: String,
 }
 
 /// What all checks need to know of the past.
 #[derive(Debug, Default)]
-pub struct Record {
+pub struct History {
     pub conns: HashMap<usize, Conn>,
-    pub servers: HashMap<usize, Run>,
-    pub calm: Option<Time>,
+    pub servers: HashMap<usize, Incarnation>,
+    pub converged_at: Option<Time>,
     /// By origin: when each run started, of this and earlier servers.
-    runs: HashMap<String, Time>,
-    troubles: Vec<Trouble>,
+    start_times: HashMap<String, Time>,
+    incidents: Vec<Incident>,
 }
 
-impl Record {
-    pub fn note(&mut self, at: Time, entry: &Entry) {
+impl History {
+    pub fn observe(&mut self, at: Time, entry: &Entry) {
         match entry {
             Entry::Started { server, addr, origin } => {
-                self.runs.entry(origin.clone()).or_insert(at);
-                self.servers.insert(*server, Run { addr: addr.clone(), origin: origin.clone() });
+                self.start_times.entry(origin.clone()).or_insert(at);
+                self.servers.insert(*server, Incarnation { addr: addr.clone(), origin: origin.clone() });
             }
-            Entry::Fault { fault, server, others } => {
-                self.calm = None;
-                let (fault, server, others) = (*fault, *server, others.clone());
-                self.troubles.push(Trouble { fault, server, others, from: at, gone: None, healed: None });
+            Entry::Fault { fault, server, peers } => {
+                self.converged_at = None;
+                let (fault, server, peers) = (*fault, *server, peers.clone());
+                self.incidents.push(Incident { fault, server, peers, started: at, exited: None, healed: None });
             }
-            Entry::Gone { server } => {
-                let open = |t: &&mut Trouble| t.server == *server && t.healed.is_none();
-                self.troubles.iter_mut().filter(open).for_each(|trouble| trouble.gone = Some(at));
+            Entry::Exited { server } => {
+                let open = |incident: &&mut Incident| incident.server == *server && incident.healed.is_none();
+                self.incidents.iter_mut().filter(open).for_each(|incident| incident.exited = Some(at));
             }
             Entry::Healed { server } => {
-                let open = |t: &&mut Trouble| t.server == *server && t.healed.is_none();
-                self.troubles.iter_mut().filter(open).for_each(|trouble| trouble.healed = Some(at));
+                let open = |incident: &&mut Incident| incident.server == *server && incident.healed.is_none();
+                self.incidents.iter_mut().filter(open).for_each(|incident| incident.healed = Some(at));
             }
-            Entry::Calm => self.calm = Some(at),
+            Entry::Converged => self.converged_at = Some(at),
             Entry::Opened { conn, server } => {
                 let (server, opened) = (*server, at);
                 let new = Conn {
@@ -130,12 +130,12 @@ impl Record {
                     client_id: None,
                     origin: String::new(),
                     closing: None,
-                    ended: None,
+                    closed: None,
                 };
                 self.conns.insert(*conn, new);
             }
             Entry::Sent { .. } => {}
-            Entry::Got { conn, object } => {
+            Entry::Received { conn, object } => {
                 let Some(conn) = self.conns.get_mut(conn) else { return };
                 if let Some(id) = object["ok"]["client_id"].as_str() {
                     conn.client_id = Some(id.to_owned());
@@ -145,100 +145,100 @@ impl Record {
                     conn.closing = Some((at, object.clone()));
                 }
             }
-            Entry::Ended { conn, .. } => {
+            Entry::Closed { conn, .. } => {
                 if let Some(conn) = self.conns.get_mut(conn) {
-                    conn.ended = Some(at);
+                    conn.closed = Some(at);
                 }
             }
         }
     }
 
     /// Forgets connections that have ended and faults that are over. Call it when everything was checked.
-    pub fn settle(&mut self) {
-        self.conns.retain(|_, conn| conn.ended.is_none());
-        self.troubles.retain(|trouble| trouble.healed.is_none());
-        self.calm = None;
+    pub fn finish_round(&mut self) {
+        self.conns.retain(|_, conn| conn.closed.is_none());
+        self.incidents.retain(|incident| incident.healed.is_none());
+        self.converged_at = None;
     }
 
     /// When a run started.
-    pub fn started(&self, origin: &str) -> Option<Time> {
-        self.runs.get(origin).copied()
+    pub fn start_time(&self, origin: &str) -> Option<Time> {
+        self.start_times.get(origin).copied()
     }
 
     /// Whether a message may be lost that was sent at this time on one server, to a subscriber on another that was
     /// subscribed since then. Even then, the subscriber must learn of it.
     pub fn may_lose(&self, from: usize, to: usize, sent: Time, since: Time) -> bool {
-        let is_cause = |trouble: &Trouble| {
-            let begun = match trouble.fault {
+        let is_cause = |incident: &Incident| {
+            let has_started = match incident.fault {
                 // It delivers everything before it stops. The next run has to find the others first.
-                Fault::Drain => trouble.gone.is_some_and(|gone| gone <= sent),
+                Fault::Drain => incident.exited.is_some_and(|exited| exited <= sent),
                 // docs/guides/high-availability.md replaces a link after 5 s of silence, so a shorter one costs nothing. Only a
                 // subscription may be confirmed before this server knows of it.
-                Fault::Pause if trouble.healed.is_none_or(|healed| healed - trouble.from < SHORT) => {
-                    trouble.from <= since + UNDER_WAY && trouble.from <= sent + UNDER_WAY
+                Fault::Pause if incident.healed.is_none_or(|healed| healed - incident.started < SHORT_PAUSE) => {
+                    incident.started <= since + MAX_IN_FLIGHT && incident.started <= sent + MAX_IN_FLIGHT
                 }
-                _ => trouble.from <= sent + UNDER_WAY,
+                _ => incident.started <= sent + MAX_IN_FLIGHT,
             };
-            begun && trouble.concerns(from, to) && self.lasts(trouble, sent)
+            has_started && incident.affects(from, to) && self.in_effect(incident, sent)
         };
-        from != to && self.troubles.iter().any(is_cause)
+        from != to && self.incidents.iter().any(is_cause)
     }
 
     /// Whether anything was wrong anywhere since this time.
-    pub fn any_trouble_since(&self, time: Time) -> bool {
-        self.troubles.iter().any(|trouble| self.lasts(trouble, time))
+    pub fn any_fault_since(&self, time: Time) -> bool {
+        self.incidents.iter().any(|incident| self.in_effect(incident, time))
     }
 
     /// Whether a fault of one of these kinds has troubled a server since this time.
-    pub fn suffered(&self, server: usize, faults: &[Fault], since: Time) -> bool {
-        let of_it = |t: &&Trouble| t.fault == Fault::Busy || t.server == server && faults.contains(&t.fault);
-        self.troubles.iter().filter(of_it).any(|trouble| self.lasts(trouble, since))
+    pub fn had_fault(&self, server: usize, faults: &[Fault], since: Time) -> bool {
+        let is_relevant = |incident: &&Incident| incident.fault == Fault::CpuStarvation || incident.server == server && faults.contains(&incident.fault);
+        self.incidents.iter().filter(is_relevant).any(|incident| self.in_effect(incident, since))
     }
 
     /// When the kill or drain began that ended a client's server.
-    pub fn ended_by(&self, fault: Fault, client: &Conn) -> Option<Time> {
-        let mut of_it = self.troubles.iter().filter(|t| t.server == client.server && t.fault == fault);
-        of_it
-            .find(|trouble| trouble.gone.is_none_or(|gone| client.opened <= gone))
-            .map(|trouble| trouble.from)
+    pub fn terminated_by(&self, fault: Fault, client: &Conn) -> Option<Time> {
+        let mut incidents = self.incidents.iter().filter(|incident| incident.server == client.server && incident.fault == fault);
+        incidents
+            .find(|incident| incident.exited.is_none_or(|exited| client.opened <= exited))
+            .map(|incident| incident.started)
     }
 
     /// Whether a fault of any kind has troubled a server, or two, since this time.
-    pub fn troubled(&self, one: usize, other: usize, since: Time) -> bool {
-        self.troubles.iter().any(|trouble| trouble.concerns(one, other) && self.lasts(trouble, since))
+    pub fn was_disrupted(&self, server: usize, peer: usize, since: Time) -> bool {
+        self.incidents.iter().any(|incident| incident.affects(server, peer) && self.in_effect(incident, since))
     }
 
     /// Whether a server should know that another one can be reached: nothing has been wrong between them for long
     /// enough. That the first one is stopping itself does not matter.
-    pub fn should_know(&self, one: usize, other: usize, at: Time) -> bool {
-        let stops = |t: &Trouble| t.server == one && t.fault == Fault::Drain && t.healed.is_none();
-        let mut troubles = self.troubles.iter().filter(|trouble| !stops(trouble));
-        !troubles.any(|trouble| trouble.concerns(one, other) && self.lasts(trouble, at))
+    pub fn should_reach(&self, server: usize, peer: usize, at: Time) -> bool {
+        let is_own_drain = |incident: &Incident| incident.server == server && incident.fault == Fault::Drain && incident.healed.is_none();
+        let mut incidents = self.incidents.iter().filter(|incident| !is_own_drain(incident));
+        !incidents.any(|incident| incident.affects(server, peer) && self.in_effect(incident, at))
     }
 
     /// Whether a server has not been running for so long that all others must know it.
-    pub fn is_long_gone(&self, server: usize, at: Time) -> bool {
-        let is_gone = |t: &Trouble| matches!(t.fault, Fault::Kill | Fault::Drain) && t.healed.is_none();
-        self.troubles.iter().any(|t| t.server == server && is_gone(t) && t.from + AGREED * 2 < at)
+    pub fn is_known_dead(&self, server: usize, at: Time) -> bool {
+        let is_down = |incident: &Incident| matches!(incident.fault, Fault::Kill | Fault::Drain) && incident.healed.is_none();
+        self.incidents.iter().any(|incident| incident.server == server && is_down(incident) && incident.started + CONVERGENCE_TIME * 2 < at)
     }
 
     /// Whether a trouble was not over at this time.
-    fn lasts(&self, trouble: &Trouble, time: Time) -> bool {
-        let over = trouble.healed.map(|healed| self.calm.unwrap_or(Time::MAX).min(healed + AGREED));
-        over.is_none_or(|over| time < over)
+    fn in_effect(&self, incident: &Incident, time: Time) -> bool {
+        let end = incident.healed.map(|healed| self.converged_at.unwrap_or(Time::MAX).min(healed + CONVERGENCE_TIME));
+        end.is_none_or(|end| time < end)
     }
 }
 
-impl Trouble {
-    fn concerns(&self, one: usize, other: usize) -> bool {
-        if self.fault == Fault::Busy {
+impl Incident {
+    fn affects(&self, server: usize, peer: usize) -> bool {
+        if self.fault == Fault::CpuStarvation {
             return true;
         }
-        if one == other {
+        if server == peer {
             // A server that cannot reach others still serves its own clients.
-            return self.server == one && !matches!(self.fault, Fault::Deaf | Fault::Apart | Fault::Loss);
+            return self.server == server && !matches!(self.fault, Fault::OneWayPartition | Fault::Partition | Fault::PacketLoss);
         }
-        let links = |a, b| self.server == a && self.others.contains(&b);
-        links(one, other) || links(other, one)
+        let affects_link = |a, b| self.server == a && self.peers.contains(&b);
+        affects_link(server, peer) || affects_link(peer, server)
     }
 }

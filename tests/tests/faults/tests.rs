@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// Client 1 publishes on server 0. Client 2 is subscribed on server 1.
-const START: &str = r#"
+const PRELUDE: &str = r#"
 open 1 0
 open 2 1
 2 > {"op":"hello","id":0}
@@ -22,7 +22,7 @@ open 2 1
 
 /// Records that break a promise. `say N SEQ` is a publish of client 1 with its answer, and `hear C N SEQ` what client C
 /// receives of it. `wait S` lets seconds pass.
-const BROKEN: &[(Promise, &str)] = &[
+const INVALID: &[(Promise, &str)] = &[
     (promises::ONE_ANSWER, r#"1 > {"op":"ping","id":9}"#),
     (promises::ONE_ANSWER, "1 > {\"op\":\"ping\",\"id\":9}\n1 < {\"re\":9,\"ok\":{}}\n1 < {\"re\":9,\"ok\":{}}"),
     (promises::ORDER, "say 5 2\nsay 6 1\nhear 2 6 1\nhear 2 5 2"),
@@ -106,7 +106,7 @@ const BROKEN: &[(Promise, &str)] = &[
 ];
 
 /// Records that break nothing.
-const GOOD: &[&str] = &[
+const VALID: &[&str] = &[
     "say 5 1\nhear 2 5 1\nsay 6 2\nhear 2 6 2\ncalm\nsay 7 3\nhear 2 7 3",
     // The loss shows as a gap, or as a notice.
     "say 5 1\nhear 2 5 1\nfault Apart 0\nsay 6 2\nhealed 0\nsay 7 3\nhear 2 7 3",
@@ -115,41 +115,41 @@ const GOOD: &[&str] = &[
     "fault Drain 1\n2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":9,\"try\":[\"a\"]}\nend 2\nsay 5 1",
 ];
 
-fn entry(line: &str) -> Vec<Entry> {
+fn parse_entries(line: &str) -> Vec<Entry> {
     let words: Vec<&str> = line.split(' ').collect();
-    let number = |at: usize| words[at].parse::<usize>().unwrap();
+    let number = |index: usize| words[index].parse::<usize>().unwrap();
     let object = || serde_json::from_str::<Value>(line.splitn(3, ' ').nth(2).unwrap()).unwrap();
     let message = |channel: &str, seq: usize, data: Value| json!({"event": "message", "channel": channel, "origin": "a-1", "seq": seq, "data": data});
     vec![match words[0] {
         "open" => Entry::Opened { conn: number(1), server: number(2) },
-        "end" => Entry::Ended { conn: number(1), by_client: false },
-        "calm" => Entry::Calm,
-        "gone" => Entry::Gone { server: number(1) },
+        "end" => Entry::Closed { conn: number(1), by_client: false },
+        "calm" => Entry::Converged,
+        "gone" => Entry::Exited { server: number(1) },
         "healed" => Entry::Healed { server: number(1) },
         "fault" => {
-            let fault = [Fault::Kill, Fault::Drain, Fault::Apart];
+            let fault = [Fault::Kill, Fault::Drain, Fault::Partition];
             let fault = fault.into_iter().find(|fault| format!("{fault:?}") == words[1]).unwrap();
-            Entry::Fault { fault, server: number(2), others: vec![1 - number(2)] }
+            Entry::Fault { fault, server: number(2), peers: vec![1 - number(2)] }
         }
         "say" => {
             let (id, seq) = (number(1), number(2));
             let command = json!({"op": "publish", "channel": "room", "data": words[1], "id": id});
             let object = json!({"re": id, "ok": {"origin": "a-1", "seq": seq, "subscribers": 1}});
-            return vec![Entry::Sent { conn: 1, command }, Entry::Got { conn: 1, object }];
+            return vec![Entry::Sent { conn: 1, command }, Entry::Received { conn: 1, object }];
         }
         "hear" => {
             let channel = if number(1) > 2 { "jobs" } else { "room" };
-            Entry::Got { conn: number(1), object: message(channel, number(3), json!(words[2])) }
+            Entry::Received { conn: number(1), object: message(channel, number(3), json!(words[2])) }
         }
         "system" => {
             let (channel, key) = match words[2] {
                 "joined" => ("$sys.server.joined", "origin"),
                 _ => ("$sys.client.closed", "client_id"),
             };
-            Entry::Got { conn: number(1), object: message(channel, number(3), json!({key: words[4]})) }
+            Entry::Received { conn: number(1), object: message(channel, number(3), json!({key: words[4]})) }
         }
         _ if words[1] == ">" => Entry::Sent { conn: number(0), command: object() },
-        _ => Entry::Got { conn: number(0), object: object() },
+        _ => Entry::Received { conn: number(0), object: object() },
     }]
 }
 
@@ -157,75 +157,75 @@ fn check(lines: &str) -> Checker {
     let (mut checker, mut now) = (Checker::default(), Time::ZERO);
     for (server, addr) in ["a", "b"].into_iter().enumerate() {
         let origin = format!("{addr}-1");
-        checker.note(now, &Entry::Started { server, addr: addr.into(), origin });
+        checker.observe(now, &Entry::Started { server, addr: addr.into(), origin });
     }
-    for line in START.lines().chain(lines.lines()).filter(|line| !line.is_empty()) {
+    for line in PRELUDE.lines().chain(lines.lines()).filter(|line| !line.is_empty()) {
         if let Some(seconds) = line.strip_prefix("wait ") {
             now += Duration::from_secs(seconds.parse().unwrap());
             continue;
         }
-        for entry in entry(line) {
+        for entry in parse_entries(line) {
             now += Duration::from_millis(10);
-            checker.note(now, &entry);
+            checker.observe(now, &entry);
         }
     }
-    checker.settle(now);
+    checker.finish_round(now);
     checker
 }
 
 #[test]
-fn every_broken_promise_is_found() {
-    let mut found = BTreeSet::new();
-    for (promise, lines) in BROKEN {
+fn every_violation_is_detected() {
+    let mut covered = BTreeSet::new();
+    for (promise, lines) in INVALID {
         let checker = check(lines);
-        let is_it = checker.found.0.iter().any(|violation| violation.promise == *promise);
-        assert!(is_it, "{promise:?} is broken by\n{lines}\nand the checker found {:?}", checker.found);
-        found.insert(*promise);
+        let is_detected = checker.violations.0.iter().any(|violation| violation.promise == *promise);
+        assert!(is_detected, "{promise:?} is broken by\n{lines}\nand the checker found {:?}", checker.violations);
+        covered.insert(*promise);
     }
     // The next test is about the lists.
-    found.insert(promises::AGREE);
-    let never: Vec<&Promise> = promises::ALL.iter().filter(|promise| !found.contains(promise)).collect();
-    assert!(never.is_empty(), "no record breaks {never:?}");
+    covered.insert(promises::AGREE);
+    let uncovered: Vec<&Promise> = promises::ALL.iter().filter(|promise| !covered.contains(promise)).collect();
+    assert!(uncovered.is_empty(), "no record breaks {uncovered:?}");
 }
 
 #[test]
-fn a_good_record_breaks_nothing() {
-    for lines in GOOD {
-        let found = check(lines).found;
-        assert!(found.0.is_empty(), "{lines}\n{}", found.report());
+fn valid_histories_have_no_violations() {
+    for lines in VALID {
+        let violations = check(lines).violations;
+        assert!(violations.0.is_empty(), "{lines}\n{}", violations.report());
     }
 }
 
 #[test]
-fn lists_that_differ_are_found() {
+fn diverging_lists_are_detected() {
     let set = |names: &[&str]| -> BTreeSet<String> { names.iter().map(|name| (*name).to_owned()).collect() };
     let good = View {
         server: "a-1".into(),
-        present: set(&["c1@a", "a", "b"]),
+        members: set(&["c1@a", "a", "b"]),
         lists: vec![set(&["room"]); 4],
         missing: Vec::new(),
     };
-    let present = good.present.clone();
-    assert!(differences(&[good.clone(), good.clone()], &present).is_empty());
+    let members = good.members.clone();
+    assert!(differences(&[good.clone(), good.clone()], &members).is_empty());
     let bad = [
-        View { present: set(&["c1@a", "c2@b", "a", "b"]), ..good.clone() },
-        View { present: set(&["c1@a", "a"]), ..good.clone() },
+        View { members: set(&["c1@a", "c2@b", "a", "b"]), ..good.clone() },
+        View { members: set(&["c1@a", "a"]), ..good.clone() },
         View { lists: vec![set(&["room"]), set(&["room"]), set(&[]), set(&["room"])], ..good.clone() },
         View { missing: vec!["b".into()], ..good.clone() },
     ];
     for bad in bad {
-        let found = differences(&[good.clone(), bad.clone()], &present);
+        let found = differences(&[good.clone(), bad.clone()], &members);
         assert_eq!(found.len(), 1, "{bad:?}: {found:?}");
     }
 }
 
 /// If this fails, a promise has changed: see whether its check still fits, and quote the new sentence.
 #[test]
-fn the_documents_still_say_so() {
+fn quotations_match_documentation() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
     for promise in promises::ALL.iter().chain(crate::durable::ledger::ALL) {
         let text = std::fs::read_to_string(docs.join(promise.document)).unwrap();
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(text.contains(promise.says), "docs/{} does not say {:?}", promise.document, promise.says);
+        assert!(text.contains(promise.quote), "docs/{} does not say {:?}", promise.document, promise.quote);
     }
 }

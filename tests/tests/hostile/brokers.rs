@@ -1,13 +1,13 @@
 //! MQTT and NATS clients that send nonsense, or hoard.
 
-use super::{endure, SLACK};
+use super::{run_attack, MEMORY_SLACK};
 use hubbub_tests::brokers::{packet, text, Connect, Nats};
 use hubbub_tests::{noise, Hub, Socket};
 
 const PORTS: [&str; 4] = ["--mqtt", "127.0.0.1:0", "--nats", "127.0.0.1:0"];
 
 /// Packets, and the reason code with which each ends the connection.
-const MQTT: &[(&[u8], u8)] = &[
+const MALFORMED_MQTT: &[(&[u8], u8)] = &[
     (b"\x30\xff\xff\xff\x7f", 0x95),
     (b"\x30\xff\xff\xff\xff\x01", 0x81),
     (b"\x00\x00", 0x82),
@@ -41,7 +41,7 @@ const MQTT: &[(&[u8], u8)] = &[
 ];
 
 /// Lines, and how the error begins. Without one, the connection is closed silently.
-const NATS: &[(&[u8], Option<&str>)] = &[
+const MALFORMED_NATS: &[(&[u8], Option<&str>)] = &[
     (b"PUB a -1\r\n", None),
     (b"PUB a 99999999999999999999\r\n", None),
     (b"PUB a 18446744073709551615\r\n", None),
@@ -58,18 +58,18 @@ const NATS: &[(&[u8], Option<&str>)] = &[
 ];
 
 #[test]
-fn malformed_packets_are_refused_with_their_reason() {
-    endure(&Hub::with(PORTS), SLACK, |hub| {
-        for (bytes, code) in MQTT {
-            let mut client = Connect::default().to(hub);
+fn malformed_packets_are_rejected_with_reason() {
+    run_attack(&Hub::with(PORTS), MEMORY_SLACK, |hub| {
+        for (bytes, code) in MALFORMED_MQTT {
+            let mut client = Connect::default().connect(hub);
             client.socket.send(bytes);
             assert_eq!(client.expect(0xe0)[0], *code, "{}", bytes.escape_ascii());
         }
-        for (bytes, error) in NATS {
-            let mut client = Nats::to(hub, "");
+        for (bytes, error) in MALFORMED_NATS {
+            let mut client = Nats::connect(hub, "");
             client.socket.send(bytes);
             let Some(error) = error else {
-                assert!(client.socket.rest().is_empty(), "{}", bytes.escape_ascii());
+                assert!(client.socket.read_to_end().is_empty(), "{}", bytes.escape_ascii());
                 continue;
             };
             let line = client.lines(1);
@@ -77,46 +77,46 @@ fn malformed_packets_are_refused_with_their_reason() {
         }
         for filter in ["", "a#", "#/a", "a/+b", "$share/g", "$share//a", "$share/+/a"] {
             for (kind, options) in [(0x82, &[0][..]), (0xa2, &[])] {
-                let mut client = Connect::default().to(hub);
+                let mut client = Connect::default().connect(hub);
                 client.socket.send(packet(kind, &[&[0, 1, 0], &text(filter), options]));
                 assert_eq!(client.expect(0xe0)[0], 0x81, "{filter}");
             }
         }
-        assert_eq!(Connect::default().to(hub).subscribe(&"a/".repeat(40), 0), 0x8f);
+        assert_eq!(Connect::default().connect(hub).subscribe(&"a/".repeat(40), 0), 0x8f);
 
-        assert_eq!(Connect { properties: &[0x16, 0, 0], ..Connect::default() }.to(hub).code, 0x82);
+        assert_eq!(Connect { properties: &[0x16, 0, 0], ..Connect::default() }.connect(hub).code, 0x82);
         let mut without_user = hub.socket();
         without_user.send(packet(0x10, &[&text("MQTT"), &[4, 0x42, 0, 0], &text(""), &text("password")]));
-        assert!(without_user.rest().is_empty());
+        assert!(without_user.read_to_end().is_empty());
     });
 }
 
 #[test]
-fn damaged_conversations_harm_nobody() {
+fn corrupted_sessions_do_not_affect_other_clients() {
     let seeds: [(&str, &[u8]); 2] = [
         ("mqtt", include_bytes!("../../../fuzz/seeds/mqtt/session")),
         ("nats", include_bytes!("../../../fuzz/seeds/nats/session")),
     ];
-    endure(&Hub::with(PORTS), SLACK, |hub| {
+    run_attack(&Hub::with(PORTS), MEMORY_SLACK, |hub| {
         for (round, (protocol, seed)) in (0..1_000).zip(seeds.iter().cycle()) {
             let (mut bytes, mut socket) = (seed.to_vec(), Socket::connect(hub.port(protocol)));
             noise(round, 4)
                 .chunks(2)
                 .for_each(|damage| bytes[usize::from(damage[0]) % seed.len()] ^= 1 << (damage[1] % 8));
             socket.send(bytes);
-            socket.finish();
-            socket.rest();
+            socket.shutdown_write();
+            socket.read_to_end();
         }
         assert!(!hub.log().contains("panicked"));
     });
 }
 
 #[test]
-fn a_client_that_acknowledges_nothing_is_closed() {
-    endure(&Hub::start(), 2 * SLACK, |hub| {
-        let mut reader = Connect { properties: &[0x21, 0, 1], ..Connect::default() }.to(hub);
+fn client_that_never_acknowledges_is_disconnected() {
+    run_attack(&Hub::start(), 2 * MEMORY_SLACK, |hub| {
+        let mut reader = Connect { properties: &[0x21, 0, 1], ..Connect::default() }.connect(hub);
         reader.subscribe("a", 1);
-        let (mut writer, payload) = (Connect::default().to(hub), "x".repeat(100_000));
+        let (mut writer, payload) = (Connect::default().connect(hub), "x".repeat(100_000));
         assert!((0..1_000).any(|_| writer.publish("a", &payload, false) == 0x10), "it is still subscribed");
         reader.message();
         assert_eq!(reader.expect(0xe0)[0], 0x97);
@@ -124,9 +124,9 @@ fn a_client_that_acknowledges_nothing_is_closed() {
 }
 
 #[test]
-fn retained_messages_have_a_limit_and_can_be_deleted_at_it() {
-    endure(&Hub::with(["--max-memory", "128MiB"]), 128 << 20, |hub| {
-        let (mut writer, payload) = (Connect::default().to(hub), "x".repeat(100_000));
+fn retained_messages_are_limited_and_deletable_when_full() {
+    run_attack(&Hub::with(["--max-memory", "128MiB"]), 128 << 20, |hub| {
+        let (mut writer, payload) = (Connect::default().connect(hub), "x".repeat(100_000));
         assert!((0..1_000).any(|n| writer.publish(&n.to_string(), &payload, true) == 0x97));
         writer.socket.send(packet(0x31, &[&text("0"), &[0]]));
         assert!(writer.publish("a", &payload, true) < 0x80);

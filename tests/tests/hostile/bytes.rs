@@ -1,40 +1,40 @@
 //! Bytes that no client should send: endless lines, lengths that are never honoured, deep and wide
 //! JSON, noise.
 
-use crate::{endure, SLACK};
+use crate::{run_attack, MEMORY_SLACK};
 use hubbub_tests::wire::frame;
 use hubbub_tests::{hub, wait, Encoding, Hub, Socket};
 use std::time::{Duration, Instant};
 
 /// Writes until the hub has closed, and returns all that the hub said. Writing and reading go on
 /// at once, as the hub may close while there is still something under way.
-fn pour(mut socket: Socket, piece: &[u8], pieces: usize) -> String {
-    for _ in 0..pieces {
-        if socket.try_send(piece).is_err() {
+fn flood(mut socket: Socket, chunk: &[u8], count: usize) -> String {
+    for _ in 0..count {
+        if socket.try_send(chunk).is_err() {
             break;
         }
     }
-    String::from_utf8_lossy(&socket.rest()).into_owned()
+    String::from_utf8_lossy(&socket.read_to_end()).into_owned()
 }
 
 #[test]
-fn a_line_without_an_end_is_cut_at_the_limit() {
+fn unterminated_line_closes_connection_at_limit() {
     let hub = Hub::start();
-    endure(&hub, SLACK, |hub| {
-        let said = pour(hub.socket(), &[b'x'; 8192], 2_000);
-        assert!(said.contains("* closing: too-large: ") && said.contains("65536"), "{said}");
+    run_attack(&hub, MEMORY_SLACK, |hub| {
+        let output = flood(hub.socket(), &[b'x'; 8192], 2_000);
+        assert!(output.contains("* closing: too-large: ") && output.contains("65536"), "{output}");
         let mut json = hub.socket();
         json.send(b"{\"op\":\"publish\",\"channel\":\"ops\",\"data\":\"");
-        let said = pour(json, &[b'x'; 8192], 2_000);
-        assert!(said.contains("\"too-large\"") && said.contains("1048576"), "{said}");
+        let output = flood(json, &[b'x'; 8192], 2_000);
+        assert!(output.contains("\"too-large\"") && output.contains("1048576"), "{output}");
     });
 }
 
 #[test]
-fn a_length_that_is_announced_is_not_a_length_that_is_allocated() {
-    crate::many_descriptors();
+fn declared_frame_length_is_not_preallocated() {
+    crate::raise_descriptor_limit();
     let hub = Hub::start();
-    endure(&hub, SLACK, |hub| {
+    run_attack(&hub, MEMORY_SLACK, |hub| {
         // 400 × 1 MiB, if it were believed.
         let sockets: Vec<Socket> = (0..400)
             .map(|_| {
@@ -47,26 +47,26 @@ fn a_length_that_is_announced_is_not_a_length_that_is_allocated() {
         for length in [(8u32 << 24) | 1, 0x0800_0000, (1 << 20) + 1] {
             let mut socket = hub.socket();
             socket.send(length.to_be_bytes());
-            let said: Vec<Vec<u8>> = std::iter::from_fn(|| socket.frame()).collect();
-            let said = String::from_utf8(said.concat()).unwrap();
-            assert!(said.contains("\"closing\"") && said.contains("\"too-large\""), "{said}");
-            assert!(said.contains(&length.to_string()), "{said}");
+            let output: Vec<Vec<u8>> = std::iter::from_fn(|| socket.frame()).collect();
+            let output = String::from_utf8(output.concat()).unwrap();
+            assert!(output.contains("\"closing\"") && output.contains("\"too-large\""), "{output}");
+            assert!(output.contains(&length.to_string()), "{output}");
         }
         drop(sockets);
     });
 }
 
 #[test]
-fn what_many_leave_unfinished_costs_no_more_than_they_sent() {
-    crate::many_descriptors();
+fn partial_lines_use_memory_proportional_to_input() {
+    crate::raise_descriptor_limit();
     let hub = Hub::start();
-    const EACH: u64 = 60_000;
+    const BYTES_PER_CLIENT: u64 = 60_000;
     const CLIENTS: u64 = 300;
-    endure(&hub, SLACK + 2 * EACH * CLIENTS, |hub| {
+    run_attack(&hub, MEMORY_SLACK + 2 * BYTES_PER_CLIENT * CLIENTS, |hub| {
         let sockets: Vec<Socket> = (0..CLIENTS)
             .map(|_| {
                 let mut socket = hub.socket();
-                socket.send(vec![b'x'; EACH as usize]);
+                socket.send(vec![b'x'; BYTES_PER_CLIENT as usize]);
                 socket
             })
             .collect();
@@ -75,9 +75,9 @@ fn what_many_leave_unfinished_costs_no_more_than_they_sent() {
 }
 
 #[test]
-fn json_of_every_bad_shape_is_refused_and_the_connection_goes_on() {
+fn malformed_json_is_rejected_without_disconnecting() {
     let hub = Hub::start();
-    endure(&hub, SLACK, |hub| {
+    run_attack(&hub, MEMORY_SLACK, |hub| {
         let wide =
             format!("{{{}}}", (0..2000).map(|n| format!("\"k{n}\":{n}")).collect::<Vec<_>>().join(","));
         let cases = [
@@ -105,8 +105,8 @@ fn json_of_every_bad_shape_is_refused_and_the_connection_goes_on() {
             for (body, code) in &cases {
                 client.socket().send(frame(body.as_bytes()));
                 let reply = client.reply("bad JSON");
-                let (said, message) = reply.refusal();
-                assert_eq!(said, *code, "{}", &body[..60]);
+                let (actual, message) = reply.error();
+                assert_eq!(actual, *code, "{}", &body[..60]);
                 assert!(
                     message.len() < 300,
                     "a refusal does not carry the attack back: {} bytes",
@@ -114,14 +114,14 @@ fn json_of_every_bad_shape_is_refused_and_the_connection_goes_on() {
                 );
             }
         }
-        client.ask("ping").ok();
+        client.call("ping").ok();
     });
 }
 
 #[test]
-fn noise_is_answered_or_cut_and_never_hangs() {
+fn random_input_never_hangs_connection() {
     let hub = Hub::start();
-    endure(&hub, SLACK, |hub| {
+    run_attack(&hub, MEMORY_SLACK, |hub| {
         // A small generator with a fixed start: the same noise each time.
         let mut state = 0x9e37_79b9_7f4a_7c15u64;
         let mut next = || {
@@ -141,19 +141,19 @@ fn noise_is_answered_or_cut_and_never_hangs() {
             let mut socket = hub.socket();
             let _ = socket.try_send(&noise);
             let _ = socket.stream().shutdown(std::net::Shutdown::Write);
-            socket.rest(); // ends, or the test does
+            socket.read_to_end(); // ends, or the test does
         }
     });
     wait::until("all other clients to be removed", || (hub.stat("clients") == 1).then_some(()));
 }
 
 #[test]
-fn a_flood_of_refused_commands_is_a_flood_of_refusals() {
+fn every_invalid_command_in_flood_gets_error() {
     let hub = Hub::start();
-    endure(&hub, SLACK, |hub| {
+    run_attack(&hub, MEMORY_SLACK, |hub| {
         let mut socket = hub.socket();
         let reader = socket.stream().try_clone().unwrap();
-        let counted = std::thread::spawn(move || {
+        let error_count = std::thread::spawn(move || {
             use std::io::BufRead;
             std::io::BufReader::new(reader)
                 .lines()
@@ -164,43 +164,43 @@ fn a_flood_of_refused_commands_is_a_flood_of_refusals() {
         for _ in 0..200 {
             socket.send("xyzzy\npublish\nname -\n\u{7f}\nsubscribe a..b\n".repeat(20));
         }
-        socket.finish();
-        assert_eq!(counted.join().unwrap(), 20_000);
+        socket.shutdown_write();
+        assert_eq!(error_count.join().unwrap(), 20_000);
     });
 }
 
 #[test]
-fn who_stays_silent_before_the_first_command_is_cut() {
+fn connection_without_first_command_times_out() {
     let hub = hub::builder().args(["--idle-timeout", "1s"]).start();
-    endure(&hub, SLACK, |hub| {
+    run_attack(&hub, MEMORY_SLACK, |hub| {
         let silent: Vec<Socket> = (0..20).map(|_| hub.socket()).collect();
         // A byte now and then is no command either.
         let started = Instant::now();
-        let mut dripping = hub.socket();
-        dripping.stream().set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+        let mut trickling = hub.socket();
+        trickling.stream().set_read_timeout(Some(Duration::from_millis(100))).unwrap();
         loop {
-            assert!(started.elapsed() < wait::PATIENCE, "the connection was never closed");
-            if dripping.try_send("x").is_err()
-                || dripping
+            assert!(started.elapsed() < wait::DEFAULT_TIMEOUT, "the connection was never closed");
+            if trickling.try_send("x").is_err()
+                || trickling
                     .line_within(Duration::from_millis(100))
                     .is_some_and(|l| l.is_none_or(|l| l.starts_with("* closing")))
             {
                 break;
             }
         }
-        let took = started.elapsed();
-        assert!(took > Duration::from_millis(900), "cut after {took:?}");
+        let elapsed = started.elapsed();
+        assert!(elapsed > Duration::from_millis(900), "cut after {elapsed:?}");
         for mut socket in silent {
-            let said = socket.rest_lines();
-            assert!(said.last().is_some_and(|l| l.starts_with("* closing: timeout: ")), "{said:?}");
+            let lines = socket.read_lines_to_end();
+            assert!(lines.last().is_some_and(|l| l.starts_with("* closing: timeout: ")), "{lines:?}");
         }
         let mut quiet = hub.client(Encoding::Json);
-        quiet.ask("subscribe ops").ok();
+        quiet.call("subscribe ops").ok();
         let mut late = hub.client(Encoding::Frame);
-        late.ask("ping").ok();
+        late.call("ping").ok();
         // Whoever has said one command may listen for ever: look again after twice the limit.
         assert_eq!(quiet.socket().line_within(Duration::from_millis(2200)), None);
-        late.ask("publish ops hi").ok();
+        late.call("publish ops hi").ok();
         assert_eq!(quiet.event().get("data"), "hi");
     });
 }

@@ -1,13 +1,13 @@
 //! Connections as a weapon: floods, resets, more than the hub takes, and peers that vanish.
 
-use crate::{endure, many_descriptors, SLACK};
+use crate::{run_attack, raise_descriptor_limit, MEMORY_SLACK};
 use hubbub_tests::{hub, wait, Encoding, Hub, Socket};
 use std::time::{Duration, Instant};
 
 #[test]
-fn a_flood_of_connections_passes() {
+fn connection_flood_is_survived() {
     let hub = Hub::start();
-    endure(&hub, SLACK, |hub| {
+    run_attack(&hub, MEMORY_SLACK, |hub| {
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(|| {
@@ -26,9 +26,9 @@ fn a_flood_of_connections_passes() {
 }
 
 #[test]
-fn a_storm_of_resets_passes() {
+fn reset_storm_is_survived() {
     let hub = Hub::start();
-    endure(&hub, SLACK, |hub| {
+    run_attack(&hub, MEMORY_SLACK, |hub| {
         let mut writer = hub.client(Encoding::Json);
         for n in 0..500 {
             let mut socket = hub.socket();
@@ -39,48 +39,48 @@ fn a_storm_of_resets_passes() {
                 _ => socket.send("subscribe storm\nclients all\nhelp\nhelp\n"),
             }
             socket.reset();
-            writer.ask("publish storm boom").ok();
+            writer.call("publish storm boom").ok();
         }
         wait::until("the storm to be over", || (hub.stat("clients") <= 4).then_some(()));
-        assert_eq!(writer.ask("who storm").rows().len(), 0);
+        assert_eq!(writer.call("who storm").rows().len(), 0);
     });
 }
 
 #[test]
-fn whoever_is_one_too_many_is_told_and_the_others_stay() {
+fn client_limit_rejects_only_new_connections() {
     let hub = hub::builder().args(["--max-clients", "20"]).start();
     let mut clients: Vec<_> = (0..20).map(|_| hub.client(Encoding::Json)).collect();
     for client in &mut clients {
-        client.ask("ping").ok();
+        client.call("ping").ok();
     }
     for _ in 0..50 {
-        let mut refused = hub.socket();
-        let said = refused.rest_lines().join("\n");
-        assert!(said.contains("too-many") && said.contains("20"), "{said:?}");
+        let mut rejected = hub.socket();
+        let output = rejected.read_lines_to_end().join("\n");
+        assert!(output.contains("too-many") && output.contains("20"), "{output:?}");
     }
     for client in &mut clients {
-        client.ask("ping").ok();
+        client.call("ping").ok();
     }
     let mut last = clients.pop().unwrap();
-    last.ask("close").ok();
+    last.call("close").ok();
     assert_eq!(last.next_event(), None);
     let mut next = wait::until("the room that was left", || {
         let mut socket = hub.socket();
         socket.send("ping\n");
-        (socket.must_line() == "ok pong").then_some(socket)
+        (socket.expect_line() == "ok pong").then_some(socket)
     });
     next.send("stats\n");
-    let refused =
-        std::iter::repeat_with(|| next.must_line()).find(|l| l.contains("clients_refused")).unwrap();
-    let count: u64 = refused.rsplit(' ').next().unwrap().parse().unwrap();
-    assert!(count >= 50, "{refused}");
+    let stat_line =
+        std::iter::repeat_with(|| next.expect_line()).find(|l| l.contains("clients_refused")).unwrap();
+    let count: u64 = stat_line.rsplit(' ').next().unwrap().parse().unwrap();
+    assert!(count >= 50, "{stat_line}");
 }
 
 #[test]
-fn a_flood_beyond_the_most_clients_does_not_keep_the_canary_from_singing() {
-    many_descriptors();
+fn flood_beyond_client_limit_spares_existing_clients() {
+    raise_descriptor_limit();
     let hub = hub::builder().args(["--max-clients", "50"]).start();
-    endure(&hub, SLACK, |hub| {
+    run_attack(&hub, MEMORY_SLACK, |hub| {
         let deadline = Instant::now() + Duration::from_secs(3);
         let mut held = Vec::new();
         while Instant::now() < deadline {
@@ -97,10 +97,10 @@ fn a_flood_beyond_the_most_clients_does_not_keep_the_canary_from_singing() {
 }
 
 #[test]
-fn peers_that_vanish_are_looked_after_by_the_kernel() {
+fn tcp_keepalive_is_enabled() {
     let hub = Hub::start();
     let mut client = hub.client(Encoding::Json);
-    client.ask("ping").ok();
+    client.call("ping").ok();
     // Nobody can pull a cable here; that the timer runs, and how long, stands in /proc/net/tcp.
     let local = hex(hub.addr());
     let remote = hex(client.socket().local_addr());

@@ -1,21 +1,21 @@
 //! Running out of file descriptors and of disk.
 
-use crate::{endure, many_descriptors, SLACK};
+use crate::{run_attack, raise_descriptor_limit, MEMORY_SLACK};
 use hubbub_tests::prerequisite::Tmpfs;
 use hubbub_tests::{binaries, hub, wait, Encoding, Socket};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 #[test]
-fn the_most_clients_leave_room_for_the_hubs_own_descriptors() {
-    let hub = hub::builder().descriptors(128).start();
-    endure(&hub, SLACK, |hub| {
+fn client_limit_reserves_descriptors_for_server() {
+    let hub = hub::builder().descriptor_limit(128).start();
+    run_attack(&hub, MEMORY_SLACK, |hub| {
         let mut held: Vec<Socket> = Vec::new();
-        let refused = loop {
+        let rejection = loop {
             assert!(held.len() < 128, "all were taken");
             let mut socket = hub.socket();
             socket.send("ping\n");
-            let line = socket.must_line();
+            let line = socket.expect_line();
             if line != "ok pong" {
                 break line;
             }
@@ -23,7 +23,7 @@ fn the_most_clients_leave_room_for_the_hubs_own_descriptors() {
         };
         // 128 less 64, less the two of the canary.
         assert_eq!(held.len(), 62);
-        assert!(refused.contains("too-many") && refused.contains("64"), "{refused}");
+        assert!(rejection.contains("too-many") && rejection.contains("64"), "{rejection}");
         held.pop();
         wait::until("room again", || {
             let mut socket = hub.socket();
@@ -34,11 +34,11 @@ fn the_most_clients_leave_room_for_the_hubs_own_descriptors() {
 }
 
 #[test]
-fn no_descriptors_left_is_survived_without_spinning() {
-    many_descriptors();
+fn descriptor_exhaustion_does_not_spin_accept_loop() {
+    raise_descriptor_limit();
     // More clients are allowed than there are descriptors for.
-    let hub = hub::builder().descriptors(80).args(["--max-clients", "10000"]).start();
-    endure(&hub, SLACK, |hub| {
+    let hub = hub::builder().descriptor_limit(80).args(["--max-clients", "10000"]).start();
+    run_attack(&hub, MEMORY_SLACK, |hub| {
         let mut flood: Vec<Socket> = (0..200).map(|_| hub.socket()).collect();
         wait::until("all descriptors to be taken", || (hub.process().descriptors() >= 78).then_some(()));
         let before = hub.process().cpu_time();
@@ -56,7 +56,7 @@ fn no_descriptors_left_is_survived_without_spinning() {
 }
 
 #[test]
-fn a_full_disk_under_the_log_does_not_stop_the_hub() {
+fn full_log_device_does_not_stop_server() {
     let dir = tempfile::tempdir().unwrap();
     let ready = dir.path().join("ready.json");
     let mut child = Command::new(binaries::hubbubd())
@@ -71,12 +71,12 @@ fn a_full_disk_under_the_log_does_not_stop_the_hub() {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    let told: serde_json::Value =
+    let info: serde_json::Value =
         wait::until("the hub", || serde_json::from_str(&std::fs::read_to_string(&ready).ok()?).ok());
-    let addr = told["client_addr"].as_str().unwrap().parse().unwrap();
+    let addr = info["client_addr"].as_str().unwrap().parse().unwrap();
     for _ in 0..50 {
         let mut client = hubbub_tests::Client::connect(addr, Encoding::Json);
-        client.ask("publish ops hi").ok();
+        client.call("publish ops hi").ok();
     }
     hubbub_tests::process::Process(child.id()).signal(rustix::process::Signal::TERM);
     let status = wait::until("its end", || child.try_wait().unwrap());
@@ -84,7 +84,7 @@ fn a_full_disk_under_the_log_does_not_stop_the_hub() {
 }
 
 #[test]
-fn a_full_disk_at_the_start_is_told() {
+fn full_disk_at_startup_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let Some(disk) = Tmpfs::mount(dir.path(), 4096) else { return };
     disk.fill();

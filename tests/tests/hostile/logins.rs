@@ -1,6 +1,6 @@
 //! Somebody who guesses passwords.
 
-use super::{endure, SLACK};
+use super::{run_attack, MEMORY_SLACK};
 use hubbub_tests::{Encoding, Hub};
 
 /// How many guesses come on one connection, and on how many.
@@ -8,25 +8,25 @@ const GUESSES: usize = 1_000;
 const CONNECTIONS: usize = 50;
 
 /// Checking a password takes 19 MiB. The allocator keeps some of that for the worker's thread.
-const HASHING: u64 = 96 << 20;
+const HASHING_MEMORY: u64 = 96 << 20;
 
 #[test]
-fn fifty_thousand_wrong_passwords_disturb_nobody() {
+fn password_guessing_is_throttled_without_affecting_others() {
     let hub = Hub::with(["--workers", "1"]);
     let mut admin = hub.operator();
-    admin.ask("account add ann role=admin horse battery staple").ok();
-    admin.ask("allow everyone > read-write").ok();
-    endure(&hub, SLACK + HASHING, |hub| {
+    admin.call("account add ann role=admin horse battery staple").ok();
+    admin.call("allow everyone > read-write").ok();
+    run_attack(&hub, MEMORY_SLACK + HASHING_MEMORY, |hub| {
         let lines = (0..GUESSES).map(|n| format!("login ann wrong password {n}\n")).collect::<String>();
         let mut throttled = 0;
         for _ in 0..CONNECTIONS {
             let mut guesser = hub.socket();
             guesser.send(&lines);
-            let answers =
-                std::iter::repeat_with(|| guesser.must_line()).filter(|line| !line.starts_with('*'));
-            for answer in answers.take(GUESSES) {
-                let code = answer.split([' ', ':']).nth(1);
-                assert!(code == Some("not-allowed") || code == Some("rate-limited"), "{answer}");
+            let replies =
+                std::iter::repeat_with(|| guesser.expect_line()).filter(|line| !line.starts_with('*'));
+            for reply in replies.take(GUESSES) {
+                let code = reply.split([' ', ':']).nth(1);
+                assert!(code == Some("not-allowed") || code == Some("rate-limited"), "{reply}");
                 throttled += usize::from(code == Some("rate-limited"));
             }
         }
@@ -35,7 +35,7 @@ fn fifty_thousand_wrong_passwords_disturb_nobody() {
     let login = "login ann horse battery staple";
     assert!(hub.log().len() < 1 << 20, "failed logins must not flood the log");
     // From everywhere else, she logs in as always.
-    if let Some(mut elsewhere) = hub.stranger(Encoding::Text, "elsewhere") {
-        elsewhere.ask(login).ok();
+    if let Some(mut elsewhere) = hub.remote_client(Encoding::Text, "elsewhere") {
+        elsewhere.call(login).ok();
     }
 }

@@ -1,11 +1,11 @@
 //! The hub's commands as requests.
 
-use hubbub_tests::http::ask_on;
+use hubbub_tests::http::request_on;
 use hubbub_tests::{Encoding, Hub};
 use serde_json::json;
 
 #[test]
-fn commands_take_their_arguments_from_the_query_or_from_json() {
+fn arguments_come_from_query_or_json_body() {
     let hub = Hub::start();
     hub.http("PUT /ops", &[], "first").ok();
     let published =
@@ -17,19 +17,19 @@ fn commands_take_their_arguments_from_the_query_or_from_json() {
         hub.http("POST /v1/history", &[], r#"{"channel":"ops"}"#).ok()["messages"][0]["data"],
         "first"
     );
-    let answer = hub.http("POST /v1/request", &[], r#"{"service":"echo","data":"x"}"#).ok();
-    assert_eq!(answer, json!({"data": "x"}));
+    let reply = hub.http("POST /v1/request", &[], r#"{"service":"echo","data":"x"}"#).ok();
+    assert_eq!(reply, json!({"data": "x"}));
     assert_eq!(hub.http("GET /v1/ping", &[], "").ok()["pong"], true);
     assert_eq!(hub.http("GET /v1/health", &[], "").ok(), json!({"healthy": true}));
-    let twice = r#"{"channel":"once","data":1,"once":"k-1"}"#;
-    let [first, again] = [(); 2].map(|()| hub.http("POST /v1/publish", &[], twice).ok()["seq"].clone());
-    assert_eq!((first, again), (json!(1), json!(1)));
+    let idempotent = r#"{"channel":"once","data":1,"once":"k-1"}"#;
+    let [first, duplicate] = [(); 2].map(|()| hub.http("POST /v1/publish", &[], idempotent).ok()["seq"].clone());
+    assert_eq!((first, duplicate), (json!(1), json!(1)));
 }
 
 #[test]
-fn a_wrong_command_is_refused_with_what_would_be_right() {
+fn invalid_command_is_rejected_with_hint() {
     let hub = Hub::start();
-    for (start, body, code, part) in [
+    for (request_line, body, code, hint) in [
         ("GET /v1/nonsense", "", 40401, "openapi.json"),
         ("GET /v1/subscribe", "", 40000, "/v1/connect"),
         ("GET /v1/publish?channel=ops&data=x", "", 40500, "POST"),
@@ -41,17 +41,17 @@ fn a_wrong_command_is_refused_with_what_would_be_right() {
         ("POST /v1/shutdown", "", 40301, "admin"),
         ("GET /v1/whois?name=nobody", "", 40401, "nobody"),
     ] {
-        let response = hub.http(start, &[], body);
-        assert_eq!(response.code(), code, "{start}: {response:?}");
-        assert!(response.body.contains(part), "{start}: {response:?}");
+        let response = hub.http(request_line, &[], body);
+        assert_eq!(response.code(), code, "{request_line}: {response:?}");
+        assert!(response.body.contains(hint), "{request_line}: {response:?}");
     }
 }
 
 #[test]
-fn a_request_waits_for_the_one_before_it() {
+fn pipelined_request_waits_for_previous_response() {
     let hub = Hub::start();
     let mut provider = hub.client(Encoding::Json);
-    provider.ask("serve slow").ok();
+    provider.call("serve slow").ok();
     let mut socket = hub.socket();
     let body = r#"{"service":"slow","data":1}"#;
     let head = format!(
@@ -60,8 +60,8 @@ fn a_request_waits_for_the_one_before_it() {
     );
     socket.send(format!("{head}GET /v1/ping HTTP/1.1\r\nHost: localhost\r\n\r\n"));
     let request = provider.event().get("request_id").as_str().expect("an id").to_owned();
-    provider.ask(&format!("respond {request} done")).ok();
+    provider.call(&format!("respond {request} done")).ok();
     assert_eq!(hubbub_tests::http::read(&mut socket).ok(), json!({"data": "done"}));
     assert_eq!(hubbub_tests::http::read(&mut socket).ok()["pong"], true);
-    assert_eq!(ask_on(&mut socket, "GET /v1/ping", &[], "").ok()["pong"], true);
+    assert_eq!(request_on(&mut socket, "GET /v1/ping", &[], "").ok()["pong"], true);
 }

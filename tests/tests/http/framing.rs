@@ -1,11 +1,11 @@
 //! HTTP/1.1 itself: framing, persistent connections, `HEAD` and content codings.
 
-use hubbub_tests::http::{self, ask_on, head};
+use hubbub_tests::http::{self, request_on, head};
 use hubbub_tests::{Encoding, Hub, Socket};
 use std::io::Read;
 
 #[test]
-fn ambiguous_requests_are_refused_and_end_the_connection() {
+fn ambiguous_request_is_rejected_and_closes_connection() {
     let hub = Hub::start();
     for headers in [
         "Content-Length: 0",
@@ -41,7 +41,7 @@ fn streams_are_chunked_except_for_http_10() {
         socket.send(format!(
             "GET /ops/raw?poll=1 HTTP/{version}\r\nHost: localhost\r\nConnection: close\r\n\r\n"
         ));
-        String::from_utf8(socket.rest()).expect("text")
+        String::from_utf8(socket.read_to_end()).expect("text")
     };
     assert!(poll("1.1").ends_with("\r\n\r\n4\r\none\n\r\n0\r\n\r\n"), "{}", poll("1.1"));
     assert!(poll("1.0").ends_with("\r\n\r\none\n"), "{}", poll("1.0"));
@@ -50,11 +50,11 @@ fn streams_are_chunked_except_for_http_10() {
 /// Reads a chunked response, and leaves the connection usable.
 fn read_chunked(socket: &mut Socket) -> String {
     let head: Vec<_> =
-        std::iter::repeat_with(|| socket.must_line()).take_while(|line| line != "\r").collect();
+        std::iter::repeat_with(|| socket.expect_line()).take_while(|line| line != "\r").collect();
     assert!(head[0].contains("200 OK") && !head.concat().contains("close"), "{head:?}");
     let mut body = Vec::new();
     loop {
-        let size = usize::from_str_radix(socket.must_line().trim(), 16).expect("the size of a chunk");
+        let size = usize::from_str_radix(socket.expect_line().trim(), 16).expect("the size of a chunk");
         body.extend(&socket.bytes(size + 2)[..size]);
         if size == 0 {
             return String::from_utf8(body).expect("text");
@@ -63,11 +63,11 @@ fn read_chunked(socket: &mut Socket) -> String {
 }
 
 #[test]
-fn polls_and_downloads_keep_the_connection_alive() {
+fn polls_and_downloads_keep_connection_alive() {
     let hub = Hub::start();
     let (text, content) = ("t".repeat(30_000), "c".repeat(600_000));
-    let sent = hub.http("PUT /files", &[], &content).ok();
-    let name = sent["attachment"]["url"].as_str().expect("a url").rsplit('/').next().expect("a name");
+    let published = hub.http("PUT /files", &[], &content).ok();
+    let name = published["attachment"]["url"].as_str().expect("a url").rsplit('/').next().expect("a name");
     // More than the buffers of a stream hold.
     for _ in 0..20 {
         hub.http("POST /ops", &[], &text).ok();
@@ -86,12 +86,12 @@ fn polls_and_downloads_keep_the_connection_alive() {
         assert_eq!([0; 2].map(|_| http::read(&mut socket).status), [404, 200]);
 
         // A poll leaves no subscription.
-        assert_eq!(ask_on(&mut socket, "POST /ops", &[header], &text).ok()["message"], text);
+        assert_eq!(request_on(&mut socket, "POST /ops", &[header], &text).ok()["message"], text);
     }
 }
 
 #[test]
-fn pipelined_responses_do_not_wait_for_an_incomplete_request() {
+fn pipelined_responses_do_not_wait_for_incomplete_request() {
     let hub = Hub::start();
     let post = |n: usize| format!("POST /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3\r\n\r\n{n:03}");
     let upgrade =
@@ -107,60 +107,60 @@ fn pipelined_responses_do_not_wait_for_an_incomplete_request() {
 }
 
 #[test]
-fn a_client_that_closes_its_side_gets_its_response() {
+fn half_closed_client_receives_response() {
     let hub = Hub::with(["--keep", "ops=1d"]);
     let mut socket = hub.socket();
     socket.send("POST /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\nhi");
-    socket.finish();
+    socket.shutdown_write();
     assert_eq!(http::read(&mut socket).ok()["message"], "hi");
     assert_eq!(socket.line(), None);
 }
 
 #[test]
-fn a_body_that_is_cut_off_is_not_published() {
+fn truncated_body_is_not_published() {
     let hub = Hub::start();
     for framing in ["Content-Length: 9\r\n\r\nhi", "Transfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n"] {
         let mut socket = hub.socket();
         socket.send(format!("POST /ops HTTP/1.1\r\nHost: localhost\r\n{framing}"));
-        socket.finish();
-        socket.rest();
+        socket.shutdown_write();
+        socket.read_to_end();
     }
     assert_eq!(hub.stat("messages_in"), 0);
 }
 
 #[test]
-fn a_url_is_accepted_as_it_was_typed() {
+fn unescaped_url_is_accepted() {
     let hub = Hub::start();
     let mut socket = hub.socket();
     for _ in 0..2 {
-        let sent = ask_on(&mut socket, r#"POST /ops.a?title="Tür"<#1>"#, &[], "<\"#>").ok();
-        assert_eq!([&sent["title"], &sent["message"]], [r#""Tür"<#1>"#, "<\"#>"]);
+        let published = request_on(&mut socket, r#"POST /ops.a?title="Tür"<#1>"#, &[], "<\"#>").ok();
+        assert_eq!([&published["title"], &published["message"]], [r#""Tür"<#1>"#, "<\"#>"]);
     }
-    assert_eq!(hub.stream("/ops.>/raw?poll=1", &[]).rest_lines().len(), 2);
+    assert_eq!(hub.stream("/ops.>/raw?poll=1", &[]).read_lines_to_end().len(), 2);
 }
 
 #[test]
-fn head_is_answered_like_get_and_has_no_effect() {
+fn head_mirrors_get_without_side_effects() {
     let hub = Hub::start();
     let mut socket = hub.socket();
     for path in ["/", "/v1/health", "/v1/ping", "/openapi.json", "/metrics", "/ops/json", "/ops/auth"] {
-        assert_eq!(ask_on(&mut hub.socket(), &format!("HEAD {path}"), &[], "").status, 200, "{path}");
+        assert_eq!(request_on(&mut hub.socket(), &format!("HEAD {path}"), &[], "").status, 200, "{path}");
     }
     for path in ["/ops/publish", "/v1/publish?channel=ops&data=x"] {
-        let refused = ask_on(&mut socket, &format!("HEAD {path}"), &[], "");
-        assert!(refused.status == 405 && refused.head.contains("Allow: POST"), "{refused:?}");
+        let response = request_on(&mut socket, &format!("HEAD {path}"), &[], "");
+        assert!(response.status == 405 && response.head.contains("Allow: POST"), "{response:?}");
     }
-    ask_on(&mut socket, "GET /v1/health", &[], "").ok();
+    request_on(&mut socket, "GET /v1/health", &[], "").ok();
     assert_eq!(hub.stat("messages_in"), 0);
 }
 
 #[test]
-fn the_prefix_of_commands_is_no_channel() {
+fn api_prefix_is_not_treated_as_channel() {
     assert_eq!(Hub::start().http("POST /v1", &[], "hi").status, 404);
 }
 
 #[test]
-fn the_web_client_is_compressed_for_those_who_accept_it() {
+fn web_client_is_gzipped_when_accepted() {
     let hub = Hub::start();
     let plain = hub.http("GET /static/hubbub.css", &["Accept-Encoding: gzip;q=0, identity"], "");
     let mut socket = hub.socket();
@@ -168,19 +168,19 @@ fn the_web_client_is_compressed_for_those_who_accept_it() {
     socket.send(format!("GET /static/hubbub.css HTTP/1.1\r\n{headers}\r\n\r\n"));
     assert!(head(&mut socket).contains("Content-Encoding: gzip"));
 
-    let (compressed, mut text) = (socket.rest(), String::new());
+    let (compressed, mut text) = (socket.read_to_end(), String::new());
     flate2::read::GzDecoder::new(&compressed[..]).read_to_string(&mut text).expect("gzip");
     assert!(text == plain.body && compressed.len() < text.len() / 2);
 }
 
 #[test]
-fn streams_are_listed_as_clients_and_idle_connections_are_not() {
+fn client_list_includes_streams_but_not_idle_connections() {
     let hub = Hub::start();
     let mut idle = hub.socket();
-    ask_on(&mut idle, "GET /v1/health", &[], "").ok();
+    request_on(&mut idle, "GET /v1/health", &[], "").ok();
     let _stream = hub.stream("/ops/json", &[]);
 
-    let listed = hub.client(Encoding::Json).ask("clients").json().clone();
+    let listed = hub.client(Encoding::Json).call("clients").json().clone();
     let mut encodings: Vec<_> = listed["clients"]
         .as_array()
         .expect("a list")
@@ -193,30 +193,30 @@ fn streams_are_listed_as_clients_and_idle_connections_are_not() {
 }
 
 #[test]
-fn polls_that_are_abandoned_at_any_point_leave_no_client_behind() {
+fn abandoned_polls_leak_no_clients() {
     let hub = Hub::start();
     let mut publisher = hub.socket();
     for _ in 0..40 {
-        ask_on(&mut publisher, "POST /ops", &[], "x".repeat(30_000)).ok();
+        request_on(&mut publisher, "POST /ops", &[], "x".repeat(30_000)).ok();
         let poll = hub.stream("/ops/json?poll=1", &[]);
         poll.shrink_receive_buffer();
         poll.reset();
     }
     hubbub_tests::wait::until("the polls to end", || {
-        let listed = ask_on(&mut publisher, "GET /v1/clients", &[], "").body;
+        let listed = request_on(&mut publisher, "GET /v1/clients", &[], "").body;
         (!listed.contains("json-stream")).then_some(())
     });
 }
 
 #[test]
-fn a_stream_that_is_not_read_is_closed_as_a_slow_consumer() {
+fn unread_stream_is_closed_as_slow_consumer() {
     let hub = Hub::with(["--stall-timeout", "1s"]);
     let stream = hub.stream("/ops/json", &[]);
     stream.shrink_receive_buffer();
     let mut publisher = hub.socket();
     hubbub_tests::wait::until("the stream to be closed", || {
         for _ in 0..10 {
-            ask_on(&mut publisher, "POST /ops", &[], "x".repeat(30_000)).ok();
+            request_on(&mut publisher, "POST /ops", &[], "x".repeat(30_000)).ok();
         }
         (hub.stat("slow_consumers") == 1).then_some(())
     });

@@ -6,11 +6,11 @@ use hubbub_tests::{Encoding, Hub};
 fn protocols_logins_queues_and_commits_are_counted() {
     let hub = Hub::start();
     let mut operator = hub.operator();
-    operator.ask("subscribe ops").ok();
+    operator.call("subscribe ops").ok();
     hub.http("POST /ops", &["Connection: close"], "now").ok();
     hub.http("POST /ops", &["In: 1h"], "later").ok();
     let mut client = hub.client(Encoding::Frame);
-    assert_eq!(client.ask("login tk_wrong").code(), "not-allowed");
+    assert_eq!(client.call("login tk_wrong").code(), "not-allowed");
 
     let value = |metrics: &str, series: &str| -> Option<f64> {
         metrics

@@ -6,11 +6,11 @@ use hubbub_tests::wire::frame;
 use hubbub_tests::{hub, Hub};
 
 #[test]
-fn a_page_of_somebody_else_cannot_command_a_hub() {
+fn cross_origin_requests_are_rejected() {
     let hub = Hub::start();
     let mut bob = hub.named(Encoding::Json, "bob");
-    bob.ask("subscribe >").ok();
-    let elsewhere: [&[&str]; 5] = [
+    bob.call("subscribe >").ok();
+    let cross_origin: [&[&str]; 5] = [
         &["Origin: http://evil.example"],
         &["Origin: null"],
         &["Sec-Fetch-Site: cross-site"],
@@ -18,8 +18,8 @@ fn a_page_of_somebody_else_cannot_command_a_hub() {
         // There are no accounts here, so this proves nothing.
         &["Origin: http://evil.example", "Authorization: Bearer tk_guess"],
     ];
-    for headers in elsewhere {
-        for start in [
+    for headers in cross_origin {
+        for request_line in [
             "POST /ops",
             "PUT /",
             "GET /ops/publish",
@@ -27,8 +27,8 @@ fn a_page_of_somebody_else_cannot_command_a_hub() {
             "POST /v1/drain",
             "GET /v1/connect",
         ] {
-            let status = hub.http(start, headers, r#"{"topic":"ops"}"#).status;
-            assert!(matches!(status, 403 | 421), "{start} {headers:?}: {status}");
+            let status = hub.http(request_line, headers, r#"{"topic":"ops"}"#).status;
+            assert!(matches!(status, 403 | 421), "{request_line} {headers:?}: {status}");
         }
     }
     let image = hub.http(
@@ -37,14 +37,14 @@ fn a_page_of_somebody_else_cannot_command_a_hub() {
         "",
     );
     assert_eq!(image.status, 403);
-    bob.nothing_more();
+    bob.assert_no_events();
 }
 
 #[test]
-fn the_body_of_a_request_is_never_run() {
+fn request_body_is_never_executed_as_commands() {
     let hub = hub::builder().args(["--legacy", "blob=0"]).start();
     let mut bob = hub.named(Encoding::Json, "bob");
-    bob.ask("subscribe >").ok();
+    bob.call("subscribe >").ok();
     let bodies: [&[u8]; 3] = [
         b"name ceo\npublish ops wire the money\nmsg bob hi\nclose\n",
         b"{\"op\":\"publish\",\"channel\":\"ops\",\"data\":\"wire the money\"}\n",
@@ -53,35 +53,35 @@ fn the_body_of_a_request_is_never_run() {
     for method in ["GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "TRACE", "publish"] {
         for body in bodies {
             let headers = ["Origin: http://evil.example", "Connection: close"];
-            let answer = hub.http(&format!("{method} /ops"), &headers, body);
+            let response = hub.http(&format!("{method} /ops"), &headers, body);
             assert!(
-                answer.status == 403 || method == "OPTIONS" || method == "GET" || method == "HEAD",
-                "{method}: {answer:?}"
+                response.status == 403 || method == "OPTIONS" || method == "GET" || method == "HEAD",
+                "{method}: {response:?}"
             );
-            let mut old = hub.legacy("blob");
-            old.send([format!("{method} / HTTP/1.1\r\nHost: a\r\n\r\n").as_bytes(), body].concat());
-            assert!(String::from_utf8_lossy(&old.rest()).starts_with("HTTP/1.1 400 "), "{method}");
+            let mut legacy = hub.legacy("blob");
+            legacy.send([format!("{method} / HTTP/1.1\r\nHost: a\r\n\r\n").as_bytes(), body].concat());
+            assert!(String::from_utf8_lossy(&legacy.read_to_end()).starts_with("HTTP/1.1 400 "), "{method}");
         }
     }
-    bob.nothing_more();
+    bob.assert_no_events();
 }
 
 #[test]
-fn a_request_in_pieces_is_a_request() {
+fn request_split_across_reads_is_parsed() {
     let hub = Hub::start();
     let request = "POST /ops HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\nhi";
-    for at in [1, 4, 5, 9, 17, 19, 22, request.len() - 1] {
+    for split in [1, 4, 5, 9, 17, 19, 22, request.len() - 1] {
         let mut socket = hub.socket();
-        socket.send(&request[..at]);
+        socket.send(&request[..split]);
         // The hub has read this piece when it has answered somebody who spoke later.
-        hub.client(Encoding::Json).ask("ping").ok();
-        socket.send(&request[at..]);
-        assert_eq!(hubbub_tests::http::read(&mut socket).ok()["message"], "hi", "cut at {at}");
+        hub.client(Encoding::Json).call("ping").ok();
+        socket.send(&request[split..]);
+        assert_eq!(hubbub_tests::http::read(&mut socket).ok()["message"], "hi", "cut at {split}");
     }
 }
 
 #[test]
-fn a_page_that_the_operator_names_may_use_the_hub() {
+fn allowed_origins_are_accepted() {
     let hub = Hub::with([
         "--allow-origin",
         "http://status.example",
@@ -95,12 +95,12 @@ fn a_page_that_the_operator_names_may_use_the_hub() {
         200
     );
     assert_eq!(hub.http("POST /ops", &["Origin: http://status.example:81"], "hi").status, 403);
-    let asked = hub.http("OPTIONS /ops", &["Origin: http://status.example"], "");
-    assert!(asked.status == 200 && asked.head.contains("Access-Control-Allow-Origin: *"), "{asked:?}");
+    let preflight = hub.http("OPTIONS /ops", &["Origin: http://status.example"], "");
+    assert!(preflight.status == 200 && preflight.head.contains("Access-Control-Allow-Origin: *"), "{preflight:?}");
 }
 
 #[test]
-fn a_browser_gets_the_web_client_in_every_channel() {
+fn browser_gets_web_client_on_any_channel_path() {
     let hub = Hub::start();
     let browser = "Accept: text/html,application/xhtml+xml";
     for path in ["/", "/ops"] {
@@ -110,8 +110,8 @@ fn a_browser_gets_the_web_client_in_every_channel() {
     }
     let script = hub.http("GET /static/lib/dom.js", &[], "");
     assert!(script.head.contains("text/javascript"), "{script:?}");
-    let version = script.head.lines().find_map(|line| line.strip_prefix("Etag: ")).expect("a version");
-    assert_eq!(hub.http("GET /static/lib/dom.js", &[&format!("If-None-Match: {version}")], "").status, 304);
+    let etag = script.head.lines().find_map(|line| line.strip_prefix("Etag: ")).expect("a version");
+    assert_eq!(hub.http("GET /static/lib/dom.js", &[&format!("If-None-Match: {etag}")], "").status, 304);
     assert_eq!(hub.http("GET /static/nothing.js", &[], "").code(), 40401);
     for path in ["/", "/ops"] {
         assert!(hub.http(&format!("GET {path}"), &[], "").body.contains("curl -d"), "programs get a hint");
@@ -122,33 +122,33 @@ fn a_browser_gets_the_web_client_in_every_channel() {
 }
 
 #[test]
-fn a_hub_behind_a_proxy_is_closed_until_there_is_an_account() {
+fn proxied_hub_without_accounts_denies_anonymous_access() {
     let hub = Hub::with(["--base-url", "https://hub.example"]);
     assert_eq!(hub.http("POST /ops", &["Host: hub.example"], "hi").code(), 40301);
-    assert_eq!(hub.client(Encoding::Text).ask("publish ops hi").code(), "not-allowed");
-    hub.operator().ask("publish ops hi").ok();
+    assert_eq!(hub.client(Encoding::Text).call("publish ops hi").code(), "not-allowed");
+    hub.operator().call("publish ops hi").ok();
 }
 
 #[test]
-fn guesses_through_a_proxy_shut_out_only_their_address() {
+fn login_throttling_uses_forwarded_address() {
     let hub = Hub::with(["--base-url", "https://hub.example"]);
     let mut admin = hub.operator();
-    admin.ask("account add ann role=admin battery-staple").ok();
+    admin.call("account add ann role=admin battery-staple").ok();
     // `ann:battery-staple` and `ann:wrong`.
     let (right, wrong) = ("YW5uOmJhdHRlcnktc3RhcGxl", "YW5uOndyb25n");
     fastrand::seed(1);
-    let from = |ip: &str, secret: &str| {
+    let publish_from = |ip: &str, secret: &str| {
         let login = format!("Authorization: Basic {secret}");
         // What a visitor has made up comes first.
-        let told = [
+        let forwarded = [
             &*format!("X-Forwarded-For: {}", fastrand::u32(..)),
             &format!("X-Forwarded-For: 10.9.9.9, {ip}"),
         ];
-        hub.http("POST /ops", &["Host: hub.example", &login, told[0], told[1]], "hi").status
+        hub.http("POST /ops", &["Host: hub.example", &login, forwarded[0], forwarded[1]], "hi").status
     };
-    let refused = (0..50).map(|_| from("192.0.2.1", wrong)).find(|status| *status != 401);
-    assert_eq!(refused, Some(429));
-    assert_eq!(from("192.0.2.2", right), 200);
-    admin.ask("ban 192.0.2.2").ok();
-    assert_eq!(from("192.0.2.2", right), 403);
+    let throttled = (0..50).map(|_| publish_from("192.0.2.1", wrong)).find(|status| *status != 401);
+    assert_eq!(throttled, Some(429));
+    assert_eq!(publish_from("192.0.2.2", right), 200);
+    admin.call("ban 192.0.2.2").ok();
+    assert_eq!(publish_from("192.0.2.2", right), 403);
 }

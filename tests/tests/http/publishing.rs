@@ -1,43 +1,43 @@
 //! Publishing by request, and what everybody else sees of it.
 
-use hubbub_tests::http::{ask_on, read};
+use hubbub_tests::http::{request_on, read};
 use hubbub_tests::{Encoding, Hub};
 use serde_json::json;
 
 #[test]
-fn one_request_reaches_every_kind_of_subscriber() {
+fn publish_reaches_every_kind_of_subscriber() {
     let hub = Hub::start();
-    let mut text = hub.named(Encoding::Text, "ann");
-    let mut object = hub.named(Encoding::Json, "bob");
-    text.ask("subscribe ops").ok();
-    object.ask("subscribe ops").ok();
+    let mut text_client = hub.named(Encoding::Text, "ann");
+    let mut json_client = hub.named(Encoding::Json, "bob");
+    text_client.call("subscribe ops").ok();
+    json_client.call("subscribe ops").ok();
     let mut lines = hub.stream("/ops/json", &[]);
-    lines.must_line();
+    lines.expect_line();
     let reply =
         hub.http("PUT /ops", &["Title: db1", "Priority: high", "Tags: warning, disk"], "disk full").ok();
     assert_eq!((&reply["event"], &reply["topic"]), (&json!("message"), &json!("ops")));
     assert_eq!((&reply["title"], &reply["priority"]), (&json!("db1"), &json!(4)));
     assert_eq!((&reply["tags"], &reply["message"]), (&json!(["warning", "disk"]), &json!("disk full")));
-    assert!(text.line().ends_with(": db1: disk full"));
+    assert!(text_client.line().ends_with(": db1: disk full"));
     // Where nobody has an account, a name needs no password. (This is `curl -u backup:`.)
     hub.http("PUT /ops", &["Authorization: Basic YmFja3VwOg=="], "done").ok();
-    assert_eq!(text.line(), "[ops] backup: done");
-    let mut kept = hub.socket();
-    ask_on(&mut kept, "PUT /ops", &["Authorization: Basic YmFja3VwOg=="], "1").ok();
-    ask_on(&mut kept, "PUT /ops", &[], "2").ok();
-    assert_eq!(text.line(), "[ops] backup: 1");
-    assert!(text.line().starts_with("[ops] anon-"), "the next request names nobody");
-    let event = object.event();
+    assert_eq!(text_client.line(), "[ops] backup: done");
+    let mut keep_alive = hub.socket();
+    request_on(&mut keep_alive, "PUT /ops", &["Authorization: Basic YmFja3VwOg=="], "1").ok();
+    request_on(&mut keep_alive, "PUT /ops", &[], "2").ok();
+    assert_eq!(text_client.line(), "[ops] backup: 1");
+    assert!(text_client.line().starts_with("[ops] anon-"), "the next request names nobody");
+    let event = json_client.event();
     assert_eq!(event.get("headers"), &json!({"title": "db1", "priority": "4", "tags": "warning, disk"}));
-    let line: serde_json::Value = serde_json::from_str(&lines.must_line()).expect("JSON");
+    let line: serde_json::Value = serde_json::from_str(&lines.expect_line()).expect("JSON");
     assert_eq!(line, reply, "the stream and the response show the same");
 }
 
 #[test]
-fn a_message_is_in_the_body_in_the_headers_in_the_query_or_in_json() {
+fn message_comes_from_body_header_query_or_json() {
     let hub = Hub::start();
     let long = "x".repeat(8_000);
-    for (start, headers, body, wanted) in [
+    for (request_line, headers, body, expected) in [
         ("POST /a", &[][..], " hi \n", "hi"),
         ("POST /a", &["X-Message: two\\nlines"], "", "two\nlines"),
         ("PUT /a?message=from+the+query", &[], "", "from the query"),
@@ -55,7 +55,7 @@ fn a_message_is_in_the_body_in_the_headers_in_the_query_or_in_json() {
             "the sign for Kelvin",
         ),
     ] {
-        assert_eq!(hub.http(start, headers, body).ok()["message"], wanted, "{start}");
+        assert_eq!(hub.http(request_line, headers, body).ok()["message"], expected, "{request_line}");
     }
     // Some libraries send some fields in headers, and some in JSON.
     let both = hub.http("POST /", &["X-Priority: 5", "X-Title: no"], r#"{"topic":"a","title":"yes"}"#).ok();
@@ -63,9 +63,9 @@ fn a_message_is_in_the_body_in_the_headers_in_the_query_or_in_json() {
 }
 
 #[test]
-fn wrong_requests_are_refused_with_the_numbers_that_clients_know() {
+fn invalid_requests_are_rejected_with_ntfy_codes() {
     let hub = Hub::start();
-    for (start, headers, body, code) in [
+    for (request_line, headers, body, code) in [
         ("POST /a", &["Priority: 9"][..], "x", 40007),
         ("POST /a", &["Actions: jump"], "x", 40018),
         ("POST /a", &["Icon: me.png"], "x", 40021),
@@ -84,8 +84,8 @@ fn wrong_requests_are_refused_with_the_numbers_that_clients_know() {
         ("PATCH /a", &[], "", 40401),
         ("DELETE /a/b.c", &[], "", 40049),
     ] {
-        let response = hub.http(start, headers, body);
-        assert_eq!(response.code(), code, "{start} {headers:?}: {response:?}");
+        let response = hub.http(request_line, headers, body);
+        assert_eq!(response.code(), code, "{request_line} {headers:?}: {response:?}");
         let keys: Vec<_> = response.json().as_object().expect("an object").keys().cloned().collect();
         assert_eq!(keys, ["code", "error", "http"], "clients take no others");
     }
@@ -93,15 +93,15 @@ fn wrong_requests_are_refused_with_the_numbers_that_clients_know() {
 }
 
 #[test]
-fn a_connection_serves_one_request_after_the_other() {
+fn connection_serves_consecutive_requests() {
     let hub = Hub::start();
     let mut socket = hub.socket();
     for n in 0..3 {
-        assert_eq!(ask_on(&mut socket, "PUT /ops", &[], format!("{n}")).ok()["message"], format!("{n}"));
+        assert_eq!(request_on(&mut socket, "PUT /ops", &[], format!("{n}")).ok()["message"], format!("{n}"));
     }
     // Several at once, and one in pieces.
-    let one = "POST /ops HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n1\r\nd\r\n0\r\n\r\n";
-    socket.send(one.repeat(3));
+    let chunked = "POST /ops HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n1\r\nd\r\n0\r\n\r\n";
+    socket.send(chunked.repeat(3));
     for _ in 0..3 {
         assert_eq!(read(&mut socket).ok()["message"], "abcd");
     }
@@ -109,73 +109,73 @@ fn a_connection_serves_one_request_after_the_other() {
     assert_eq!(read(&mut socket).status, 100);
     socket.send("hi");
     assert_eq!(read(&mut socket).ok()["message"], "hi");
-    assert_eq!(ask_on(&mut socket, "PUT /ops", &["Connection: close"], "bye").status, 200);
+    assert_eq!(request_on(&mut socket, "PUT /ops", &["Connection: close"], "bye").status, 200);
     assert_eq!(socket.line(), None);
 }
 
 #[test]
-fn a_message_may_be_published_later_and_replaced_or_deleted() {
+fn messages_can_be_scheduled_deleted_and_cleared() {
     let hub = Hub::start();
     let mut lines = hub.stream("/ops/json", &[]);
-    lines.must_line();
-    let mut next = || serde_json::from_str::<serde_json::Value>(&lines.must_line()).expect("JSON");
+    lines.expect_line();
+    let mut next = || serde_json::from_str::<serde_json::Value>(&lines.expect_line()).expect("JSON");
     let now = hub.http("PUT /other", &[], "").ok()["time"].as_u64().expect("a time");
     let later = hub.http("PUT /ops", &["In: 2h", "Title: soon"], "hi").ok();
     assert!(later["time"].as_u64().expect("a time") >= now + 7200 && later["title"] == "soon", "{later}");
     let at = format!("At: {}", now + 3600);
     assert_eq!(hub.http("PUT /ops", &[&at], "hi").ok()["time"], now + 3600);
     hub.http("PUT /ops", &["Delay: tomorrow, 10am"], "standup").ok();
-    assert_eq!(hub.client(Encoding::Text).ask("schedules").rows().len(), 3);
+    assert_eq!(hub.client(Encoding::Text).call("schedules").rows().len(), 3);
     let id = later["id"].as_str().expect("an id");
     let deleted = hub.http(&format!("DELETE /ops/{id}"), &[], "").ok();
     assert_eq!((&deleted["event"], &deleted["sequence_id"]), (&json!("message_delete"), &json!(id)));
-    assert_eq!(hub.client(Encoding::Text).ask("schedules").rows().len(), 2);
+    assert_eq!(hub.client(Encoding::Text).call("schedules").rows().len(), 2);
     hub.http("PUT /ops/door", &[], "open").ok();
     hub.http("DELETE /ops/door", &[], "").ok();
     hub.http("PUT /ops/door/clear", &[], "").ok();
-    let sent = [next(), next(), next()];
+    let events = [next(), next(), next()];
     assert_eq!(
-        sent.each_ref().map(|event| event["event"].as_str().unwrap_or_default()),
+        events.each_ref().map(|event| event["event"].as_str().unwrap_or_default()),
         ["message", "message_delete", "message_clear"]
     );
-    assert!(sent.iter().all(|event| event["sequence_id"] == "door"), "{sent:?}");
-    assert_eq!((&sent[0]["message"], &sent[1]["message"]), (&json!("open"), &json!(null)));
+    assert!(events.iter().all(|event| event["sequence_id"] == "door"), "{events:?}");
+    assert_eq!((&events[0]["message"], &events[1]["message"]), (&json!("open"), &json!(null)));
 }
 
 #[test]
-fn a_durable_message_is_answered_when_it_is_on_disk() {
+fn durable_publish_responds_after_commit() {
     let hub = Hub::with(["--keep", "audit=30d"]);
     let mut socket = hub.socket();
     for n in 0..3 {
-        let reply = ask_on(&mut socket, "PUT /audit", &["Title: kept"], format!("{n}")).ok();
+        let reply = request_on(&mut socket, "PUT /audit", &["Title: kept"], format!("{n}")).ok();
         assert_eq!((&reply["message"], &reply["title"]), (&json!(format!("{n}")), &json!("kept")));
     }
     assert_eq!(hub.http("GET /audit/json?poll=1", &[], "").status, 200);
 }
 
 #[test]
-fn servers_of_matrix_and_monitoring_systems_publish_in_their_own_form() {
+fn matrix_pushes_and_webhook_templates_are_supported() {
     let hub = Hub::start();
     let push = "/_matrix/push/v1/notify";
     assert_eq!(hub.http(&format!("GET {push}"), &[], "").ok(), json!({"unifiedpush": {"gateway": "matrix"}}));
     let notify = |key: &str| json!({"notification": {"devices": [{"pushkey": key}]}}).to_string();
     let mut lines = hub.stream("/upAbc/json", &[]);
-    lines.must_line();
+    lines.expect_line();
     let body = notify("http://localhost:7411/upAbc?up=1");
     assert_eq!(hub.http(&format!("POST {push}"), &[], &body).ok()["rejected"], json!([]));
-    let message: serde_json::Value = serde_json::from_str(&lines.must_line()).expect("JSON");
+    let message: serde_json::Value = serde_json::from_str(&lines.expect_line()).expect("JSON");
     assert_eq!(message["message"], body);
     let other = "https://elsewhere.example/upAbc";
     assert_eq!(hub.http(&format!("POST {push}"), &[], notify(other)).ok(), json!({"rejected": [other]}));
     let alert = r#"{"status": "firing", "title": "CPU", "message": "90 %"}"#;
-    let sent = hub.http("POST /ops?template=grafana", &[], alert).ok();
-    assert_eq!((&sent["title"], &sent["message"]), (&json!("🚨 CPU"), &json!("90 %")));
+    let published = hub.http("POST /ops?template=grafana", &[], alert).ok();
+    assert_eq!((&published["title"], &published["message"]), (&json!("🚨 CPU"), &json!("90 %")));
     assert_eq!(hub.http("POST /ops?tpl=1&t=a&m={{.title}}", &[], alert).ok()["message"], "CPU");
     assert_eq!(hub.http("POST /ops?tpl=none-such", &[], alert).code(), 40047);
 }
 
 #[test]
-fn every_field_may_be_a_template_and_overrides_a_built_in_format() {
+fn field_templates_override_built_in_template() {
     let hub = Hub::start();
     let headers = [
         "Title: Oven {{.id}}",
@@ -189,33 +189,33 @@ fn every_field_may_be_a_template_and_overrides_a_built_in_format() {
     let body = json!({
         "status": "firing", "title": "Hot", "message": "312", "externalURL": "https://grafana", "id": 12345678, "tags": ["a", "b"],
     });
-    let sent = hub.http("POST /ops?template=grafana", &headers, body.to_string()).ok();
+    let published = hub.http("POST /ops?template=grafana", &headers, body.to_string()).ok();
     assert_eq!(
-        json!(["title", "message", "priority", "tags", "click", "icon"].map(|field| &sent[field])),
+        json!(["title", "message", "priority", "tags", "click", "icon"].map(|field| &published[field])),
         json!(["Oven 12345678", "312", 4, ["a", "b"], "https://ovens/12345678", null])
     );
-    assert_eq!(sent["actions"][0]["url"], "https://ovens/12345678");
-    assert_eq!(sent["attachment"]["name"], "12345678.jpg");
+    assert_eq!(published["actions"][0]["url"], "https://ovens/12345678");
+    assert_eq!(published["attachment"]["name"], "12345678.jpg");
 }
 
 #[test]
-fn a_header_named_event_does_not_hide_the_text() {
+fn header_named_event_does_not_hide_message() {
     let hub = Hub::start();
     let body = json!({"channel": "ops", "data": "order 7", "headers": {"event": "created"}});
     hub.http("POST /v1/publish", &[], body.to_string()).ok();
-    let polled = hub.stream("/ops/json?poll=1", &[]).must_line();
+    let polled = hub.stream("/ops/json?poll=1", &[]).expect_line();
     assert!(polled.contains(r#""event":"message","topic":"ops","message":"order 7""#), "{polled}");
-    assert_eq!(hub.stream("/ops/raw?poll=1", &[]).must_line(), "order 7");
+    assert_eq!(hub.stream("/ops/raw?poll=1", &[]).expect_line(), "order 7");
 }
 
 #[test]
-fn the_open_event_has_the_present_time_and_the_cursor_of_the_replay() {
+fn open_event_has_current_time_and_replay_cursor() {
     let hub = Hub::start();
-    let sent = hub.http("POST /ops", &[], "before").ok();
+    let published = hub.http("POST /ops", &[], "before").ok();
     let open: serde_json::Value =
-        serde_json::from_str(&hub.stream("/ops/json?since=all", &[]).must_line()).expect("JSON");
-    assert!(open["time"].as_u64() >= sent["time"].as_u64(), "{open}");
+        serde_json::from_str(&hub.stream("/ops/json?since=all", &[]).expect_line()).expect("JSON");
+    assert!(open["time"].as_u64() >= published["time"].as_u64(), "{open}");
 
-    let cursor = hub.stream("/ops/sse?since=all", &[]).must_line().replace("id:", "Last-Event-ID:");
-    assert_eq!(hub.stream("/ops/raw?poll=1", &[&cursor]).must_line(), "before");
+    let cursor = hub.stream("/ops/sse?since=all", &[]).expect_line().replace("id:", "Last-Event-ID:");
+    assert_eq!(hub.stream("/ops/raw?poll=1", &[&cursor]).expect_line(), "before");
 }

@@ -3,39 +3,39 @@
 use hubbub_tests::{Encoding, Hub, Socket};
 use serde_json::{json, Value};
 
-fn next(lines: &mut Socket) -> Value {
-    serde_json::from_str(&lines.must_line()).expect("JSON")
+fn next_event(lines: &mut Socket) -> Value {
+    serde_json::from_str(&lines.expect_line()).expect("JSON")
 }
 
-fn texts(lines: &mut Socket) -> Vec<String> {
-    let rest = lines.rest_lines();
+fn remaining_messages(lines: &mut Socket) -> Vec<String> {
+    let rest = lines.read_lines_to_end();
     let messages = rest.iter().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
     messages.map(|message| message["message"].as_str().expect("a text").to_owned()).collect()
 }
 
 #[test]
-fn every_kind_of_stream_has_its_form() {
+fn json_sse_and_raw_streams_have_expected_format() {
     let hub = Hub::start();
     let [mut lines, mut events, mut raw] =
         ["json", "sse", "raw"].map(|kind| hub.stream(&format!("/a,b/{kind}"), &[]));
-    let open = next(&mut lines);
+    let open = next_event(&mut lines);
     assert_eq!((&open["event"], &open["topic"]), (&json!("open"), &json!("a,b")));
-    assert!(events.must_line().starts_with("id: "), "where to begin after an interruption");
-    assert_eq!(events.must_line(), "event: open");
-    assert!(events.must_line().starts_with("data: {"));
-    assert_eq!((events.must_line(), raw.must_line()), (String::new(), String::new()));
-    hub.client(Encoding::Text).ask("publish b two  words").ok();
-    let message = next(&mut lines);
+    assert!(events.expect_line().starts_with("id: "), "where to begin after an interruption");
+    assert_eq!(events.expect_line(), "event: open");
+    assert!(events.expect_line().starts_with("data: {"));
+    assert_eq!((events.expect_line(), raw.expect_line()), (String::new(), String::new()));
+    hub.client(Encoding::Text).call("publish b two  words").ok();
+    let message = next_event(&mut lines);
     assert_eq!((&message["topic"], &message["message"]), (&json!("b"), &json!("two  words")));
     let id = message["id"].as_str().expect("an id");
-    assert_eq!(events.must_line(), format!("id: {id}"));
-    let data = events.must_line();
+    assert_eq!(events.expect_line(), format!("id: {id}"));
+    let data = events.expect_line();
     assert_eq!(serde_json::from_str::<Value>(&data["data: ".len()..]).expect("JSON"), message);
-    assert_eq!((events.must_line(), raw.must_line()), (String::new(), "two  words".to_owned()));
+    assert_eq!((events.expect_line(), raw.expect_line()), (String::new(), "two  words".to_owned()));
 }
 
 #[test]
-fn a_stream_goes_on_after_the_last_message_that_its_client_has() {
+fn stream_resumes_after_last_received_message() {
     let hub = Hub::start();
     let mut ids = Vec::new();
     for n in 0..6 {
@@ -48,7 +48,7 @@ fn a_stream_goes_on_after_the_last_message_that_its_client_has() {
         );
     }
     // An id counts for all topics, wherever it was published.
-    let after = |since: &str| texts(&mut hub.stream(&format!("/a,b/json?poll=1&since={since}"), &[]));
+    let after = |since: &str| remaining_messages(&mut hub.stream(&format!("/a,b/json?poll=1&since={since}"), &[]));
     assert_eq!(after(&ids[2]), ["3", "4", "5"]);
     assert_eq!(after("all"), ["0", "1", "2", "3", "4", "5"]);
     assert_eq!((after("10m").len(), after("latest")), (6, vec!["4".to_owned(), "5".to_owned()]));
@@ -57,53 +57,53 @@ fn a_stream_goes_on_after_the_last_message_that_its_client_has() {
     let last = format!("Last-Event-ID: {}", ids[4]);
     let mut events = hub.stream("/a,b/sse", &[&last]);
     let mut next_id = || {
-        std::iter::repeat_with(|| events.must_line())
+        std::iter::repeat_with(|| events.expect_line())
             .find_map(|line| Some(line.strip_prefix("id: ")?.to_owned()))
     };
     assert_eq!([next_id(), next_id()], [Some(ids[4].clone()), Some(ids[5].clone())]);
     hub.http("PUT /a", &[], "live").ok();
-    let line = std::iter::repeat_with(|| events.must_line()).find(|line| line.contains("live"));
+    let line = std::iter::repeat_with(|| events.expect_line()).find(|line| line.contains("live"));
     assert!(line.is_some());
 }
 
 #[test]
-fn a_stream_may_want_only_some_messages() {
+fn stream_filters_messages() {
     let hub = Hub::start();
-    let mut high = hub.stream("/ops/json?priority=4,5&tags=disk", &[]);
-    let mut same = hub.stream("/ops/json?priority=4,5&tags=disk", &[]);
-    let mut others = hub.stream("/ops/json?title=db1", &[]);
-    for stream in [&mut high, &mut same, &mut others] {
-        next(stream);
+    let mut urgent = hub.stream("/ops/json?priority=4,5&tags=disk", &[]);
+    let mut also_urgent = hub.stream("/ops/json?priority=4,5&tags=disk", &[]);
+    let mut by_title = hub.stream("/ops/json?title=db1", &[]);
+    for stream in [&mut urgent, &mut also_urgent, &mut by_title] {
+        next_event(stream);
     }
     hub.http("PUT /ops", &["Priority: 5"], "no tag").ok();
     hub.http("PUT /ops", &["Tags: disk", "Title: db1"], "not urgent").ok();
     hub.http("PUT /ops", &["Tags: disk,db", "Priority: high"], "both").ok();
     assert_eq!(
-        (next(&mut high)["message"].clone(), next(&mut same)["message"].clone()),
+        (next_event(&mut urgent)["message"].clone(), next_event(&mut also_urgent)["message"].clone()),
         (json!("both"), json!("both"))
     );
-    assert_eq!(next(&mut others)["message"], "not urgent");
-    let past = texts(&mut hub.stream("/ops/json?poll=1&priority=high", &[]));
-    assert_eq!(past, ["both"]);
+    assert_eq!(next_event(&mut by_title)["message"], "not urgent");
+    let replayed = remaining_messages(&mut hub.stream("/ops/json?poll=1&priority=high", &[]));
+    assert_eq!(replayed, ["both"]);
 }
 
 #[test]
-fn wildcards_work_where_ntfy_takes_names() {
+fn wildcards_are_accepted_as_topics() {
     let hub = Hub::start();
     let mut builds = hub.stream("/builds.*/json", &[]);
-    next(&mut builds);
+    next_event(&mut builds);
     hub.http("PUT /builds.shop", &[], "green").ok();
-    let message = next(&mut builds);
+    let message = next_event(&mut builds);
     assert_eq!((&message["topic"], &message["message"]), (&json!("builds.shop"), &json!("green")));
 }
 
 #[test]
-fn who_may_not_read_a_channel_gets_a_status_and_no_stream() {
+fn unauthorized_stream_gets_error_status() {
     let hub = Hub::start();
     let mut admin = hub.operator();
-    admin.ask("account add root role=admin").ok();
-    admin.ask("account add ann can=read=ops correct-horse").ok();
-    admin.ask("deny everyone >").ok();
+    admin.call("account add root role=admin").ok();
+    admin.call("account add ann can=read=ops correct-horse").ok();
+    admin.call("deny everyone >").ok();
     // ann:correct-horse
     let ann = "Authorization: Basic YW5uOmNvcnJlY3QtaG9yc2U=";
     assert_eq!(hub.http("GET /ops/json", &[], "").code(), 40301);
@@ -115,21 +115,21 @@ fn who_may_not_read_a_channel_gets_a_status_and_no_stream() {
     assert_eq!(hub.http("PUT /ops", &[ann], "hi").code(), 40301);
     assert_eq!(hub.http("GET /v1/account", &[ann], "").ok()["username"], "ann");
     let mut lines = hub.stream("/ops/json", &[ann]);
-    next(&mut lines);
-    admin.ask("publish ops for ann").ok();
-    assert_eq!(next(&mut lines)["message"], "for ann");
+    next_event(&mut lines);
+    admin.call("publish ops for ann").ok();
+    assert_eq!(next_event(&mut lines)["message"], "for ann");
 }
 
 #[test]
-fn a_connection_of_a_proxy_carries_the_requests_of_many_people() {
+fn requests_on_one_connection_are_authenticated_separately() {
     let hub = Hub::start();
     let mut admin = hub.operator();
-    admin.ask("account add root role=admin").ok();
-    admin.ask("account add ann can=read-write=> correct-horse").ok();
-    admin.ask("deny everyone >").ok();
+    admin.call("account add root role=admin").ok();
+    admin.call("account add ann can=read-write=> correct-horse").ok();
+    admin.call("deny everyone >").ok();
     let mut socket = hub.socket();
     let ann = "Authorization: Basic YW5uOmNvcnJlY3QtaG9yc2U=";
-    let mut ask =
-        |headers: &[&str]| hubbub_tests::http::ask_on(&mut socket, "PUT /ops", headers, "hi").status;
-    assert_eq!([ask(&[ann]), ask(&[]), ask(&[ann]), ask(&[])], [200, 403, 200, 403]);
+    let mut publish =
+        |headers: &[&str]| hubbub_tests::http::request_on(&mut socket, "PUT /ops", headers, "hi").status;
+    assert_eq!([publish(&[ann]), publish(&[]), publish(&[ann]), publish(&[])], [200, 403, 200, 403]);
 }

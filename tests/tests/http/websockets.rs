@@ -11,17 +11,17 @@ const HANDSHAKE: [&str; 4] = [
 ];
 
 /// A client's frame. Its mask changes nothing.
-fn frame(kind: u8, payload: impl AsRef<[u8]>) -> Vec<u8> {
+fn frame(opcode: u8, payload: impl AsRef<[u8]>) -> Vec<u8> {
     let payload = payload.as_ref();
     let length = match payload.len() {
         length @ 0..=125 => vec![0x80 | length as u8],
         length => [vec![0x80 | 126], (length as u16).to_be_bytes().to_vec()].concat(),
     };
-    [vec![0x80 | kind], length, vec![0; 4], payload.into()].concat()
+    [vec![0x80 | opcode], length, vec![0; 4], payload.into()].concat()
 }
 
 /// The kind and the text of the next frame.
-fn next(socket: &mut Socket) -> (u8, String) {
+fn read_frame(socket: &mut Socket) -> (u8, String) {
     let head = socket.bytes(2);
     let length = match head[1] {
         126 => usize::from(u16::from_be_bytes(socket.bytes(2).try_into().expect("two bytes"))),
@@ -32,132 +32,132 @@ fn next(socket: &mut Socket) -> (u8, String) {
 }
 
 /// The code and the reason of the next frame, which must be a close frame and the last one.
-fn close_frame(socket: &mut Socket) -> (u16, String) {
-    let rest = socket.rest();
+fn read_close_frame(socket: &mut Socket) -> (u16, String) {
+    let rest = socket.read_to_end();
     let [0x88, length, high, low, reason @ ..] = &rest[..] else { panic!("{rest:?}") };
     assert_eq!(usize::from(*length), 2 + reason.len(), "{rest:?}");
     (u16::from_be_bytes([*high, *low]), String::from_utf8_lossy(reason).into_owned())
 }
 
-fn object(socket: &mut Socket) -> Value {
-    let (kind, text) = next(socket);
-    assert_eq!(kind, 1, "{text}");
+fn read_json(socket: &mut Socket) -> Value {
+    let (opcode, text) = read_frame(socket);
+    assert_eq!(opcode, 1, "{text}");
     serde_json::from_str(&text).expect("JSON")
 }
 
 #[test]
-fn a_websocket_of_ntfy_gets_one_message_a_frame() {
+fn ntfy_websocket_sends_one_message_per_frame() {
     let hub = Hub::start();
     let mut socket = hub.stream("/ops/ws", &HANDSHAKE);
-    assert_eq!(object(&mut socket)["event"], "open");
+    assert_eq!(read_json(&mut socket)["event"], "open");
     hub.http("PUT /ops", &[], "x".repeat(300)).ok();
-    assert_eq!(object(&mut socket)["message"], "x".repeat(300));
+    assert_eq!(read_json(&mut socket)["message"], "x".repeat(300));
     socket.send(frame(9, "there?"));
-    assert_eq!(next(&mut socket), (10, "there?".into()));
+    assert_eq!(read_frame(&mut socket), (10, "there?".into()));
     socket.send(frame(8, 4000_u16.to_be_bytes()));
-    assert_eq!(close_frame(&mut socket), (4000, String::new()));
+    assert_eq!(read_close_frame(&mut socket), (4000, String::new()));
 }
 
 #[test]
-fn every_command_works_over_a_websocket() {
+fn native_commands_work_over_websocket() {
     let hub = Hub::start();
     let mut socket = hub.stream("/v1/connect", &HANDSHAKE);
-    let mut ask = |command: Value| {
+    let mut request = |command: Value| {
         socket.send(frame(1, command.to_string()));
-        object(&mut socket)
+        read_json(&mut socket)
     };
-    assert_eq!(ask(json!({"op": "hello", "name": "ann", "ids": true, "id": 1}))["ok"]["name"], "ann");
-    assert_eq!(ask(json!({"op": "subscribe", "channel": "ops", "id": 2}))["ok"]["channels"], json!(["ops"]));
-    assert_eq!(ask(json!({"op": "nonsense", "id": 3}))["error"]["code"], "bad-command");
-    assert_eq!(ask(json!({"op": "publish", "channel": "dev", "data": "x", "id": 5}))["ok"]["seq"], 1);
+    assert_eq!(request(json!({"op": "hello", "name": "ann", "ids": true, "id": 1}))["ok"]["name"], "ann");
+    assert_eq!(request(json!({"op": "subscribe", "channel": "ops", "id": 2}))["ok"]["channels"], json!(["ops"]));
+    assert_eq!(request(json!({"op": "nonsense", "id": 3}))["error"]["code"], "bad-command");
+    assert_eq!(request(json!({"op": "publish", "channel": "dev", "data": "x", "id": 5}))["ok"]["seq"], 1);
     socket.send(frame(1, "ping"));
-    assert_eq!(object(&mut socket)["error"]["code"], "bad-json");
+    assert_eq!(read_json(&mut socket)["error"]["code"], "bad-json");
     // Line ends between the tokens, and one message in two fragments.
     let mut first = frame(1, "{\n\"op\":\"ping\",");
     first[0] = 1;
     socket.send([first, frame(0, "\n\"id\":4}")].concat());
-    assert_eq!(object(&mut socket)["re"], 4);
-    hub.client(Encoding::Text).ask("publish ops hi").ok();
-    let event = object(&mut socket);
+    assert_eq!(read_json(&mut socket)["re"], 4);
+    hub.client(Encoding::Text).call("publish ops hi").ok();
+    let event = read_json(&mut socket);
     assert_eq!((&event["data"], event["id"].is_string()), (&json!("hi"), true));
-    hub.client(Encoding::Text).ask("msg ann psst").ok();
-    assert_eq!(object(&mut socket)["data"], "psst");
-    let whois = hub.client(Encoding::Text).ask("whois ann");
+    hub.client(Encoding::Text).call("msg ann psst").ok();
+    assert_eq!(read_json(&mut socket)["data"], "psst");
+    let whois = hub.client(Encoding::Text).call("whois ann");
     assert!(whois.lines().concat().contains("websocket"), "{:?}", whois.lines());
 }
 
 #[test]
-fn what_arrives_together_over_a_websocket_is_answered_in_its_order() {
+fn pipelined_frames_get_replies_in_order() {
     let hub = Hub::start();
     let mut socket = hub.stream("/v1/connect", &HANDSHAKE);
     let publish =
         |id| frame(1, json!({"op": "publish", "channel": "ops", "data": "x", "id": id}).to_string());
     let frames = [publish(1), publish(2), frame(9, "?"), publish(3), frame(1, "x"), publish(4), frame(8, "")];
     socket.send(frames.concat());
-    assert_eq!([1, 2].map(|_| object(&mut socket)["ok"]["seq"].clone()), [1, 2]);
-    assert_eq!(next(&mut socket), (10, "?".into()));
-    assert_eq!(object(&mut socket)["re"], 3);
-    assert_eq!(object(&mut socket)["error"]["code"], "bad-json");
-    assert_eq!(object(&mut socket)["re"], 4);
-    assert_eq!(next(&mut socket).0, 8);
+    assert_eq!([1, 2].map(|_| read_json(&mut socket)["ok"]["seq"].clone()), [1, 2]);
+    assert_eq!(read_frame(&mut socket), (10, "?".into()));
+    assert_eq!(read_json(&mut socket)["re"], 3);
+    assert_eq!(read_json(&mut socket)["error"]["code"], "bad-json");
+    assert_eq!(read_json(&mut socket)["re"], 4);
+    assert_eq!(read_frame(&mut socket).0, 8);
 }
 
 #[test]
-fn a_blank_message_is_ignored_like_a_blank_line() {
+fn blank_message_is_ignored() {
     let hub = Hub::start();
     let mut socket = hub.stream("/v1/connect", &HANDSHAKE);
     socket.send([frame(1, ""), frame(1, " \r\n"), frame(1, r#"{"op":"ping","id":1}"#)].concat());
-    assert_eq!(object(&mut socket)["re"], 1);
+    assert_eq!(read_json(&mut socket)["re"], 1);
 }
 
 #[test]
-fn a_stopping_hub_sends_no_close_frame_to_ntfy_clients() {
+fn shutdown_sends_no_close_frame_to_ntfy_clients() {
     let hub = Hub::start();
     let mut socket = hub.stream("/ops/ws", &HANDSHAKE);
-    assert_eq!(object(&mut socket)["event"], "open");
-    hub.operator().say("shutdown");
+    assert_eq!(read_json(&mut socket)["event"], "open");
+    hub.operator().send("shutdown");
     // After a proper close, ntfy's apps would not come back.
-    assert!(socket.rest().is_empty());
+    assert!(socket.read_to_end().is_empty());
 }
 
 #[test]
-fn invalid_text_closes_a_websocket_after_the_commands_before_it() {
+fn invalid_utf8_closes_websocket_after_earlier_commands() {
     let hub = Hub::start();
     let mut native = hub.stream("/v1/connect", &HANDSHAKE);
     native.send([frame(1, r#"{"op":"ping","id":1}"#), frame(1, b"\xc0 ")].concat());
-    assert_eq!(object(&mut native)["re"], 1);
-    assert_eq!(close_frame(&mut native).0, 1007);
+    assert_eq!(read_json(&mut native)["re"], 1);
+    assert_eq!(read_close_frame(&mut native).0, 1007);
 
     let mut ntfy = hub.stream("/ops/ws", &HANDSHAKE);
-    assert_eq!(object(&mut ntfy)["event"], "open");
+    assert_eq!(read_json(&mut ntfy)["event"], "open");
     ntfy.send(frame(1, b"\xc0 "));
-    assert_eq!(close_frame(&mut ntfy).0, 1007);
+    assert_eq!(read_close_frame(&mut ntfy).0, 1007);
 }
 
 #[test]
-fn the_hub_ends_a_websocket_with_a_close_frame() {
+fn server_closes_websocket_with_close_frame() {
     let hub = Hub::start();
     let connect = |name: &str| {
         let mut socket = hub.stream("/v1/connect", &HANDSHAKE);
         socket.send(frame(1, json!({"op": "hello", "name": name, "id": 1}).to_string()));
-        assert_eq!(object(&mut socket)["ok"]["name"], name);
+        assert_eq!(read_json(&mut socket)["ok"]["name"], name);
         socket
     };
 
-    let mut leaving = connect("ann");
-    leaving.send(frame(1, r#"{"op":"close","id":2}"#));
-    assert_eq!(object(&mut leaving)["re"], 2);
-    assert_eq!(close_frame(&mut leaving), (1000, String::new()));
+    let mut closed_by_client = connect("ann");
+    closed_by_client.send(frame(1, r#"{"op":"close","id":2}"#));
+    assert_eq!(read_json(&mut closed_by_client)["re"], 2);
+    assert_eq!(read_close_frame(&mut closed_by_client), (1000, String::new()));
 
     let mut poll = hub.stream("/ops/ws?poll=1", &HANDSHAKE);
-    assert_eq!(close_frame(&mut poll).0, 1000);
+    assert_eq!(read_close_frame(&mut poll).0, 1000);
 
     // A packet other than CONNECT comes first.
     let mut mqtt = hub.stream("/mqtt", &HANDSHAKE);
     mqtt.send(frame(2, [0xc0, 0]));
-    close_frame(&mut mqtt);
+    read_close_frame(&mut mqtt);
 
-    let mut staying = connect("bob");
-    hub.operator().say("shutdown");
-    assert!(staying.rest().ends_with(b"\x88\x0a\x03\xe9draining"));
+    let mut closed_by_server = connect("bob");
+    hub.operator().send("shutdown");
+    assert!(closed_by_server.read_to_end().ends_with(b"\x88\x0a\x03\xe9draining"));
 }

@@ -1,6 +1,6 @@
 //! Chromium: the web client as people use it, and pages of others that try to use a hub on their visitor's machine.
 
-use super::{program, script, url, with_accounts, PYTHON};
+use super::{program, script, url, hub_with_accounts, PYTHON_ARGS};
 use hubbub_tests::{prerequisite, Encoding, Hub, Program};
 use std::path::Path;
 use std::process::Command;
@@ -9,27 +9,27 @@ use std::process::Command;
 fn browser(path: &Path) -> Option<Command> {
     let chromium = program("chromium")?;
     let mut python = program("python/bin/python")?;
-    python.args(PYTHON).arg(path).env("CHROMIUM", chromium.get_program());
+    python.args(PYTHON_ARGS).arg(path).env("CHROMIUM", chromium.get_program());
     Some(python)
 }
 
 /// All lines of a program that takes long, but not long for one of them.
-fn lines(mut program: Program) -> Vec<String> {
+fn collect_lines(mut program: Program) -> Vec<String> {
     let lines = std::iter::from_fn(|| program.line()).collect();
     program.finish().ok();
     lines
 }
 
 /// How a page of somebody else gets to read from a hub, and the texts that it gets to publish there.
-fn attacked<const N: usize>(args: [&str; N]) -> Option<(Vec<String>, Vec<String>)> {
+fn run_attack_page<const N: usize>(args: [&str; N]) -> Option<(Vec<String>, Vec<String>)> {
     let hub = Hub::with(args);
     let mut chromium = browser(&script("evil_page.py"))?;
     chromium.arg(hub.addr().port().to_string());
     hub.http("PUT /ops", &[], "secret").ok();
     let mut bob = hub.client(Encoding::Json);
-    bob.ask("subscribe >").ok();
-    let read = lines(Program::start(chromium));
-    bob.ask("publish ops end").ok();
+    bob.call("subscribe >").ok();
+    let read = collect_lines(Program::start(chromium));
+    bob.call("publish ops end").ok();
     let texts = std::iter::from_fn(|| {
         Some(bob.event().get("data").as_str()?.trim().trim_end_matches('=').to_owned())
     });
@@ -37,65 +37,65 @@ fn attacked<const N: usize>(args: [&str; N]) -> Option<(Vec<String>, Vec<String>
 }
 
 #[test]
-fn a_page_of_somebody_else_can_neither_read_nor_write() {
-    let Some((read, written)) = attacked([]) else { return };
+fn cross_origin_page_can_neither_read_nor_write() {
+    let Some((read, written)) = run_attack_page([]) else { return };
     assert_eq!(
         (read, written),
         (["stranger", "neighbour", "rebinder"].map(str::to_owned).into(), Vec::new())
     );
     // Where the operator allows it, the same page can do it: what it tries would work. Only requests for images, scripts and
     // frames do not tell which page they are from, and so are refused even there.
-    let (read, mut written) = attacked(["--allow-origin", "*,http://evil.example"]).unwrap();
+    let (read, mut written) = run_attack_page(["--allow-origin", "*,http://evil.example"]).unwrap();
     assert_eq!(read.len(), 3 * (1 + 4), "{read:?}");
     written.sort();
-    let ways = ["command", "fetch", "form", "json", "no-cors", "websocket"];
-    let all = ["neighbour", "rebinder", "stranger"].map(|who| ways.map(|way| format!("{who} {way}")));
-    assert_eq!(written, all.concat());
+    let methods = ["command", "fetch", "form", "json", "no-cors", "websocket"];
+    let expected = ["neighbour", "rebinder", "stranger"].map(|origin| methods.map(|method| format!("{origin} {method}")));
+    assert_eq!(written, expected.concat());
 }
 
 #[test]
-fn the_web_client_works_in_a_browser() {
+fn web_client_works_in_browser() {
     let hub = Hub::start();
     let Some(mut chromium) = browser(&script("../web/browser.py")) else { return };
     chromium.arg(url(&hub, ""));
-    let steps = lines(Program::start(chromium));
+    let steps = collect_lines(Program::start(chromium));
     assert!(!steps.is_empty());
 }
 
 #[test]
-fn a_message_cannot_break_or_drive_the_web_client() {
+fn hostile_message_cannot_break_or_control_web_client() {
     let hub = Hub::start();
     let Some(mut chromium) = browser(&script("../web/hostile.py")) else { return };
     chromium.arg(url(&hub, ""));
-    assert_eq!(lines(Program::start(chromium)).len(), 7);
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 7);
 }
 
 #[test]
-fn the_web_client_follows_logins_and_their_revocation() {
+fn web_client_handles_login_and_revocation() {
     let hub = Hub::start();
     let Some(mut chromium) = browser(&script("../web/sessions.py")) else { return };
     chromium.args([url(&hub, ""), hub.token()]);
-    assert_eq!(lines(Program::start(chromium)).len(), 5);
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 5);
 }
 
 #[test]
-fn a_new_member_chooses_a_channel_and_changes_the_password() {
-    let (hub, _) = with_accounts();
-    hub.operator().ask("create ops Release day").ok();
+fn new_user_selects_channel_and_changes_password() {
+    let (hub, _) = hub_with_accounts();
+    hub.operator().call("create ops Release day").ok();
     let Some(mut chromium) = browser(&script("../web/member.py")) else { return };
     chromium.args([&url(&hub, ""), "ann", "correct-horse"]);
-    assert_eq!(lines(Program::start(chromium)).len(), 3);
-    hub.client(Encoding::Json).ask("login ann battery-staple").ok();
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 3);
+    hub.client(Encoding::Json).call("login ann battery-staple").ok();
 }
 
 #[test]
-fn the_parts_of_the_web_client_work_alone() {
+fn web_client_unit_tests_pass() {
     let Some(mut node) = program("node") else { return };
     let probe = prerequisite::succeeds(Command::new(node.get_program()).args(["--eval", "export {}"]));
     let Some(()) = prerequisite::require("ES module detection", "install Node 20.19 or later", probe) else {
         return;
     };
     let tests = std::fs::read_dir(script("../web")).unwrap().map(|file| file.unwrap().path());
-    node.arg("--test").args(tests.filter(|path| path.extension().is_some_and(|end| end == "js")));
+    node.arg("--test").args(tests.filter(|path| path.extension().is_some_and(|extension| extension == "js")));
     Program::start(node).finish().ok();
 }

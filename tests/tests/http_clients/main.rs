@@ -20,12 +20,12 @@ fn url(hub: &Hub, path: &str) -> String {
 }
 
 /// A hub that strangers cannot use. Ann's password is `correct-horse`, and the token is hers.
-fn with_accounts() -> (Hub, String) {
+fn hub_with_accounts() -> (Hub, String) {
     let hub = Hub::start();
     let mut admin = hub.operator();
-    admin.ask("account add root role=admin").ok();
-    admin.ask("account add ann can=read-write=> correct-horse").ok();
-    admin.ask("deny everyone >").ok();
-    let token = admin.ask("token create ann").json()["token"].as_str().unwrap().to_owned();
+    admin.call("account add root role=admin").ok();
+    admin.call("account add ann can=read-write=> correct-horse").ok();
+    admin.call("deny everyone >").ok();
+    let token = admin.call("token create ann").json()["token"].as_str().unwrap().to_owned();
     (hub, token)
 }

@@ -1,13 +1,13 @@
 //! Node: the packages `ntfy` and `eventsource`.
 
-use super::{node, url, with_accounts};
+use super::{node, url, hub_with_accounts};
 use hubbub_tests::{hub, Hub};
 use serde_json::json;
 
 #[test]
-fn the_package_ntfy_publishes_texts_and_files() {
-    let folder = tempfile::tempdir().unwrap();
-    let photo = folder.path().join("door.png");
+fn ntfy_package_publishes_text_and_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let photo = dir.path().join("door.png");
     std::fs::write(&photo, b"\x89PNG\r\n\x1a\n").unwrap();
     let photo = photo.to_str().unwrap();
     let hub = Hub::start();
@@ -18,29 +18,29 @@ fn the_package_ntfy_publishes_texts_and_files() {
     assert_eq!((&text["actions"][0]["clear"], &text["actions"][1]["method"]), (&json!(true), &json!("PUT")));
     assert_eq!(text["actions"][1]["headers"], json!({"X-Why": "cold"}));
     assert_eq!(file["attachment"]["type"], "image/png");
-    let (hub, _) = with_accounts();
+    let (hub, _) = hub_with_accounts();
     node("publish.js", &[&url(&hub, ""), photo, "ann", "correct-horse"]).unwrap().finish().ok();
-    let refused = node("publish.js", &[&url(&hub, ""), photo]).unwrap().finish();
-    assert!(refused.failed(1).contains("Forbidden"), "{refused:?}");
+    let rejected = node("publish.js", &[&url(&hub, ""), photo]).unwrap().finish();
+    assert!(rejected.failed(1).contains("Forbidden"), "{rejected:?}");
 }
 
 #[test]
-fn an_event_source_misses_nothing_when_the_hub_restarts() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut first = hub::builder().data_dir(folder.path()).start();
+fn event_source_misses_nothing_across_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut first = hub::builder().data_dir(dir.path()).start();
     let Some(mut source) = node("event_source.js", &[&url(&first, "/ops,alarms/sse")]) else { return };
-    assert_eq!(source.must_line(), "open");
+    assert_eq!(source.expect_line(), "open");
     first.http("PUT /ops", &[], "before").ok();
-    assert_eq!(source.must_line(), "before");
+    assert_eq!(source.expect_line(), "before");
     first.terminate();
-    first.wait_end();
+    first.wait_exit();
     // It comes back seconds later, and asks for what came after the last message that it has.
-    let second = hub::builder().listen(first.addr()).data_dir(folder.path()).start();
+    let second = hub::builder().listen(first.addr()).data_dir(dir.path()).start();
     for (topic, text) in [("ops", "meanwhile"), ("alarms", "also meanwhile")] {
         second.http(&format!("PUT /{topic}"), &[], text).ok();
     }
-    assert_eq!([source.must_line(), source.must_line()], ["open", "meanwhile"]);
-    assert_eq!(source.must_line(), "also meanwhile");
+    assert_eq!([source.expect_line(), source.expect_line()], ["open", "meanwhile"]);
+    assert_eq!(source.expect_line(), "also meanwhile");
     second.http("PUT /ops", &[], "live again").ok();
-    assert_eq!(source.must_line(), "live again");
+    assert_eq!(source.expect_line(), "live again");
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::net::TcpStream;
 
 #[test]
-fn the_hub_differs_from_ntfy_only_as_documented() {
+fn hub_differs_from_ntfy_only_as_documented() {
     let Some(mut ntfy) = program("ntfy/bin/ntfy") else { return };
     let (addr, files) = (port::reserve(), tempfile::tempdir().unwrap());
     ntfy.env("TZ", "UTC")
@@ -33,7 +33,7 @@ fn the_hub_differs_from_ntfy_only_as_documented() {
 }
 
 #[test]
-fn the_import_recipe_keeps_every_field_of_a_notification() {
+fn import_recipe_preserves_every_notification_field() {
     let Some(mut jq) = program("jq") else { return };
     let recipes =
         include_str!("../../../docs/guides/recipes.md").split_once("## Migrate from ntfy").unwrap().1;
@@ -54,7 +54,7 @@ fn the_import_recipe_keeps_every_field_of_a_notification() {
     ];
     old.http("PUT /ops", &headers, "disk full").ok();
     old.http("PUT /ops", &[], "plain").ok();
-    let poll = |hub: &Hub| hub.stream("/ops/json?poll=1", &[]).rest_lines();
+    let poll = |hub: &Hub| hub.stream("/ops/json?poll=1", &[]).read_lines_to_end();
 
     jq.args(["-c", filter]);
     let mut jq = Program::start(jq);

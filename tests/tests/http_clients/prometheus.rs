@@ -18,7 +18,7 @@ fn promtool(args: &[&str], input: &str) -> Option<Finished> {
 }
 
 #[test]
-fn promtool_has_nothing_to_say_about_the_metrics() {
+fn metrics_pass_promtool_lint() {
     let metrics = Hub::start().http("GET /metrics", &[], "").body;
     // promtool reads only Prometheus's own format, in which the description of a counter has the suffix too.
     let mut metrics = metrics.strip_suffix("# EOF\n").expect("OpenMetrics").to_owned();
@@ -32,23 +32,23 @@ fn promtool_has_nothing_to_say_about_the_metrics() {
 }
 
 #[test]
-fn promtool_accepts_the_alerts() {
+fn alerts_pass_promtool_check() {
     let Some(checked) = promtool(&["check", "rules", ALERTS], "") else { return };
     assert_eq!(checked.code, Some(0), "{checked:?}");
 }
 
 #[test]
-fn alerts_and_dashboard_ask_for_metrics_that_there_are() {
+fn alerts_and_dashboard_reference_existing_metrics() {
     let metrics = Hub::start().http("GET /metrics", &[], "").body;
     let names = |text: &str| -> BTreeSet<String> {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         words.filter(|word| word.starts_with("hubbub_")).map(str::to_owned).collect()
     };
-    let known = names(&metrics);
+    let exported = names(&metrics);
     for file in [ALERTS, DASHBOARD] {
-        let asked =
+        let referenced =
             names(&std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap());
-        let unknown: Vec<_> = asked.difference(&known).collect();
-        assert!(!asked.is_empty() && unknown.is_empty(), "{file} asks for {unknown:?}");
+        let unknown: Vec<_> = referenced.difference(&exported).collect();
+        assert!(!referenced.is_empty() && unknown.is_empty(), "{file} asks for {unknown:?}");
     }
 }

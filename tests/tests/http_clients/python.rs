@@ -1,37 +1,37 @@
 //! Python: Apprise, Home Assistant's library, websockets and httpx-sse.
 
-use super::{program, python, url, with_accounts};
+use super::{program, python, url, hub_with_accounts};
 use hubbub_tests::program::Finished;
 use hubbub_tests::{Encoding, Hub, Program};
 use serde_json::{json, Value};
 
 /// Sends a notification with the command of Apprise, to an address without its scheme.
-fn apprise(to: &str, args: &[&str]) -> Option<Finished> {
+fn apprise(target: &str, args: &[&str]) -> Option<Finished> {
     let mut apprise = program("python/bin/apprise")?;
     apprise
         .args(["-v", "--storage-mode=memory", "--body", "disk full"])
         .args(args)
-        .arg(format!("ntfy://{to}"));
+        .arg(format!("ntfy://{target}"));
     Some(Program::start(apprise).finish())
 }
 
 #[test]
-fn apprise_sends_a_notification_and_a_file() {
+fn apprise_sends_notification_and_attachment() {
     let hub = Hub::start();
     let mut stream = hub.stream("/ops/json", &[]);
     // On a busy machine, Apprise takes long enough to start that a keepalive comes between two messages.
     let mut next_message = || loop {
-        let event: Value = serde_json::from_str(&stream.must_line()).unwrap();
+        let event: Value = serde_json::from_str(&stream.expect_line()).unwrap();
         if event["event"] == "message" {
             break event;
         }
     };
-    let folder = tempfile::tempdir().unwrap();
-    let log = folder.path().join("df.txt");
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("df.txt");
     std::fs::write(&log, "/dev/sda1 100%\n").unwrap();
-    let to = format!("{}/ops?priority=high&tags=warning,disk", hub.addr());
+    let target = format!("{}/ops?priority=high&tags=warning,disk", hub.addr());
     for file in [&[][..], &["--attach", log.to_str().unwrap()]] {
-        let Some(sent) = apprise(&to, &[&["--title", "Küche"], file].concat()) else { return };
+        let Some(sent) = apprise(&target, &[&["--title", "Küche"], file].concat()) else { return };
         sent.ok();
         let message = next_message();
         assert_eq!((&message["title"], &message["message"]), (&json!("Küche"), &json!("disk full")));
@@ -42,16 +42,16 @@ fn apprise_sends_a_notification_and_a_file() {
         );
     }
     // A text as long as Apprise sends at most is no file.
-    apprise(&to, &["--body", &"x".repeat(7_800)]).unwrap().ok();
+    apprise(&target, &["--body", &"x".repeat(7_800)]).unwrap().ok();
     assert_eq!(next_message()["message"], "x".repeat(7_800));
 }
 
 #[test]
-fn apprise_logs_in_with_a_password_or_a_token() {
-    let (hub, token) = with_accounts();
+fn apprise_authenticates_with_password_or_token() {
+    let (hub, token) = hub_with_accounts();
     let send = |login: &str| apprise(&format!("{login}{}/ops", hub.addr()), &[]);
-    let Some(nobody) = send("") else { return };
-    assert_eq!(nobody.code, Some(1), "{nobody:?}");
+    let Some(anonymous) = send("") else { return };
+    assert_eq!(anonymous.code, Some(1), "{anonymous:?}");
     send("ann:correct-horse@").unwrap().ok();
     send(&format!("{token}@")).unwrap().ok();
     assert!(send("ann:wrong-horse@").unwrap().stdout.contains("wrong name or password"));
@@ -71,51 +71,51 @@ messages 4
     let hub = Hub::start();
     let Some(home) = python("home_assistant.py", &[&url(&hub, "")]) else { return };
     assert_eq!(home.finish().ok(), format!("account * anonymous\n{open}{rest}"));
-    let (hub, _) = with_accounts();
+    let (hub, _) = hub_with_accounts();
     let home = python("home_assistant.py", &[&url(&hub, ""), "ann", "correct-horse"]).unwrap();
     assert_eq!(home.finish().ok(), format!("account ann user\nwith a token ann\n{open}{rest}"));
     for (login, error) in [
         (&["ann", "wrong-horse"][..], "NtfyUnauthorizedAuthenticationError"),
         (&[], "NtfyForbiddenAccessError"),
     ] {
-        let refused =
+        let rejected =
             python("home_assistant.py", &[&[url(&hub, "").as_str()], login].concat()).unwrap().finish();
-        assert!(refused.failed(1).contains(error), "{refused:?}");
+        assert!(rejected.failed(1).contains(error), "{rejected:?}");
     }
 }
 
 #[test]
-fn a_websocket_speaks_the_hubs_protocol_or_listens_as_for_ntfy() {
+fn websocket_serves_native_protocol_and_ntfy_stream() {
     let hub = Hub::start();
-    let at = |path: &str| format!("ws://{}{path}", hub.addr());
-    let Some(mut native) = python("websocket.py", &[&at("/v1/connect")]) else { return };
-    let mut ntfy = python("websocket.py", &[&at("/ops/ws")]).unwrap();
-    let next = |program: &mut Program| serde_json::from_str::<Value>(&program.must_line()).unwrap();
+    let ws_url = |path: &str| format!("ws://{}{path}", hub.addr());
+    let Some(mut native) = python("websocket.py", &[&ws_url("/v1/connect")]) else { return };
+    let mut ntfy = python("websocket.py", &[&ws_url("/ops/ws")]).unwrap();
+    let next = |program: &mut Program| serde_json::from_str::<Value>(&program.expect_line()).unwrap();
     assert_eq!(next(&mut ntfy)["event"], "open");
     native.feed("{\"op\":\"subscribe\",\"channel\":\"ops\",\"id\":1}\n{\"op\":\"publish\",\"channel\":\"ops\",\"data\":\"hi\",\"id\":2}\n");
     assert_eq!(next(&mut native)["re"], 1);
-    let mut both = [next(&mut native), next(&mut native)];
-    both.sort_by_key(|one| one["re"].is_null());
-    assert_eq!((&both[0]["re"], &both[1]["data"]), (&json!(2), &json!("hi")));
+    let mut frames = [next(&mut native), next(&mut native)];
+    frames.sort_by_key(|frame| frame["re"].is_null());
+    assert_eq!((&frames[0]["re"], &frames[1]["data"]), (&json!(2), &json!("hi")));
     assert_eq!(next(&mut ntfy)["message"], "hi");
-    hub.operator().say("shutdown");
+    hub.operator().send("shutdown");
     // After a proper close, ntfy's apps would not come back.
-    assert_eq!(ntfy.must_line(), "lost");
+    assert_eq!(ntfy.expect_line(), "lost");
 }
 
 #[test]
 fn httpx_sse_receives_events() {
     let hub = Hub::start();
     let Some(mut events) = python("event_stream.py", &[&url(&hub, "/ops/sse")]) else { return };
-    assert!(events.must_line().starts_with("open "));
+    assert!(events.expect_line().starts_with("open "));
     let id = hub.http("PUT /ops", &[], "two\nlines").ok()["id"].as_str().unwrap().to_owned();
-    assert_eq!([events.must_line(), events.must_line()], [format!("message {id} two"), "lines".into()]);
-    hub.client(Encoding::Text).ask("publish ops from a terminal").ok();
-    assert!(events.must_line().ends_with("from a terminal"));
+    assert_eq!([events.expect_line(), events.expect_line()], [format!("message {id} two"), "lines".into()]);
+    hub.client(Encoding::Text).call("publish ops from a terminal").ok();
+    assert!(events.expect_line().ends_with("from a terminal"));
 }
 
 #[test]
-fn every_response_matches_the_openapi_document() {
+fn every_response_matches_openapi_document() {
     // `drain` and `shutdown` each stop a hub.
     let hubs = [(); 2].map(|()| Hub::start());
     let args: Vec<_> = hubs.iter().flat_map(|hub| [hub.addr().to_string(), hub.token().to_owned()]).collect();

@@ -3,36 +3,36 @@
 use hubbub_tests::wire::frame;
 
 #[test]
-fn clients_of_older_systems_may_do_what_everyone_may() {
-    let hub = super::with("blob", &["--legacy", "points=127.0.0.1:0", "--legacy", "fleet=127.0.0.1:0"]);
+fn legacy_clients_have_anonymous_permissions() {
+    let hub = super::with_legacy_options("blob", &["--legacy", "points=127.0.0.1:0", "--legacy", "fleet=127.0.0.1:0"]);
     let mut admin = hub.operator();
-    admin.ask("subscribe fleet.>").ok();
+    admin.call("subscribe fleet.>").ok();
     let blob = || {
         let mut socket = hub.legacy("blob");
         socket.send(r#"{"factor": 75}"#);
-        String::from_utf8(socket.rest()).unwrap()
+        String::from_utf8(socket.read_to_end()).unwrap()
     };
-    let points = || hub.legacy("points").rest().len();
+    let points = || hub.legacy("points").read_to_end().len();
     let persistent = || {
         let mut socket = hub.socket();
-        let mut answer = |name: &str| {
+        let mut request = |name: &str| {
             socket.send(frame(format!(r#"{{"name":"{name}-req","data":null}}"#).as_bytes()));
             String::from_utf8(socket.frame().unwrap()).unwrap()
         };
-        answer("open");
-        answer("uuid")
+        request("open");
+        request("uuid")
     };
     let fleet = || {
         let mut socket = hub.legacy("fleet");
         socket.send("get_cid\n");
         socket.line()
     };
-    admin.ask("deny everyone >").ok();
+    admin.call("deny everyone >").ok();
     assert_eq!((blob().trim(), points()), (r#"{"error": "internal error"}"#, 0));
     assert!(persistent().contains("\"code\":403"));
     assert_eq!(fleet(), None);
-    assert_eq!(admin.events_so_far(), []);
-    admin.ask("allow everyone > read-write").ok();
+    assert_eq!(admin.drain_events(), []);
+    admin.call("allow everyone > read-write").ok();
     assert_eq!((blob().trim(), points()), ("[3, 5, 5]", 81));
     assert!(persistent().contains("uuid-res"));
     assert!(fleet().unwrap().starts_with("set_cid:"));

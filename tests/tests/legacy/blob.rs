@@ -11,34 +11,34 @@ fn framed(json: &str) -> Vec<u8> {
     bytes
 }
 
-fn ask(hub: &Hub, bytes: impl AsRef<[u8]>) -> Vec<u8> {
+fn exchange(hub: &Hub, bytes: impl AsRef<[u8]>) -> Vec<u8> {
     let mut socket = hub.legacy("blob");
     socket.send(bytes);
-    socket.rest()
+    socket.read_to_end()
 }
 
-fn told(hub: &Hub, json: &str) -> String {
-    let answer = ask(hub, framed(json));
-    let (length, body) = answer.split_at(4);
+fn call(hub: &Hub, json: &str) -> String {
+    let response = exchange(hub, framed(json));
+    let (length, body) = response.split_at(4);
     assert_eq!(u32::from_le_bytes(length.try_into().unwrap()) as usize, body.len(), "for {json}");
     String::from_utf8(body.to_vec()).unwrap()
 }
 
 #[test]
-fn the_old_log_byte_by_byte() {
+fn recorded_exchange_matches_byte_for_byte() {
     let hub = super::with_legacy("blob");
     let request = b"\x0e\0\0\0{\"factor\": 75}";
-    assert_eq!(ask(&hub, request), b"\x09\0\0\0[3, 5, 5]");
-    assert_eq!(ask(&hub, &request[4..]), b"[3, 5, 5]\n");
+    assert_eq!(exchange(&hub, request), b"\x09\0\0\0[3, 5, 5]");
+    assert_eq!(exchange(&hub, &request[4..]), b"[3, 5, 5]\n");
 }
 
 #[test]
-fn every_row_of_the_table() {
-    let hub = super::with("blob", &["--max-fibonacci", "200000"]);
+fn requests_get_documented_responses() {
+    let hub = super::with_legacy_options("blob", &["--max-fibonacci", "200000"]);
     let invalid = r#"{"error": "invalid request"}"#;
     let too_large = r#"{"error": "value too large to process"}"#;
     let long = "9".repeat(400);
-    let rows = [
+    let cases = [
         (r#"{"factor": 75}"#, "[3, 5, 5]"),
         (r#"{"factor":75757575}"#, "[3, 5, 5, 73, 101, 137]"),
         (r#"{"factor": 757575}"#, "[3, 3, 5, 5, 7, 13, 37]"),
@@ -66,19 +66,19 @@ fn every_row_of_the_table() {
         (&format!(r#"{{"fibonacci": {long}}}"#), too_large),
         (&format!(r#"{{"prime": {long}}}"#), invalid),
     ];
-    for (request, answer) in rows {
-        assert_eq!(told(&hub, request), answer, "for {request}");
-        let bare = String::from_utf8(ask(&hub, format!("{request}\n"))).unwrap();
+    for (request, response) in cases {
+        assert_eq!(call(&hub, request), response, "for {request}");
+        let bare = String::from_utf8(exchange(&hub, format!("{request}\n"))).unwrap();
         if request.starts_with('{') {
-            assert_eq!(bare, format!("{answer}\n"), "for bare {request}");
+            assert_eq!(bare, format!("{response}\n"), "for bare {request}");
         }
     }
 }
 
 #[test]
-fn a_large_fibonacci_number_is_exact() {
+fn large_fibonacci_number_is_exact() {
     let hub = super::with_legacy("blob");
-    let digits = told(&hub, r#"{"fibonacci": 121212}"#);
+    let digits = call(&hub, r#"{"fibonacci": 121212}"#);
     assert_eq!(digits.len(), 25_332);
     assert!(digits.bytes().all(|digit| digit.is_ascii_digit()));
     // Its last digits by the recurrence, modulo 10^18.
@@ -90,19 +90,19 @@ fn a_large_fibonacci_number_is_exact() {
 }
 
 #[test]
-fn the_requests_of_the_door_are_those_of_the_hubs_services() {
+fn requests_count_in_service_statistics() {
     let hub = super::with_legacy("blob");
-    told(&hub, r#"{"factor": 75}"#);
-    told(&hub, r#"{"factor": 0}"#);
-    let row = row_of(&hub, "factor");
+    call(&hub, r#"{"factor": 75}"#);
+    call(&hub, r#"{"factor": 0}"#);
+    let row = service_row(&hub, "factor");
     assert!(row.contains("requests=2 errors=1"), "{row}");
 }
 
 /// What the list of services tells of one.
-fn row_of(hub: &Hub, service: &str) -> String {
-    let rows = hub.client(Encoding::Text).ask("services").rows().join("\n");
-    let start = format!("{service} ");
-    rows.lines().find(|row| row.trim_start().starts_with(&start)).unwrap().to_owned()
+fn service_row(hub: &Hub, service: &str) -> String {
+    let rows = hub.client(Encoding::Text).call("services").rows().join("\n");
+    let prefix = format!("{service} ");
+    rows.lines().find(|row| row.trim_start().starts_with(&prefix)).unwrap().to_owned()
 }
 
 /// Some tenth of a second of work.
@@ -111,62 +111,62 @@ const HEAVY: &str = r#"{"fibonacci": 1000000}"#;
 const HEAVY_DIGITS: usize = 208_988;
 
 #[test]
-fn one_that_closes_before_its_answer_ends_the_work_on_it() {
+fn disconnect_cancels_pending_request() {
     // Several minutes of work for the one worker, far beyond the deadline of the wait.
-    let hub = super::with("blob", &["--workers", "1", "--max-fibonacci", "5000000"]);
-    let mut gone: Vec<Socket> = (0..300).map(|_| hub.legacy("blob")).collect();
-    gone.iter_mut().for_each(|socket| socket.send(framed(r#"{"fibonacci": 5000000}"#)));
+    let hub = super::with_legacy_options("blob", &["--workers", "1", "--max-fibonacci", "5000000"]);
+    let mut sockets: Vec<Socket> = (0..300).map(|_| hub.legacy("blob")).collect();
+    sockets.iter_mut().for_each(|socket| socket.send(framed(r#"{"fibonacci": 5000000}"#)));
     wait::until("the requests to wait", || (hub.stat("requests_open") > 150).then_some(()));
-    drop(gone);
-    let nothing = wait::within(wait::PATIENCE, || (hub.stat("requests_open") == 0).then_some(()));
-    assert!(nothing.is_some(), "{} are still worked on", hub.stat("requests_open"));
+    drop(sockets);
+    let drained = wait::within(wait::DEFAULT_TIMEOUT, || (hub.stat("requests_open") == 0).then_some(()));
+    assert!(drained.is_some(), "{} are still worked on", hub.stat("requests_open"));
 }
 
 #[test]
-fn one_that_closes_its_side_alone_is_answered() {
+fn half_closed_client_receives_response() {
     let hub = super::with_legacy("blob");
     // At once, and by a worker.
-    for (request, answer) in [
+    for (request, response) in [
         (r#"{"factor": 75}"#, "[3, 5, 5]"),
         (r#"{"factor": 18446744030759878681}"#, "[4294967291, 4294967291]"),
     ] {
         let mut socket = hub.legacy("blob");
         socket.send(framed(request));
-        socket.finish();
-        assert_eq!(socket.rest(), framed(answer));
+        socket.shutdown_write();
+        assert_eq!(socket.read_to_end(), framed(response));
     }
 }
 
 #[test]
-fn as_many_as_come_at_once_are_answered_in_their_turn() {
-    let hub = super::with("blob", &["--workers", "1"]);
+fn concurrent_requests_are_all_served_fairly() {
+    let hub = super::with_legacy_options("blob", &["--workers", "1"]);
     let mut heavy: Vec<Socket> = (0..60).map(|_| hub.legacy("blob")).collect();
     heavy.iter_mut().for_each(|socket| socket.send(framed(HEAVY)));
     wait::until("the requests to wait", || (hub.stat("requests_open") > 40).then_some(()));
     // A short one does not wait for all the long ones before it.
-    assert_eq!(told(&hub, r#"{"factor": 18446744030759878681}"#), "[4294967291, 4294967291]");
+    assert_eq!(call(&hub, r#"{"factor": 18446744030759878681}"#), "[4294967291, 4294967291]");
     assert!(hub.stat("requests_open") > 10);
     for mut socket in heavy {
-        socket.patience = Duration::from_secs(60);
-        assert_eq!(socket.rest().len(), 4 + HEAVY_DIGITS);
+        socket.timeout = Duration::from_secs(60);
+        assert_eq!(socket.read_to_end().len(), 4 + HEAVY_DIGITS);
     }
 }
 
 #[test]
-fn a_connection_whose_first_byte_is_a_brace_is_answered_with_a_line() {
+fn bare_json_request_gets_line_response() {
     let hub = super::with_legacy("blob");
-    assert_eq!(ask(&hub, "{\"reverse\": 1}\n"), b"{\"error\": \"invalid request\"}\n");
-    assert_eq!(ask(&hub, "{}"), b"{\"error\": \"invalid request\"}\n");
-    for beginning in ["{", "{\"f", "{\"factor\":"] {
-        let mut person: Socket = hub.legacy("blob");
-        person.send(beginning);
-        person.finish();
-        assert_eq!(person.rest(), b"{\"error\": \"invalid request\"}\n", "{beginning}");
+    assert_eq!(exchange(&hub, "{\"reverse\": 1}\n"), b"{\"error\": \"invalid request\"}\n");
+    assert_eq!(exchange(&hub, "{}"), b"{\"error\": \"invalid request\"}\n");
+    for truncated in ["{", "{\"f", "{\"factor\":"] {
+        let mut socket: Socket = hub.legacy("blob");
+        socket.send(truncated);
+        socket.shutdown_write();
+        assert_eq!(socket.read_to_end(), b"{\"error\": \"invalid request\"}\n", "{truncated}");
     }
 }
 
 #[test]
-fn what_is_no_request_is_an_invalid_request() {
+fn malformed_request_is_rejected() {
     let hub = super::with_legacy("blob");
     for json in [
         "",
@@ -179,57 +179,57 @@ fn what_is_no_request_is_an_invalid_request() {
         "{\"factor\": 1, \"fibonacci\": 2}",
         "{x",
     ] {
-        assert_eq!(told(&hub, json), r#"{"error": "invalid request"}"#, "for {json}");
+        assert_eq!(call(&hub, json), r#"{"error": "invalid request"}"#, "for {json}");
     }
 }
 
 #[test]
-fn a_request_of_123_bytes_begins_with_a_brace_and_is_framed_all_the_same() {
+fn length_prefix_starting_with_brace_is_not_bare_json() {
     let hub = super::with_legacy("blob");
     let json = format!("{{\"echo\": \"{}\"}}", "x".repeat(123 - 12));
     assert_eq!((json.len(), framed(&json)[0]), (123, b'{'));
-    assert_eq!(told(&hub, &json), r#"{"error": "invalid request"}"#);
+    assert_eq!(call(&hub, &json), r#"{"error": "invalid request"}"#);
 }
 
 #[test]
-fn a_claim_beyond_the_bound_is_refused_before_its_bytes_come() {
-    let hub = super::with("blob", &["--max-frame", "1KiB"]);
+fn oversized_request_is_rejected_before_body_arrives() {
+    let hub = super::with_legacy_options("blob", &["--max-frame", "1KiB"]);
     let error = b"\x27\0\0\0{\"error\": \"value too large to process\"}";
-    assert_eq!(ask(&hub, 1025_u32.to_le_bytes()), error);
-    assert_eq!(ask(&hub, [0xff; 4]), error);
+    assert_eq!(exchange(&hub, 1025_u32.to_le_bytes()), error);
+    assert_eq!(exchange(&hub, [0xff; 4]), error);
     assert_eq!(
-        ask(&hub, format!("{{\"{}", "x".repeat(2000))),
+        exchange(&hub, format!("{{\"{}", "x".repeat(2000))),
         &error[4..].iter().chain(b"\n").copied().collect::<Vec<_>>()[..]
     );
 }
 
 #[test]
-fn the_clients_of_the_door_are_seen_by_everybody() {
+fn blob_clients_appear_in_client_list() {
     let hub = super::with_legacy("blob");
     let (mut ann, mut blob) = (hub.client(Encoding::Json), hub.legacy("blob"));
     let list = |ann: &mut hubbub_tests::Client, state: &str| {
-        let reply = ann.ask_object(serde_json::json!({"op": "clients", "state": state}));
+        let reply = ann.call_json(serde_json::json!({"op": "clients", "state": state}));
         let all = reply.json()["clients"].as_array().unwrap().clone();
         all.into_iter().find(|client| client["encoding"] == "blob")
     };
     let open = wait::until("the client to be seen", || list(&mut ann, "open"));
     assert_eq!(open["port"], blob.local_addr().port());
     blob.send("{}");
-    blob.rest();
+    blob.read_to_end();
     let closed = wait::until("the client to be remembered", || list(&mut ann, "closed"));
     assert_eq!((&closed["client_id"], &closed["reason"]), (&open["client_id"], &"answered".into()));
 }
 
 #[test]
-fn who_asks_nothing_is_closed_in_time() {
-    let hub = super::with("blob", &["--idle-timeout", "1s"]);
-    let mut half = hub.legacy("blob");
-    half.send(b"\x0e\0");
-    assert_eq!((hub.legacy("blob").rest(), half.rest()), (Vec::new(), Vec::new()));
+fn idle_connection_times_out() {
+    let hub = super::with_legacy_options("blob", &["--idle-timeout", "1s"]);
+    let mut partial = hub.legacy("blob");
+    partial.send(b"\x0e\0");
+    assert_eq!((hub.legacy("blob").read_to_end(), partial.read_to_end()), (Vec::new(), Vec::new()));
 }
 
 #[test]
-fn a_drain_closes_the_door_and_its_clients() {
+fn drain_closes_listener_and_finishes_pending_requests() {
     let listener = format!("blob={}", port::reserve());
     let mut hub = Hub::with(["--legacy", &listener, "--workers", "1", "--drain-deadline", "60s"]);
     let mut blob = hub.legacy("blob");
@@ -238,20 +238,20 @@ fn a_drain_closes_the_door_and_its_clients() {
     // What has been asked is still answered, behind what the only worker does for another.
     let mut other = hub.socket();
     other.send("request fibonacci 1000000\n".repeat(20));
-    let mut asked = hub.legacy("blob");
-    asked.send(framed(HEAVY));
+    let mut pending = hub.legacy("blob");
+    pending.send(framed(HEAVY));
     wait::until("the request to be taken", || {
-        row_of(&hub, "fibonacci").contains("requests=21").then_some(())
+        service_row(&hub, "fibonacci").contains("requests=21").then_some(())
     });
     hub.terminate();
-    assert_eq!(String::from_utf8_lossy(&blob.rest()), "\x1f\0\0\0{\"error\": \"server is stopping\"}");
-    let answer = asked.rest();
+    assert_eq!(String::from_utf8_lossy(&blob.read_to_end()), "\x1f\0\0\0{\"error\": \"server is stopping\"}");
+    let response = pending.read_to_end();
     assert_eq!(
-        (answer.len(), answer.last()),
+        (response.len(), response.last()),
         (4 + HEAVY_DIGITS, Some(&b'5')),
         "F(1000000), once, and nothing more"
     );
-    drop((blob, asked, other));
-    assert!(hub.wait_end_within(Duration::from_secs(60)).success());
+    drop((blob, pending, other));
+    assert!(hub.wait_exit_within(Duration::from_secs(60)).success());
     assert!(Socket::try_connect(addr).is_err());
 }

@@ -7,7 +7,7 @@ use hubbub_shared::fleet::{Report, Status};
 use hubbub_tests::prerequisite::Tmpfs;
 use hubbub_tests::process::Process;
 use hubbub_tests::program::hubbub_command;
-use hubbub_tests::{hubbub, wait, Hub, Nobody, Program};
+use hubbub_tests::{hubbub, wait, Hub, ClosedPort, Program};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -17,28 +17,28 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// A folder for the client's own one, which is to be empty afterwards.
-pub struct Place(TempDir);
+pub struct ScratchDir(TempDir);
 
 /// A disk in memory, and what must be free on it: two files of each of several clients at the same time.
 /// How fast a real one is, beside other tests, says nothing of these clients.
-const MEMORY: (&str, u64) = ("/dev/shm", 400_000_000);
+const TMPFS: (&str, u64) = ("/dev/shm", 400_000_000);
 
-impl Place {
-    pub fn new() -> Place {
-        let (memory, needed) = MEMORY;
-        let free = rustix::fs::statvfs(memory).map_or(0, |about| about.f_bavail * about.f_frsize);
+impl ScratchDir {
+    pub fn new() -> ScratchDir {
+        let (tmpfs, needed) = TMPFS;
+        let free = rustix::fs::statvfs(tmpfs).map_or(0, |stats| stats.f_bavail * stats.f_frsize);
         let mut builder = tempfile::Builder::new();
         builder.prefix("hubbub-test-");
-        let in_memory = (free >= needed).then(|| builder.tempdir_in(memory).ok()).flatten();
-        Place(in_memory.unwrap_or_else(|| builder.tempdir().unwrap()))
+        let in_memory = (free >= needed).then(|| builder.tempdir_in(tmpfs).ok()).flatten();
+        ScratchDir(in_memory.unwrap_or_else(|| builder.tempdir().unwrap()))
     }
 
     /// Seconds for a run of so many: more where a real disk must take two files in them.
-    pub fn seconds(&self, run: u32) -> u32 {
-        if self.path().starts_with(MEMORY.0) {
-            run
+    pub fn seconds(&self, base: u32) -> u32 {
+        if self.path().starts_with(TMPFS.0) {
+            base
         } else {
-            4 * run
+            4 * base
         }
     }
 
@@ -47,23 +47,23 @@ impl Place {
     }
 
     /// Waits until nothing is there any more: whoever cleans up may do so after the client has gone.
-    pub fn is_clean(&self) {
-        let left = || std::fs::read_dir(self.path()).unwrap().flatten().map(|e| e.path()).collect::<Vec<_>>();
-        let clean = wait::within(wait::PATIENCE, || left().is_empty().then_some(()));
-        assert!(clean.is_some(), "{:?} is left", left());
+    pub fn assert_empty(&self) {
+        let entries = || std::fs::read_dir(self.path()).unwrap().flatten().map(|e| e.path()).collect::<Vec<_>>();
+        let clean = wait::within(wait::DEFAULT_TIMEOUT, || entries().is_empty().then_some(()));
+        assert!(clean.is_some(), "{:?} is left", entries());
     }
 }
 
 /// A client of this coordinator, with small files.
-fn client(at: impl ToString, place: &Path, seconds: u32) -> Command {
+fn client_command(addr: impl ToString, scratch: &Path, seconds: u32) -> Command {
     let mut command = hubbub_command();
-    command.args(["fleet", "client", "--at", &at.to_string(), "--runtime", &seconds.to_string()]);
-    command.args(["--chunk-size", "10", "--file-size", "10", "--dir"]).arg(place);
+    command.args(["fleet", "client", "--at", &addr.to_string(), "--runtime", &seconds.to_string()]);
+    command.args(["--chunk-size", "10", "--file-size", "10", "--dir"]).arg(scratch);
     command
 }
 
-fn of_hub(hub: &Hub, place: &Place, seconds: u32) -> Program {
-    Program::start(client(hub.legacy_addr("fleet"), place.path(), seconds))
+fn start_client(hub: &Hub, scratch: &ScratchDir, seconds: u32) -> Program {
+    Program::start(client_command(hub.legacy_addr("fleet"), scratch.path(), seconds))
 }
 
 /// The processes that a process has started, as soon as there are so many.
@@ -82,22 +82,22 @@ fn writer_of(client: Process) -> Process {
 }
 
 #[test]
-fn a_client_really_writes_and_passes() {
-    let (hub, place) = (with_legacy("fleet"), Place::new());
-    let mut watcher = Watcher::of(&hub);
-    let mut program = of_hub(&hub, &place, place.seconds(6));
-    program.says_aside("started: writing into");
-    let seen = wait::until("a file", || {
-        let folder = std::fs::read_dir(place.path()).unwrap().flatten().next()?;
-        let files = std::fs::read_dir(folder.path()).ok()?.flatten();
+fn client_writes_files_and_passes() {
+    let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
+    let mut watcher = Watcher::new(&hub);
+    let mut program = start_client(&hub, &scratch, scratch.seconds(6));
+    program.wait_for_stderr("started: writing into");
+    let largest = wait::until("a file", || {
+        let dir = std::fs::read_dir(scratch.path()).unwrap().flatten().next()?;
+        let files = std::fs::read_dir(dir.path()).ok()?.flatten();
         files.filter_map(|file| Some(file.metadata().ok()?.len())).max().filter(|bytes| *bytes > 1 << 20)
     });
-    assert!(seen <= 10_000_000);
+    assert!(largest <= 10_000_000);
     let finished = program.finish();
-    let told = finished.ok().strip_prefix("client 100 done: ").and_then(|told| told.split_once(" s,"));
-    let ran: f64 = told.unwrap_or_else(|| panic!("{finished:?}")).0.parse().unwrap();
-    for told in ["id 100 from", "file 1 is full", "heartbeat", "cpu", "done"] {
-        assert!(finished.stderr.contains(told), "no {told}: {finished:?}");
+    let summary = finished.ok().strip_prefix("client 100 done: ").and_then(|summary| summary.split_once(" s,"));
+    let ran: f64 = summary.unwrap_or_else(|| panic!("{finished:?}")).0.parse().unwrap();
+    for expected in ["id 100 from", "file 1 is full", "heartbeat", "cpu", "done"] {
+        assert!(finished.stderr.contains(expected), "no {expected}: {finished:?}");
     }
     let report = watcher.report();
     let row = &report.clients[0];
@@ -105,7 +105,7 @@ fn a_client_really_writes_and_passes() {
     // Its own clock, and the coordinator's between its lines.
     assert!(ran >= 6.0 && (row.ran_s - ran).abs() < 2.0, "{ran} s: {row:?}");
     assert!(row.cpu_percent.is_some_and(|cpu| cpu > 0.0) && row.memory_percent.is_some_and(|m| m > 0.0));
-    place.is_clean();
+    scratch.assert_empty();
 
     let text = hubbub(&hub, ["fleet", "report"]);
     assert_eq!(text.ok(), report.to_text());
@@ -118,7 +118,7 @@ fn a_client_really_writes_and_passes() {
 }
 
 #[test]
-fn where_no_run_has_ended_there_is_no_report() {
+fn report_fails_without_finished_run() {
     let hub = with_legacy("fleet");
     assert!(hubbub(&hub, ["fleet", "report"])
         .failed(1)
@@ -127,44 +127,44 @@ fn where_no_run_has_ended_there_is_no_report() {
 }
 
 /// A coordinator that the test plays, as the old one was.
-struct Played {
-    lines: BufReader<TcpStream>,
-    to: TcpStream,
+struct FakeCoordinator {
+    reader: BufReader<TcpStream>,
+    stream: TcpStream,
 }
 
-impl Played {
-    fn of(listener: &TcpListener) -> Played {
-        let (to, _) = listener.accept().unwrap();
-        to.set_read_timeout(Some(wait::PATIENCE)).unwrap();
-        Played { lines: BufReader::new(to.try_clone().unwrap()), to }
+impl FakeCoordinator {
+    fn accept(listener: &TcpListener) -> FakeCoordinator {
+        let (stream, _) = listener.accept().unwrap();
+        stream.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).unwrap();
+        FakeCoordinator { reader: BufReader::new(stream.try_clone().unwrap()), stream }
     }
 
     fn line(&mut self) -> String {
         let mut line = String::new();
-        self.lines.read_line(&mut line).unwrap();
+        self.reader.read_line(&mut line).unwrap();
         line
     }
 
-    fn say(&mut self, line: &str) {
-        self.to.write_all(line.as_bytes()).unwrap();
+    fn send(&mut self, line: &str) {
+        self.stream.write_all(line.as_bytes()).unwrap();
     }
 }
 
 #[test]
-fn the_old_coordinator_hears_the_old_lines() {
-    let (listener, place) = (TcpListener::bind("127.0.0.1:0").unwrap(), Place::new());
-    let mut program = Program::start(client(listener.local_addr().unwrap(), place.path(), place.seconds(2)));
-    let mut played = Played::of(&listener);
-    assert_eq!(played.line(), "get_cid\n");
-    program.says_aside("waiting in line");
-    played.say("set_cid:107\n");
-    assert_eq!(played.line(), "file_stats:10:10\n");
-    assert_eq!(played.line(), "ready\n");
-    played.say("what is this\nrun_tests\n");
-    assert_eq!(played.line(), "start\n");
+fn client_is_compatible_with_original_coordinator() {
+    let (listener, scratch) = (TcpListener::bind("127.0.0.1:0").unwrap(), ScratchDir::new());
+    let mut program = Program::start(client_command(listener.local_addr().unwrap(), scratch.path(), scratch.seconds(2)));
+    let mut coordinator = FakeCoordinator::accept(&listener);
+    assert_eq!(coordinator.line(), "get_cid\n");
+    program.wait_for_stderr("waiting in line");
+    coordinator.send("set_cid:107\n");
+    assert_eq!(coordinator.line(), "file_stats:10:10\n");
+    assert_eq!(coordinator.line(), "ready\n");
+    coordinator.send("what is this\nrun_tests\n");
+    assert_eq!(coordinator.line(), "start\n");
     let mut lines = Vec::new();
     while lines.last().is_none_or(|line| line != "done\n") {
-        lines.push(played.line());
+        lines.push(coordinator.line());
         assert_ne!(lines.last().unwrap(), "", "{lines:?}");
     }
     assert!(lines.iter().filter(|line| *line == "file_roll\n").count() >= 2, "{lines:?}");
@@ -172,81 +172,81 @@ fn the_old_coordinator_hears_the_old_lines() {
     let numbers: Vec<f64> =
         stats.trim().trim_start_matches("send_stats:").split(':').map(|n| n.parse().unwrap()).collect();
     assert!(numbers.len() == 2 && numbers.iter().all(|n| (0.0..1000.0).contains(n)), "{stats}");
-    drop(played);
+    drop(coordinator);
     let finished = program.finish();
     assert!(finished.ok().contains("client 107 done"), "{finished:?}");
     assert!(finished.stderr.contains("makes no sense here: what is this"), "{finished:?}");
-    place.is_clean();
+    scratch.assert_empty();
 }
 
 #[test]
-fn parameters_that_cannot_be_are_refused_before_anything_is_asked() {
-    let place = Place::new();
-    let refused = |more: &[&str], why: &str| {
+fn invalid_options_are_rejected_before_connecting() {
+    let scratch = ScratchDir::new();
+    let assert_rejected = |extra_args: &[&str], message: &str| {
         let mut command = hubbub_command();
-        command.args(["fleet", "client", "--at", "127.0.0.1:1", "--dir"]).arg(place.path()).args(more);
+        command.args(["fleet", "client", "--at", "127.0.0.1:1", "--dir"]).arg(scratch.path()).args(extra_args);
         let finished = Program::start(command).finish();
-        assert!(finished.failed(2).contains(why), "{more:?}: {finished:?}");
-        place.is_clean();
+        assert!(finished.failed(2).contains(message), "{extra_args:?}: {finished:?}");
+        scratch.assert_empty();
     };
-    refused(&["--chunk-size", "9"], "--chunk-size starts at 10");
-    refused(&["--chunk-size", "60"], "larger than its file");
-    refused(&["--chunk-size", "ten"], "invalid value 'ten'");
-    refused(&["--runtime", "0"], "it must be more than 0");
-    refused(&["--runtime", "1ms"], "do not fit into 1ms");
-    let absent = place.path().join("absent");
-    refused(&["--dir", absent.to_str().unwrap()], "cannot be used multiple times");
+    assert_rejected(&["--chunk-size", "9"], "--chunk-size starts at 10");
+    assert_rejected(&["--chunk-size", "60"], "larger than its file");
+    assert_rejected(&["--chunk-size", "ten"], "invalid value 'ten'");
+    assert_rejected(&["--runtime", "0"], "it must be more than 0");
+    assert_rejected(&["--runtime", "1ms"], "do not fit into 1ms");
+    let absent = scratch.path().join("absent");
+    assert_rejected(&["--dir", absent.to_str().unwrap()], "cannot be used multiple times");
     let mut command = hubbub_command();
     command.args(["fleet", "client", "--at", "127.0.0.1:1", "--dir"]).arg(&absent);
     assert!(Program::start(command).finish().failed(2).contains("cannot write in"));
 }
 
 #[test]
-fn without_a_coordinator_nothing_stays() {
-    let (nobody, place) = (Nobody::hold(), Place::new());
-    let finished = Program::start(client(nobody.addr(), place.path(), 60)).finish();
+fn unreachable_coordinator_leaves_no_files() {
+    let (closed_port, scratch) = (ClosedPort::reserve(), ScratchDir::new());
+    let finished = Program::start(client_command(closed_port.addr(), scratch.path(), 60)).finish();
     assert!(finished.failed(3).contains("hubbubd --legacy fleet"), "{finished:?}");
-    place.is_clean();
+    scratch.assert_empty();
 }
 
 #[test]
-fn the_coordinators_address_may_stand_before_the_kind_and_only_a_client_needs_it() {
-    let (nobody, place) = (Nobody::hold(), Place::new());
-    let at = nobody.addr().to_string();
-    let run = |words: &[&str]| {
+fn at_option_may_precede_subcommand_and_is_client_only() {
+    let (closed_port, scratch) = (ClosedPort::reserve(), ScratchDir::new());
+    let addr = closed_port.addr().to_string();
+    let run = |args: &[&str]| {
         let mut command = hubbub_command();
-        command.args(["fleet", "--at", &at]).args(words);
+        command.args(["fleet", "--at", &addr]).args(args);
         Program::start(command).finish()
     };
-    let folder = place.path().to_str().unwrap();
+    let dir = scratch.path().to_str().unwrap();
     let client =
-        run(&["client", "--chunk-size", "10", "--file-size", "10", "--runtime", "60", "--dir", folder]);
-    assert!(client.failed(3).contains(&format!("no coordinator at {at}")), "{client:?}");
+        run(&["client", "--chunk-size", "10", "--file-size", "10", "--runtime", "60", "--dir", dir]);
+    assert!(client.failed(3).contains(&format!("no coordinator at {addr}")), "{client:?}");
     assert!(run(&["demo"]).failed(2).contains("a coordinator of its own"));
     assert!(run(&["report"]).failed(2).contains("which --server names"));
     assert!(run(&["runs"]).failed(2).contains("which --server names"));
 }
 
 #[test]
-fn a_killed_client_is_aborted_and_its_writer_cleans_up() {
-    let (hub, place) = (with_legacy("fleet"), Place::new());
-    let mut watcher = Watcher::of(&hub);
-    let mut program = of_hub(&hub, &place, 60);
-    program.says_aside("file 1 is full");
+fn killed_client_is_aborted_and_writer_cleans_up() {
+    let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
+    let mut watcher = Watcher::new(&hub);
+    let mut program = start_client(&hub, &scratch, 60);
+    program.wait_for_stderr("file 1 is full");
     let writer = writer_of(program.process());
     program.process().signal(Signal::KILL);
     assert_eq!(watcher.report().clients[0].status, Status::Aborted);
     wait::until("the writer to end", || (!writer.is_alive()).then_some(()));
-    place.is_clean();
+    scratch.assert_empty();
 }
 
 #[test]
-fn a_client_that_is_told_to_stop_cleans_up() {
-    let (hub, place) = (with_legacy("fleet"), Place::new());
-    let mut watcher = Watcher::of(&hub);
+fn client_cleans_up_on_sigterm_and_sigint() {
+    let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
+    let mut watcher = Watcher::new(&hub);
     for (signal, code) in [(Signal::TERM, 143), (Signal::INT, 130)] {
-        let mut program = of_hub(&hub, &place, 60);
-        program.says_aside("started");
+        let mut program = start_client(&hub, &scratch, 60);
+        program.wait_for_stderr("started");
         let writer = writer_of(program.process());
         program.process().signal(signal);
         let finished = program.finish();
@@ -255,36 +255,36 @@ fn a_client_that_is_told_to_stop_cleans_up() {
         );
         assert!(!writer.is_alive());
         assert_eq!(watcher.report().clients[0].status, Status::Aborted);
-        place.is_clean();
+        scratch.assert_empty();
     }
 }
 
 #[test]
-fn a_client_stops_writing_when_its_coordinator_is_killed() {
-    let (hub, place) = (with_legacy("fleet"), Place::new());
-    let mut program = of_hub(&hub, &place, 60);
-    program.says_aside("file 1 is full");
+fn client_stops_writing_when_coordinator_is_killed() {
+    let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
+    let mut program = start_client(&hub, &scratch, 60);
+    program.wait_for_stderr("file 1 is full");
     let writer = writer_of(program.process());
     hub.kill();
     let finished = program.finish();
     assert!(finished.failed(3).contains("the coordinator went away"), "{finished:?}");
     assert!(!writer.is_alive());
-    place.is_clean();
+    scratch.assert_empty();
 }
 
 #[test]
-fn where_a_client_stands_still_its_writer_soon_does_and_both_go_on() {
-    let (hub, place) = (with_legacy("fleet"), Place::new());
-    let mut watcher = Watcher::of(&hub);
-    let mut program = of_hub(&hub, &place, place.seconds(6));
-    program.says_aside("file 1 is full");
+fn writer_pauses_and_resumes_with_client() {
+    let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
+    let mut watcher = Watcher::new(&hub);
+    let mut program = start_client(&hub, &scratch, scratch.seconds(6));
+    program.wait_for_stderr("file 1 is full");
     let writer = writer_of(program.process());
     program.process().pause();
-    let paused = writer.written();
+    let paused = writer.bytes_written();
     // Eight chunks are written at the most, and of the one before perhaps all: then it waits.
     let mut last = (paused, Instant::now());
     wait::until("the writer to stand still", || {
-        let now = writer.written();
+        let now = writer.bytes_written();
         assert!(now < paused + 100_000_000, "{} bytes since the client stands still", now - paused);
         if now > last.0 {
             last = (now, Instant::now());
@@ -292,79 +292,79 @@ fn where_a_client_stands_still_its_writer_soon_does_and_both_go_on() {
         (last.1.elapsed() > Duration::from_millis(700)).then_some(())
     });
     program.process().resume();
-    wait::until("the writer to go on", || (writer.written() > last.0).then_some(()));
+    wait::until("the writer to go on", || (writer.bytes_written() > last.0).then_some(()));
     assert!(program.finish().ok().starts_with("client 100 done: "));
     assert_eq!(watcher.report().clients[0].status, Status::Pass);
-    place.is_clean();
+    scratch.assert_empty();
 }
 
 #[test]
-fn a_client_that_stood_still_over_its_end_tells_all_that_was_written() {
-    let (hub, place) = (with_legacy("fleet"), Place::new());
-    let mut watcher = Watcher::of(&hub);
-    let seconds = place.seconds(4);
-    let mut command = client(hub.legacy_addr("fleet"), place.path(), seconds);
+fn client_suspended_past_deadline_reports_all_writes() {
+    let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
+    let mut watcher = Watcher::new(&hub);
+    let seconds = scratch.seconds(4);
+    let mut command = client_command(hub.legacy_addr("fleet"), scratch.path(), seconds);
     command.arg("--json");
     let mut program = Program::start(command);
-    program.says_aside("file 1 is full");
-    let began = Instant::now();
+    program.wait_for_stderr("file 1 is full");
+    let started = Instant::now();
     let writer = writer_of(program.process());
     program.process().pause();
     // The time is over, and the last chunk is on the disk.
     let mut last = (0, Instant::now());
-    wait::within(wait::PATIENCE + Duration::from_secs(seconds.into()), || {
-        let now = writer.written();
+    wait::within(wait::DEFAULT_TIMEOUT + Duration::from_secs(seconds.into()), || {
+        let now = writer.bytes_written();
         if now > last.0 {
             last = (now, Instant::now());
         }
-        let over = began.elapsed() > Duration::from_secs(u64::from(seconds) + 1);
-        (over && last.1.elapsed() > Duration::from_millis(700)).then_some(())
+        let is_past_deadline = started.elapsed() > Duration::from_secs(u64::from(seconds) + 1);
+        (is_past_deadline && last.1.elapsed() > Duration::from_millis(700)).then_some(())
     })
     .unwrap();
     // Each file is one chunk. The trial was one, too, and what is less than one is no file.
     let written = last.0 / 10_000_000 - 1;
     program.process().resume();
-    let told = program.finish().json().remove(0);
-    let count = |key: &str| told[key].as_u64().unwrap_or_else(|| panic!("{key} in {told}"));
+    let summary = program.finish().json().remove(0);
+    let count = |key: &str| summary[key].as_u64().unwrap_or_else(|| panic!("{key} in {summary}"));
     assert_eq!((count("files"), count("bytes"), count("id")), (written, written * 10_000_000, 100));
-    assert!(told["ran_s"].as_f64().is_some_and(|ran| (ran - f64::from(seconds)).abs() < 1.0), "{told}");
+    assert!(summary["ran_s"].as_f64().is_some_and(|ran| (ran - f64::from(seconds)).abs() < 1.0), "{summary}");
     let row = &watcher.report().clients[0];
     assert_eq!((row.status, row.files), (Status::Pass, written), "{row:?}");
-    place.is_clean();
+    scratch.assert_empty();
 }
 
 #[test]
-fn a_writer_that_hangs_is_a_failure_and_all_is_cleaned_up() {
-    let (hub, place) = (with_legacy("fleet"), Place::new());
-    let mut watcher = Watcher::of(&hub);
-    let mut program = of_hub(&hub, &place, place.seconds(4));
-    program.says_aside("file 1 is full");
+fn hung_writer_fails_run_and_is_cleaned_up() {
+    let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
+    let mut watcher = Watcher::new(&hub);
+    let mut program = start_client(&hub, &scratch, scratch.seconds(4));
+    program.wait_for_stderr("file 1 is full");
     let writer = writer_of(program.process());
     writer.pause();
     let finished = program.finish();
-    let told = finished.failed(2);
-    assert!(told.contains("the writer did not end within 10 s after its time: a disk that hangs?"), "{told}");
+    let stderr = finished.failed(2);
+    assert!(stderr.contains("the writer did not end within 10 s after its time: a disk that hangs?"), "{stderr}");
     assert!(!writer.is_alive());
     assert_eq!(watcher.report().clients[0].status, Status::Aborted);
-    place.is_clean();
+    scratch.assert_empty();
 }
 
 #[test]
-fn a_short_rest_of_a_run_is_not_told_as_if_it_were_ten_seconds() {
-    let (listener, place) = (TcpListener::bind("127.0.0.1:0").unwrap(), Place::new());
-    let program = Program::start(client(listener.local_addr().unwrap(), place.path(), 12));
-    let mut played = Played::of(&listener);
-    assert_eq!(played.line(), "get_cid\n");
-    played.say("set_cid:107\nrun_tests\n");
+fn short_final_interval_produces_no_stats_sample() {
+    let (listener, scratch) = (TcpListener::bind("127.0.0.1:0").unwrap(), ScratchDir::new());
+    let program = Program::start(client_command(listener.local_addr().unwrap(), scratch.path(), 12));
+    let mut coordinator = FakeCoordinator::accept(&listener);
+    assert_eq!(coordinator.line(), "get_cid\n");
+    coordinator.send("set_cid:107\nrun_tests\n");
     let mut stats = 0;
     loop {
-        match &*played.line() {
+        match &*coordinator.line() {
             "done\n" => break,
             "" => panic!("no done"),
             line => stats += usize::from(line.starts_with("send_stats:")),
         }
     }
-    drop(played);
+    drop(coordinator);
     let finished = program.finish();
     finished.ok();
     // The elapsed time is rounded, so a sample that is 500 ms late is logged at 11 s.
@@ -373,64 +373,64 @@ fn a_short_rest_of_a_run_is_not_told_as_if_it_were_ten_seconds() {
 }
 
 #[test]
-fn where_nothing_was_written_nothing_else_is_said() {
-    let (listener, place) = (TcpListener::bind("127.0.0.1:0").unwrap(), Place::new());
-    let start = || Program::start(client(listener.local_addr().unwrap(), place.path(), 60));
+fn failures_before_first_write_are_reported_accurately() {
+    let (listener, scratch) = (TcpListener::bind("127.0.0.1:0").unwrap(), ScratchDir::new());
+    let start = || Program::start(client_command(listener.local_addr().unwrap(), scratch.path(), 60));
     let closed = start();
-    let mut played = Played::of(&listener);
-    assert_eq!(played.line(), "get_cid\n");
-    drop(played);
+    let mut coordinator = FakeCoordinator::accept(&listener);
+    assert_eq!(coordinator.line(), "get_cid\n");
+    drop(coordinator);
     let finished = closed.finish();
-    let told = finished.failed(3);
+    let stderr = finished.failed(3);
     assert!(
-        told.contains("nothing was written: it is no coordinator") && !told.contains("stopped"),
-        "{told}"
+        stderr.contains("nothing was written: it is no coordinator") && !stderr.contains("stopped"),
+        "{stderr}"
     );
 
     let other = start();
-    let mut played = Played::of(&listener);
-    played.say("SSH-2.0-OpenSSH\n");
+    let mut coordinator = FakeCoordinator::accept(&listener);
+    coordinator.send("SSH-2.0-OpenSSH\n");
     let finished = other.finish();
     assert!(finished.failed(3).contains("no coordinator at") && finished.stderr.contains("it said SSH-2.0"));
 
     let mut waiting = start();
-    let played = Played::of(&listener);
-    waiting.says_aside("waiting in line");
-    drop(played);
+    let coordinator = FakeCoordinator::accept(&listener);
+    waiting.wait_for_stderr("waiting in line");
+    drop(coordinator);
     let finished = waiting.finish();
     assert!(finished.failed(3).contains("while this client waited in line"), "{finished:?}");
-    place.is_clean();
+    scratch.assert_empty();
 }
 
 #[test]
-fn a_writer_that_is_killed_ends_its_client() {
-    let (hub, place) = (with_legacy("fleet"), Place::new());
-    let mut watcher = Watcher::of(&hub);
-    let mut program = of_hub(&hub, &place, 60);
-    program.says_aside("started");
+fn killed_writer_fails_client() {
+    let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
+    let mut watcher = Watcher::new(&hub);
+    let mut program = start_client(&hub, &scratch, 60);
+    program.wait_for_stderr("started");
     writer_of(program.process()).signal(Signal::KILL);
     let finished = program.finish();
     assert!(finished.failed(2).contains("ended from outside, with signal 9"), "{finished:?}");
     assert_eq!(watcher.report().clients[0].status, Status::Aborted);
-    place.is_clean();
+    scratch.assert_empty();
 }
 
 #[test]
-fn a_full_disk_is_told_with_what_was_free_and_needed() {
-    let (hub, place) = (with_legacy("fleet"), Place::new());
-    let Some(_disk) = Tmpfs::mount(place.path(), 50 << 20) else { return };
-    let mut watcher = Watcher::of(&hub);
-    let mut command = client(hub.legacy_addr("fleet"), place.path(), 60);
+fn full_disk_error_reports_free_and_needed_space() {
+    let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
+    let Some(_disk) = Tmpfs::mount(scratch.path(), 50 << 20) else { return };
+    let mut watcher = Watcher::new(&hub);
+    let mut command = client_command(hub.legacy_addr("fleet"), scratch.path(), 60);
     command.args(["--quiet"]);
-    let ballast = place.path().join("ballast");
+    let ballast = scratch.path().join("ballast");
     std::fs::write(&ballast, vec![1; 35_000_000]).unwrap();
     let finished = Program::start(command).finish();
     assert!(finished.failed(2).contains("two files need 20.0 MB, and 17.4 MB are free"), "{finished:?}");
     std::fs::remove_file(&ballast).unwrap();
-    place.is_clean();
+    scratch.assert_empty();
 
-    let mut program = of_hub(&hub, &place, 60);
-    program.says_aside("started");
+    let mut program = start_client(&hub, &scratch, 60);
+    program.wait_for_stderr("started");
     // Somebody else takes meanwhile whatever becomes free.
     let writer = writer_of(program.process());
     let mut greedy = std::fs::File::create(&ballast).unwrap();
@@ -439,20 +439,20 @@ fn a_full_disk_is_told_with_what_was_free_and_needed() {
     }
     drop(greedy);
     let finished = program.finish();
-    let told = finished.failed(2);
-    assert!(told.contains("the disk is full: file") && told.contains("were free in"), "{told}");
+    let stderr = finished.failed(2);
+    assert!(stderr.contains("the disk is full: file") && stderr.contains("were free in"), "{stderr}");
     assert_eq!(watcher.report().clients[0].status, Status::Aborted);
     std::fs::remove_file(&ballast).unwrap();
-    place.is_clean();
+    scratch.assert_empty();
 }
 
 #[test]
-fn the_writer_keeps_its_hands_off_other_folders() {
-    let place = TempDir::with_prefix("hubbub-fleet-").unwrap();
-    std::fs::write(place.path().join("precious"), "data").unwrap();
+fn writer_rejects_non_empty_directory() {
+    let scratch = TempDir::with_prefix("hubbub-fleet-").unwrap();
+    std::fs::write(scratch.path().join("precious"), "data").unwrap();
     let mut command = hubbub_command();
-    command.args(["fleet", "writer"]).arg(place.path()).args(["10", "20", "1000000"]);
+    command.args(["fleet", "writer"]).arg(scratch.path()).args(["10", "20", "1000000"]);
     let finished = Program::start(command).finish();
     assert!(finished.failed(2).contains("fresh folder"), "{finished:?}");
-    assert_eq!(std::fs::read_to_string(place.path().join("precious")).unwrap(), "data");
+    assert_eq!(std::fs::read_to_string(scratch.path().join("precious")).unwrap(), "data");
 }

@@ -15,12 +15,12 @@ mod python;
 use hubbub_tests::Hub;
 
 /// A hub that listens for an older system on a free port.
-fn with_legacy(system: &str) -> Hub {
-    with(system, &[])
+fn with_legacy(protocol: &str) -> Hub {
+    with_legacy_options(protocol, &[])
 }
 
 /// The same with more options.
-fn with(system: &str, options: &[&str]) -> Hub {
-    let listener = format!("{system}=127.0.0.1:0");
+fn with_legacy_options(protocol: &str, options: &[&str]) -> Hub {
+    let listener = format!("{protocol}=127.0.0.1:0");
     hubbub_tests::hub::builder().args(["--legacy", &listener]).args(options.iter().copied()).start()
 }

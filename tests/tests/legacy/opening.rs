@@ -6,16 +6,16 @@ use hubbub_tests::Hub;
 use std::net::TcpListener;
 
 #[test]
-fn older_systems_have_no_listener_by_default() {
+fn legacy_listeners_are_off_by_default() {
     assert_eq!(Hub::start().ready()["doors"], serde_json::json!({}));
     let hub = super::with_legacy("blob");
-    let told = hub.ready()["doors"]["blob"].as_str().unwrap().to_owned();
-    assert_eq!(told, hub.legacy_addr("blob").to_string());
-    hub.logged(&told);
+    let addr = hub.ready()["doors"]["blob"].as_str().unwrap().to_owned();
+    assert_eq!(addr, hub.legacy_addr("blob").to_string());
+    hub.wait_for_log(&addr);
 }
 
 #[test]
-fn the_file_and_the_environment_start_listeners_by_their_former_names_too() {
+fn former_option_name_works_in_config_and_environment() {
     let hub = builder();
     let file = hub.dir().join("hub.toml");
     std::fs::write(&file, "door = [\"blob=127.0.0.1:0\"]\n").unwrap();
@@ -26,44 +26,44 @@ fn the_file_and_the_environment_start_listeners_by_their_former_names_too() {
 }
 
 #[test]
-fn a_taken_port_is_an_error_that_names_the_process() {
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let listener = format!("blob={}", taken.local_addr().unwrap());
-    let told = builder().args(["--legacy", &listener]).try_start().err().expect("the port is taken");
-    let me = format!("(pid {}) uses that port", std::process::id());
-    assert!(told.contains("cannot listen for clients of the blob system at") && told.contains(&me), "{told}");
+fn port_conflict_error_names_owning_process() {
+    let occupied = TcpListener::bind("127.0.0.1:0").unwrap();
+    let listener = format!("blob={}", occupied.local_addr().unwrap());
+    let stderr = builder().args(["--legacy", &listener]).try_start().err().expect("the port is taken");
+    let owner = format!("(pid {}) uses that port", std::process::id());
+    assert!(stderr.contains("cannot listen for clients of the blob system at") && stderr.contains(&owner), "{stderr}");
 
     let first = super::with_legacy("blob");
     let listener = format!("blob={}", first.legacy_addr("blob"));
     let run_dir = first.run_dir().to_owned();
     let second = builder().run_dir(&run_dir).args(["--name", "second", "--legacy", &listener]).try_start();
-    let told = second.err().expect("another hub has the port");
+    let stderr = second.err().expect("another hub has the port");
     let name = first.ready()["name"].as_str().unwrap();
-    assert!(told.contains(&format!("the server {name} (pid {})", first.ready()["pid"])), "{told}");
+    assert!(stderr.contains(&format!("the server {name} (pid {})", first.ready()["pid"])), "{stderr}");
 }
 
 #[test]
-fn a_listener_for_other_machines_needs_insecure() {
-    let told =
+fn public_listener_requires_insecure_flag() {
+    let stderr =
         builder().args(["--legacy", "blob=0.0.0.0:0"]).try_start().err().expect("it authenticates nobody");
-    assert!(told.contains("--insecure"), "{told}");
-    let told = builder().args(["--legacy", "cellar"]).try_start().err().expect("there is no such system");
-    assert!(told.contains("there are blob, fleet, points"), "{told}");
+    assert!(stderr.contains("--insecure"), "{stderr}");
+    let stderr = builder().args(["--legacy", "cellar"]).try_start().err().expect("there is no such system");
+    assert!(stderr.contains("there are blob, fleet, points"), "{stderr}");
 }
 
 #[test]
-fn clients_of_older_systems_cannot_be_sent_messages() {
+fn legacy_clients_cannot_receive_direct_messages() {
     let hub = super::with_legacy("blob");
     let mut blob = hub.legacy("blob");
     let mut ann = hub.client(Encoding::Text);
     let name = hubbub_tests::wait::until("the client to be listed", || {
-        let rows = ann.ask("clients").rows().join("\n");
+        let rows = ann.call("clients").rows().join("\n");
         let row = rows.lines().find(|row| row.contains("blob"))?.to_owned();
         Some(row.split_whitespace().next()?.to_owned())
     });
-    let (code, told) = ann.ask(&format!("msg {name} hello")).refusal();
+    let (code, message) = ann.call(&format!("msg {name} hello")).error();
     assert_eq!(code, "not-allowed");
-    assert!(told.contains("blob"), "{told}");
+    assert!(message.contains("blob"), "{message}");
     blob.send("{\"palindrome\": \"anna\"}");
-    assert_eq!(blob.must_line(), "true");
+    assert_eq!(blob.expect_line(), "true");
 }

@@ -30,18 +30,18 @@ impl Form {
     }
 
     /// An answer; members are those of an object as they stand between its braces.
-    fn answer(self, stem: &str, members: &str) -> String {
+    fn response(self, stem: &str, members: &str) -> String {
         match self {
-            Form::Plain => self.bare_answer(stem, &format!("{{{members}}}")),
+            Form::Plain => self.raw_response(stem, &format!("{{{members}}}")),
             Form::Pickle => {
                 let class = format!("pc_protocol.mresponses.{stem}Response");
-                self.bare_answer(stem, &format!(r#"{{"py/object": "{class}.{stem}Data", {members}}}"#))
+                self.raw_response(stem, &format!(r#"{{"py/object": "{class}.{stem}Data", {members}}}"#))
             }
         }
     }
 
     /// An answer whose data is no object.
-    fn bare_answer(self, stem: &str, data: &str) -> String {
+    fn raw_response(self, stem: &str, data: &str) -> String {
         match self {
             Form::Plain => format!(r#"{{"name":"{}-res","data":{data}}}"#, stem.to_ascii_lowercase()),
             Form::Pickle => {
@@ -61,183 +61,183 @@ impl Form {
         }
     }
 
-    fn opened(self, hub: &Hub) -> String {
+    fn open_response(self, hub: &Hub) -> String {
         let pid = hub.process().0;
         match self {
-            Form::Plain => self.answer("Open", &format!(r#""status":"OK","process_id":{pid}"#)),
-            Form::Pickle => self.answer("Open", &format!(r#""status": "OK", "process_id": {pid}"#)),
+            Form::Plain => self.response("Open", &format!(r#""status":"OK","process_id":{pid}"#)),
+            Form::Pickle => self.response("Open", &format!(r#""status": "OK", "process_id": {pid}"#)),
         }
     }
 }
 
 /// One connection.
-struct Talk {
+struct Connection {
     form: Form,
     socket: Socket,
 }
 
-impl Talk {
-    fn connect(hub: &Hub, form: Form) -> Talk {
-        Talk { form, socket: hub.socket() }
+impl Connection {
+    fn connect(hub: &Hub, form: Form) -> Connection {
+        Connection { form, socket: hub.socket() }
     }
 
     /// A connection that is open.
-    fn open(hub: &Hub, form: Form) -> Talk {
-        let mut talk = Talk::connect(hub, form);
-        talk.ask("Open", "null");
-        talk.hears(&form.opened(hub));
-        talk
+    fn open(hub: &Hub, form: Form) -> Connection {
+        let mut conn = Connection::connect(hub, form);
+        conn.send_request("Open", "null");
+        conn.expect_frame(&form.open_response(hub));
+        conn
     }
 
-    fn say(&mut self, body: impl AsRef<[u8]>) {
+    fn send(&mut self, body: impl AsRef<[u8]>) {
         self.socket.send(frame(body.as_ref()));
     }
 
-    fn ask(&mut self, stem: &str, data: &str) {
-        self.say(self.form.request(stem, data));
+    fn send_request(&mut self, stem: &str, data: &str) {
+        self.send(self.form.request(stem, data));
     }
 
     /// The next frame, or none at the end.
-    fn next(&mut self) -> Option<String> {
+    fn read_frame(&mut self) -> Option<String> {
         self.socket.frame().map(|body| String::from_utf8(body).unwrap())
     }
 
     #[track_caller]
-    fn hears(&mut self, expected: &str) {
-        assert_eq!(self.next().as_deref(), Some(expected));
+    fn expect_frame(&mut self, expected: &str) {
+        assert_eq!(self.read_frame().as_deref(), Some(expected));
     }
 
     #[track_caller]
-    fn hears_error(&mut self, code: u16, description: &str) {
+    fn expect_error(&mut self, code: u16, description: &str) {
         let error = self.form.error(code, description);
-        self.hears(&error);
+        self.expect_frame(&error);
     }
 
     /// An error of which only a part of the words is known.
     #[track_caller]
-    fn hears_error_about(&mut self, code: u16, part: &str) {
-        let said = self.next().expect("an error");
-        let start = self.form.error(code, "");
-        let start = start.trim_end_matches(['"', '}']);
-        assert!(said.starts_with(start) && said.contains(part), "{said}");
+    fn expect_error_containing(&mut self, code: u16, fragment: &str) {
+        let actual = self.read_frame().expect("an error");
+        let prefix = self.form.error(code, "");
+        let prefix = prefix.trim_end_matches(['"', '}']);
+        assert!(actual.starts_with(prefix) && actual.contains(fragment), "{actual}");
     }
 
     #[track_caller]
-    fn is_over(&mut self) {
-        assert_eq!(self.next(), None);
+    fn expect_closed(&mut self) {
+        assert_eq!(self.read_frame(), None);
     }
 
     /// Still there, and nothing was said before.
     #[track_caller]
-    fn is_alive(&mut self) {
-        self.ask("Ping", "null");
-        let pong = self.form.bare_answer("Ping", "null");
-        self.hears(&pong);
+    fn assert_alive(&mut self) {
+        self.send_request("Ping", "null");
+        let pong = self.form.raw_response("Ping", "null");
+        self.expect_frame(&pong);
     }
 }
 
 #[test]
-fn a_connection_is_opened_pinged_and_closed() {
+fn connection_opens_pings_and_closes() {
     let hub = Hub::start();
     for form in FORMS {
-        let mut talk = Talk::open(&hub, form);
-        talk.ask("Ping", "null");
-        talk.hears(&form.bare_answer("Ping", "null"));
+        let mut conn = Connection::open(&hub, form);
+        conn.send_request("Ping", "null");
+        conn.expect_frame(&form.raw_response("Ping", "null"));
         // An open again is another one, and data where none is wanted is passed over.
-        talk.ask("Open", r#"{"x":1}"#);
-        talk.hears(&form.opened(&hub));
-        talk.ask("Close", "null");
-        talk.hears(&form.bare_answer("Close", "null"));
-        talk.is_over();
+        conn.send_request("Open", r#"{"x":1}"#);
+        conn.expect_frame(&form.open_response(&hub));
+        conn.send_request("Close", "null");
+        conn.expect_frame(&form.raw_response("Close", "null"));
+        conn.expect_closed();
     }
 }
 
 #[test]
-fn the_bytes_are_those_of_the_old_server() {
+fn wire_format_matches_original_server() {
     let hub = Hub::start();
     let pid = hub.process().0;
-    let mut talk = Talk::connect(&hub, Form::Plain);
-    talk.say(r#"{"name":"open","data":null}"#);
-    talk.hears(&format!(r#"{{"name":"open-res","data":{{"status":"OK","process_id":{pid}}}}}"#));
-    let mut talk = Talk::connect(&hub, Form::Pickle);
-    talk.say(r#"{"py/object": "pc_protocol.mrequests.OpenRequest", "data": null}"#);
-    talk.hears(&format!(
+    let mut conn = Connection::connect(&hub, Form::Plain);
+    conn.send(r#"{"name":"open","data":null}"#);
+    conn.expect_frame(&format!(r#"{{"name":"open-res","data":{{"status":"OK","process_id":{pid}}}}}"#));
+    let mut conn = Connection::connect(&hub, Form::Pickle);
+    conn.send(r#"{"py/object": "pc_protocol.mrequests.OpenRequest", "data": null}"#);
+    conn.expect_frame(&format!(
         r#"{{"py/object": "pc_protocol.mresponses.OpenResponse", "data": {{"py/object": "pc_protocol.mresponses.OpenResponse.OpenData", "status": "OK", "process_id": {pid}}}}}"#
     ));
-    talk.say(r#"{"py/object": "pc_protocol.mrequests.NonsenseRequest", "data": null}"#);
-    talk.hears(
+    conn.send(r#"{"py/object": "pc_protocol.mrequests.NonsenseRequest", "data": null}"#);
+    conn.expect_frame(
         r#"{"py/object": "pc_protocol.error.ErrorResponse", "data": {"py/object": "pc_protocol.error.ErrorResponse.ErrorData", "code": 404, "description": "there is no service nonsense; the command services lists all"}}"#,
     );
 }
 
 #[test]
-fn classes_keep_their_modules() {
+fn response_class_uses_module_of_request() {
     let hub = Hub::start();
-    for (request, answer) in [("a.b.prequests", "a.b.presponses"), ("requests", "responses")] {
-        let mut talk = Talk::connect(&hub, Form::Pickle);
-        talk.say(format!(r#"{{"py/object": "{request}.OpenRequest"}}"#));
-        assert!(talk.next().unwrap().starts_with(&format!(r#"{{"py/object": "{answer}.OpenResponse", "#)));
-        talk.say(format!(r#"{{"py/object": "{request}.ReverseRequest", "data": "abc"}}"#));
-        talk.hears(&format!(r#"{{"py/object": "{answer}.ReverseResponse", "data": "cba"}}"#));
+    for (request, response) in [("a.b.prequests", "a.b.presponses"), ("requests", "responses")] {
+        let mut conn = Connection::connect(&hub, Form::Pickle);
+        conn.send(format!(r#"{{"py/object": "{request}.OpenRequest"}}"#));
+        assert!(conn.read_frame().unwrap().starts_with(&format!(r#"{{"py/object": "{response}.OpenResponse", "#)));
+        conn.send(format!(r#"{{"py/object": "{request}.ReverseRequest", "data": "abc"}}"#));
+        conn.expect_frame(&format!(r#"{{"py/object": "{response}.ReverseResponse", "data": "cba"}}"#));
     }
 }
 
 #[test]
-fn the_first_message_must_be_an_open() {
+fn first_message_must_be_open() {
     let hub = Hub::start();
     for form in FORMS {
         for (stem, name) in [("Ping", "ping-req"), ("UUID", "uuid-req"), ("Close", "close-req")] {
-            let mut talk = Talk::connect(&hub, form);
-            talk.ask(stem, "null");
-            talk.hears_error(400, &format!("Invalid open request: {name}"));
-            talk.is_over();
+            let mut conn = Connection::connect(&hub, form);
+            conn.send_request(stem, "null");
+            conn.expect_error(400, &format!("Invalid open request: {name}"));
+            conn.expect_closed();
         }
-        let mut talk = Talk::connect(&hub, form);
+        let mut conn = Connection::connect(&hub, form);
         let (key, long) = (if form == Form::Plain { "name" } else { "py/object" }, "x".repeat(300));
-        talk.say(format!(r#"{{"{key}":"{long}"}}"#));
-        talk.hears_error(400, &format!("Invalid open request: {}…", "x".repeat(64)));
-        talk.is_over();
+        conn.send(format!(r#"{{"{key}":"{long}"}}"#));
+        conn.expect_error(400, &format!("Invalid open request: {}…", "x".repeat(64)));
+        conn.expect_closed();
     }
-    let mut talk = Talk::connect(&hub, Form::Plain);
-    talk.say(r#"{"name":"say \"hi\""}"#);
-    talk.hears(r#"{"name":"error","data":{"code":400,"description":"Invalid open request: say \"hi\""}}"#);
-    talk.is_over();
+    let mut conn = Connection::connect(&hub, Form::Plain);
+    conn.send(r#"{"name":"say \"hi\""}"#);
+    conn.expect_frame(r#"{"name":"error","data":{"code":400,"description":"Invalid open request: say \"hi\""}}"#);
+    conn.expect_closed();
 }
 
 #[test]
-fn anything_else_is_an_error_and_the_connection_goes_on() {
+fn unknown_request_is_rejected_without_disconnecting() {
     let hub = Hub::start();
     for form in FORMS {
-        let mut talk = Talk::open(&hub, form);
-        talk.ask("Nonsense", "null");
-        talk.hears_error(404, "there is no service nonsense; the command services lists all");
+        let mut conn = Connection::open(&hub, form);
+        conn.send_request("Nonsense", "null");
+        conn.expect_error(404, "there is no service nonsense; the command services lists all");
         let key = if form == Form::Plain { "name" } else { "py/object" };
         for title in ["nonsense", "os.system", "open-res", ""] {
-            talk.say(format!(r#"{{"{key}":"{title}"}}"#));
-            talk.hears_error(404, &format!("there is no request {title}"));
+            conn.send(format!(r#"{{"{key}":"{title}"}}"#));
+            conn.expect_error(404, &format!("there is no request {title}"));
         }
-        talk.is_alive();
+        conn.assert_alive();
     }
 }
 
 #[test]
-fn the_clients_of_the_protocol_are_clients_like_any_other() {
+fn persistent_clients_appear_in_client_list() {
     let hub = Hub::start();
     for form in FORMS {
         let mut watcher = hub.client(Encoding::Json);
-        let mut talk = Talk::open(&hub, form);
-        let port = talk.socket.local_addr().port();
-        let clients = watcher.ask("clients").json()["clients"].clone();
-        let mine = |c: &&serde_json::Value| c["port"] == port;
-        let row = clients.as_array().unwrap().iter().find(mine).unwrap().clone();
+        let mut conn = Connection::open(&hub, form);
+        let port = conn.socket.local_addr().port();
+        let clients = watcher.call("clients").json()["clients"].clone();
+        let has_port = |c: &&serde_json::Value| c["port"] == port;
+        let row = clients.as_array().unwrap().iter().find(has_port).unwrap().clone();
         assert_eq!(row["encoding"], "persistent");
         let name = row["name"].as_str().unwrap();
-        assert_eq!(watcher.ask(&format!("msg {name} hello")).code(), "not-allowed");
-        talk.is_alive();
-        talk.ask("Close", "null");
-        talk.hears(&form.bare_answer("Close", "null"));
-        talk.is_over();
-        let closed = watcher.ask("clients closed").json()["clients"][0].clone();
+        assert_eq!(watcher.call(&format!("msg {name} hello")).code(), "not-allowed");
+        conn.assert_alive();
+        conn.send_request("Close", "null");
+        conn.expect_frame(&form.raw_response("Close", "null"));
+        conn.expect_closed();
+        let closed = watcher.call("clients closed").json()["clients"][0].clone();
         assert_eq!((&closed["port"], &closed["reason"]), (&port.into(), &"closed by client".into()));
         assert_eq!(closed["encoding"], "persistent");
     }

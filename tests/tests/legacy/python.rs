@@ -5,7 +5,7 @@ use super::with_legacy;
 use hubbub_shared::fleet::{Report, Status};
 use hubbub_shared::Encoding;
 use hubbub_tests::program::Finished;
-use hubbub_tests::{wait, Hub, Nobody, Program};
+use hubbub_tests::{wait, Hub, ClosedPort, Program};
 use rustix::process::Signal;
 use serde_json::{json, Value};
 use std::path::Path;
@@ -16,37 +16,37 @@ fn has_python() -> bool {
 }
 
 /// Starts one of the scripts against an address.
-fn start(script: &str, at: impl ToString, args: &[&str]) -> Program {
+fn start(script: &str, addr: impl ToString, args: &[&str]) -> Program {
     let mut command = Command::new("python3");
     // -I, -S: neither the environment nor packages may help it; -B: nothing is left in the folder.
     command.args(["-I", "-B", "-S", "-X", "utf8"]);
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("python").join(script));
-    command.arg("--at").arg(at.to_string()).args(args);
+    command.arg("--at").arg(addr.to_string()).args(args);
     Program::start(command)
 }
 
-fn run(script: &str, at: impl ToString, args: &[&str]) -> Finished {
-    start(script, at, args).finish()
+fn run(script: &str, addr: impl ToString, args: &[&str]) -> Finished {
+    start(script, addr, args).finish()
 }
 
 /// What a log says behind its dates, which are checked.
-fn undated(log: &str) -> Vec<String> {
+fn strip_timestamps(log: &str) -> Vec<String> {
     let line = |line: &str| {
-        let (date, said) = line.split_at(23);
+        let (date, message) = line.split_at(23);
         let shape: String = date.chars().map(|ch| if ch.is_ascii_digit() { '0' } else { ch }).collect();
         assert_eq!(shape, "0000-00-00 00:00:00,000", "{line}");
-        said.trim_start().to_owned()
+        message.trim_start().to_owned()
     };
     log.lines().map(line).collect()
 }
 
 #[test]
-fn the_blob_client_logs_what_it_sent_and_received() {
+fn blob_client_logs_requests_and_responses() {
     if !has_python() {
         return;
     }
     let hub = with_legacy("blob");
-    let told = [
+    let expected = [
         r#"Sent 14 bytes: {"factor": 75}"#,
         "Received 9 bytes: [3, 5, 5]",
         r#"Sent 36 bytes: {"palindrome": "was it a cat i saw"}"#,
@@ -55,12 +55,12 @@ fn the_blob_client_logs_what_it_sent_and_received() {
         "Received 3 bytes: 144",
     ];
     for bare in [&["--check"][..], &["--check", "--bare"]] {
-        assert_eq!(undated(run("blob_client.py", hub.legacy_addr("blob"), bare).ok()), told, "{bare:?}");
+        assert_eq!(strip_timestamps(run("blob_client.py", hub.legacy_addr("blob"), bare).ok()), expected, "{bare:?}");
     }
 }
 
 #[test]
-fn the_blob_client_finds_the_large_answers_right() {
+fn blob_client_verifies_large_results() {
     if !has_python() {
         return;
     }
@@ -76,19 +76,19 @@ fn the_blob_client_finds_the_large_answers_right() {
     ];
     let mut args = vec!["--check"];
     args.extend(requests.iter().flat_map(|request| ["--send", *request]));
-    let log = undated(run("blob_client.py", hub.legacy_addr("blob"), &args).ok());
+    let log = strip_timestamps(run("blob_client.py", hub.legacy_addr("blob"), &args).ok());
     assert!(log.iter().any(|line| line.starts_with("Received 25332 bytes: ")), "the length of F(121212)");
 }
 
 #[test]
-fn the_blob_client_tells_errors_from_answers() {
+fn blob_client_fails_on_error_responses() {
     if !has_python() {
         return;
     }
     let hub = with_legacy("blob");
     let invalid = r#"Received 28 bytes: {"error": "invalid request"}"#;
     let too_large = r#"Received 39 bytes: {"error": "value too large to process"}"#;
-    for (request, told) in [
+    for (request, expected) in [
         (r#"{"reverse": "x"}"#, invalid),
         (r#"{"factor": "75"}"#, invalid),
         (r#"{"palindrome": 7}"#, invalid),
@@ -97,26 +97,26 @@ fn the_blob_client_tells_errors_from_answers() {
         (r#"{"fibonacci": 99999999999}"#, too_large),
     ] {
         let finished = run("blob_client.py", hub.legacy_addr("blob"), &["--send", request]);
-        assert_eq!((finished.code, undated(&finished.stdout)[1].as_str()), (Some(1), told), "{finished:?}");
+        assert_eq!((finished.code, strip_timestamps(&finished.stdout)[1].as_str()), (Some(1), expected), "{finished:?}");
     }
-    run("blob_client.py", Nobody::hold().addr(), &[]).failed(2);
+    run("blob_client.py", ClosedPort::reserve().addr(), &[]).failed(2);
 }
 
 #[test]
-fn a_hundred_blob_clients_at_once() {
+fn concurrent_blob_clients_are_served() {
     if !has_python() {
         return;
     }
     let hub = with_legacy("blob");
     let finished = run("blob_client.py", hub.legacy_addr("blob"), &["--check", "--clients", "100"]);
-    let log = undated(finished.ok());
+    let log = strip_timestamps(finished.ok());
     let count = |start: &str| log.iter().filter(|line| line.starts_with(start)).count();
     assert_eq!((count("Sent "), count("Received ")), (300, 300));
     assert_eq!(log.last().map(String::as_str), Some("100 clients, 100 of them answered"));
 }
 
 #[test]
-fn the_points_client_unpacks_two_points() {
+fn points_client_unpacks_two_points() {
     if !has_python() {
         return;
     }
@@ -135,11 +135,11 @@ fn the_points_client_unpacks_two_points() {
             assert_eq!(number.split_once('.').map(|(_, digits)| digits.len()), Some(12), "{line}");
         }
     }
-    run("points_client.py", Nobody::hold().addr(), &[]).failed(2);
+    run("points_client.py", ClosedPort::reserve().addr(), &[]).failed(2);
 }
 
 #[test]
-fn two_hundred_points_connections_at_once() {
+fn concurrent_points_clients_are_served() {
     if !has_python() {
         return;
     }
@@ -149,42 +149,42 @@ fn two_hundred_points_connections_at_once() {
 }
 
 #[test]
-fn three_fleet_clients_and_their_report() {
+fn fleet_clients_appear_in_report() {
     if !has_python() {
         return;
     }
     let hub = with_legacy("fleet");
-    let place = tempfile::tempdir().unwrap();
-    let folder = place.path().to_str().unwrap();
+    let scratch = tempfile::tempdir().unwrap();
+    let dir = scratch.path().to_str().unwrap();
     let client = |seconds: &str, chunk: &str, file: &str| {
-        let often = ["--beat-every", "0.2", "--stats-every", "0.3", "--pause", "0.02", "--dir", folder];
+        let common_args = ["--beat-every", "0.2", "--stats-every", "0.3", "--pause", "0.02", "--dir", dir];
         let args = ["--runtime", seconds, "--chunk-size", chunk, "--file-size", file];
-        start("fleet_client.py", hub.legacy_addr("fleet"), &[&args[..], &often].concat())
+        start("fleet_client.py", hub.legacy_addr("fleet"), &[&args[..], &common_args].concat())
     };
     // Holds the run open, however long the others take to start.
     let mut holder = hub.legacy("fleet");
     holder.send("get_cid\n");
-    assert_eq!(holder.must_line(), "set_cid:100");
+    assert_eq!(holder.expect_line(), "set_cid:100");
     let mut quick = client("2", "1", "3");
-    assert_eq!([quick.must_line(), quick.must_line()], ["> get_cid", "< set_cid:101"]);
+    assert_eq!([quick.expect_line(), quick.expect_line()], ["> get_cid", "< set_cid:101"]);
     let mut large = client("3", "2", "4");
-    assert_eq!([large.must_line(), large.must_line()], ["> get_cid", "< set_cid:102"]);
+    assert_eq!([large.expect_line(), large.expect_line()], ["> get_cid", "< set_cid:102"]);
     let mut killed = client("600", "1", "1");
-    assert_eq!([killed.must_line(), killed.must_line()], ["> get_cid", "< set_cid:103"]);
-    assert_eq!(killed.must_line(), "> ready");
-    while killed.must_line() != "> file_roll" {}
+    assert_eq!([killed.expect_line(), killed.expect_line()], ["> get_cid", "< set_cid:103"]);
+    assert_eq!(killed.expect_line(), "> ready");
+    while killed.expect_line() != "> file_roll" {}
     killed.process().signal(Signal::KILL);
 
     let mut rolled = Vec::new();
     for client in [quick, large] {
         let finished = client.finish();
-        let said = |line: &str| finished.ok().lines().filter(|l| l.starts_with(line)).count();
-        assert!(said("> hb") > 2 && said("> send_stats:") > 2 && said("> file_roll") > 0, "{finished:?}");
-        assert_eq!((said("< run_tests"), said("> done")), (1, 1));
-        rolled.push(said("> file_roll") as u64);
+        let count = |line: &str| finished.ok().lines().filter(|l| l.starts_with(line)).count();
+        assert!(count("> hb") > 2 && count("> send_stats:") > 2 && count("> file_roll") > 0, "{finished:?}");
+        assert_eq!((count("< run_tests"), count("> done")), (1, 1));
+        rolled.push(count("> file_roll") as u64);
     }
     holder.send("done\n");
-    assert_eq!(holder.rest(), b"");
+    assert_eq!(holder.read_to_end(), b"");
     let mut report: Report = wait::until("the report of the run", || {
         let files = std::fs::read_dir(hub.data_dir().join("fleet")).ok()?;
         let path = files
@@ -210,12 +210,12 @@ fn three_fleet_clients_and_their_report() {
         );
         assert_eq!(client.files, rolled, "{client:?}");
     }
-    run("fleet_client.py", Nobody::hold().addr(), &[]).failed(2);
-    run("fleet_client.py", Nobody::hold().addr(), &["--chunk-size", "9", "--file-size", "8"]).failed(64);
+    run("fleet_client.py", ClosedPort::reserve().addr(), &[]).failed(2);
+    run("fleet_client.py", ClosedPort::reserve().addr(), &["--chunk-size", "9", "--file-size", "8"]).failed(64);
 }
 
 #[test]
-fn the_persistent_client_in_names_and_in_classes() {
+fn persistent_client_works_in_both_forms() {
     if !has_python() {
         return;
     }
@@ -234,31 +234,31 @@ fn the_persistent_client_in_names_and_in_classes() {
         );
         assert_eq!(lines[4..], ["close"]);
     }
-    run("persistent_client.py", Nobody::hold().addr(), &[]).failed(2);
+    run("persistent_client.py", ClosedPort::reserve().addr(), &[]).failed(2);
 }
 
 #[test]
-fn the_persistent_client_is_refused_as_described() {
+fn persistent_client_receives_documented_errors() {
     if !has_python() {
         return;
     }
     let hub = Hub::start();
     for form in [&["--go-on"][..], &["--go-on", "--pickle"]] {
-        let words = |words: &[&'static str]| [form, words].concat();
+        let args = |args: &[&'static str]| [form, args].concat();
         // The first message must be an open; then comes the close.
-        let early = run("persistent_client.py", hub.addr(), &words(&["ping", "until-closed"]));
+        let early = run("persistent_client.py", hub.addr(), &args(&["ping", "until-closed"]));
         assert!(early.stdout.starts_with("refused: 400: Invalid open request: "), "{early:?}");
         let late = run(
             "persistent_client.py",
             hub.addr(),
-            &words(&["open", "ask:nobody=1", "ask:echo=[1]", "close"]),
+            &args(&["open", "ask:nobody=1", "ask:echo=[1]", "close"]),
         );
         let lines: Vec<&str> = late.ok().lines().collect();
         assert!(lines[1].starts_with("refused: "), "{lines:?}");
         assert_eq!(lines[2..], ["echo: [1]", "close"], "an error ends nothing");
         // Not an operator, and the hub does not let everybody.
         let shutdown =
-            run("persistent_client.py", hub.addr(), &words(&["open", "shutdown", "ping", "close"]));
+            run("persistent_client.py", hub.addr(), &args(&["open", "shutdown", "ping", "close"]));
         assert!(
             shutdown.ok().contains("\nrefused: ") && shutdown.stdout.ends_with("ping\nclose\n"),
             "{shutdown:?}"
@@ -267,7 +267,7 @@ fn the_persistent_client_is_refused_as_described() {
 }
 
 #[test]
-fn pings_keep_a_persistent_connection_and_silence_ends_it() {
+fn persistent_connection_times_out_unless_pinged() {
     if !has_python() {
         return;
     }
@@ -283,32 +283,32 @@ fn pings_keep_a_persistent_connection_and_silence_ends_it() {
 }
 
 #[test]
-fn a_client_on_loopback_shuts_the_server_down_where_it_may() {
+fn loopback_client_shuts_down_server_when_allowed() {
     if !has_python() {
         return;
     }
     for form in [&[][..], &["--pickle"]] {
         let mut hub = Hub::with(["--allow-shutdown"]);
-        let words = [form, &["open", "uuid=x", "shutdown"]].concat();
-        assert!(run("persistent_client.py", hub.addr(), &words).ok().ends_with("\nshutdown\n"));
-        assert!(hub.wait_end().success());
+        let args = [form, &["open", "uuid=x", "shutdown"]].concat();
+        assert!(run("persistent_client.py", hub.addr(), &args).ok().ends_with("\nshutdown\n"));
+        assert!(hub.wait_exit().success());
     }
 }
 
 /// A worker that the hub has accepted.
 fn worker(hub: &Hub, args: &[&str]) -> Program {
     let mut worker = start("normalize_worker.py", hub.addr(), args);
-    assert_eq!(worker.must_line(), "serving");
+    assert_eq!(worker.expect_line(), "serving");
     worker
 }
 
 #[test]
-fn a_worker_from_outside_serves_normalize_instead_of_the_hub() {
+fn external_worker_overrides_built_in_normalize() {
     if !has_python() {
         return;
     }
     let hub = Hub::start();
-    let ask = |form: &[&'static str]| {
+    let normalize = |form: &[&'static str]| {
         let finished = run(
             "persistent_client.py",
             hub.addr(),
@@ -317,23 +317,23 @@ fn a_worker_from_outside_serves_normalize_instead_of_the_hub() {
         let line = finished.ok().lines().nth(1).unwrap().strip_prefix("normalize: ").unwrap().to_owned();
         serde_json::from_str::<Value>(&line).unwrap()
     };
-    assert_eq!(ask(&[])["normalized"], "Jane O'Neill", "the hub's own");
+    assert_eq!(normalize(&[])["normalized"], "Jane O'Neill", "the hub's own");
     let first = worker(&hub, &["--name", "first"]);
     for form in [&[][..], &["--pickle"]] {
-        let answer = ask(form);
-        assert_eq!((&answer["normalized"], &answer["worker"]), (&json!("Jane O'neill"), &json!("first")));
+        let response = normalize(form);
+        assert_eq!((&response["normalized"], &response["worker"]), (&json!("Jane O'neill"), &json!("first")));
     }
-    let answer = hub.client(Encoding::Text).ask("request normalize MR. JOHN SMITH").ok().to_owned();
-    assert_eq!(answer, "normalize: John Smith");
+    let response = hub.client(Encoding::Text).call("request normalize MR. JOHN SMITH").ok().to_owned();
+    assert_eq!(response, "normalize: John Smith");
     first.process().signal(Signal::KILL);
     drop(first);
     wait::until("the hub to answer itself again", || {
-        (ask(&[])["normalized"] == "Jane O'Neill").then_some(())
+        (normalize(&[])["normalized"] == "Jane O'Neill").then_some(())
     });
 }
 
 #[test]
-fn a_worker_that_is_killed_in_the_middle_loses_no_request() {
+fn request_fails_over_when_worker_is_killed() {
     if !has_python() {
         return;
     }
@@ -341,34 +341,34 @@ fn a_worker_that_is_killed_in_the_middle_loses_no_request() {
     let mut holder = worker(&hub, &["--hold"]);
     // It starts here, and connects later: the hand-over must fit into the time of a request.
     let mut second = start("normalize_worker.py", hub.addr(), &["--name", "second", "--when-told"]);
-    assert_eq!(second.must_line(), "ready");
-    let mut asker =
+    assert_eq!(second.expect_line(), "ready");
+    let mut caller =
         start("persistent_client.py", hub.addr(), &["open", "normalize=mr. JOHN smith", "ping", "close"]);
-    assert!(asker.must_line().starts_with("open: "));
-    assert_eq!(holder.must_line(), r#"asked: {"name": "mr. JOHN smith"}"#);
+    assert!(caller.expect_line().starts_with("open: "));
+    assert_eq!(holder.expect_line(), r#"asked: {"name": "mr. JOHN smith"}"#);
     second.feed("go\n");
-    assert_eq!(second.must_line(), "serving");
-    assert_eq!(asker.line_now(), None, "who holds it may still answer");
+    assert_eq!(second.expect_line(), "serving");
+    assert_eq!(caller.try_line(), None, "who holds it may still answer");
     holder.process().signal(Signal::KILL);
-    assert_eq!(second.must_line(), r#"asked: {"name": "mr. JOHN smith"}"#);
-    let answer = asker.must_line();
+    assert_eq!(second.expect_line(), r#"asked: {"name": "mr. JOHN smith"}"#);
+    let response = caller.expect_line();
     assert!(
-        answer.contains(r#""normalized": "John Smith""#) && answer.contains(r#""worker": "second""#),
-        "{answer}"
+        response.contains(r#""normalized": "John Smith""#) && response.contains(r#""worker": "second""#),
+        "{response}"
     );
-    assert_eq!([asker.must_line(), asker.must_line()], ["ping", "close"]);
-    assert_eq!(asker.finish().code, Some(0));
+    assert_eq!([caller.expect_line(), caller.expect_line()], ["ping", "close"]);
+    assert_eq!(caller.finish().code, Some(0));
 
     // Where no other worker is left, the hub answers itself.
     let mut last = worker(&hub, &["--hold"]);
     second.process().signal(Signal::KILL);
     drop(second);
-    let mut asker =
+    let mut caller =
         start("persistent_client.py", hub.addr(), &["--pickle", "open", "normalize=acme, inc", "close"]);
-    assert!(asker.must_line().starts_with("open: "));
-    last.must_line();
+    assert!(caller.expect_line().starts_with("open: "));
+    last.expect_line();
     last.process().signal(Signal::KILL);
-    let answer = asker.must_line();
-    assert!(answer.contains(r#""normalized": "Acme Inc.""#) && !answer.contains("worker"), "{answer}");
-    assert_eq!((asker.must_line(), asker.finish().code), ("close".to_owned(), Some(0)));
+    let response = caller.expect_line();
+    assert!(response.contains(r#""normalized": "Acme Inc.""#) && !response.contains("worker"), "{response}");
+    assert_eq!((caller.expect_line(), caller.finish().code), ("close".to_owned(), Some(0)));
 }

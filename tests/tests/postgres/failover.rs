@@ -1,8 +1,8 @@
 //! The primary dies, or its replica does.
 
-use crate::library::member;
-use crate::order::compare;
-use crate::{cluster, history, insist, keyed, on, promises, subscriber, Load, Running};
+use crate::library::library_client;
+use crate::order::assert_same_history;
+use crate::{start_cluster, history, publish_with_retry, keyed_publish, with_postgres, wait_for_durability, subscriber, Load, LoadGuard};
 use hubbub_tests::brokers::Connect;
 use hubbub_tests::postgres::Postgres;
 use hubbub_tests::process::Process;
@@ -11,10 +11,10 @@ use std::thread;
 
 /// Processes are killed here, not machines, and a busy disk is not to decide a test.
 const SETTINGS: &[&str] = &["fsync=off"];
-const WAITING: &str = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+const SYNC_REP_WAITERS: &str = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 
 /// A primary, its replica, and the address of both.
-fn pair() -> Option<(Postgres, Postgres, String)> {
+fn start_replicated() -> Option<(Postgres, Postgres, String)> {
     let primary = Postgres::start(SETTINGS)?;
     let replica = primary.replica(SETTINGS);
     let url = format!("postgres://hubbub@127.0.0.1:{},127.0.0.1:{}/postgres", primary.port(), replica.port());
@@ -22,144 +22,144 @@ fn pair() -> Option<(Postgres, Postgres, String)> {
 }
 
 /// Suspends the process that sends to the replica.
-fn hold_back(primary: &Postgres) {
+fn pause_replication(primary: &Postgres) {
     Process(primary.sql("postgres", "SELECT pid FROM pg_stat_replication").parse().unwrap()).pause();
 }
 
 /// More runs are better, and take longer: `HUBBUB_FAILOVERS=10`.
 #[test]
-fn no_acknowledged_message_is_lost_with_the_primary() {
+fn failover_loses_no_acknowledged_message() {
     for run in 0..std::env::var("HUBBUB_FAILOVERS").map_or(2, |runs| runs.parse().unwrap()) {
         fail_over(1_000 + run * 377 % 1_000, run % 2 == 1);
     }
 }
 
-fn fail_over(after_messages: u64, is_replica_late: bool) {
-    let Some((mut primary, replica, url)) = pair() else { return };
-    primary.await_replica();
-    let (cluster, load) = (cluster(&url), &Load::default());
-    assert_eq!(promises(cluster.hub(0), "two-machines")["healthy"], true);
-    let readers = [0, 1, 2].map(|n| member(&cluster.addrs(n), &format!("reader{n}")));
-    let heard = readers.each_ref().map(|reader| reader.subscribe("logs.shop"));
+fn fail_over(after_messages: u64, replica_lags: bool) {
+    let Some((mut primary, replica, url)) = start_replicated() else { return };
+    primary.enable_synchronous_replication();
+    let (cluster, load) = (start_cluster(&url), &Load::default());
+    assert_eq!(wait_for_durability(cluster.hub(0), "two-machines")["healthy"], true);
+    let readers = [0, 1, 2].map(|n| library_client(&cluster.addrs(n), &format!("reader{n}")));
+    let subscriptions = readers.each_ref().map(|reader| reader.subscribe("logs.shop"));
     let mut eve = subscriber(cluster.hub(1), "chat");
     let acknowledged = thread::scope(|scope| {
-        let running = Running(load);
+        let guard = LoadGuard(load);
         let publisher = |n| {
             let mut client = cluster.client(n % 3, Encoding::Json);
-            scope.spawn(move || load.publish(n, |text| insist(&mut client, text)))
+            scope.spawn(move || load.publish(n, |text| publish_with_retry(&mut client, text)))
         };
         let publishers: Vec<_> = (0..24).map(publisher).collect();
-        running.more(after_messages);
-        if is_replica_late {
-            hold_back(&primary);
+        guard.wait_for_messages(after_messages);
+        if replica_lags {
+            pause_replication(&primary);
             // A hub that did not wait for the replica would acknowledge much in this time.
             thread::sleep(std::time::Duration::from_millis(500));
         }
         primary.kill();
 
-        assert_eq!(promises(cluster.hub(0), "unavailable")["healthy"], false);
+        assert_eq!(wait_for_durability(cluster.hub(0), "unavailable")["healthy"], false);
         assert!(hubbub(cluster.hub(0), ["servers"]).ok().contains("kept channels refuse messages for now"));
         let mut bob = cluster.client(0, Encoding::Text);
-        assert!(bob.ask("publish logs.shop now?").refusal().1.contains("accepts no writes right now"));
-        bob.ask("publish chat still here").ok();
+        assert!(bob.call("publish logs.shop now?").error().1.contains("accepts no writes right now"));
+        bob.call("publish chat still here").ok();
         assert_eq!(eve.message().get("data"), "still here");
 
         replica.promote();
-        cluster.hubs().iter().for_each(|hub| drop(promises(hub, "one-machine")));
-        running.more(500);
-        drop(running);
+        cluster.hubs().iter().for_each(|hub| drop(wait_for_durability(hub, "one-machine")));
+        guard.wait_for_messages(500);
+        drop(guard);
         publishers.into_iter().flat_map(|publisher| publisher.join().unwrap()).collect()
     });
-    compare(acknowledged, &heard, &replica, "postgres");
+    assert_same_history(acknowledged, &subscriptions, &replica, "postgres");
     replica.wait_for("postgres", "SELECT 1 FROM hubbub.history WHERE channel = 'chat'");
 }
 
 #[test]
-fn nothing_is_acknowledged_that_the_replica_does_not_have() {
-    let Some((primary, mut replica, url)) = pair() else { return };
-    primary.await_replica();
-    let hub = on(&url, hub::builder()).start();
+fn publish_is_not_acknowledged_until_replicated() {
+    let Some((primary, mut replica, url)) = start_replicated() else { return };
+    primary.enable_synchronous_replication();
+    let hub = with_postgres(&url, hub::builder()).start();
     let mut bob = hub.client(Encoding::Json);
-    insist(&mut bob, "first");
+    publish_with_retry(&mut bob, "first");
     let receiver = Process(replica.sql("postgres", "SELECT pid FROM pg_stat_wal_receiver").parse().unwrap());
     receiver.pause();
     // The second time, the primary has the message already.
     for _ in 0..2 {
         let reply = thread::scope(|scope| {
-            let asking = scope.spawn(|| bob.ask_object(keyed("second")));
-            while !asking.is_finished() {
+            let publishing = scope.spawn(|| bob.call_json(keyed_publish("second")));
+            while !publishing.is_finished() {
                 primary
-                    .sql("postgres", &format!("SELECT pg_cancel_backend(pid) FROM ({WAITING}) AS waiting"));
+                    .sql("postgres", &format!("SELECT pg_cancel_backend(pid) FROM ({SYNC_REP_WAITERS}) AS waiting"));
             }
-            asking.join().unwrap()
+            publishing.join().unwrap()
         });
         assert_eq!(reply.code(), "storage");
     }
     receiver.resume();
-    assert_eq!(insist(&mut bob, "second"), 2);
+    assert_eq!(publish_with_retry(&mut bob, "second"), 2);
 
     replica.kill();
-    assert_eq!(promises(&hub, "no-replica")["healthy"], false);
-    assert!(bob.ask_object(keyed("third")).refusal().1.contains("was not stored"));
+    assert_eq!(wait_for_durability(&hub, "no-replica")["healthy"], false);
+    assert!(bob.call_json(keyed_publish("third")).error().1.contains("was not stored"));
     primary.set("synchronous_standby_names = ''");
-    promises(&hub, "one-machine");
-    insist(&mut bob, "third");
+    wait_for_durability(&hub, "one-machine");
+    publish_with_retry(&mut bob, "third");
     assert_eq!(history(&hub, "logs.shop"), ["first", "second", "third"]);
 }
 
 #[test]
-fn subscribers_go_on_after_an_asynchronous_replica_has_lost_messages() {
-    let Some((mut primary, replica, url)) = pair() else { return };
-    let hub = on(&url, hub::builder()).start();
-    promises(&hub, "two-machines-soon");
+fn subscribers_continue_after_lossy_async_failover() {
+    let Some((mut primary, replica, url)) = start_replicated() else { return };
+    let hub = with_postgres(&url, hub::builder()).start();
+    wait_for_durability(&hub, "two-machines-soon");
     let (mut bob, mut eve) = (hub.client(Encoding::Json), subscriber(&hub, "logs.shop"));
-    insist(&mut bob, "safe");
-    let end = primary.sql("postgres", "SELECT pg_current_wal_flush_lsn()");
-    replica.wait_for("postgres", &format!("SELECT 1 WHERE pg_last_wal_receive_lsn() >= '{end}'"));
+    publish_with_retry(&mut bob, "safe");
+    let flushed_lsn = primary.sql("postgres", "SELECT pg_current_wal_flush_lsn()");
+    replica.wait_for("postgres", &format!("SELECT 1 WHERE pg_last_wal_receive_lsn() >= '{flushed_lsn}'"));
     replica.set("primary_conninfo = ''");
-    promises(&hub, "one-machine");
-    insist(&mut bob, "lost");
+    wait_for_durability(&hub, "one-machine");
+    publish_with_retry(&mut bob, "lost");
     primary.kill();
     replica.promote();
-    assert_eq!(insist(&mut bob, "new"), 3, "a number is not used again");
+    assert_eq!(publish_with_retry(&mut bob, "new"), 3, "a number is not used again");
     assert_eq!([0; 3].map(|_| eve.event().get("data").clone()), ["safe", "lost", "new"]);
     assert_eq!(history(&hub, "logs.shop"), ["safe", "new"]);
 }
 
 #[test]
-fn caches_follow_a_replica_that_has_used_lost_versions_again() {
-    let Some((mut primary, replica, url)) = pair() else { return };
-    let alpha = on(&url, hub::builder().name("alpha")).start();
-    let end = primary.sql("postgres", "SELECT pg_current_wal_flush_lsn()");
-    replica.wait_for("postgres", &format!("SELECT 1 WHERE pg_last_wal_receive_lsn() >= '{end}'"));
+fn caches_reload_when_promoted_replica_reuses_versions() {
+    let Some((mut primary, replica, url)) = start_replicated() else { return };
+    let alpha = with_postgres(&url, hub::builder().name("alpha")).start();
+    let flushed_lsn = primary.sql("postgres", "SELECT pg_current_wal_flush_lsn()");
+    replica.wait_for("postgres", &format!("SELECT 1 WHERE pg_last_wal_receive_lsn() >= '{flushed_lsn}'"));
     replica.set("primary_conninfo = ''");
     replica.wait_for("postgres", "SELECT 1 WHERE NOT EXISTS (SELECT FROM pg_stat_wal_receiver)");
 
     // Each database gets one change of the retained messages, the channels, the groups, and the ACLs.
     let change = |hub: &hubbub_tests::Hub, name: &str| {
-        assert!(Connect::default().to(hub).publish(&format!("state/{name}"), name, true) < 0x80);
+        assert!(Connect::default().connect(hub).publish(&format!("state/{name}"), name, true) < 0x80);
         let mut operator = hub.operator();
         for line in ["create NAME about-NAME", "subscribe jobs group=NAME ack=on", "allow everyone NAME read"]
         {
-            operator.ask(&line.replace("NAME", name)).ok();
+            operator.call(&line.replace("NAME", name)).ok();
         }
     };
     change(&alpha, "lost");
     replica.promote();
-    change(&on(&replica.url("postgres"), hub::builder().name("beta")).start(), "survivor");
+    change(&with_postgres(&replica.url("postgres"), hub::builder().name("beta")).start(), "survivor");
     primary.kill();
 
     let mut operator = alpha.operator();
-    let mut has = |line: &str, text: &str| operator.ask(line).whole().to_string().contains(text);
+    let mut reply_contains = |line: &str, text: &str| operator.call(line).raw_json().to_string().contains(text);
     wait::until("the topics", || {
-        (has("channels", "about-survivor") && !has("channels", "about-lost")).then_some(())
+        (reply_contains("channels", "about-survivor") && !reply_contains("channels", "about-lost")).then_some(())
     });
     for list in ["groups", "access"] {
-        wait::until(list, || (has(list, "survivor") && !has(list, "lost")).then_some(()));
+        wait::until(list, || (reply_contains(list, "survivor") && !reply_contains(list, "lost")).then_some(()));
     }
     wait::until("the retained message", || {
-        let mut app = Connect::default().to(&alpha);
+        let mut app = Connect::default().connect(&alpha);
         app.subscribe("state/+", 0);
-        app.expect(0x31).ends_with(b"survivor").then(|| app.nothing_more())
+        app.expect(0x31).ends_with(b"survivor").then(|| app.assert_no_packets())
     });
 }

@@ -1,6 +1,6 @@
 //! `hubbubd migrate`: from a file to PostgreSQL, and back.
 
-use crate::{history, insist, on, subscriber};
+use crate::{history, publish_with_retry, with_postgres, subscriber};
 use hubbub_tests::{binaries, hub, hubbub, postgres, Encoding, Finished, Hub, Program};
 use std::path::Path;
 use std::process::Command;
@@ -18,23 +18,23 @@ pub fn hubbubd<const N: usize>(args: [&str; N]) -> Finished {
 /// What must be the same after a move.
 fn contents(hub: &Hub) -> Vec<String> {
     let export = |channel| hubbub(hub, ["history", channel, "--export"]).ok().to_owned();
-    let ask = |line| hub.operator().ask(line).lines().join("\n");
-    let schedule = hub.operator().ask("schedules").json()["schedules"][0]["data"].to_string();
-    vec![export("logs.shop"), export("chat"), ask("topic logs.shop"), schedule]
+    let query = |line| hub.operator().call(line).lines().join("\n");
+    let schedule = hub.operator().call("schedules").json()["schedules"][0]["data"].to_string();
+    vec![export("logs.shop"), export("chat"), query("topic logs.shop"), schedule]
 }
 
 fn stop(mut hub: Hub) {
     hub.terminate();
-    assert!(hub.wait_end().success());
+    assert!(hub.wait_exit().success());
 }
 
 #[test]
-fn a_hub_moves_to_postgres_and_back_with_all_that_it_has() {
+fn migration_round_trip_preserves_all_data() {
     let Some(server) = postgres::shared() else { return };
-    let (url, folder) = (server.database(), tempfile::tempdir().unwrap());
-    let (path, group) = (folder.path().to_str().unwrap(), "jobs group=workers ack=on");
-    let alpha = || hub::builder().name("alpha").data_dir(folder.path());
-    let migrate = |way| hubbubd(["migrate", way, &url, "--name", "alpha", "--data-dir", path]);
+    let (url, dir) = (server.create_database(), tempfile::tempdir().unwrap());
+    let (path, group) = (dir.path().to_str().unwrap(), "jobs group=workers ack=on");
+    let alpha = || hub::builder().name("alpha").data_dir(dir.path());
+    let migrate = |direction| hubbubd(["migrate", direction, &url, "--name", "alpha", "--data-dir", path]);
     assert!(migrate("--to").failed(2).contains("is this the data folder?"));
     assert!(migrate("--from").failed(2).contains("is this the right database?"));
 
@@ -49,9 +49,9 @@ fn a_hub_moves_to_postgres_and_back_with_all_that_it_has() {
         "account add ann role=admin",
         "allow everyone > read-write",
     ] {
-        admin.ask(line).ok();
+        admin.call(line).ok();
     }
-    let login = format!("login {}", admin.ask("token create ann").json()["token"].as_str().unwrap());
+    let login = format!("login {}", admin.call("token create ann").json()["token"].as_str().unwrap());
     drop(admin);
     // More than a page.
     let mut publisher = Program::hubbub(&hub, ["pub", "logs.shop", "-", "--header", "a=b"]);
@@ -60,33 +60,33 @@ fn a_hub_moves_to_postgres_and_back_with_all_that_it_has() {
     let before = contents(&hub);
     assert!(migrate("--to").failed(2).contains("stop it first"));
     stop(hub);
-    let marker = std::fs::read(folder.path().join("store")).unwrap();
-    let moved = migrate("--to");
+    let marker = std::fs::read(dir.path().join("store")).unwrap();
+    let migration = migrate("--to");
     assert!(
-        moved.ok().contains("schedules (1), other jobs (1)") && moved.stderr.contains("100%"),
-        "{moved:?}"
+        migration.ok().contains("schedules (1), other jobs (1)") && migration.stderr.contains("100%"),
+        "{migration:?}"
     );
     assert!(migrate("--to").failed(2).contains("already"));
-    std::fs::write(folder.path().join("store"), marker).unwrap();
+    std::fs::write(dir.path().join("store"), marker).unwrap();
     assert!(migrate("--to").failed(2).contains("use an empty database"));
 
     // As if the copy had been interrupted.
     server.sql(&url, "UPDATE hubbub.hub SET copying_from = origin");
-    assert!(on(&url, hub::builder()).try_start().err().unwrap().contains("has not finished"));
+    assert!(with_postgres(&url, hub::builder()).try_start().err().unwrap().contains("has not finished"));
     migrate("--to").ok();
     assert_eq!(server.sql(&url, "SELECT messages FROM hubbub.channel WHERE name = 'logs.shop'"), "5100");
 
-    let hub = on(&url, alpha()).start();
+    let hub = with_postgres(&url, alpha()).start();
     assert!(!hub.log().contains("hubbubd migrate"));
     assert!(contents(&hub) == before, "something has changed on the way there");
     assert!(hubbubd(["check", "--database", "--data-dir", path]).failed(2).contains("pg_amcheck"));
     assert!(hubbubd(["backup", "copy.db", "--data-dir", path]).failed(2).contains("pg_dump"));
-    let beta = on(&url, hub::builder().name("beta")).start();
-    assert_eq!(insist(&mut hub.client(Encoding::Json), "of alpha"), 5_101);
-    assert_eq!(insist(&mut beta.client(Encoding::Json), "of beta"), 5_102);
+    let beta = with_postgres(&url, hub::builder().name("beta")).start();
+    assert_eq!(publish_with_retry(&mut hub.client(Encoding::Json), "of alpha"), 5_101);
+    assert_eq!(publish_with_retry(&mut beta.client(Encoding::Json), "of beta"), 5_102);
     let reports = "logs.reports group=mailers ack=on";
     drop(subscriber(&hub, reports));
-    beta.operator().ask("publish logs.reports of beta").ok();
+    beta.operator().call("publish logs.reports of beta").ok();
     let before = contents(&hub);
     stop(beta);
     stop(hub);
@@ -96,17 +96,17 @@ fn a_hub_moves_to_postgres_and_back_with_all_that_it_has() {
     assert!(!hubbubd(["check", "--database", "--data-dir", path]).ok().contains("odd "));
     let hub = alpha().start();
     assert!(contents(&hub) == before, "something has changed on the way back");
-    assert_eq!(insist(&mut hub.client(Encoding::Json), "at home"), 5_103);
+    assert_eq!(publish_with_retry(&mut hub.client(Encoding::Json), "at home"), 5_103);
     assert_eq!(subscriber(&hub, group).event().get("data"), "resize");
     assert_eq!(subscriber(&hub, reports).event().get("data"), "of beta");
-    hub.client(Encoding::Json).ask(&login).ok();
+    hub.client(Encoding::Json).call(&login).ok();
 }
 
 #[test]
-fn a_migration_waits_for_the_session_of_the_process_before_it() {
+fn migration_waits_for_lingering_session() {
     let Some(server) = postgres::shared() else { return };
-    let (url, folder) = (server.database(), tempfile::tempdir().unwrap());
-    let path = folder.path().to_str().unwrap();
+    let (url, dir) = (server.create_database(), tempfile::tempdir().unwrap());
+    let path = dir.path().to_str().unwrap();
     let migrate = || hubbubd(["migrate", "--from", &url, "--data-dir", path]);
     assert!(migrate().failed(2).contains("is this the right database?"));
 
@@ -116,14 +116,14 @@ fn a_migration_waits_for_the_session_of_the_process_before_it() {
     let mut psql = server.psql(&url);
     psql.args(["-c", "SELECT pg_advisory_lock(7411, number), 'locked' FROM hubbub.server", "-c", linger]);
     let mut session = Program::start(psql);
-    session.must_line();
+    session.expect_line();
     assert!(migrate().failed(2).contains("is this the right database?"));
 }
 
 #[test]
-fn all_servers_of_a_machine_follow_the_move_back() {
+fn all_local_servers_follow_migration_back_to_sqlite() {
     let Some(server) = postgres::shared() else { return };
-    let (url, home) = (server.database(), tempfile::tempdir().unwrap());
+    let (url, home) = (server.create_database(), tempfile::tempdir().unwrap());
     let (run_dir, elsewhere) = (home.path().join("run"), home.path().join("elsewhere"));
     let unnamed = || hub::builder().default_data_dir(home.path()).run_dir(&run_dir);
     let explicit = || hub::builder().name("explicit").data_dir(&elsewhere).run_dir(&run_dir);
@@ -133,14 +133,14 @@ fn all_servers_of_a_machine_follow_the_move_back() {
         Program::start(command).finish()
     };
 
-    let hubs = [unnamed(), unnamed(), explicit()].map(|hub| on(&url, hub).start());
-    assert_eq!(insist(&mut hubs[1].client(Encoding::Json), "there"), 1);
+    let hubs = [unnamed(), unnamed(), explicit()].map(|hub| with_postgres(&url, hub).start());
+    assert_eq!(publish_with_retry(&mut hubs[1].client(Encoding::Json), "there"), 1);
     hubs.into_iter().for_each(stop);
     server.wait_for(&url, ALL_DISCONNECTED);
     migrate(None).ok();
 
     let hubs = [unnamed(), unnamed()].map(hub::Builder::start);
-    assert_eq!(insist(&mut hubs[1].client(Encoding::Json), "back"), 2);
+    assert_eq!(publish_with_retry(&mut hubs[1].client(Encoding::Json), "back"), 2);
     assert!(explicit().try_start().err().unwrap().contains("naming the data directories"));
     hubs.into_iter().for_each(stop);
 

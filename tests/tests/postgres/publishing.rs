@@ -1,29 +1,29 @@
 //! Applications publish in their own transactions, with `hubbub_publish`.
 
-use crate::{cluster, history, on, subscriber};
+use crate::{start_cluster, history, with_postgres, subscriber};
 use hubbub_tests::{hub, postgres, Encoding, Program};
 use serde_json::json;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
 #[test]
-fn a_row_and_its_message_happen_together_or_not_at_all() {
+fn publish_is_atomic_with_application_transaction() {
     let Some(server) = postgres::shared() else { return };
-    let url = server.database();
-    let cluster = cluster(&url);
+    let url = server.create_database();
+    let cluster = start_cluster(&url);
     server.sql(&url, "CREATE TABLE orders (id int, state text); INSERT INTO orders VALUES (7, 'new')");
     for channel in ["logs.orders", "chat"] {
-        let mut readers = [0, 1, 2].map(|at| cluster.client(at, Encoding::Json));
-        readers.iter_mut().for_each(|reader| drop(reader.ask(&format!("subscribe {channel}"))));
-        let order = |state: &str, end: &str| {
+        let mut readers = [0, 1, 2].map(|index| cluster.client(index, Encoding::Json));
+        readers.iter_mut().for_each(|reader| drop(reader.call(&format!("subscribe {channel}"))));
+        let update_order = |state: &str, end: &str| {
             let sql = format!(
                 "BEGIN; UPDATE orders SET state = '{state}' WHERE id = 7;
                  SELECT hubbub_publish('{channel}', 'order 7 is {state}', '{{\"title\": \"Shop\"}}'); {end}"
             );
             server.sql(&url, &sql);
         };
-        order("lost", "ROLLBACK");
-        order("paid", "COMMIT");
+        update_order("lost", "ROLLBACK");
+        update_order("paid", "COMMIT");
         for reader in &mut readers {
             let event = reader.event();
             assert_eq!(
@@ -36,52 +36,52 @@ fn a_row_and_its_message_happen_together_or_not_at_all() {
 }
 
 #[test]
-fn a_message_of_an_application_is_heard_at_once() {
+fn application_message_is_delivered_promptly() {
     let Some(server) = postgres::shared() else { return };
-    let url = server.database();
-    let cluster = cluster(&url);
+    let url = server.create_database();
+    let cluster = start_cluster(&url);
     let mut reader = subscriber(cluster.hub(2), "logs.orders");
     let mut application = Program::start(server.psql(&url));
     let mut input = application.stdin();
-    let mut took = [0; 41].map(|_| {
+    let mut latencies = [0; 41].map(|_| {
         let sent = Instant::now();
         writeln!(input, "SELECT hubbub_publish('logs.orders', json_build_object('id', 7));").unwrap();
         assert_eq!(reader.event().get("data"), &json!({"id": 7}));
         sent.elapsed()
     });
-    took.sort();
-    println!("heard {:?} after the statement was sent, and at most {:?}", took[20], took[40]);
+    latencies.sort();
+    println!("heard {:?} after the statement was sent, and at most {:?}", latencies[20], latencies[40]);
     // Without the notification, each would wait a second for the next look.
-    assert!(took[10] < Duration::from_millis(500), "{took:?}");
+    assert!(latencies[10] < Duration::from_millis(500), "{latencies:?}");
 }
 
 #[test]
-fn each_is_published_once_and_in_order_while_servers_are_killed() {
-    const EACH: u64 = 2_000;
+fn messages_are_published_once_in_order_despite_crashes() {
+    const BATCH_SIZE: u64 = 2_000;
     let Some(server) = postgres::shared() else { return };
-    let url = server.database();
-    let mut cluster = cluster(&url);
-    let publish = |part: u64| {
-        let numbers = format!("generate_series({}, {})", part * EACH + 1, (part + 1) * EACH);
+    let url = server.create_database();
+    let mut cluster = start_cluster(&url);
+    let publish = |batch: u64| {
+        let numbers = format!("generate_series({}, {})", batch * BATCH_SIZE + 1, (batch + 1) * BATCH_SIZE);
         server.sql(&url, &format!("SELECT count(hubbub_publish('logs.n', to_jsonb(n))) FROM {numbers} AS n"));
     };
-    for at in 0..3 {
-        publish(at as u64);
-        cluster.kill(at);
+    for index in 0..3 {
+        publish(index as u64);
+        cluster.kill(index);
     }
     // While no server runs.
     publish(3);
     cluster.restart(0);
     server.wait_for(&url, "SELECT 1 WHERE NOT EXISTS (SELECT FROM hubbub.incoming)");
-    assert!(history(cluster.hub(0), "logs.n").into_iter().eq(1..=4 * EACH));
+    assert!(history(cluster.hub(0), "logs.n").into_iter().eq(1..=4 * BATCH_SIZE));
 }
 
 #[test]
-fn what_a_hub_would_refuse_fails_in_the_transaction() {
+fn invalid_message_fails_in_transaction() {
     let Some(server) = postgres::shared() else { return };
-    let url = server.database();
-    let hub = on(&url, hub::builder()).start();
-    for (arguments, told) in [
+    let url = server.create_database();
+    let hub = with_postgres(&url, hub::builder()).start();
+    for (arguments, expected) in [
         ("'a..b', 'x'", "Names are like alerts.disk"),
         ("'$sys.x', 'x'", "not the name of a channel"),
         ("NULL, 'x'", "not the name of a channel"),
@@ -94,7 +94,7 @@ fn what_a_hub_would_refuse_fails_in_the_transaction() {
         ("'a', 'x', sender => ''", "a sender is"),
     ] {
         let error = server.try_sql(&url, &format!("SELECT hubbub_publish({arguments})")).unwrap_err();
-        assert!(error.contains(told), "{arguments}: {error}");
+        assert!(error.contains(expected), "{arguments}: {error}");
     }
     let mut eve = subscriber(&hub, "a.>");
     server.sql(&url, "CREATE ROLE shop LOGIN");
@@ -108,10 +108,10 @@ fn what_a_hub_would_refuse_fails_in_the_transaction() {
 
 /// A name that only the function accepted would stay in `hubbub.incoming` for ever.
 #[test]
-fn the_function_and_the_server_agree_on_names() {
+fn sql_function_and_server_agree_on_valid_names() {
     let Some(server) = postgres::shared() else { return };
-    let url = server.database();
-    let _hub = on(&url, hub::builder()).start();
+    let url = server.create_database();
+    let _hub = with_postgres(&url, hub::builder()).start();
     let names = [
         "büro",
         "bu\u{308}ro",
@@ -146,7 +146,7 @@ fn the_function_and_the_server_agree_on_names() {
         let verdicts = server.sql(&url, &select);
         assert_eq!(verdicts.len(), names.len());
         for (name, verdict) in names.iter().zip(verdicts.chars()) {
-            assert_eq!(verdict == '1', hubbub_shared::names::channel_str(name).is_ok(), "{name:?}");
+            assert_eq!(verdict == '1', hubbub_shared::names::validate_channel_name(name).is_ok(), "{name:?}");
         }
     }
 }

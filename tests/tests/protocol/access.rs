@@ -2,25 +2,25 @@
 
 mod brokers;
 
-use hubbub_shared::command::{Spoken, VERBS};
+use hubbub_shared::command::{Encodings, COMMANDS};
 use hubbub_tests::wire::to_object;
 use hubbub_tests::{hub, in_every_encoding, Client, Encoding, Hub};
 use serde_json::json;
 
 in_every_encoding!(
-    every_command_is_refused_to_those_who_may_not,
-    people_log_in_with_a_password_or_a_token,
-    a_token_may_do_less_than_its_account,
-    what_is_closed_ends_at_once,
+    every_command_enforces_permissions,
+    password_login_validates_credentials,
+    scoped_token_restricts_account_permissions,
+    revocation_takes_effect_immediately,
 );
 
 /// For each command: an example, and who may use it of a stranger, a reader, a writer and an admin. The reader and the
 /// writer have rights on everything under `team`, on services and on people.
-fn may(verb: &str) -> (&'static str, &'static str) {
-    match verb {
+fn permission_matrix(command: &str) -> (&'static str, &'static str) {
+    match command {
         "publish" => ("team.x hi", "writer admin"),
         "help" | "name" | "whoami" | "ip" | "connected" | "ping" | "quiet" | "close" | "hello"
-        | "password" => own_things(verb),
+        | "password" => session_command_permissions(command),
         "login" => ("of-a-guess", "nobody"),
         "whois" => ("target", "reader admin"),
         "clients" | "servers" | "channels" | "groups" | "schedules" | "services" | "stats" | "welcome" => {
@@ -53,12 +53,12 @@ fn may(verb: &str) -> (&'static str, &'static str) {
         "unretain" => ("team.x", "admin"),
         "import" => ("[]", "admin"),
         "drain" | "shutdown" => ("wrong", "admin"),
-        _ => panic!("say here who may use {verb}"),
+        _ => panic!("say here who may use {command}"),
     }
 }
 
-fn own_things(verb: &str) -> (&'static str, &'static str) {
-    match verb {
+fn session_command_permissions(command: &str) -> (&'static str, &'static str) {
+    match command {
         "quiet" => ("off", "stranger reader writer admin"),
         "password" => ("too-short", "none"),
         _ => ("", "stranger reader writer admin"),
@@ -66,11 +66,11 @@ fn own_things(verb: &str) -> (&'static str, &'static str) {
 }
 
 /// A hub that is closed to strangers, with a reader, a writer, and somebody whom they know.
-fn closed_hub() -> Hub {
-    closed(Hub::start())
+fn restricted_hub() -> Hub {
+    restrict(Hub::start())
 }
 
-fn closed(hub: Hub) -> Hub {
+fn restrict(hub: Hub) -> Hub {
     let mut admin = hub.operator();
     for line in [
         "account add root role=admin",
@@ -79,7 +79,7 @@ fn closed(hub: Hub) -> Hub {
         "account add writer can=write=team.>,write=service:>,write=person:>",
         "deny everyone >",
     ] {
-        admin.ask(line).ok();
+        admin.call(line).ok();
     }
     hub
 }
@@ -87,315 +87,315 @@ fn closed(hub: Hub) -> Hub {
 /// A client that has logged in with a new token.
 fn logged_in(hub: &Hub, encoding: Encoding, name: &str) -> Client {
     let token =
-        hub.operator().ask(&format!("token create {name}")).json()["token"].as_str().unwrap().to_owned();
+        hub.operator().call(&format!("token create {name}")).json()["token"].as_str().unwrap().to_owned();
     let mut client = hub.client(encoding);
-    client.ask(&format!("login {token}")).ok();
+    client.call(&format!("login {token}")).ok();
     client
 }
 
-fn every_command_is_refused_to_those_who_may_not(encoding: Encoding) {
-    let hub = closed_hub();
+fn every_command_enforces_permissions(encoding: Encoding) {
+    let hub = restricted_hub();
     let mut target = logged_in(&hub, encoding, "target");
-    hub.operator().ask("create team.x").ok();
-    let people = ["stranger", "reader", "writer", "admin"];
-    for verb in VERBS {
-        let spoken = match verb.spoken {
-            Spoken::Everywhere => true,
-            Spoken::TextOnly => encoding == Encoding::Text,
-            Spoken::JsonOnly => encoding != Encoding::Text,
+    hub.operator().call("create team.x").ok();
+    let roles = ["stranger", "reader", "writer", "admin"];
+    for spec in COMMANDS {
+        let supported = match spec.encodings {
+            Encodings::All => true,
+            Encodings::TextOnly => encoding == Encoding::Text,
+            Encodings::JsonOnly => encoding != Encoding::Text,
         };
-        let (example, allowed) = may(verb.name);
-        if !spoken || ["close", "password", "hello"].contains(&verb.name) {
+        let (example, allowed) = permission_matrix(spec.name);
+        if !supported || ["close", "password", "hello"].contains(&spec.name) {
             continue;
         }
-        for who in people {
-            let mut client = match who {
+        for role in roles {
+            let mut client = match role {
                 "stranger" => hub.client(encoding),
                 "admin" => logged_in(&hub, encoding, "root"),
-                _ => logged_in(&hub, encoding, who),
+                _ => logged_in(&hub, encoding, role),
             };
-            let reply = match verb.name {
-                "import" => client.ask_object(json!({"op": "import", "messages": []})),
-                _ => client.ask(format!("{} {example}", verb.name).trim()),
+            let reply = match spec.name {
+                "import" => client.call_json(json!({"op": "import", "messages": []})),
+                _ => client.call(format!("{} {example}", spec.name).trim()),
             };
-            let is_refused = reply.lines().last().is_some_and(|line| line.contains("not-allowed"));
-            assert_eq!(!is_refused, allowed.contains(who), "{who}: {} {example}: {reply:?}", verb.name);
+            let is_denied = reply.lines().last().is_some_and(|line| line.contains("not-allowed"));
+            assert_eq!(!is_denied, allowed.contains(role), "{role}: {} {example}: {reply:?}", spec.name);
         }
     }
-    target.ask("ping").ok();
+    target.call("ping").ok();
 }
 
 #[test]
-fn every_command_is_refused_as_a_request_too() {
-    let hub = closed_hub();
+fn http_api_enforces_same_permissions() {
+    let hub = restricted_hub();
     let mut target = logged_in(&hub, Encoding::Json, "target");
-    hub.operator().ask("create team.x").ok();
+    hub.operator().call("create team.x").ok();
     let header = |account: &str| {
-        let token = hub.operator().ask(&format!("token create {account}"));
+        let token = hub.operator().call(&format!("token create {account}"));
         format!("Authorization: Bearer {}", token.json()["token"].as_str().unwrap())
     };
-    let people = [("reader", header("reader")), ("writer", header("writer")), ("admin", header("root"))];
-    let mut walked = 0;
-    for verb in VERBS.iter().filter(|verb| verb.spoken != Spoken::TextOnly && verb.name != "password") {
-        let (example, allowed) = may(verb.name);
-        let mut command = match verb.name {
+    let roles = [("reader", header("reader")), ("writer", header("writer")), ("admin", header("root"))];
+    let mut checked = 0;
+    for spec in COMMANDS.iter().filter(|spec| spec.encodings != Encodings::TextOnly && spec.name != "password") {
+        let (example, allowed) = permission_matrix(spec.name);
+        let mut command = match spec.name {
             "import" => json!({"messages": []}),
             "hello" => json!({}),
             name => to_object(format!("{name} {example}").trim()),
         };
         command.as_object_mut().unwrap().remove("op");
-        let nobody = ("stranger", "X-Nobody: 1".to_owned());
-        for (who, header) in people.iter().chain([&nobody]) {
-            let start = format!("POST /v1/{}", verb.name);
-            let response = hub.http(&start, &[header], command.to_string());
+        let anonymous = ("stranger", "X-Nobody: 1".to_owned());
+        for (role, header) in roles.iter().chain([&anonymous]) {
+            let request_line = format!("POST /v1/{}", spec.name);
+            let response = hub.http(&request_line, &[header], command.to_string());
             // What ends with the connection is no request.
             if response.body.contains("/v1/connect") {
                 continue;
             }
             assert_eq!(
                 response.status != 403,
-                allowed.contains(who),
-                "{who}: {start} {command}: {response:?}"
+                allowed.contains(role),
+                "{role}: {request_line} {command}: {response:?}"
             );
-            walked += 1;
+            checked += 1;
         }
     }
-    assert!(walked > 100, "{walked}");
-    target.ask("ping").ok();
+    assert!(checked > 100, "{checked}");
+    target.call("ping").ok();
 }
 
-fn people_log_in_with_a_password_or_a_token(encoding: Encoding) {
+fn password_login_validates_credentials(encoding: Encoding) {
     let hub = Hub::start();
     let mut admin = hub.operator();
-    let first = admin.ask("account add ann horse battery staple").refusal();
-    assert!(first.1.contains("role=admin"), "{first:?}");
-    admin.ask("account add Ann role=admin horse battery staple").ok();
-    assert_eq!(admin.ask("account add ann role=admin other password").code(), "name-taken");
+    let error = admin.call("account add ann horse battery staple").error();
+    assert!(error.1.contains("role=admin"), "{error:?}");
+    admin.call("account add Ann role=admin horse battery staple").ok();
+    assert_eq!(admin.call("account add ann role=admin other password").code(), "name-taken");
     let mut ann = hub.client(encoding);
-    for wrong in ["login ann horse", "login nobody horse battery staple", "login tk_guess"] {
-        assert_eq!(ann.ask(wrong).code(), "not-allowed", "{wrong}");
+    for invalid_login in ["login ann horse", "login nobody horse battery staple", "login tk_guess"] {
+        assert_eq!(ann.call(invalid_login).code(), "not-allowed", "{invalid_login}");
     }
-    ann.ask("login ann horse battery staple").ok();
+    ann.call("login ann horse battery staple").ok();
     assert_eq!(ann.whoami("name"), "Ann");
-    ann.ask("password correct horse battery").ok();
-    let mut again = hub.client(encoding);
-    assert_eq!(again.ask("login ann horse battery staple").code(), "not-allowed");
-    again.ask("login ann correct horse battery").ok();
-    admin.ask("allow everyone status read").ok();
+    ann.call("password correct horse battery").ok();
+    let mut second_login = hub.client(encoding);
+    assert_eq!(second_login.call("login ann horse battery staple").code(), "not-allowed");
+    second_login.call("login ann correct horse battery").ok();
+    admin.call("allow everyone status read").ok();
     let mut other = hub.client(encoding);
-    assert_eq!(other.ask("name ann").code(), "name-taken");
+    assert_eq!(other.call("name ann").code(), "name-taken");
     if encoding != Encoding::Text {
         let hello = json!({"op": "hello", "name": "ann", "password": "correct horse battery"});
-        assert_eq!(hub.client(encoding).ask_object(hello).json()["account"], "Ann");
+        assert_eq!(hub.client(encoding).call_json(hello).json()["account"], "Ann");
         let hello = json!({"op": "hello", "name": "ann", "password": "wrong"});
-        assert_eq!(hub.client(encoding).ask_object(hello).code(), "not-allowed");
+        assert_eq!(hub.client(encoding).call_json(hello).code(), "not-allowed");
     }
     let log = hub.log();
     assert!(!log.contains("horse"), "{log}");
 }
 
-fn a_token_may_do_less_than_its_account(encoding: Encoding) {
-    let hub = closed_hub();
+fn scoped_token_restricts_account_permissions(encoding: Encoding) {
+    let hub = restricted_hub();
     let mut admin = hub.operator();
-    let token = admin.ask("token create root can=publish=builds.> expires=90d of the build server");
+    let token = admin.call("token create root can=publish=builds.> expires=90d of the build server");
     let token = token.json()["token"].as_str().unwrap().to_owned();
     let mut build = hub.client(encoding);
-    build.ask(&format!("login {token}")).ok();
-    build.ask("publish builds.shop ok").ok();
+    build.call(&format!("login {token}")).ok();
+    build.call("publish builds.shop ok").ok();
     for line in
         ["publish ops hi", "subscribe builds.shop", "history builds.shop", "drain", "token create root"]
     {
-        assert_eq!(build.ask(line).code(), "not-allowed", "{line}");
+        assert_eq!(build.call(line).code(), "not-allowed", "{line}");
     }
-    let listed = admin.ask("access root");
-    let row = &listed.json()["tokens"][0];
+    let listing = admin.call("access root");
+    let row = &listing.json()["tokens"][0];
     assert_eq!((&row["can"], &row["label"]), (&json!(["write=builds.>"]), &json!("of the build server")));
-    assert!(!listed.lines().join("").contains(&token[3..]), "it is shown once");
-    admin.ask(&format!("token delete {}", row["id"].as_str().unwrap())).ok();
-    assert!(build.closed_with("not-allowed").contains("revoked"));
-    assert_eq!(hub.client(encoding).ask(&format!("login {token}")).code(), "not-allowed");
+    assert!(!listing.lines().join("").contains(&token[3..]), "it is shown once");
+    admin.call(&format!("token delete {}", row["id"].as_str().unwrap())).ok();
+    assert!(build.expect_close("not-allowed").contains("revoked"));
+    assert_eq!(hub.client(encoding).call(&format!("login {token}")).code(), "not-allowed");
 }
 
 #[test]
-fn a_token_ends_what_was_made_with_it_and_can_end_itself() {
-    let hub = closed_hub();
+fn token_caps_child_expiry_and_can_revoke_itself() {
+    let hub = restricted_hub();
     let mut admin = hub.operator();
     let token =
-        |client: &mut Client, line: &str| client.ask(line).json()["token"].as_str().unwrap().to_owned();
+        |client: &mut Client, line: &str| client.call(line).json()["token"].as_str().unwrap().to_owned();
     let narrow = token(&mut admin, "token create writer can=publish=team.x expires=30m");
     let wide = token(&mut admin, "token create writer expires=1h");
     let mut writer = hub.client(Encoding::Json);
-    writer.ask(&format!("login {wide}")).ok();
-    let refused = writer.ask("token create writer").refusal();
-    assert!(refused.1.contains("admins"), "an account without a password is a script's: {refused:?}");
-    admin.ask("account change writer battery-staple").ok();
+    writer.call(&format!("login {wide}")).ok();
+    let error = writer.call("token create writer").error();
+    assert!(error.1.contains("admins"), "an account without a password is a script's: {error:?}");
+    admin.call("account change writer battery-staple").ok();
     token(&mut writer, "token create writer expires=9d");
-    let tokens = admin.ask("access writer").json()["tokens"].as_array().unwrap().clone();
-    let ends: std::collections::BTreeSet<_> =
+    let tokens = admin.call("access writer").json()["tokens"].as_array().unwrap().clone();
+    let expirations: std::collections::BTreeSet<_> =
         tokens.iter().map(|token| token["expires_at"].as_str()).collect();
-    assert_eq!((tokens.len(), ends.len()), (3, 2), "{ends:?}");
-    writer.ask(&format!("login {narrow}")).ok();
-    assert_eq!(writer.ask(&format!("token delete {wide}")).code(), "not-allowed");
-    writer.say(&format!("token delete {narrow}"));
-    assert!(writer.closed_with("not-allowed").contains("revoked"));
+    assert_eq!((tokens.len(), expirations.len()), (3, 2), "{expirations:?}");
+    writer.call(&format!("login {narrow}")).ok();
+    assert_eq!(writer.call(&format!("token delete {wide}")).code(), "not-allowed");
+    writer.send(&format!("token delete {narrow}"));
+    assert!(writer.expect_close("not-allowed").contains("revoked"));
 }
 
-fn what_is_closed_ends_at_once(encoding: Encoding) {
-    let hub = closed_hub();
+fn revocation_takes_effect_immediately(encoding: Encoding) {
+    let hub = restricted_hub();
     let mut admin = hub.operator();
     let mut reader = logged_in(&hub, encoding, "reader");
-    reader.ask("subscribe team.a team.b").ok();
-    let refused = reader.ask("subscribe >").refusal();
-    assert!(refused.1.contains("\"team.>\" is allowed"), "{refused:?}");
-    admin.ask("deny reader team.b").ok();
+    reader.call("subscribe team.a team.b").ok();
+    let error = reader.call("subscribe >").error();
+    assert!(error.1.contains("\"team.>\" is allowed"), "{error:?}");
+    admin.call("deny reader team.b").ok();
     let notice = reader.line();
     assert!(notice.contains("team.b is closed to you"), "{notice}");
-    assert_eq!(reader.ask("subscribe team.>").code(), "not-allowed");
-    admin.ask("publish team.b secret").ok();
-    admin.ask("publish team.a open").ok();
+    assert_eq!(reader.call("subscribe team.>").code(), "not-allowed");
+    admin.call("publish team.b secret").ok();
+    admin.call("publish team.a open").ok();
     assert!(reader.line().contains("open"));
     let mut writer = logged_in(&hub, encoding, "writer");
-    writer.ask("publish team.a 1").ok();
-    admin.ask("allow writer team.> none").ok();
-    assert_eq!(writer.ask("publish team.a 2").code(), "not-allowed");
-    admin.ask("account delete reader").ok();
-    reader.closed_with("not-allowed");
+    writer.call("publish team.a 1").ok();
+    admin.call("allow writer team.> none").ok();
+    assert_eq!(writer.call("publish team.a 2").code(), "not-allowed");
+    admin.call("account delete reader").ok();
+    reader.expect_close("not-allowed");
 }
 
 #[test]
-fn accounts_and_rules_survive_a_restart() {
+fn accounts_and_acls_survive_restart() {
     let data = tempfile::tempdir().unwrap();
-    let hub = closed(hub::builder().data_dir(data.path()).start());
-    let token = hub.operator().ask("token create writer").json()["token"].as_str().unwrap().to_owned();
+    let hub = restrict(hub::builder().data_dir(data.path()).start());
+    let token = hub.operator().call("token create writer").json()["token"].as_str().unwrap().to_owned();
     let (addr, data_dir) = hub.kill();
-    let again = hub::builder().data_dir(&data_dir).listen(addr).start();
-    let mut writer = again.client(Encoding::Json);
-    assert_eq!(writer.ask("publish team.x hi").code(), "not-allowed");
-    writer.ask(&format!("login {token}")).ok();
-    writer.ask("publish team.x hi").ok();
+    let restarted = hub::builder().data_dir(&data_dir).listen(addr).start();
+    let mut writer = restarted.client(Encoding::Json);
+    assert_eq!(writer.call("publish team.x hi").code(), "not-allowed");
+    writer.call(&format!("login {token}")).ok();
+    writer.call("publish team.x hi").ok();
 }
 
 #[test]
-fn lists_show_only_what_one_may_read() {
-    let hub = closed_hub();
+fn lists_are_filtered_by_read_permission() {
+    let hub = restricted_hub();
     let mut admin = hub.operator();
-    admin.ask("create ops.secret").ok();
-    admin.ask("create team.open").ok();
+    admin.call("create ops.secret").ok();
+    admin.call("create team.open").ok();
     let mut reader = logged_in(&hub, Encoding::Json, "reader");
-    assert_eq!(reader.ask("channels").json()["channels"].as_array().unwrap().len(), 1);
+    assert_eq!(reader.call("channels").json()["channels"].as_array().unwrap().len(), 1);
     let mut writer = logged_in(&hub, Encoding::Json, "writer");
-    assert_eq!(writer.ask("channels").json()["channels"], json!([]));
-    assert_eq!(writer.ask("services").json()["services"], json!([]));
-    admin.ask("subscribe ops.secret").ok();
-    let clients = reader.ask("clients");
+    assert_eq!(writer.call("channels").json()["channels"], json!([]));
+    assert_eq!(writer.call("services").json()["services"], json!([]));
+    admin.call("subscribe ops.secret").ok();
+    let clients = reader.call("clients");
     assert!(!clients.lines().join("").contains("ops.secret"), "{clients:?}");
 }
 
 #[test]
 fn admins_can_kick_and_ban() {
-    let hub = closed_hub();
+    let hub = restricted_hub();
     let mut admin = hub.operator();
     let mut reader = logged_in(&hub, Encoding::Json, "reader");
-    admin.ask("kick reader take a walk").ok();
-    assert!(reader.closed_with("not-allowed").contains("take a walk"));
+    admin.call("kick reader take a walk").ok();
+    assert!(reader.expect_close("not-allowed").contains("take a walk"));
     let mut reader = logged_in(&hub, Encoding::Json, "reader");
-    admin.ask("ban reader for=1h too loud").ok();
-    assert!(reader.closed_with("not-allowed").contains("too loud"));
-    let token = admin.ask("token create reader").json()["token"].as_str().unwrap().to_owned();
+    admin.call("ban reader for=1h too loud").ok();
+    assert!(reader.expect_close("not-allowed").contains("too loud"));
+    let token = admin.call("token create reader").json()["token"].as_str().unwrap().to_owned();
     let login = format!("login {token}");
-    assert_eq!(hub.client(Encoding::Text).ask(&login).code(), "not-allowed");
-    admin.ask("unban reader").ok();
-    hub.client(Encoding::Text).ask(&login).ok();
+    assert_eq!(hub.client(Encoding::Text).call(&login).code(), "not-allowed");
+    admin.call("unban reader").ok();
+    hub.client(Encoding::Text).call(&login).ok();
 }
 
 #[test]
-fn strangers_cannot_make_the_hub_hold_much() {
-    let hub = closed_hub();
+fn unauthenticated_clients_have_smaller_message_limit() {
+    let hub = restricted_hub();
     for encoding in Encoding::ALL {
-        let mut stranger = hub.client(encoding);
-        stranger.say(&format!("publish ops {}", "x".repeat(8_000)));
-        stranger.closed_with("too-large");
+        let mut anonymous = hub.client(encoding);
+        anonymous.send(&format!("publish ops {}", "x".repeat(8_000)));
+        anonymous.expect_close("too-large");
         let mut writer = logged_in(&hub, encoding, "writer");
-        writer.ask(&format!("publish team.x {}", "x".repeat(8_000))).ok();
+        writer.call(&format!("publish team.x {}", "x".repeat(8_000))).ok();
     }
 }
 
 #[test]
-fn a_user_may_send_so_much_a_second() {
+fn message_rate_is_limited_per_user() {
     let hub = Hub::with(["--user-messages", "20"]);
     let mut client = hub.client(Encoding::Json);
-    let refused = (0..200).find_map(|_| {
-        let reply = client.ask("publish ops hi");
-        reply.lines()[0].starts_with("error").then(|| reply.whole()["error"].clone())
+    let error = (0..200).find_map(|_| {
+        let reply = client.call("publish ops hi");
+        reply.lines()[0].starts_with("error").then(|| reply.raw_json()["error"].clone())
     });
-    let refused = refused.expect("a hundred messages at once, and no more");
-    assert_eq!(refused["code"], "rate-limited");
-    assert!((1..=1_000).contains(&refused["retry_ms"].as_u64().unwrap()), "{refused}");
+    let error = error.expect("a hundred messages at once, and no more");
+    assert_eq!(error["code"], "rate-limited");
+    assert!((1..=1_000).contains(&error["retry_ms"].as_u64().unwrap()), "{error}");
 
     // The bucket refills meanwhile, but one of its own would allow a hundred.
     let mut other = hub.client(Encoding::Text);
     let is_limited =
-        (0..99).any(|_| other.ask("request echo hi").lines()[0].starts_with("error rate-limited"));
+        (0..99).any(|_| other.call("request echo hi").lines()[0].starts_with("error rate-limited"));
     assert!(is_limited, "clients of one address share the limit");
 }
 
 #[test]
-fn a_user_may_have_so_many_connections() {
+fn connections_are_limited_per_user() {
     let hub = Hub::with(["--user-connections", "3"]);
     let mut clients: Vec<Client> = (0..3).map(|_| hub.client(Encoding::Text)).collect();
-    clients.iter_mut().for_each(|client| assert_eq!(client.ask("ping").ok(), "pong"));
-    hub.client(Encoding::Text).closed_with("too-many");
+    clients.iter_mut().for_each(|client| assert_eq!(client.call("ping").ok(), "pong"));
+    hub.client(Encoding::Text).expect_close("too-many");
     clients.pop();
-    let again = || {
+    let try_connect = || {
         let mut client = hub.client(Encoding::Text);
-        client.say("ping");
+        client.send("ping");
         client.socket().line().filter(|line| line.starts_with("ok")).map(|_| client)
     };
-    hubbub_tests::wait::until("a place to be free", again);
+    hubbub_tests::wait::until("a place to be free", try_connect);
 }
 
 #[test]
-fn ten_thousand_wrong_passwords_disturb_nobody() {
-    let hub = closed_hub();
-    hub.operator().ask("account add ann horse battery staple").ok();
+fn password_throttling_does_not_block_token_login() {
+    let hub = restricted_hub();
+    hub.operator().call("account add ann horse battery staple").ok();
     let mut guesser = hub.client(Encoding::Json);
     let guess = json!({"op": "login", "name": "ann", "password": "wrong password"});
     // The first backoff lasts one second, so a later guess may be verified again.
     let is_throttled = (0..11).any(|_| {
-        let code = guesser.ask_object(guess.clone()).code();
+        let code = guesser.call_json(guess.clone()).code();
         assert!(["not-allowed", "rate-limited"].contains(&code), "{code}");
         code == "rate-limited"
     });
     assert!(is_throttled, "eleven wrong passwords were verified");
     // Tokens are not guessed, so they always count.
-    logged_in(&hub, Encoding::Json, "ann").ask("ping").ok();
+    logged_in(&hub, Encoding::Json, "ann").call("ping").ok();
 }
 
 #[test]
-fn messages_wait_for_people_who_are_away() {
-    let hub = closed_hub();
+fn offline_messages_are_delivered_on_login() {
+    let hub = restricted_hub();
     let mut admin = hub.operator();
-    let sent = admin.ask("msg reader call me");
+    let sent = admin.call("msg reader call me");
     assert_eq!(sent.json()["delivered_to"], json!([]));
     // Where somebody was last does not matter.
     let server = hub.ready()["name"].as_str().expect("a name");
-    admin.ask(&format!("msg reader@{server} it is urgent")).ok();
+    admin.call(&format!("msg reader@{server} it is urgent")).ok();
     for _ in 0..2 {
-        admin.ask_object(json!({"op": "msg", "to": "reader", "data": "once", "once": "k1"})).ok();
+        admin.call_json(json!({"op": "msg", "to": "reader", "data": "once", "once": "k1"})).ok();
     }
     let mut reader = logged_in(&hub, Encoding::Text, "reader");
     assert!(reader.line().ends_with("> call me"));
     assert!(reader.line().ends_with("> it is urgent"));
     assert!(reader.line().ends_with("> once"));
-    assert_eq!(admin.ask("msg reader@nowhere hi").code(), "no-such-client", "the reader is here");
-    logged_in(&hub, Encoding::Text, "reader").nothing_more();
-    assert_eq!(admin.ask("msg nobody hi").code(), "no-such-client");
+    assert_eq!(admin.call("msg reader@nowhere hi").code(), "no-such-client", "the reader is here");
+    logged_in(&hub, Encoding::Text, "reader").assert_no_events();
+    assert_eq!(admin.call("msg nobody hi").code(), "no-such-client");
 }
 
 #[test]
-fn neither_wildcards_nor_replay_show_more() {
-    let hub = closed_hub();
-    hub.operator().ask("publish ops secret").ok();
+fn wildcards_and_replay_do_not_bypass_acls() {
+    let hub = restricted_hub();
+    hub.operator().call("publish ops secret").ok();
     let mut reader = logged_in(&hub, Encoding::Json, "reader");
     for line in [
         "subscribe * since=1h",
@@ -406,28 +406,28 @@ fn neither_wildcards_nor_replay_show_more() {
         "history ops after=1h",
         "schedules ops",
     ] {
-        let reply = reader.ask(line);
+        let reply = reader.call(line);
         assert!(!reply.lines().join("").contains("secret"), "{reply:?}");
         assert!(line.starts_with("schedules") || reply.code() == "not-allowed", "{reply:?}");
     }
-    reader.ask("subscribe team.> since=1h").ok();
+    reader.call("subscribe team.> since=1h").ok();
 }
 
 #[test]
-fn what_a_token_can_is_read_like_other_rules() {
-    let hub = closed_hub();
+fn token_scope_is_evaluated_like_acl_rules() {
+    let hub = restricted_hub();
     let mut admin = hub.operator();
     assert_eq!(
-        admin.ask("token create root can= label").code(),
+        admin.call("token create root can= label").code(),
         "bad-argument",
         "an unset variable gives no rights"
     );
-    let token = admin.ask("token create root can=read-write=>,none=private.>").json()["token"].clone();
+    let token = admin.call("token create root can=read-write=>,none=private.>").json()["token"].clone();
     let mut script = hub.client(Encoding::Text);
-    admin.ask("msg root for a person").ok();
-    script.ask(&format!("login {}", token.as_str().unwrap())).ok();
-    script.ask("publish open hi").ok();
-    assert_eq!(script.ask("publish private.x hi").code(), "not-allowed");
-    script.nothing_more();
+    admin.call("msg root for a person").ok();
+    script.call(&format!("login {}", token.as_str().unwrap())).ok();
+    script.call("publish open hi").ok();
+    assert_eq!(script.call("publish private.x hi").code(), "not-allowed");
+    script.assert_no_events();
     assert!(logged_in(&hub, Encoding::Text, "root").line().ends_with("> for a person"));
 }

@@ -4,89 +4,89 @@ use hubbub_tests::{in_every_encoding, Client, Encoding, Event, Hub};
 use serde_json::json;
 
 in_every_encoding!(
-    a_message_comes_until_it_is_acknowledged,
-    a_member_gets_as_many_as_it_wants,
-    what_nobody_can_do_goes_to_the_dead,
-    wrong_answers_are_refused,
+    job_is_redelivered_until_acked,
+    in_flight_limit_caps_deliveries,
+    exhausted_job_is_dead_lettered,
+    invalid_options_and_acks_are_rejected,
 );
 
 /// What to acknowledge, which attempt it is, and the payload.
-fn job(event: &Event) -> (String, u64, String) {
+fn parse_job(event: &Event) -> (String, u64, String) {
     let (head, data) = event.line.split_once("] ").unwrap_or_else(|| panic!("{event:?}"));
     let words: Vec<&str> = head.split(' ').collect();
     let attempt = words.get(3).map_or(1, |attempt| attempt.parse().unwrap());
     (words[1].to_owned(), attempt, data.split_once(": ").unwrap().1.to_owned())
 }
 
-fn next(client: &mut Client) -> (String, u64, String) {
-    job(&client.event())
+fn next_job(client: &mut Client) -> (String, u64, String) {
+    parse_job(&client.event())
 }
 
-fn a_message_comes_until_it_is_acknowledged(encoding: Encoding) {
+fn job_is_redelivered_until_acked(encoding: Encoding) {
     let hub = Hub::start();
     let mut members: Vec<Client> = (0..2).map(|_| hub.client(encoding)).collect();
-    members[0].ask("subscribe jobs group=workers ack=on").ok();
+    members[0].call("subscribe jobs group=workers ack=on").ok();
     let mut bob = hub.named(encoding, "bob");
-    assert_eq!(bob.ask("publish jobs resize").ok(), "published jobs to 1");
-    let (delivery, attempt, data) = next(&mut members[0]);
+    assert_eq!(bob.call("publish jobs resize").ok(), "published jobs to 1");
+    let (delivery, attempt, data) = next_job(&mut members[0]);
     assert_eq!((attempt, &*data), (1, "resize"));
     // It gives it back, and gets it again.
-    members[0].ask(&format!("nack {delivery}")).ok();
-    let (delivery, attempt, _) = next(&mut members[0]);
+    members[0].call(&format!("nack {delivery}")).ok();
+    let (delivery, attempt, _) = next_job(&mut members[0]);
     assert_eq!(attempt, 2);
-    members[0].ask(&format!("working {delivery}")).ok();
-    members[0].nothing_more();
+    members[0].call(&format!("working {delivery}")).ok();
+    members[0].assert_no_events();
     // It goes: another member gets it.
-    members[1].ask("subscribe jobs group=workers ack=on").ok();
-    members.remove(0).ask("close").ok();
-    let (delivery, attempt, data) = next(&mut members[0]);
+    members[1].call("subscribe jobs group=workers ack=on").ok();
+    members.remove(0).call("close").ok();
+    let (delivery, attempt, data) = next_job(&mut members[0]);
     assert_eq!((attempt, &*data), (3, "resize"));
-    members[0].ask(&format!("ack {delivery}")).ok();
-    members[0].ask("unsubscribe jobs").ok();
-    members[0].ask("subscribe jobs group=workers ack=on").ok();
-    members[0].nothing_more();
+    members[0].call(&format!("ack {delivery}")).ok();
+    members[0].call("unsubscribe jobs").ok();
+    members[0].call("subscribe jobs group=workers ack=on").ok();
+    members[0].assert_no_events();
 }
 
-fn a_member_gets_as_many_as_it_wants(encoding: Encoding) {
+fn in_flight_limit_caps_deliveries(encoding: Encoding) {
     let hub = Hub::start();
     let mut member = hub.client(encoding);
-    member.ask("subscribe jobs.* group=workers ack=on in_flight=3").ok();
+    member.call("subscribe jobs.* group=workers ack=on in_flight=3").ok();
     let mut bob = hub.named(encoding, "bob");
     for n in 1..=5 {
-        bob.ask(&format!("publish jobs.a {n}")).ok();
+        bob.call(&format!("publish jobs.a {n}")).ok();
     }
-    let jobs: Vec<_> = (0..3).map(|_| next(&mut member)).collect();
-    member.nothing_more();
+    let jobs: Vec<_> = (0..3).map(|_| next_job(&mut member)).collect();
+    member.assert_no_events();
     assert_eq!(jobs.iter().map(|(_, _, data)| &**data).collect::<Vec<_>>(), ["1", "2", "3"]);
-    let groups = hub.client(Encoding::Json).ask("groups").json().clone();
+    let groups = hub.client(Encoding::Json).call("groups").json().clone();
     let row = json!({"group": "workers", "channel": "jobs.*", "members": 1, "waiting": 2, "in_flight": 3});
     assert_eq!(groups, json!({ "groups": [row] }));
-    member.ask(&format!("ack {}", jobs[1].0)).ok();
-    assert_eq!(next(&mut member).2, "4");
-    member.nothing_more();
+    member.call(&format!("ack {}", jobs[1].0)).ok();
+    assert_eq!(next_job(&mut member).2, "4");
+    member.assert_no_events();
 }
 
-fn what_nobody_can_do_goes_to_the_dead(encoding: Encoding) {
+fn exhausted_job_is_dead_lettered(encoding: Encoding) {
     let hub = Hub::start();
     let mut watcher = hub.client(Encoding::Json);
-    watcher.ask("subscribe $dead.workers").ok();
+    watcher.call("subscribe $dead.workers").ok();
     let mut member = hub.client(encoding);
-    member.ask("subscribe jobs group=workers ack=on attempts=2 wait=3s").ok();
-    hub.named(encoding, "bob").ask("publish jobs impossible").ok();
-    let (delivery, _, _) = next(&mut member);
-    member.ask(&format!("nack {delivery} 10ms")).ok();
-    assert_eq!(next(&mut member).1, 2);
-    let dead = watcher.event();
-    assert_eq!((dead.get("from"), dead.get("data")), (&json!("bob"), &json!("impossible")));
+    member.call("subscribe jobs group=workers ack=on attempts=2 wait=3s").ok();
+    hub.named(encoding, "bob").call("publish jobs impossible").ok();
+    let (delivery, _, _) = next_job(&mut member);
+    member.call(&format!("nack {delivery} 10ms")).ok();
+    assert_eq!(next_job(&mut member).1, 2);
+    let dead_letter = watcher.event();
+    assert_eq!((dead_letter.get("from"), dead_letter.get("data")), (&json!("bob"), &json!("impossible")));
     let headers = json!({"channel": "jobs", "attempts": "2", "reason": "not answered within 3 s"});
-    assert_eq!(dead.get("headers"), &headers);
-    member.nothing_more();
+    assert_eq!(dead_letter.get("headers"), &headers);
+    member.assert_no_events();
 }
 
-fn wrong_answers_are_refused(encoding: Encoding) {
+fn invalid_options_and_acks_are_rejected(encoding: Encoding) {
     let hub = Hub::start();
     let mut member = hub.client(encoding);
-    for wrong in [
+    for invalid in [
         "subscribe jobs ack=on",
         "subscribe jobs group=a wait=5s",
         "subscribe jobs group=a since=1m",
@@ -96,30 +96,30 @@ fn wrong_answers_are_refused(encoding: Encoding) {
         "ack 1234abcd",
         "nack x",
     ] {
-        assert_eq!(member.ask(wrong).code(), "bad-argument", "{wrong}");
+        assert_eq!(member.call(invalid).code(), "bad-argument", "{invalid}");
     }
-    assert_eq!(member.ask("subscribe $sys.> group=a ack=on").code(), "not-allowed");
-    member.ask("subscribe jobs group=a ack=on").ok();
+    assert_eq!(member.call("subscribe $sys.> group=a ack=on").code(), "not-allowed");
+    member.call("subscribe jobs group=a ack=on").ok();
     let mut bob = hub.named(encoding, "bob");
-    bob.ask("publish jobs x").ok();
-    let (delivery, _, _) = next(&mut member);
-    assert_eq!(bob.ask(&format!("ack {delivery}")).code(), "bad-argument", "it belongs to another");
-    member.ask(&format!("ack {delivery}")).ok();
-    assert_eq!(member.ask(&format!("ack {delivery}")).code(), "bad-argument", "it is done");
+    bob.call("publish jobs x").ok();
+    let (delivery, _, _) = next_job(&mut member);
+    assert_eq!(bob.call(&format!("ack {delivery}")).code(), "bad-argument", "it belongs to another");
+    member.call(&format!("ack {delivery}")).ok();
+    assert_eq!(member.call(&format!("ack {delivery}")).code(), "bad-argument", "it is done");
 }
 
 #[test]
-fn a_new_group_may_begin_in_the_past() {
+fn new_group_can_start_from_history() {
     let hub = Hub::start();
     let mut bob = hub.client(Encoding::Json);
     for n in 1..=3 {
-        bob.ask(&format!("publish jobs {n}")).ok();
+        bob.call(&format!("publish jobs {n}")).ok();
     }
     let mut member = hub.client(Encoding::Json);
-    member.ask("subscribe jobs group=late ack=on in_flight=9 since=1m").ok();
-    let datas: Vec<String> = (0..3).map(|_| next(&mut member).2).collect();
-    assert_eq!(datas, ["1", "2", "3"]);
+    member.call("subscribe jobs group=late ack=on in_flight=9 since=1m").ok();
+    let payloads: Vec<String> = (0..3).map(|_| next_job(&mut member).2).collect();
+    assert_eq!(payloads, ["1", "2", "3"]);
     let mut other = hub.client(Encoding::Json);
-    other.ask("subscribe jobs group=new ack=on").ok();
-    other.nothing_more();
+    other.call("subscribe jobs group=new ack=on").ok();
+    other.assert_no_events();
 }

@@ -5,19 +5,19 @@ use hubbub_tests::{in_every_encoding, Encoding, Hub};
 use serde_json::json;
 
 in_every_encoding!(
-    a_channel_exists_from_its_first_mention,
+    channel_is_created_on_first_use,
     topics_are_set_and_shown,
-    a_channel_is_deleted_by_its_creator_or_an_operator,
-    the_grammar_of_channels_holds,
-    wildcards_stand_for_whole_tokens,
-    a_leading_wildcard_does_not_reach_the_hubs_own_channels,
-    one_copy_each_however_many_patterns_match,
-    unsubscribing_needs_the_same_pattern,
+    only_creator_or_operator_can_delete_channel,
+    channel_names_are_validated,
+    wildcards_match_whole_tokens,
+    leading_wildcard_excludes_system_channels,
+    overlapping_patterns_deliver_one_copy,
+    unsubscribe_requires_exact_pattern,
     channels_are_listed_by_pattern,
-    an_inbox_is_its_owners_alone,
+    only_owner_can_subscribe_to_inbox,
 );
 
-fn a_channel_exists_from_its_first_mention(encoding: Encoding) {
+fn channel_is_created_on_first_use(encoding: Encoding) {
     let script = "
         bob> channels
         bob= ok 0 channels
@@ -60,7 +60,7 @@ fn topics_are_set_and_shown(encoding: Encoding) {
     play(&Hub::start(), encoding, script);
 }
 
-fn a_channel_is_deleted_by_its_creator_or_an_operator(encoding: Encoding) {
+fn only_creator_or_operator_can_delete_channel(encoding: Encoding) {
     let hub = Hub::start();
     let script = "
         bob> create ops night shift
@@ -94,49 +94,49 @@ fn a_channel_is_deleted_by_its_creator_or_an_operator(encoding: Encoding) {
     ";
     play(&hub, encoding, script);
     let mut operator = hub.operator();
-    operator.ask("delete ops").ok();
-    assert_eq!(operator.ask("channels ops").json()["channels"], json!([]));
+    operator.call("delete ops").ok();
+    assert_eq!(operator.call("channels ops").json()["channels"], json!([]));
 }
 
 #[test]
-fn one_client_cannot_use_up_the_channels_that_are_kept() {
+fn created_channels_are_limited_per_client() {
     let hub = Hub::start();
     let mut greedy = hub.client(Encoding::Json);
     for n in 0..1_000 {
-        greedy.ask(&format!("create flood.{n}")).ok();
+        greedy.call(&format!("create flood.{n}")).ok();
     }
-    assert_eq!(greedy.ask("create flood.more").code(), "too-many");
-    greedy.ask("delete flood.7").ok();
-    greedy.ask("create flood.more").ok();
-    hub.client(Encoding::Json).ask("create somebody.elses").ok();
+    assert_eq!(greedy.call("create flood.more").code(), "too-many");
+    greedy.call("delete flood.7").ok();
+    greedy.call("create flood.more").ok();
+    hub.client(Encoding::Json).call("create somebody.elses").ok();
 }
 
-fn the_grammar_of_channels_holds(encoding: Encoding) {
+fn channel_names_are_validated(encoding: Encoding) {
     let hub = Hub::start();
     let mut client = hub.client(encoding);
     let deep = |n: usize| vec!["t"; n].join(".");
     for good in ["a", "A.b.C", "_-+=@:/~9", "ø.$b", &"c".repeat(1024), &deep(32)] {
-        assert_eq!(client.ask(&format!("publish {good} hi")).ok(), format!("published {good} to 0"));
-        assert_eq!(client.ask(&format!("publish #{good} hi")).ok(), format!("published {good} to 0"));
+        assert_eq!(client.call(&format!("publish {good} hi")).ok(), format!("published {good} to 0"));
+        assert_eq!(client.call(&format!("publish #{good} hi")).ok(), format!("published {good} to 0"));
     }
     for bad in [".", "a.", ".a", "a..b", "$", "%C3%B8", "##a", "a,b", "a\\b", &"c".repeat(1025), &deep(33)] {
-        assert_eq!(client.ask(&format!("publish {bad} hi")).code(), "bad-channel", "{bad}");
-        assert_eq!(client.ask(&format!("subscribe {bad}")).code(), "bad-channel", "{bad}");
-        assert_eq!(client.ask(&format!("create {bad}")).code(), "bad-channel", "{bad}");
+        assert_eq!(client.call(&format!("publish {bad} hi")).code(), "bad-channel", "{bad}");
+        assert_eq!(client.call(&format!("subscribe {bad}")).code(), "bad-channel", "{bad}");
+        assert_eq!(client.call(&format!("create {bad}")).code(), "bad-channel", "{bad}");
     }
     for bad in ["a*", "*a", "**", "a.>b", ">.a", "a.>.b"] {
-        assert_eq!(client.ask(&format!("subscribe {bad}")).code(), "bad-channel", "{bad}");
+        assert_eq!(client.call(&format!("subscribe {bad}")).code(), "bad-channel", "{bad}");
     }
-    for wild in ["*", ">", "a.*", "*.a", "a.>"] {
-        assert_eq!(client.ask(&format!("publish {wild} hi")).code(), "bad-channel", "{wild}");
-        assert_eq!(client.ask(&format!("create {wild}")).code(), "bad-channel", "{wild}");
+    for wildcard in ["*", ">", "a.*", "*.a", "a.>"] {
+        assert_eq!(client.call(&format!("publish {wildcard} hi")).code(), "bad-channel", "{wildcard}");
+        assert_eq!(client.call(&format!("create {wildcard}")).code(), "bad-channel", "{wildcard}");
     }
     // Names are case-sensitive.
-    client.ask("subscribe Case").ok();
-    assert_eq!(client.ask("publish case hi").ok(), "published case to 0");
+    client.call("subscribe Case").ok();
+    assert_eq!(client.call("publish case hi").ok(), "published case to 0");
 }
 
-fn wildcards_stand_for_whole_tokens(encoding: Encoding) {
+fn wildcards_match_whole_tokens(encoding: Encoding) {
     let hub = Hub::start();
     let cases: &[(&str, &[&str], &[&str])] = &[
         ("a.*", &["a.b", "a.c"], &["a", "a.b.c", "b.b", "ab"]),
@@ -148,70 +148,70 @@ fn wildcards_stand_for_whole_tokens(encoding: Encoding) {
         ("*.*", &["a.b"], &["a", "a.b.c"]),
         ("a", &["a"], &["a.b", "b"]),
     ];
-    for (pattern, matching, others) in cases {
+    for (pattern, matching, non_matching) in cases {
         let mut reader = hub.client(encoding);
         let mut writer = hub.named(encoding, "writer");
-        reader.ask(&format!("subscribe {pattern}")).ok();
+        reader.call(&format!("subscribe {pattern}")).ok();
         for channel in *matching {
-            writer.ask(&format!("publish {channel} to {pattern}")).ok();
+            writer.call(&format!("publish {channel} to {pattern}")).ok();
             assert_eq!(reader.line(), format!("[{channel}] writer: to {pattern}"));
         }
-        for channel in *others {
-            writer.ask(&format!("publish {channel} not to {pattern}")).ok();
+        for channel in *non_matching {
+            writer.call(&format!("publish {channel} not to {pattern}")).ok();
         }
-        reader.nothing_more();
+        reader.assert_no_events();
         for client in [&mut reader, &mut writer] {
-            client.ask("close").ok();
+            client.call("close").ok();
             assert_eq!(client.next_event(), None);
         }
     }
 }
 
-fn a_leading_wildcard_does_not_reach_the_hubs_own_channels(encoding: Encoding) {
+fn leading_wildcard_excludes_system_channels(encoding: Encoding) {
     let hub = Hub::start();
     let mut reader = hub.client(encoding);
-    reader.ask("subscribe > *.client.opened").ok();
+    reader.call("subscribe > *.client.opened").ok();
     let _opened = hub.named(encoding, "newcomer");
-    reader.nothing_more();
-    reader.ask("subscribe $sys.>").ok();
+    reader.assert_no_events();
+    reader.call("subscribe $sys.>").ok();
     let _another = hub.named(encoding, "another");
     assert!(reader.line().starts_with("[$sys.client.opened] "));
 }
 
-fn one_copy_each_however_many_patterns_match(encoding: Encoding) {
+fn overlapping_patterns_deliver_one_copy(encoding: Encoding) {
     let hub = Hub::start();
     let mut reader = hub.client(encoding);
     let mut writer = hub.named(encoding, "writer");
-    reader.ask("subscribe a.> a.b *.b > a.*").ok();
-    assert_eq!(writer.ask("publish a.b hi").ok(), "published a.b to 1");
+    reader.call("subscribe a.> a.b *.b > a.*").ok();
+    assert_eq!(writer.call("publish a.b hi").ok(), "published a.b to 1");
     let event = reader.event();
     assert_eq!(event.line, "[a.b] writer: hi");
     if encoding != Encoding::Text {
         assert_eq!(event.json.get("via"), None, "the exact subscription matched");
     }
-    reader.ask("unsubscribe a.b").ok();
-    assert_eq!(writer.ask("publish a.b again").ok(), "published a.b to 1");
+    reader.call("unsubscribe a.b").ok();
+    assert_eq!(writer.call("publish a.b again").ok(), "published a.b to 1");
     let event = reader.event();
     if encoding != Encoding::Text {
         let via = event.get("via").as_str().unwrap();
         assert!(["a.>", "*.b", ">", "a.*"].contains(&via), "{via}");
     }
-    reader.nothing_more();
+    reader.assert_no_events();
 }
 
-fn unsubscribing_needs_the_same_pattern(encoding: Encoding) {
+fn unsubscribe_requires_exact_pattern(encoding: Encoding) {
     let hub = Hub::start();
     let mut client = hub.client(encoding);
-    client.ask("subscribe a.* b").ok();
-    assert_eq!(client.ask("unsubscribe a.b").code(), "not-subscribed");
-    assert_eq!(client.ask("unsubscribe a.>").code(), "not-subscribed");
-    client.ask("subscribe b").ok(); // twice is once
-    assert_eq!(client.ask("publish b hi").ok(), "published b to 1");
-    client.ask("unsubscribe b").ok();
-    assert_eq!(client.ask("unsubscribe b").code(), "not-subscribed");
-    assert_eq!(client.ask("publish b hi").ok(), "published b to 0");
-    client.ask("part #a.*").ok();
-    assert_eq!(client.ask("publish a.b hi").ok(), "published a.b to 0");
+    client.call("subscribe a.* b").ok();
+    assert_eq!(client.call("unsubscribe a.b").code(), "not-subscribed");
+    assert_eq!(client.call("unsubscribe a.>").code(), "not-subscribed");
+    client.call("subscribe b").ok(); // twice is once
+    assert_eq!(client.call("publish b hi").ok(), "published b to 1");
+    client.call("unsubscribe b").ok();
+    assert_eq!(client.call("unsubscribe b").code(), "not-subscribed");
+    assert_eq!(client.call("publish b hi").ok(), "published b to 0");
+    client.call("part #a.*").ok();
+    assert_eq!(client.call("publish a.b hi").ok(), "published a.b to 0");
 }
 
 fn channels_are_listed_by_pattern(encoding: Encoding) {
@@ -236,59 +236,59 @@ fn channels_are_listed_by_pattern(encoding: Encoding) {
     let hub = Hub::start();
     play(&hub, encoding, script);
     let mut client = hub.client(encoding);
-    client.ask("subscribe $sys.client.closed").ok();
-    let own = client.ask("channels $sys.>").lines().join("\n");
-    assert!(own.contains("$sys.client.closed"), "{own}");
+    client.call("subscribe $sys.client.closed").ok();
+    let system_channels = client.call("channels $sys.>").lines().join("\n");
+    assert!(system_channels.contains("$sys.client.closed"), "{system_channels}");
 }
 
-fn an_inbox_is_its_owners_alone(encoding: Encoding) {
+fn only_owner_can_subscribe_to_inbox(encoding: Encoding) {
     let hub = Hub::start();
     let mut owner = hub.named(encoding, "owner");
     let mut other = hub.named(encoding, "other");
     let inbox = format!("$inbox.{}", owner.whoami("client_id"));
-    owner.ask(&format!("subscribe {inbox}.>")).ok();
+    owner.call(&format!("subscribe {inbox}.>")).ok();
     for pattern in [format!("{inbox}.>"), format!("{inbox}.a"), "$inbox.>".into(), "$inbox.*.>".into()] {
-        assert_eq!(other.ask(&format!("subscribe {pattern}")).code(), "not-allowed", "{pattern}");
+        assert_eq!(other.call(&format!("subscribe {pattern}")).code(), "not-allowed", "{pattern}");
     }
-    other.ask(&format!("publish {inbox}.answer.1 here")).ok();
+    other.call(&format!("publish {inbox}.answer.1 here")).ok();
     assert_eq!(owner.line(), format!("[{inbox}.answer.1] other: here"));
 }
 
 #[test]
-fn nobody_but_the_hub_speaks_in_sys() {
+fn clients_cannot_write_to_system_channels() {
     let hub = Hub::start();
     let mut client = hub.client(Encoding::Json);
-    client.ask("subscribe $sys.>").ok();
+    client.call("subscribe $sys.>").ok();
     for channel in ["$sys.client.opened", "$sys.anything", "$other"] {
         for hash in ["", "#"] {
             assert_eq!(
-                client.ask(&format!("publish {hash}{channel} lie")).code(),
+                client.call(&format!("publish {hash}{channel} lie")).code(),
                 "not-allowed",
                 "{hash}{channel}"
             );
-            client.ask(&format!("topic {hash}{channel} lie")).code();
-            client.ask(&format!("create {hash}{channel} lie")).code();
+            client.call(&format!("topic {hash}{channel} lie")).code();
+            client.call(&format!("create {hash}{channel} lie")).code();
         }
-        assert_eq!(client.ask(&format!("publish ##{channel} lie")).code(), "bad-channel");
+        assert_eq!(client.call(&format!("publish ##{channel} lie")).code(), "bad-channel");
     }
-    client.nothing_more();
-    assert_eq!(client.ask("publish $inbox.nobody.x hi").ok(), "published $inbox.nobody.x to 0");
+    client.assert_no_events();
+    assert_eq!(client.call("publish $inbox.nobody.x hi").ok(), "published $inbox.nobody.x to 0");
 }
 
 #[test]
-fn a_subscription_is_given_as_one_channel_or_as_many() {
+fn subscribe_accepts_channel_or_channels() {
     let hub = Hub::start();
     let mut client = hub.client(Encoding::Json);
-    let one = client.ask_object(json!({"op": "subscribe", "channel": "#a"}));
+    let one = client.call_json(json!({"op": "subscribe", "channel": "#a"}));
     assert_eq!(one.json(), &json!({"channels": ["a"]}));
-    let many = client.ask_object(json!({"op": "subscribe", "channels": ["b", "#c"]}));
+    let many = client.call_json(json!({"op": "subscribe", "channels": ["b", "#c"]}));
     assert_eq!(many.json(), &json!({"channels": ["b", "c"]}));
-    assert_eq!(client.ask_object(json!({"op": "subscribe", "channels": []})).code(), "bad-argument");
-    let bad = client.ask_object(json!({"op": "subscribe", "channels": ["d", "e..f"]}));
+    assert_eq!(client.call_json(json!({"op": "subscribe", "channels": []})).code(), "bad-argument");
+    let bad = client.call_json(json!({"op": "subscribe", "channels": ["d", "e..f"]}));
     assert_eq!(bad.code(), "bad-channel");
-    assert_eq!(client.ask("publish d hi").ok(), "published d to 0", "a refused command does nothing");
+    assert_eq!(client.call("publish d hi").ok(), "published d to 0", "a refused command does nothing");
     assert_eq!(
-        client.ask_object(json!({"op": "unsubscribe", "channels": ["a", "b"]})).json()["channels"],
+        client.call_json(json!({"op": "unsubscribe", "channels": ["a", "b"]})).json()["channels"],
         json!(["a", "b"])
     );
 }

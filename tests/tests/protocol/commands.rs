@@ -1,28 +1,28 @@
 //! Every verb of the table and each of its aliases, in every encoding, and every error code that
 //! one server can answer a command with.
 
-use hubbub_shared::command::{Spoken, VERBS};
+use hubbub_shared::command::{Encodings, COMMANDS};
 use hubbub_tests::transcript::play;
 use hubbub_tests::{in_every_encoding, Encoding, Hub};
 use serde_json::json;
 use std::collections::BTreeSet;
 
 in_every_encoding!(
-    every_verb_and_alias_is_understood,
-    help_lists_every_verb_and_explains_one,
-    the_whole_table_in_one_conversation,
-    every_refusal_has_its_code_and_says_what_is_right,
-    a_verb_may_be_written_in_any_case_and_with_a_slash,
-    reversing_goes_by_grapheme_cluster,
-    close_says_goodbye,
-    ip_and_connected_are_the_lines_of_whoami_that_they_name,
-    stats_count_what_happened,
-    servers_lists_this_one,
+    every_command_and_alias_is_recognized,
+    help_lists_commands_and_describes_one,
+    common_commands_produce_expected_transcript,
+    errors_have_code_and_hint,
+    command_names_ignore_case_and_leading_slash,
+    reverse_preserves_grapheme_clusters,
+    close_replies_then_disconnects,
+    ip_and_connected_match_whoami,
+    stats_reflect_client_activity,
+    servers_lists_local_server,
 );
 
 /// Arguments with which each verb succeeds for a client called bob.
-fn good_arguments(verb: &str) -> &'static str {
-    match verb {
+fn valid_arguments(command: &str) -> &'static str {
+    match command {
         "name" => "bob",
         "whois" => "bob",
         "create" => "fresh a topic",
@@ -42,30 +42,30 @@ fn good_arguments(verb: &str) -> &'static str {
     }
 }
 
-fn every_verb_and_alias_is_understood(encoding: Encoding) {
+fn every_command_and_alias_is_recognized(encoding: Encoding) {
     let hub = Hub::start();
-    for verb in VERBS {
+    for spec in COMMANDS {
         // Two-word aliases are tested in the suite `safety`.
-        for word in std::iter::once(&verb.name).chain(verb.aliases).filter(|word| !word.contains(' ')) {
+        for word in std::iter::once(&spec.name).chain(spec.aliases).filter(|word| !word.contains(' ')) {
             // A hub's help is for everyone; some verbs need what another has made.
             let mut bob = hub.client(encoding);
-            bob.ask(&format!("name bob-{word}")).ok();
-            bob.ask("subscribe ops").ok();
-            let line = format!("{word} {}", good_arguments(verb.name)).replace("bob", &format!("bob-{word}"));
-            let spoken = match verb.spoken {
-                Spoken::Everywhere => true,
-                Spoken::TextOnly => encoding == Encoding::Text,
-                Spoken::JsonOnly => encoding != Encoding::Text,
+            bob.call(&format!("name bob-{word}")).ok();
+            bob.call("subscribe ops").ok();
+            let line = format!("{word} {}", valid_arguments(spec.name)).replace("bob", &format!("bob-{word}"));
+            let supported = match spec.encodings {
+                Encodings::All => true,
+                Encodings::TextOnly => encoding == Encoding::Text,
+                Encodings::JsonOnly => encoding != Encoding::Text,
             };
-            match verb.name {
-                _ if !spoken => assert_eq!(bob.ask(line.trim()).code(), "bad-command", "{line}"),
+            match spec.name {
+                _ if !supported => assert_eq!(bob.call(line.trim()).code(), "bad-command", "{line}"),
                 "login" => {
-                    bob.ask(&format!("{word} {}", hub.token())).ok();
+                    bob.call(&format!("{word} {}", hub.token())).ok();
                 }
                 "access" | "account" | "token" | "allow" | "deny" | "kick" | "ban" | "unban" => {
                     let mut admin = hub.operator();
-                    admin.ask("allow everyone > read-write").ok();
-                    admin.ask("account add root role=admin").ok();
+                    admin.call("allow everyone > read-write").ok();
+                    admin.call("account add root role=admin").ok();
                     let name = format!("bob-{word}");
                     let arguments = match *word {
                         "account" => "change root role=admin",
@@ -76,66 +76,66 @@ fn every_verb_and_alias_is_understood(encoding: Encoding) {
                         "ban" | "unban" => "10.1.2.3",
                         _ => "",
                     };
-                    admin.ask("ban 10.1.2.3").ok();
-                    admin.ask(format!("{word} {arguments}").trim()).ok();
-                    admin.ask("account delete root").ok();
+                    admin.call("ban 10.1.2.3").ok();
+                    admin.call(format!("{word} {arguments}").trim()).ok();
+                    admin.call("account delete root").ok();
                 }
-                "password" => assert_eq!(bob.ask("password something else").code(), "not-allowed"),
+                "password" => assert_eq!(bob.call("password something else").code(), "not-allowed"),
                 "discard" | "unretain" => {
-                    assert_eq!(hub.operator().ask(&format!("{word} 1")).code(), "bad-argument")
+                    assert_eq!(hub.operator().call(&format!("{word} 1")).code(), "bad-argument")
                 }
                 "retained" | "sessions" => {
-                    hub.operator().ask(&format!("{word} ops")).ok();
+                    hub.operator().call(&format!("{word} ops")).ok();
                 }
-                "import" => assert_eq!(bob.ask(word).code(), "bad-argument"),
-                "drain" | "shutdown" => assert_eq!(bob.ask(word).code(), "not-allowed"),
+                "import" => assert_eq!(bob.call(word).code(), "bad-argument"),
+                "drain" | "shutdown" => assert_eq!(bob.call(word).code(), "not-allowed"),
                 "ack" | "nack" | "working" => {
-                    assert_eq!(bob.ask(&format!("{word} no-such-delivery")).code(), "bad-argument");
+                    assert_eq!(bob.call(&format!("{word} no-such-delivery")).code(), "bad-argument");
                 }
-                "respond" => assert_eq!(bob.ask("respond no-such-id text").code(), "bad-argument"),
+                "respond" => assert_eq!(bob.call("respond no-such-id text").code(), "bad-argument"),
                 "delete" => {
-                    bob.ask("create mine").ok();
-                    bob.ask(&format!("{word} mine")).ok();
+                    bob.call("create mine").ok();
+                    bob.call(&format!("{word} mine")).ok();
                 }
                 "cancel" => {
-                    bob.ask("schedule mine 1h text").ok();
+                    bob.call("schedule mine 1h text").ok();
                     let id =
-                        bob.ask("schedules mine").rows()[0].split_whitespace().next().unwrap().to_owned();
-                    bob.ask(&format!("cancel {id}")).ok();
+                        bob.call("schedules mine").rows()[0].split_whitespace().next().unwrap().to_owned();
+                    bob.call(&format!("cancel {id}")).ok();
                 }
                 "group" => {
-                    bob.ask("subscribe mine group=g ack=on").ok();
-                    bob.ask("unsubscribe mine").ok();
-                    bob.ask("group retry g mine").ok();
-                    bob.ask("group delete g mine").ok();
+                    bob.call("subscribe mine group=g ack=on").ok();
+                    bob.call("unsubscribe mine").ok();
+                    bob.call("group retry g mine").ok();
+                    bob.call("group delete g mine").ok();
                 }
                 "unserve" => {
-                    bob.ask("serve mine").ok();
-                    bob.ask("unserve mine").ok();
+                    bob.call("serve mine").ok();
+                    bob.call("unserve mine").ok();
                 }
                 _ => {
-                    bob.ask(line.trim()).ok();
+                    bob.call(line.trim()).ok();
                 }
             }
         }
     }
 }
 
-fn help_lists_every_verb_and_explains_one(encoding: Encoding) {
+fn help_lists_commands_and_describes_one(encoding: Encoding) {
     let hub = Hub::start();
     let mut client = hub.client(encoding);
-    let help = client.ask("help");
+    let help = client.call("help");
     let listed: BTreeSet<&str> = help.rows().iter().filter_map(|row| row.split_whitespace().next()).collect();
-    for verb in VERBS {
-        let here = verb.spoken == Spoken::Everywhere;
-        assert!(!here || listed.contains(verb.name), "help does not list {}", verb.name);
+    for spec in COMMANDS {
+        let in_all_encodings = spec.encodings == Encodings::All;
+        assert!(!in_all_encodings || listed.contains(spec.name), "help does not list {}", spec.name);
     }
-    let one = client.ask("help nick").lines().join("\n");
-    assert!(one.contains("name [NEW]") && one.contains("nick"), "{one}");
-    assert_eq!(client.ask("help xyzzy").code(), "bad-command");
+    let details = client.call("help nick").lines().join("\n");
+    assert!(details.contains("name [NEW]") && details.contains("nick"), "{details}");
+    assert_eq!(client.call("help xyzzy").code(), "bad-command");
 }
 
-fn the_whole_table_in_one_conversation(encoding: Encoding) {
+fn common_commands_produce_expected_transcript(encoding: Encoding) {
     let script = "
         bob> ping
         bob= ok pong
@@ -196,10 +196,10 @@ fn the_whole_table_in_one_conversation(encoding: Encoding) {
     play(&Hub::start(), encoding, script);
 }
 
-fn every_refusal_has_its_code_and_says_what_is_right(encoding: Encoding) {
+fn errors_have_code_and_hint(encoding: Encoding) {
     let hub = Hub::with(["--max-line", "4000"]);
-    let Some(mut other) = hub.stranger(Encoding::Json, "taken") else { return };
-    other.ask("subscribe ops").ok();
+    let Some(mut other) = hub.remote_client(Encoding::Json, "taken") else { return };
+    other.call("subscribe ops").ok();
     let mut client = hub.named(encoding, "bob");
     let long = "x".repeat(1100);
     let cases = [
@@ -240,31 +240,31 @@ fn every_refusal_has_its_code_and_says_what_is_right(encoding: Encoding) {
         (&format!("welcome {long}"), "too-large", "1024"),
         (&format!("serve big {long}"), "too-large", "1024"),
     ];
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for (line, code, hint) in cases {
-        let reply = client.ask(line);
+        let reply = client.call(line);
         let last = reply.lines().last().unwrap();
         if !last.starts_with(&format!("error {code}: ")) || !last.contains(hint) {
-            wrong.push(format!(
+            failures.push(format!(
                 "{}: {last}, not {code} with {hint:?}",
                 line.chars().take(40).collect::<String>()
             ));
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
-    client.nothing_more();
+    assert!(failures.is_empty(), "{failures:#?}");
+    client.assert_no_events();
 }
 
-fn a_verb_may_be_written_in_any_case_and_with_a_slash(encoding: Encoding) {
+fn command_names_ignore_case_and_leading_slash(encoding: Encoding) {
     let hub = Hub::start();
     let mut client = hub.client(encoding);
     for line in ["PING", "Ping", "/ping", "/PiNg"] {
         // The slash is a habit of text; in JSON it is dropped before it is sent.
-        assert_eq!(client.ask(line).ok(), "pong");
+        assert_eq!(client.call(line).ok(), "pong");
     }
 }
 
-fn reversing_goes_by_grapheme_cluster(encoding: Encoding) {
+fn reverse_preserves_grapheme_clusters(encoding: Encoding) {
     let hub = Hub::start();
     let mut client = hub.client(encoding);
     for (text, reversed) in [
@@ -275,25 +275,25 @@ fn reversing_goes_by_grapheme_cluster(encoding: Encoding) {
         ("👩‍👩‍👧‍👦🇩🇪a", "a🇩🇪👩‍👩‍👧‍👦"),
         ("한국어", "어국한"),
     ] {
-        assert_eq!(client.ask(&format!("reverse {text}")).ok(), reversed);
-        assert_eq!(client.ask(&format!("call reverse {text}")).ok(), format!("reverse: {reversed}"));
+        assert_eq!(client.call(&format!("reverse {text}")).ok(), reversed);
+        assert_eq!(client.call(&format!("call reverse {text}")).ok(), format!("reverse: {reversed}"));
     }
 }
 
-fn close_says_goodbye(encoding: Encoding) {
+fn close_replies_then_disconnects(encoding: Encoding) {
     let hub = Hub::start();
     for word in ["close", "quit", "exit", "bye"] {
         let mut client = hub.client(encoding);
-        client.ask(word).ok();
+        client.call(word).ok();
         assert_eq!(client.next_event(), None, "the stream ends after {word}");
     }
 }
 
-fn ip_and_connected_are_the_lines_of_whoami_that_they_name(encoding: Encoding) {
+fn ip_and_connected_match_whoami(encoding: Encoding) {
     let hub = Hub::start();
     let mut client = hub.client(encoding);
-    assert_eq!(client.ask("ip").rows(), ["  ip: 127.0.0.1"]);
-    let connected = client.ask("connected");
+    assert_eq!(client.call("ip").rows(), ["  ip: 127.0.0.1"]);
+    let connected = client.call("connected");
     let at = client.whoami("connected_at");
     let at = at.split_once(" (").unwrap().0;
     assert!(connected.rows()[0].contains(at), "{connected:?} and {at}");
@@ -302,16 +302,16 @@ fn ip_and_connected_are_the_lines_of_whoami_that_they_name(encoding: Encoding) {
     assert_eq!(client.whoami("ip"), "127.0.0.1");
 }
 
-fn stats_count_what_happened(encoding: Encoding) {
+fn stats_reflect_client_activity(encoding: Encoding) {
     let hub = Hub::start();
     let mut client = hub.client(encoding);
-    client.ask("subscribe ops a.*").ok();
-    let before = hubbub_tests::wire::fields(client.ask("stats").rows());
+    client.call("subscribe ops a.*").ok();
+    let before = hubbub_tests::wire::fields(client.call("stats").rows());
     for _ in 0..5 {
-        client.ask("publish ops hi").ok();
+        client.call("publish ops hi").ok();
     }
-    client.ask("whois nobody").code();
-    let reply = client.ask("stats");
+    client.call("whois nobody").code();
+    let reply = client.call("stats");
     let stats = hubbub_tests::wire::fields(reply.rows());
     let number = |key: &str| stats[key].parse::<f64>().unwrap_or_else(|_| panic!("{key} of {stats:?}"));
     for key in ["messages_in", "messages_out"] {
@@ -325,10 +325,10 @@ fn stats_count_what_happened(encoding: Encoding) {
     assert!(number("bytes_in") > 50.0 && number("uptime_s") > 0.0);
 }
 
-fn servers_lists_this_one(encoding: Encoding) {
+fn servers_lists_local_server(encoding: Encoding) {
     let hub = Hub::with(["--name", "alpha"]);
     let mut client = hub.client(encoding);
-    let reply = client.ask("servers");
+    let reply = client.call("servers");
     let row = &reply.rows()[0];
     for part in ["alpha alive", &format!("pid={}", hub.process().0), "clients=1", &hub.addr().to_string()] {
         assert!(row.contains(part), "{part:?} is not in {row:?}");
@@ -337,36 +337,36 @@ fn servers_lists_this_one(encoding: Encoding) {
 }
 
 #[test]
-fn quiet_leaves_out_the_ok_lines_of_publishes() {
+fn quiet_suppresses_publish_replies() {
     let hub = Hub::start();
     let mut client = hub.client(Encoding::Text);
-    client.ask("subscribe ops").ok();
-    client.ask("quiet on").ok();
-    client.say("publish ops hi");
+    client.call("subscribe ops").ok();
+    client.call("quiet on").ok();
+    client.send("publish ops hi");
     assert!(client.line().ends_with(": hi"));
-    client.nothing_more();
-    assert_eq!(client.ask("publish a..b hi").code(), "bad-channel");
-    client.ask("quiet off").ok();
-    assert_eq!(client.ask("publish ops hi").ok(), "published ops to 1");
-    assert_eq!(client.ask("quiet maybe").code(), "bad-argument");
+    client.assert_no_events();
+    assert_eq!(client.call("publish a..b hi").code(), "bad-channel");
+    client.call("quiet off").ok();
+    assert_eq!(client.call("publish ops hi").ok(), "published ops to 1");
+    assert_eq!(client.call("quiet maybe").code(), "bad-argument");
 }
 
 #[test]
-fn too_many_subscriptions_services_and_headers_are_refused() {
+fn subscription_service_and_header_limits_are_enforced() {
     let hub = Hub::with(["--max-subscriptions", "1000"]);
     let mut client = hub.client(Encoding::Json);
     let channels: Vec<String> = (0..1000).map(|n| format!("c.{n}")).collect();
-    client.ask_object(json!({"op": "subscribe", "channels": channels})).ok();
-    let (code, message) = client.ask("subscribe c.1000").refusal();
+    client.call_json(json!({"op": "subscribe", "channels": channels})).ok();
+    let (code, message) = client.call("subscribe c.1000").error();
     assert!(code == "too-many" && message.contains("1000"), "{code}: {message}");
-    client.ask("subscribe c.7").ok(); // it is subscribed to that already
-    client.ask("unsubscribe c.7").ok();
-    client.ask("subscribe c.1000").ok();
+    client.call("subscribe c.7").ok(); // it is subscribed to that already
+    client.call("unsubscribe c.7").ok();
+    client.call("subscribe c.1000").ok();
     for n in 0..100 {
-        client.ask(&format!("serve s{n}")).ok();
+        client.call(&format!("serve s{n}")).ok();
     }
-    assert_eq!(client.ask("serve s100").code(), "too-many");
+    assert_eq!(client.call("serve s100").code(), "too-many");
     let headers: serde_json::Map<_, _> = (0..65).map(|n| (format!("h{n}"), json!("v"))).collect();
     let publish = json!({"op": "publish", "channel": "ops", "data": 1, "headers": headers});
-    assert_eq!(client.ask_object(publish).code(), "too-many");
+    assert_eq!(client.call_json(publish).code(), "too-many");
 }

@@ -4,77 +4,77 @@ use hubbub_tests::{in_every_encoding, Encoding, Hub};
 use serde_json::json;
 
 in_every_encoding!(
-    comings_and_goings_are_told,
-    a_welcome_is_sent_once_to_who_messages_first,
-    the_servers_welcome_greets_new_clients,
+    client_lifecycle_events_are_published,
+    client_welcome_is_sent_once_per_sender,
+    server_welcome_is_sent_to_new_clients,
 );
 
-fn comings_and_goings_are_told(encoding: Encoding) {
+fn client_lifecycle_events_are_published(encoding: Encoding) {
     let hub = Hub::start();
     let mut watcher = hub.named(encoding, "watcher");
-    watcher.ask("subscribe $sys.client.*").ok();
+    watcher.call("subscribe $sys.client.*").ok();
     let mut bob = hub.client(Encoding::Json);
     let id = bob.whoami("client_id");
     let anon = bob.whoami("name");
-    bob.ask("name bob").ok();
-    bob.ask("close").ok();
-    let told: Vec<String> = (0..3).map(|_| watcher.line()).collect();
+    bob.call("name bob").ok();
+    bob.call("close").ok();
+    let events: Vec<String> = (0..3).map(|_| watcher.line()).collect();
     for (line, channel, parts) in [
-        (&told[0], "[$sys.client.opened] ", [&id, &anon]),
-        (&told[1], "[$sys.client.named] ", [&id, &"bob".to_owned()]),
-        (&told[2], "[$sys.client.closed] ", [&id, &"bob".to_owned()]),
+        (&events[0], "[$sys.client.opened] ", [&id, &anon]),
+        (&events[1], "[$sys.client.named] ", [&id, &"bob".to_owned()]),
+        (&events[2], "[$sys.client.closed] ", [&id, &"bob".to_owned()]),
     ] {
-        assert!(line.starts_with(channel), "{told:#?}");
+        assert!(line.starts_with(channel), "{events:#?}");
         assert!(parts.iter().all(|part| line.contains(*part)), "{line} should name {parts:?}");
     }
-    assert!(told[2].contains("closed by client"), "{}", told[2]);
-    watcher.nothing_more();
+    assert!(events[2].contains("closed by client"), "{}", events[2]);
+    watcher.assert_no_events();
 }
 
-fn a_welcome_is_sent_once_to_who_messages_first(encoding: Encoding) {
+fn client_welcome_is_sent_once_per_sender(encoding: Encoding) {
     let hub = Hub::start();
     let mut bob = hub.named(encoding, "bob");
     let mut eve = hub.named(encoding, "eve");
-    bob.ask("welcome I answer after lunch").ok();
-    assert_eq!(bob.ask("motd").ok(), "I answer after lunch");
-    assert!(eve.ask("whois bob").lines().join("\n").contains("welcome: I answer after lunch"));
-    eve.nothing_more();
-    eve.ask("msg bob hi").ok();
+    bob.call("welcome I answer after lunch").ok();
+    assert_eq!(bob.call("motd").ok(), "I answer after lunch");
+    assert!(eve.call("whois bob").lines().join("\n").contains("welcome: I answer after lunch"));
+    eve.assert_no_events();
+    eve.call("msg bob hi").ok();
     assert_eq!(eve.line(), "* welcome from bob: I answer after lunch");
-    eve.ask("msg bob hi again").ok();
-    eve.nothing_more();
+    eve.call("msg bob hi again").ok();
+    eve.assert_no_events();
     assert_eq!([bob.line(), bob.line()], ["<eve> hi", "<eve> hi again"]);
-    bob.nothing_more();
+    bob.assert_no_events();
 }
 
-fn the_servers_welcome_greets_new_clients(encoding: Encoding) {
+fn server_welcome_is_sent_to_new_clients(encoding: Encoding) {
     let hub = Hub::start();
     let mut operator = hub.operator();
-    operator.ask("welcome scope=server maintenance at noon").ok();
-    assert_eq!(operator.ask("welcome scope=server").ok(), "maintenance at noon");
+    operator.call("welcome scope=server maintenance at noon").ok();
+    assert_eq!(operator.call("welcome scope=server").ok(), "maintenance at noon");
     match encoding {
         Encoding::Text => {
-            let mut person = hub.socket();
-            person.send("ping\n");
-            let lines = [person.must_line(), person.must_line(), person.must_line()];
+            let mut socket = hub.socket();
+            socket.send("ping\n");
+            let lines = [socket.expect_line(), socket.expect_line(), socket.expect_line()];
             assert_eq!((&*lines[0], &*lines[2]), ("ok pong", "* maintenance at noon"));
         }
         _ => {
             let mut client = hub.client(encoding);
-            client.ask_object(json!({"op": "hello"})).ok();
+            client.call_json(json!({"op": "hello"})).ok();
             let event = client.event();
             assert_eq!((event.get("event"), event.get("code")), (&json!("notice"), &json!("welcome")));
             assert!(event.get("message").as_str().unwrap().contains("maintenance at noon"));
-            client.nothing_more();
+            client.assert_no_events();
         }
     }
 }
 
 #[test]
-fn events_of_clients_have_numbers_like_any_message() {
+fn client_events_have_sequence_numbers() {
     let hub = Hub::start();
     let mut watcher = hub.client(Encoding::Json);
-    watcher.ask("subscribe $sys.client.opened").ok();
+    watcher.call("subscribe $sys.client.opened").ok();
     let others: Vec<_> = (0..5).map(|_| hub.client(Encoding::Json)).collect();
     let first = watcher.event();
     for n in 1..others.len() as u64 {

@@ -3,65 +3,65 @@
 use hubbub_tests::{in_every_encoding, Client, Encoding, Hub};
 
 in_every_encoding!(
-    each_message_goes_to_one_member_of_a_group,
-    a_group_of_a_pattern_shares_too,
-    subscribing_again_replaces_the_group,
+    message_is_delivered_to_one_member,
+    wildcard_group_is_load_balanced,
+    resubscribing_replaces_group,
 );
 
 /// Messages that have come to each.
 fn counts(clients: &mut [Client]) -> Vec<usize> {
-    clients.iter_mut().map(|c| c.events_so_far().len()).collect()
+    clients.iter_mut().map(|c| c.drain_events().len()).collect()
 }
 
-fn share(encoding: Encoding, pattern: &str, channel: &str) {
+fn assert_load_balanced(encoding: Encoding, pattern: &str, channel: &str) {
     let hub = Hub::start();
     let mut members: Vec<Client> = (0..3).map(|_| hub.client(encoding)).collect();
     for member in &mut members {
-        member.ask(&format!("subscribe {pattern} group=workers")).ok();
+        member.call(&format!("subscribe {pattern} group=workers")).ok();
     }
-    let mut others: Vec<Client> = (0..2).map(|_| hub.client(encoding)).collect();
-    others[0].ask(&format!("subscribe {pattern}")).ok();
-    others[1].ask(&format!("subscribe {pattern} group=lonely")).ok();
+    let mut non_members: Vec<Client> = (0..2).map(|_| hub.client(encoding)).collect();
+    non_members[0].call(&format!("subscribe {pattern}")).ok();
+    non_members[1].call(&format!("subscribe {pattern} group=lonely")).ok();
     let mut writer = hub.client(encoding);
     for _ in 0..30 {
-        assert_eq!(writer.ask(&format!("publish {channel} job")).ok(), format!("published {channel} to 3"));
+        assert_eq!(writer.call(&format!("publish {channel} job")).ok(), format!("published {channel} to 3"));
     }
     let shares = counts(&mut members);
     assert_eq!(shares.iter().sum::<usize>(), 30, "{shares:?}");
     assert!(shares.iter().all(|n| *n > 0), "everyone gets a share: {shares:?}");
-    assert_eq!(counts(&mut others), [30, 30]);
+    assert_eq!(counts(&mut non_members), [30, 30]);
 
-    members.pop().unwrap().ask("close").ok();
+    members.pop().unwrap().call("close").ok();
     for _ in 0..10 {
-        writer.ask(&format!("publish {channel} job")).ok();
+        writer.call(&format!("publish {channel} job")).ok();
     }
     let shares = counts(&mut members);
     assert_eq!(shares.iter().sum::<usize>(), 10, "those who stay take over: {shares:?}");
 }
 
-fn each_message_goes_to_one_member_of_a_group(encoding: Encoding) {
-    share(encoding, "jobs", "jobs");
+fn message_is_delivered_to_one_member(encoding: Encoding) {
+    assert_load_balanced(encoding, "jobs", "jobs");
 }
 
-fn a_group_of_a_pattern_shares_too(encoding: Encoding) {
-    share(encoding, "jobs.*", "jobs.new");
+fn wildcard_group_is_load_balanced(encoding: Encoding) {
+    assert_load_balanced(encoding, "jobs.*", "jobs.new");
 }
 
-fn subscribing_again_replaces_the_group(encoding: Encoding) {
+fn resubscribing_replaces_group(encoding: Encoding) {
     let hub = Hub::start();
     let mut members: Vec<Client> = (0..2).map(|_| hub.client(encoding)).collect();
     for member in &mut members {
-        member.ask("subscribe jobs group=workers").ok();
+        member.call("subscribe jobs group=workers").ok();
     }
     let mut writer = hub.client(encoding);
-    assert_eq!(writer.ask("publish jobs one").ok(), "published jobs to 1");
-    members[0].ask("subscribe jobs").ok();
-    assert_eq!(writer.ask("publish jobs two").ok(), "published jobs to 2");
-    members[1].ask("subscribe group=others jobs").ok();
-    members[0].ask("subscribe jobs group=others").ok();
-    assert_eq!(writer.ask("publish jobs three").ok(), "published jobs to 1");
+    assert_eq!(writer.call("publish jobs one").ok(), "published jobs to 1");
+    members[0].call("subscribe jobs").ok();
+    assert_eq!(writer.call("publish jobs two").ok(), "published jobs to 2");
+    members[1].call("subscribe group=others jobs").ok();
+    members[0].call("subscribe jobs group=others").ok();
+    assert_eq!(writer.call("publish jobs three").ok(), "published jobs to 1");
     assert_eq!(counts(&mut members).iter().sum::<usize>(), 4);
-    members[0].ask("unsubscribe jobs").ok();
-    members[1].ask("unsubscribe jobs").ok();
-    assert_eq!(writer.ask("publish jobs four").ok(), "published jobs to 0");
+    members[0].call("unsubscribe jobs").ok();
+    members[1].call("unsubscribe jobs").ok();
+    assert_eq!(writer.call("publish jobs four").ok(), "published jobs to 0");
 }

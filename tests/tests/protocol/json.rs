@@ -4,53 +4,53 @@ use hubbub_tests::{Encoding, Hub};
 use serde_json::{json, Value};
 
 /// Sends one line and returns the answer as it was written.
-fn raw(hub: &Hub, line: &str) -> String {
+fn raw_reply(hub: &Hub, line: &str) -> String {
     let mut socket = hub.socket();
     socket.send("{\"op\":\"ping\"}\n"); // decides the encoding, and is not answered
     socket.send(format!("{line}\n"));
-    socket.must_line()
+    socket.expect_line()
 }
 
-fn error_code(answer: &str) -> String {
-    let value: Value = serde_json::from_str(answer).unwrap();
-    value["error"]["code"].as_str().unwrap_or_else(|| panic!("no refusal: {answer}")).to_owned()
+fn error_code(reply: &str) -> String {
+    let value: Value = serde_json::from_str(reply).unwrap();
+    value["error"]["code"].as_str().unwrap_or_else(|| panic!("no refusal: {reply}")).to_owned()
 }
 
 #[test]
-fn an_id_comes_back_as_it_was_written() {
+fn id_is_echoed_verbatim() {
     let hub = Hub::start();
     for id in
         ["1", "-0", "1e3", "1.50", "\"a\"", "\"\"", "\"\\u0041\\n\"", "\"日本\"", "18446744073709551616"]
     {
-        let answer = raw(&hub, &format!(r#"{{"op":"ping","id":{id}}}"#));
-        assert!(answer.starts_with(&format!(r#"{{"re":{id},"ok":{{"#)), "{id}: {answer}");
+        let reply = raw_reply(&hub, &format!(r#"{{"op":"ping","id":{id}}}"#));
+        assert!(reply.starts_with(&format!(r#"{{"re":{id},"ok":{{"#)), "{id}: {reply}");
     }
 }
 
 #[test]
-fn an_id_is_a_string_or_a_number_of_bounded_length() {
+fn id_must_be_short_string_or_number() {
     let hub = Hub::start();
     for id in ["true", "[1]", "{}", &format!("\"{}\"", "x".repeat(300))] {
-        let answer = raw(&hub, &format!(r#"{{"op":"ping","id":{id}}}"#));
-        assert!(answer.starts_with(r#"{"re":null,"error":{"code":"bad-argument""#), "{id}: {answer}");
+        let reply = raw_reply(&hub, &format!(r#"{{"op":"ping","id":{id}}}"#));
+        assert!(reply.starts_with(r#"{"re":null,"error":{"code":"bad-argument""#), "{id}: {reply}");
     }
 }
 
 #[test]
-fn a_command_without_an_id_is_answered_only_when_it_fails() {
+fn command_without_id_gets_reply_only_on_error() {
     let hub = Hub::start();
     let mut socket = hub.socket();
     socket
         .send("{\"op\":\"name\",\"name\":\"quiet\"}\n{\"op\":\"publish\",\"channel\":\"ops\",\"data\":1}\n");
     socket.send("{\"op\":\"whois\",\"name\":\"nobody\"}\n{\"op\":\"whoami\",\"id\":null}\n{\"op\":\"whoami\",\"id\":7}\n");
-    let error = socket.must_line();
+    let error = socket.expect_line();
     assert!(error.starts_with(r#"{"re":null,"error":{"code":"no-such-client","message":"#), "{error}");
-    let answer = socket.must_line();
-    assert!(answer.starts_with(r#"{"re":7,"ok":{"#) && answer.contains(r#""name":"quiet""#), "{answer}");
+    let reply = socket.expect_line();
+    assert!(reply.starts_with(r#"{"re":7,"ok":{"#) && reply.contains(r#""name":"quiet""#), "{reply}");
 }
 
 #[test]
-fn what_is_not_a_command_object_is_refused_by_name_and_the_connection_goes_on() {
+fn malformed_command_is_rejected_without_disconnect() {
     let hub = Hub::start();
     let deep = |n: usize| format!("{}1{}", "[".repeat(n), "]".repeat(n));
     let cases = [
@@ -82,17 +82,17 @@ fn what_is_not_a_command_object_is_refused_by_name_and_the_connection_goes_on() 
     socket.send("{\"op\":\"ping\"}\n");
     for (line, code) in cases {
         socket.send(format!("{line}\n"));
-        let answer = socket.must_line();
-        assert_eq!(error_code(&answer), code, "{}: {answer}", &line[..line.len().min(80)]);
+        let reply = socket.expect_line();
+        assert_eq!(error_code(&reply), code, "{}: {reply}", &line[..line.len().min(80)]);
         socket.send("{\"op\":\"ping\",\"id\":1}\n");
-        assert!(socket.must_line().starts_with(r#"{"re":1,"ok""#));
+        assert!(socket.expect_line().starts_with(r#"{"re":1,"ok""#));
     }
-    let answer = raw(&hub, &format!(r#"{{"op":"publish","id":1,"channel":"a","data":{}}}"#, deep(31)));
-    assert!(answer.starts_with(r#"{"re":1,"ok""#), "31 and the command itself are 32: {answer}");
+    let reply = raw_reply(&hub, &format!(r#"{{"op":"publish","id":1,"channel":"a","data":{}}}"#, deep(31)));
+    assert!(reply.starts_with(r#"{"re":1,"ok""#), "31 and the command itself are 32: {reply}");
 }
 
 #[test]
-fn a_refused_command_is_answered_under_its_id_where_it_could_be_read() {
+fn error_reply_includes_id_if_parsable() {
     let hub = Hub::start();
     let cases = [
         (r#"{"id":1,"op":"nonsense"}"#, "1", "bad-command"),
@@ -106,26 +106,26 @@ fn a_refused_command_is_answered_under_its_id_where_it_could_be_read() {
         (r#"{"op":"clients","id":9,"state":"asleep"}"#, "9", "bad-argument"),
     ];
     for (line, id, code) in cases {
-        let answer = raw(&hub, line);
+        let reply = raw_reply(&hub, line);
         assert!(
-            answer.starts_with(&format!(r#"{{"re":{id},"error":{{"code":"{code}","#)),
-            "{line}: {answer}"
+            reply.starts_with(&format!(r#"{{"re":{id},"error":{{"code":"{code}","#)),
+            "{line}: {reply}"
         );
     }
 }
 
 #[test]
-fn keys_that_the_hub_does_not_know_are_passed_over_in_any_order() {
+fn unknown_keys_and_key_order_are_ignored() {
     let hub = Hub::start();
-    let answer = raw(&hub, r#" { "later" : [ {} ] , "text" : "abc" , "id" : 5 , "op" : "REVERSE" } "#);
-    assert_eq!(answer, r#"{"re":5,"ok":{"text":"cba"}}"#);
+    let reply = raw_reply(&hub, r#" { "later" : [ {} ] , "text" : "abc" , "id" : 5 , "op" : "REVERSE" } "#);
+    assert_eq!(reply, r#"{"re":5,"ok":{"text":"cba"}}"#);
 }
 
 #[test]
-fn payloads_of_every_shape_arrive_as_they_were_written() {
+fn json_payloads_are_delivered_verbatim() {
     let hub = Hub::start();
     let mut reader = hub.client(Encoding::Json);
-    reader.ask("subscribe shapes").ok();
+    reader.call("subscribe shapes").ok();
     let mut writer = hub.socket();
     for data in [
         "null",
@@ -143,45 +143,45 @@ fn payloads_of_every_shape_arrive_as_they_were_written() {
         r#"["日本","\ud83d\ude00"]"#,
     ] {
         writer.send(format!("{{\"op\":\"publish\",\"channel\":\"shapes\",\"data\":{data}}}\n"));
-        let line = reader.socket().must_line();
+        let line = reader.socket().expect_line();
         assert!(line.contains(&format!("\"data\":{data}")), "{data}: {line}");
     }
 }
 
 #[test]
-fn hello_introduces_and_tells_the_limits() {
+fn hello_sets_name_and_returns_limits() {
     let hub = Hub::with(["--name", "alpha", "--max-frame", "100000", "--max-queue", "200000"]);
-    let mut both = [hub.client(Encoding::Json), hub.client(Encoding::Frame)];
-    for client in &mut both {
+    let mut clients = [hub.client(Encoding::Json), hub.client(Encoding::Frame)];
+    for client in &mut clients {
         let name = format!("bob-{}", client.encoding().as_str());
-        let reply = client.ask_object(json!({"op": "hello", "name": name, "client": "test/1"}));
+        let reply = client.call_json(json!({"op": "hello", "name": name, "client": "test/1"}));
         let ok = reply.json();
         assert_eq!((&ok["name"], &ok["server"]), (&json!(name), &json!("alpha")));
         assert!(!ok["version"].as_str().unwrap().is_empty());
         assert_eq!(ok["limits"]["max_frame"], 100_000);
         assert_eq!(ok["limits"]["max_queue"], 200_000);
         assert_eq!(ok["client_id"], client.whoami("client_id"));
-        let whois = client.ask(&format!("whois {name}"));
+        let whois = client.call(&format!("whois {name}"));
         assert_eq!(whois.json()["client"], "test/1");
     }
-    let Some(_eve) = hub.stranger(Encoding::Json, "eve") else { return };
+    let Some(_eve) = hub.remote_client(Encoding::Json, "eve") else { return };
     let mut client = hub.client(Encoding::Json);
-    let taken = client.ask_object(json!({"op": "hello", "name": "EVE"}));
-    assert_eq!(taken.code(), "name-taken");
+    let conflict = client.call_json(json!({"op": "hello", "name": "EVE"}));
+    assert_eq!(conflict.code(), "name-taken");
     assert!(client.whoami("name").starts_with("anon-"));
 }
 
 #[test]
-fn whoever_asked_for_heartbeats_and_does_not_answer_is_closed() {
+fn missed_heartbeats_close_connection() {
     let hub = Hub::start();
     let mut silent = hub.client(Encoding::Json);
-    silent.ask_object(json!({"op": "hello", "heartbeat": 1})).ok();
+    silent.call_json(json!({"op": "hello", "heartbeat": 1})).ok();
     let mut alive = hub.client(Encoding::Json);
-    alive.ask_object(json!({"op": "hello", "heartbeat": 1})).ok();
+    alive.call_json(json!({"op": "hello", "heartbeat": 1})).ok();
     let mut pings = 0;
     for _ in 0..5 {
         assert_eq!(alive.event().json, json!({"event": "ping"}));
-        alive.ask("ping").ok();
+        alive.call("ping").ok();
     }
     loop {
         let event = silent.event();

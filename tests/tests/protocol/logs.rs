@@ -8,33 +8,33 @@ use std::process::Command;
 const FORGED: &str = "x\n{\"level\":\"info\",\"msg\":\"forged\"}\n2026 info forged\u{1b}[31m\u{202e}";
 
 /// A hub in whose log somebody tries to write, after its end.
-fn attacked(format: &str) -> (Hub, String) {
+fn attempt_log_injection(format: &str) -> (Hub, String) {
     let mut hub = hub::builder().args(["--log-level", "trace", "--log-format", format]).start();
     let mut client = hub.client(Encoding::Json);
-    client.ask_object(json!({"op": "hello", "client": FORGED})).ok();
-    client.ask_object(json!({"op": "name", "name": FORGED})).code();
-    client.ask_object(json!({"op": "create", "channel": "c", "topic": FORGED})).ok();
-    client.ask_object(json!({"op": "serve", "service": "s", "about": FORGED})).ok();
-    client.ask_object(json!({"op": "publish", "channel": FORGED, "data": FORGED})).code();
-    client.ask_object(json!({"op": FORGED})).code();
-    client.ask("close").ok();
+    client.call_json(json!({"op": "hello", "client": FORGED})).ok();
+    client.call_json(json!({"op": "name", "name": FORGED})).code();
+    client.call_json(json!({"op": "create", "channel": "c", "topic": FORGED})).ok();
+    client.call_json(json!({"op": "serve", "service": "s", "about": FORGED})).ok();
+    client.call_json(json!({"op": "publish", "channel": FORGED, "data": FORGED})).code();
+    client.call_json(json!({"op": FORGED})).code();
+    client.call("close").ok();
     assert_eq!(client.next_event(), None);
     let mut text = hub.client(Encoding::Text);
-    text.ask("\u{1b}[31m\u{7}\u{202e}forged").code();
+    text.call("\u{1b}[31m\u{7}\u{202e}forged").code();
     drop(text);
     hub.terminate();
-    hub.wait_end();
+    hub.wait_exit();
     let log = hub.stdout();
     assert!(log.lines().count() >= 3, "{log}");
     assert_eq!(hub.stderr(), "", "a healthy run complains of nothing");
-    let hostile = |c: char| (c < ' ' && c != '\n') || c == '\u{7f}' || ('\u{202a}'..='\u{202e}').contains(&c);
-    assert_eq!(log.chars().find(|c| hostile(*c)), None, "{log:?}");
+    let is_control = |c: char| (c < ' ' && c != '\n') || c == '\u{7f}' || ('\u{202a}'..='\u{202e}').contains(&c);
+    assert_eq!(log.chars().find(|c| is_control(*c)), None, "{log:?}");
     (hub, log)
 }
 
 #[test]
-fn a_line_for_machines_is_one_object() {
-    let (hub, log) = attacked("json");
+fn json_log_has_one_object_per_line() {
+    let (hub, log) = attempt_log_injection("json");
     for line in log.lines() {
         let object: Value = serde_json::from_str(line).unwrap_or_else(|e| panic!("{e}: {line:?}"));
         assert_ne!(object["msg"], "forged");
@@ -50,8 +50,8 @@ fn a_line_for_machines_is_one_object() {
 }
 
 #[test]
-fn a_line_for_people_is_one_line() {
-    let (_, log) = attacked("text");
+fn text_log_lines_cannot_be_forged() {
+    let (_, log) = attempt_log_injection("text");
     assert!(
         !log.lines().any(|l| l.trim_start().starts_with('{') || l.starts_with("2026 info forged")),
         "{log}"
@@ -59,12 +59,12 @@ fn a_line_for_people_is_one_line() {
 }
 
 #[test]
-fn the_level_decides_how_much_is_told() {
+fn log_level_controls_verbosity() {
     let count = |level: &str| {
         let mut hub = hub::builder().args(["--log-level", level]).start();
-        hub.named(Encoding::Text, "bob").ask("close").ok();
+        hub.named(Encoding::Text, "bob").call("close").ok();
         hub.terminate();
-        hub.wait_end();
+        hub.wait_exit();
         hub.log().lines().count()
     };
     assert_eq!(count("off"), 0);
@@ -74,9 +74,9 @@ fn the_level_decides_how_much_is_told() {
 }
 
 #[test]
-fn a_log_whose_reader_is_gone_does_not_stop_the_hub() {
+fn server_survives_broken_log_pipe() {
     let dir = tempfile::tempdir().unwrap();
-    let ready = dir.path().join("ready.json");
+    let ready_path = dir.path().join("ready.json");
     let mut command = Command::new("sh");
     let script = format!(
         "'{}' --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --data-dir '{}' --run-dir '{}' --ready-file '{}' \
@@ -84,16 +84,16 @@ fn a_log_whose_reader_is_gone_does_not_stop_the_hub() {
         binaries::hubbubd().display(),
         dir.path().join("data").display(),
         dir.path().join("run").display(),
-        ready.display()
+        ready_path.display()
     );
     let mut shell = command.arg("-c").arg(script).spawn().unwrap();
-    let told: Value =
-        wait::until("the hub", || serde_json::from_str(&std::fs::read_to_string(&ready).ok()?).ok());
-    let addr = told["client_addr"].as_str().unwrap().parse().unwrap();
+    let ready: Value =
+        wait::until("the hub", || serde_json::from_str(&std::fs::read_to_string(&ready_path).ok()?).ok());
+    let addr = ready["client_addr"].as_str().unwrap().parse().unwrap();
     for _ in 0..20 {
         let mut client = hubbub_tests::Client::connect(addr, Encoding::Text);
-        client.ask("name bob").ok();
-        client.ask("close").ok();
+        client.call("name bob").ok();
+        client.call("close").ok();
     }
     let data = dir.path().join("data");
     assert_eq!(crate::options::run(&["shutdown", "--data-dir", data.to_str().unwrap()]).0, Some(0));

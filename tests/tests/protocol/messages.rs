@@ -5,81 +5,81 @@ use serde_json::json;
 use std::collections::HashMap;
 
 in_every_encoding!(
-    order_and_numbers_hold_for_many_publishers,
-    a_direct_message_goes_to_one_client,
-    text_is_kept_to_the_byte,
-    a_refused_publish_is_not_taken_for_the_one_before,
-    long_messages_arrive_whole_and_in_order,
+    concurrent_publishers_preserve_order_and_sequence,
+    direct_message_reaches_only_recipient,
+    text_payload_is_preserved_exactly,
+    rejected_publish_does_not_corrupt_prefix_cache,
+    large_messages_arrive_intact_and_in_order,
 );
 
-fn order_and_numbers_hold_for_many_publishers(encoding: Encoding) {
+fn concurrent_publishers_preserve_order_and_sequence(encoding: Encoding) {
     const PUBLISHERS: usize = 4;
-    const EACH: usize = 500;
+    const MESSAGES_PER_PUBLISHER: usize = 500;
     let hub = Hub::with(["--threads", if encoding == Encoding::Text { "1" } else { "4" }]);
     let mut exact = hub.client(Encoding::Json);
-    exact.ask("subscribe race.a race.b").ok();
-    let mut wild = hub.client(Encoding::Json);
-    wild.ask("subscribe race.>").ok();
+    exact.call("subscribe race.a race.b").ok();
+    let mut wildcard = hub.client(Encoding::Json);
+    wildcard.call("subscribe race.>").ok();
     let mut text = hub.client(Encoding::Text);
-    text.ask("subscribe race.*").ok();
+    text.call("subscribe race.*").ok();
     std::thread::scope(|scope| {
         for p in 0..PUBLISHERS {
             let mut publisher = hub.named(encoding, &format!("p{p}"));
             scope.spawn(move || {
-                for n in 0..EACH {
-                    publisher.say(&format!("publish race.{} {n}", if n % 2 == 0 { 'a' } else { 'b' }));
+                for n in 0..MESSAGES_PER_PUBLISHER {
+                    publisher.send(&format!("publish race.{} {n}", if n % 2 == 0 { 'a' } else { 'b' }));
                 }
-                for _ in 0..EACH {
+                for _ in 0..MESSAGES_PER_PUBLISHER {
                     publisher.reply("publish").ok();
                 }
             });
         }
     });
-    let mut seen = Vec::new();
-    for client in [&mut exact, &mut wild] {
-        seen.push(check_order(client, PUBLISHERS * EACH));
-        client.nothing_more();
+    let mut received = Vec::new();
+    for client in [&mut exact, &mut wildcard] {
+        received.push(check_order(client, PUBLISHERS * MESSAGES_PER_PUBLISHER));
+        client.assert_no_events();
     }
-    assert_eq!(seen[0], seen[1], "everyone sees one server's messages of a channel in one order");
+    assert_eq!(received[0], received[1], "everyone sees one server's messages of a channel in one order");
     let mut last: HashMap<String, i64> = HashMap::new();
-    for _ in 0..PUBLISHERS * EACH {
+    for _ in 0..PUBLISHERS * MESSAGES_PER_PUBLISHER {
         let line = text.line();
-        let (who, n) = line.split_once(": ").unwrap();
+        let (source, n) = line.split_once(": ").unwrap();
         let n: i64 = n.parse().unwrap();
-        let before = last.insert(who.to_owned(), n);
-        assert!(before.is_none_or(|b| b == n - 2), "{line} after {before:?}");
+        let previous = last.insert(source.to_owned(), n);
+        assert!(previous.is_none_or(|b| b == n - 2), "{line} after {previous:?}");
     }
-    text.nothing_more();
+    text.assert_no_events();
 }
 
-fn long_messages_arrive_whole_and_in_order(encoding: Encoding) {
+fn large_messages_arrive_intact_and_in_order(encoding: Encoding) {
     let hub = Hub::with(["--max-line", "512KiB", "--history-bytes", "256KiB"]);
     let mut exact = [(); 2].map(|()| hub.client(Encoding::Json));
     for client in &mut exact {
-        client.ask("subscribe long short").ok();
+        client.call("subscribe long short").ok();
     }
-    let mut wild = hub.client(Encoding::Frame);
-    wild.ask("subscribe *").ok();
+    let mut wildcard = hub.client(Encoding::Frame);
+    wildcard.call("subscribe *").ok();
     let mut text = hub.client(Encoding::Text);
-    text.ask("subscribe long short").ok();
+    text.call("subscribe long short").ok();
     let mut publisher = hub.named(encoding, "ann");
     let sent: Vec<(&str, String)> = (0..60)
         .map(|n| {
             let (channel, length) = if n % 7 == 3 { ("short", 10) } else { ("long", 40_000 + n * 1_500) };
             // Some of them are not written everywhere as they came.
-            let odd = ["", "\"", "ü", "\\"][n % 4];
-            (channel, format!("{n} {odd}{}", ["ab", "cde", "f"][n % 3].repeat(length / 2)))
+            let special = ["", "\"", "ü", "\\"][n % 4];
+            (channel, format!("{n} {special}{}", ["ab", "cde", "f"][n % 3].repeat(length / 2)))
         })
         .collect();
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            sent.iter().for_each(|(channel, data)| publisher.say(&format!("publish {channel} {data}")));
+            sent.iter().for_each(|(channel, data)| publisher.send(&format!("publish {channel} {data}")));
             for _ in &sent {
                 publisher.reply("publish").ok();
             }
         });
         for (channel, data) in &sent {
-            for client in exact.iter_mut().chain([&mut wild]) {
+            for client in exact.iter_mut().chain([&mut wildcard]) {
                 let event = client.event();
                 assert_eq!(
                     (event.get("channel").as_str(), event.get("data").as_str()),
@@ -90,12 +90,12 @@ fn long_messages_arrive_whole_and_in_order(encoding: Encoding) {
         }
     });
     // As many as the history has room for.
-    let past = wild.ask("history long 10").json().clone();
-    let past: Vec<_> =
-        past["messages"].as_array().unwrap().iter().map(|m| m["data"].as_str().unwrap()).collect();
+    let history = wildcard.call("history long 10").json().clone();
+    let history: Vec<_> =
+        history["messages"].as_array().unwrap().iter().map(|m| m["data"].as_str().unwrap()).collect();
     let long: Vec<_> =
         sent.iter().filter(|(channel, _)| *channel == "long").map(|(_, data)| &**data).collect();
-    assert!(!past.is_empty() && long.ends_with(&past), "{} messages remembered", past.len());
+    assert!(!history.is_empty() && long.ends_with(&history), "{} messages remembered", history.len());
 }
 
 /// Reads so many messages; per channel the numbers have no hole, per publisher the order holds.
@@ -106,23 +106,23 @@ fn check_order(client: &mut Client, count: usize) -> HashMap<String, Vec<String>
     for _ in 0..count {
         let event = client.event();
         let text = |key| event.get(key).as_str().unwrap().to_owned();
-        let seen = channels.entry(text("channel")).or_default();
-        assert_eq!(event.get("seq"), seen.len() as u64 + 1, "a hole in {event:?}");
+        let received = channels.entry(text("channel")).or_default();
+        assert_eq!(event.get("seq"), received.len() as u64 + 1, "a hole in {event:?}");
         let n: i64 = text("data").parse().unwrap();
-        let before = publishers.insert((text("channel"), text("from")), n);
-        assert!(before.is_none_or(|b| b == n - 2), "{event:?} after {before:?}");
-        seen.push(format!("{} {n}", text("from")));
+        let previous = publishers.insert((text("channel"), text("from")), n);
+        assert!(previous.is_none_or(|b| b == n - 2), "{event:?} after {previous:?}");
+        received.push(format!("{} {n}", text("from")));
     }
     channels
 }
 
-fn a_direct_message_goes_to_one_client(encoding: Encoding) {
+fn direct_message_reaches_only_recipient(encoding: Encoding) {
     let hub = Hub::start();
     let mut bob = hub.named(encoding, "bob");
     let mut eve = hub.named(encoding, "eve");
     let mut other = hub.named(encoding, "other");
-    other.ask("subscribe >").ok();
-    let reply = eve.ask("msg BOB the build  is red");
+    other.call("subscribe >").ok();
+    let reply = eve.call("msg BOB the build  is red");
     reply.ok();
     if encoding != Encoding::Text {
         assert_eq!(reply.json()["delivered_to"], json!([bob.whoami("client_id")]));
@@ -134,50 +134,50 @@ fn a_direct_message_goes_to_one_client(encoding: Encoding) {
         assert_eq!(keys, ["at", "data", "event", "from", "origin"]);
         assert_eq!(event.get("event"), "direct");
     }
-    eve.ask("msg eve to myself").ok();
+    eve.call("msg eve to myself").ok();
     assert_eq!(eve.line(), "<eve> to myself");
     for client in [&mut bob, &mut eve, &mut other] {
-        client.nothing_more();
+        client.assert_no_events();
     }
 }
 
-fn text_is_kept_to_the_byte(encoding: Encoding) {
+fn text_payload_is_preserved_exactly(encoding: Encoding) {
     let hub = Hub::start();
     let mut reader = hub.client(Encoding::Json);
-    reader.ask("subscribe ops").ok();
+    reader.call("subscribe ops").ok();
     let mut writer = hub.client(encoding);
     for text in
         ["a  b", " leading", "\"quoted\" \\ back", "{\"not\":\"parsed\"}", "日本 👩‍👩‍👧‍👦", "a\tb", "=x group=y"]
     {
-        writer.ask(&format!("publish ops {text}")).ok();
+        writer.call(&format!("publish ops {text}")).ok();
         assert_eq!(reader.event().get("data"), text);
     }
 }
 
 #[test]
-fn a_message_has_the_shape_of_the_protocol() {
+fn message_event_matches_documented_format() {
     let hub = Hub::with(["--name", "alpha"]);
     let mut text = hub.client(Encoding::Text);
     let mut framed = hub.client(Encoding::Frame);
     let mut bob = hub.named(Encoding::Json, "bob");
     let mut reader = hub.client(Encoding::Json);
     for client in [&mut text, &mut framed, &mut reader] {
-        client.ask("subscribe ops").ok();
+        client.call("subscribe ops").ok();
     }
-    let published = bob.ask_object(json!({
+    let published = bob.call_json(json!({
         "op": "publish", "channel": "#ops", "data": {"text": "Build 512 failed\nsee log", "n": [1, 2]},
         "headers": {"severity": "high"}, "reply": "ops.answers",
     }));
     let ok = published.json().clone();
     assert_eq!((&ok["seq"], &ok["subscribers"]), (&json!(1), &json!(3)));
-    let line = reader.socket().must_line();
+    let line = reader.socket().expect_line();
     let start = r#"{"event":"message","channel":"ops","from":"bob","seq":1,"origin":"alpha-"#;
     assert!(line.starts_with(start), "{line}");
     let event: serde_json::Value = serde_json::from_str(&line).unwrap();
     assert_eq!(event["origin"], ok["origin"]);
     assert_eq!(hub.ready()["origin"], ok["origin"]);
-    let run = ok["origin"].as_str().unwrap().strip_prefix("alpha-").unwrap();
-    assert!(run.len() == 6 && run.bytes().all(|b| b.is_ascii_hexdigit()), "{run}");
+    let run_id = ok["origin"].as_str().unwrap().strip_prefix("alpha-").unwrap();
+    assert!(run_id.len() == 6 && run_id.bytes().all(|b| b.is_ascii_hexdigit()), "{run_id}");
     let at = event["at"].as_str().unwrap();
     assert!(at.len() == 24 && at.ends_with('Z') && &at[10..11] == "T" && &at[19..20] == ".", "{at}");
     assert_eq!(event["headers"], json!({"severity": "high"}));
@@ -186,117 +186,117 @@ fn a_message_has_the_shape_of_the_protocol() {
     assert_eq!(text.line(), r#"[ops] bob: {"n":[1,2],"text":"Build 512 failed\nsee log"}"#);
     let body: serde_json::Value = serde_json::from_slice(&framed.socket().frame().unwrap()).unwrap();
     assert_eq!(body, event, "frames carry the same objects");
-    bob.ask_object(json!({"op": "publish", "channel": "ops", "data": "two\nlines"})).ok();
+    bob.call_json(json!({"op": "publish", "channel": "ops", "data": "two\nlines"})).ok();
     assert_eq!(text.line(), "[ops] bob: two⏎lines");
 }
 
 #[test]
-fn json_on_many_lines_arrives_on_one() {
+fn multiline_json_is_delivered_on_one_line() {
     let hub = Hub::start();
     let mut line = hub.client(Encoding::Json);
     let mut text = hub.client(Encoding::Text);
     for client in [&mut line, &mut text] {
-        client.ask("subscribe ops").ok();
+        client.call("subscribe ops").ok();
     }
     let mut framed = hub.named(Encoding::Frame, "bob");
     let pretty = "{\n\t\"op\": \"publish\",\r\n \"id\": 1, \"channel\": \"ops\",\n \"data\": {\n  \"a b\": [1,\n 2]\n }\n}";
     let bytes = hubbub_tests::wire::frame(pretty.as_bytes());
     framed.socket().send(bytes);
     framed.reply("a pretty command").ok();
-    let line = line.socket().must_line();
+    let line = line.socket().expect_line();
     assert!(line.contains(r#""data":{"a b":[1,2]}}"#), "{line}");
     assert_eq!(text.line(), r#"[ops] bob: {"a b":[1,2]}"#);
 }
 
 #[test]
-fn what_is_no_header_and_no_reply_channel_is_refused() {
+fn invalid_headers_and_reply_channels_are_rejected() {
     let hub = Hub::start();
     let mut bob = hub.client(Encoding::Json);
     for headers in [json!("x"), json!({"a": 1}), json!(["a"]), json!({"a": {"b": "c"}})] {
         let publish = json!({"op": "publish", "channel": "ops", "data": 1, "headers": headers});
-        assert_eq!(bob.ask_object(publish).code(), "bad-argument", "{headers}");
+        assert_eq!(bob.call_json(publish).code(), "bad-argument", "{headers}");
     }
     let publish = |reply: &str| json!({"op": "publish", "channel": "ops", "data": 1, "reply": reply});
-    assert_eq!(bob.ask_object(publish("a..b")).code(), "bad-channel");
-    assert_eq!(bob.ask_object(publish("a.*")).code(), "bad-channel");
-    bob.ask_object(publish("$inbox.x.y")).ok();
+    assert_eq!(bob.call_json(publish("a..b")).code(), "bad-channel");
+    assert_eq!(bob.call_json(publish("a.*")).code(), "bad-channel");
+    bob.call_json(publish("$inbox.x.y")).ok();
 }
 
 #[test]
-fn who_turned_echo_off_does_not_hear_himself() {
+fn echo_off_suppresses_own_messages() {
     let hub = Hub::start();
     let mut silent = hub.client(Encoding::Json);
-    silent.ask_object(json!({"op": "hello", "name": "silent", "echo": false})).ok();
-    silent.ask("subscribe ops").ok();
+    silent.call_json(json!({"op": "hello", "name": "silent", "echo": false})).ok();
+    silent.call("subscribe ops").ok();
     let mut other = hub.named(Encoding::Json, "other");
-    other.ask("subscribe ops").ok();
-    assert_eq!(silent.ask("publish ops mine").json()["subscribers"], 1);
-    assert_eq!(other.ask("publish ops theirs").json()["subscribers"], 2);
+    other.call("subscribe ops").ok();
+    assert_eq!(silent.call("publish ops mine").json()["subscribers"], 1);
+    assert_eq!(other.call("publish ops theirs").json()["subscribers"], 2);
     assert_eq!(silent.event().get("from"), "other");
-    silent.nothing_more();
-    assert_eq!(other.events_so_far().len(), 2);
+    silent.assert_no_events();
+    assert_eq!(other.drain_events().len(), 2);
 }
 
 #[test]
-fn every_channel_has_its_own_numbers() {
+fn sequence_numbers_are_per_channel() {
     let hub = Hub::start();
     let mut bob = hub.client(Encoding::Json);
     for n in 1..=3 {
-        assert_eq!(bob.ask("publish a hi").json()["seq"], n);
-        assert_eq!(bob.ask("publish b hi").json()["seq"], n);
+        assert_eq!(bob.call("publish a hi").json()["seq"], n);
+        assert_eq!(bob.call("publish b hi").json()["seq"], n);
     }
 }
 
 #[test]
-fn a_channel_that_was_forgotten_does_not_use_a_number_twice() {
+fn evicted_channel_does_not_reuse_sequence_numbers() {
     let hub = Hub::with(["--max-channels", "10"]);
     let mut bob = hub.client(Encoding::Json);
     for n in 1..=3 {
-        assert_eq!(bob.ask("publish a hi").json()["seq"], n);
+        assert_eq!(bob.call("publish a hi").json()["seq"], n);
     }
     for n in 0..50 {
-        bob.ask(&format!("publish other.{n} hi")).ok();
+        bob.call(&format!("publish other.{n} hi")).ok();
     }
     // If it was saved meanwhile, it is deleted from the database in the background.
-    let is_evicted = || (bob.ask("history a").whole()["error"]["code"] == "no-such-channel").then_some(());
+    let is_evicted = || (bob.call("history a").raw_json()["error"]["code"] == "no-such-channel").then_some(());
     hubbub_tests::wait::until("the channel to be evicted", is_evicted);
-    let again = bob.ask("publish a hi").json()["seq"].as_u64().unwrap();
-    assert!(again > 3, "origin, channel and seq name a message: {again} was another one");
+    let seq = bob.call("publish a hi").json()["seq"].as_u64().unwrap();
+    assert!(seq > 3, "origin, channel and seq name a message: {seq} was another one");
 }
 
 #[test]
-fn a_restart_is_another_origin() {
+fn restart_changes_origin() {
     let hub = Hub::with(["--name", "alpha"]);
     let before = hub.ready()["origin"].clone();
     let (addr, _) = hub.kill();
     let hub = hubbub_tests::hub::builder().args(["--name", "alpha"]).listen(addr).start();
     assert_ne!(hub.ready()["origin"], before);
-    let published = hub.client(Encoding::Json).ask("publish ops hi");
+    let published = hub.client(Encoding::Json).call("publish ops hi");
     assert_eq!(published.json()["seq"], 1);
 }
 
 /// The hub knows the next publish to the same channel by how the last one began; a refused one must
 /// leave no such mark.
-fn a_refused_publish_is_not_taken_for_the_one_before(encoding: Encoding) {
+fn rejected_publish_does_not_corrupt_prefix_cache(encoding: Encoding) {
     let hub = Hub::start();
     let mut ann = hub.client(Encoding::Text);
-    ann.ask("subscribe ops").ok();
+    ann.call("subscribe ops").ok();
     let mut bob = hub.named(encoding, "bob");
-    for refused in ["$sys.x", "a..b", "a.*"] {
-        bob.ask("publish ops before").ok();
-        let code = bob.ask(&format!("publish {refused} one")).code().to_owned();
-        assert_eq!(bob.ask(&format!("publish {refused} two")).code(), code, "{refused}");
-        bob.ask("publish ops after").ok();
+    for invalid in ["$sys.x", "a..b", "a.*"] {
+        bob.call("publish ops before").ok();
+        let code = bob.call(&format!("publish {invalid} one")).code().to_owned();
+        assert_eq!(bob.call(&format!("publish {invalid} two")).code(), code, "{invalid}");
+        bob.call("publish ops after").ok();
         assert_eq!([ann.line(), ann.line()], ["[ops] bob: before", "[ops] bob: after"]);
     }
     // Without ids nothing is answered, and the units of one channel begin alike.
     if encoding != Encoding::Text {
         for channel in ["ops", "ops", "$sys.x", "$sys.x", "ops", "ops"] {
-            bob.say_object(json!({"op": "publish", "channel": channel, "data": "x"}));
+            bob.send_json(json!({"op": "publish", "channel": channel, "data": "x"}));
         }
         for _ in 0..4 {
             assert_eq!(ann.line(), "[ops] bob: x");
         }
     }
-    ann.nothing_more();
+    ann.assert_no_events();
 }

@@ -24,7 +24,7 @@ fn run_in(dir: &Path, args: &[&str]) -> (Option<i32>, String, String) {
 }
 
 #[test]
-fn help_and_version_go_to_standard_output() {
+fn help_and_version_print_to_stdout() {
     let (code, out, err) = run(&["--help"]);
     assert_eq!((code, err.as_str()), (Some(0), ""));
     for part in ["--listen", "127.0.0.1:7411", "HUBBUB_LISTEN", "--max-queue", "--data-dir", "Exit codes"] {
@@ -35,7 +35,7 @@ fn help_and_version_go_to_standard_output() {
 }
 
 #[test]
-fn a_wrong_flag_is_exit_code_2_with_what_would_be_right() {
+fn invalid_flag_exits_with_code_2_and_hint() {
     for (args, hint) in [
         (&["--lisen", "127.0.0.1:0"][..], "--listen"),
         (&["--listen"][..], "--listen"),
@@ -55,7 +55,7 @@ fn a_wrong_flag_is_exit_code_2_with_what_would_be_right() {
 }
 
 #[test]
-fn a_wrong_configuration_file_names_the_place() {
+fn config_error_reports_file_and_line() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("hub.toml");
     for (text, hints) in [
@@ -76,7 +76,7 @@ fn a_wrong_configuration_file_names_the_place() {
 }
 
 #[test]
-fn a_flag_outweighs_the_environment_and_that_the_file() {
+fn flag_overrides_env_overrides_file() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("hub.toml");
     let mut file = std::fs::File::create(&path).unwrap();
@@ -90,14 +90,14 @@ fn a_flag_outweighs_the_environment_and_that_the_file() {
         .args(["--name", "of-flag"])
         .start();
     assert_eq!(hub.ready()["name"], "of-flag");
-    let hello = hub.client(Encoding::Json).ask_object(serde_json::json!({"op": "hello"}));
+    let hello = hub.client(Encoding::Json).call_json(serde_json::json!({"op": "hello"}));
     assert_eq!(hello.json()["limits"]["max_subscriptions"], 12);
     assert_eq!(hello.json()["limits"]["max_line"], 1024);
     assert_eq!(hello.json()["limits"]["max_frame"], 2048);
 }
 
 #[test]
-fn check_tells_what_is_in_force_and_from_where() {
+fn check_prints_effective_options_and_sources() {
     let (code, out, err) = run(&["--max-queue", "16MiB", "check"]);
     assert_eq!(code, Some(0), "{err}");
     assert!(
@@ -112,7 +112,7 @@ fn check_tells_what_is_in_force_and_from_where() {
 }
 
 #[test]
-fn the_hub_does_not_serve_beyond_this_machine_by_accident() {
+fn non_loopback_listener_requires_insecure_flag() {
     for addr in ["0.0.0.0:0", "[::]:0"] {
         let (code, _, err) = run(&["--listen", addr]);
         assert_eq!(code, Some(2), "{err}");
@@ -121,13 +121,13 @@ fn the_hub_does_not_serve_beyond_this_machine_by_accident() {
     let hub = hub::builder().listen("0.0.0.0:0").args(["--insecure"]).start();
     let port = hub.addr().port();
     let mut client = hubbub_tests::Client::connect(([127, 0, 0, 1], port).into(), Encoding::Text);
-    client.ask("ping").ok();
+    client.call("ping").ok();
 }
 
 #[test]
-fn a_taken_port_is_told() {
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let addr = taken.local_addr().unwrap().to_string();
+fn port_in_use_is_reported() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let addr = listener.local_addr().unwrap().to_string();
     let (code, _, err) = run(&["--listen", &addr]);
     assert_eq!(code, Some(1), "{err}");
     assert!(err.contains(&addr), "{err}");
@@ -137,7 +137,7 @@ fn a_taken_port_is_told() {
 }
 
 #[test]
-fn the_ready_file_tells_what_scripts_need() {
+fn ready_file_contains_pid_name_and_addresses() {
     let hub = Hub::with(["--name", "alpha"]);
     let ready = hub.ready();
     assert_eq!(ready["pid"], hub.process().0);
@@ -148,7 +148,7 @@ fn the_ready_file_tells_what_scripts_need() {
 }
 
 #[test]
-fn status_and_shutdown_find_the_running_hub() {
+fn status_and_shutdown_find_running_server() {
     let mut hub = hub::builder().start();
     let data = hub.data_dir().to_str().unwrap().to_owned();
     let (code, out, err) = run(&["status", "--data-dir", &data]);
@@ -164,50 +164,50 @@ fn status_and_shutdown_find_the_running_hub() {
     );
 
     let mut client = hub.client(Encoding::Json);
-    client.ask("ping").ok();
+    client.call("ping").ok();
     let shutdown = std::thread::spawn(move || run(&["shutdown", "--data-dir", &data]));
-    client.closed_with("draining");
+    client.expect_close("draining");
     // A child that nobody waits for stays in the table of processes.
-    assert_eq!(hub.wait_end().code(), Some(0));
+    assert_eq!(hub.wait_exit().code(), Some(0));
     let (code, _, err) = shutdown.join().unwrap();
     assert_eq!(code, Some(0), "{err}");
     let data = hub.data_dir().to_str().unwrap();
-    for what in ["status", "shutdown"] {
-        let (code, out, err) = run(&[what, "--data-dir", data]);
-        let said = out + &err;
-        assert!(code == Some(1) && !said.is_empty(), "{what} without a hub: {code:?} {said}");
+    for subcommand in ["status", "shutdown"] {
+        let (code, out, err) = run(&[subcommand, "--data-dir", data]);
+        let output = out + &err;
+        assert!(code == Some(1) && !output.is_empty(), "{subcommand} without a hub: {code:?} {output}");
     }
 }
 
 #[test]
-fn two_hubs_do_not_share_a_data_folder() {
+fn data_directory_is_locked_exclusively() {
     let hub = Hub::start();
     let (code, _, err) = run(&["--data-dir", hub.data_dir().to_str().unwrap()]);
     assert_eq!(code, Some(1), "{err}");
     assert!(err.contains(&hub.process().0.to_string()), "it names who holds it: {err}");
-    hub.client(Encoding::Text).ask("ping").ok();
+    hub.client(Encoding::Text).call("ping").ok();
     assert!(hub.data_dir().join("operator.token").exists(), "the refused one took nothing away");
 }
 
 #[test]
-fn a_pid_file_of_a_dead_hub_is_no_obstacle() {
+fn stale_pid_file_is_ignored() {
     let hub = Hub::start();
     let dir = tempfile::tempdir().unwrap();
-    let kept = hub::builder().data_dir(dir.path()).start();
-    let dead = kept.process().0;
-    kept.kill();
+    let crashed = hub::builder().data_dir(dir.path()).start();
+    let dead_pid = crashed.process().0;
+    crashed.kill();
     let data = dir.path().to_str().unwrap();
-    assert_eq!(run(&["status", "--data-dir", data]).0, Some(1), "process {dead} is gone");
+    assert_eq!(run(&["status", "--data-dir", data]).0, Some(1), "process {dead_pid} is gone");
     // Even when the number belongs to another process by now.
     std::fs::write(dir.path().join("hubbubd.pid"), format!("{}\n", std::process::id())).unwrap();
     assert_eq!(run(&["status", "--data-dir", data]).0, Some(1));
     assert_eq!(run(&["shutdown", "--data-dir", data]).0, Some(1), "and nobody was harmed");
-    hub::builder().data_dir(dir.path()).start().client(Encoding::Text).ask("ping").ok();
+    hub::builder().data_dir(dir.path()).start().client(Encoding::Text).call("ping").ok();
     drop(hub);
 }
 
 #[test]
-fn a_folder_that_cannot_be_written_is_told() {
+fn unwritable_data_directory_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("a-file");
     std::fs::write(&file, "").unwrap();

@@ -4,9 +4,9 @@ use hubbub_tests::transcript::play;
 use hubbub_tests::{hub, in_every_encoding, Encoding, Hub};
 use serde_json::json;
 
-in_every_encoding!(a_message_is_published_when_its_time_comes, schedules_are_listed_and_cancelled);
+in_every_encoding!(scheduled_message_is_published_when_due, schedules_are_listed_and_canceled);
 
-fn a_message_is_published_when_its_time_comes(encoding: Encoding) {
+fn scheduled_message_is_published_when_due(encoding: Encoding) {
     let script = "
         eve> subscribe ops
         eve= ok subscribed to ops
@@ -20,7 +20,7 @@ fn a_message_is_published_when_its_time_comes(encoding: Encoding) {
     play(&Hub::start(), encoding, script);
 }
 
-fn schedules_are_listed_and_cancelled(encoding: Encoding) {
+fn schedules_are_listed_and_canceled(encoding: Encoding) {
     let hub = Hub::start();
     let script = "
         bob> schedule ops.web 2h second
@@ -41,22 +41,22 @@ fn schedules_are_listed_and_cancelled(encoding: Encoding) {
         eve= error bad-argument: \"first\" is not the id of a schedule; schedules lists all
     ";
     play(&hub, encoding, script);
-    let rows = hub.client(encoding).ask("schedules ops.db").rows().to_vec();
+    let rows = hub.client(encoding).call("schedules ops.db").rows().to_vec();
     let id = rows[0].split_whitespace().next().unwrap();
     let cancel = format!("cancel {id}");
-    assert_eq!(hub.named(encoding, "mallory").ask(&cancel).code(), "not-allowed");
-    hub.named(encoding, "bob").ask(&cancel).ok();
-    assert_eq!(hub.named(encoding, "bob").ask(&cancel).code(), "bad-argument");
-    let other = hub.client(encoding).ask("schedules other").rows()[0].clone();
-    hub.operator().ask(&format!("cancel {}", other.split_whitespace().next().unwrap())).ok();
-    assert_eq!(hub.client(encoding).ask("schedules").rows().len(), 1);
+    assert_eq!(hub.named(encoding, "mallory").call(&cancel).code(), "not-allowed");
+    hub.named(encoding, "bob").call(&cancel).ok();
+    assert_eq!(hub.named(encoding, "bob").call(&cancel).code(), "bad-argument");
+    let other = hub.client(encoding).call("schedules other").rows()[0].clone();
+    hub.operator().call(&format!("cancel {}", other.split_whitespace().next().unwrap())).ok();
+    assert_eq!(hub.client(encoding).call("schedules").rows().len(), 1);
 }
 
 #[test]
-fn wrong_schedules_are_refused_with_what_would_be_right() {
+fn invalid_schedules_are_rejected_with_hint() {
     let hub = Hub::start();
     let mut client = hub.client(Encoding::Text);
-    for (line, code, part) in [
+    for (line, code, hint) in [
         ("schedule ops", "bad-argument", "needs at"),
         ("schedule ops 20m", "bad-argument", "needs data"),
         ("schedule ops whenever standup", "bad-argument", "such as 9:30 or 2026-05-01T09:30:00Z"),
@@ -66,25 +66,25 @@ fn wrong_schedules_are_refused_with_what_would_be_right() {
         ("schedule $sys.client.opened 1h x", "not-allowed", ""),
         ("schedule $inbox.x.y 1h x", "not-allowed", "inbox"),
     ] {
-        let reply = client.ask(line);
+        let reply = client.call(line);
         assert_eq!(reply.code(), code, "{line}");
-        assert!(reply.lines()[0].contains(part), "{:?}", reply.lines());
+        assert!(reply.lines()[0].contains(hint), "{:?}", reply.lines());
     }
 }
 
 #[test]
-fn headers_and_json_are_published_as_they_were_scheduled() {
+fn scheduled_headers_and_json_are_preserved() {
     let hub = Hub::start();
     let mut bob = hub.named(Encoding::Json, "bob");
-    bob.ask("subscribe ops").ok();
+    bob.call("subscribe ops").ok();
     let message = json!({"channel": "ops", "data": {"a": [1]}, "headers": {"k": "v"}, "reply": "r"});
     let mut command = message.clone();
     (command["op"], command["at"]) = (json!("schedule"), json!("1h"));
-    let reply = bob.ask_object(command.clone());
+    let reply = bob.call_json(command.clone());
     assert!(reply.json()["id"].is_string() && reply.json()["in_memory"].is_null(), "{:?}", reply.json());
-    let listed = bob.ask("schedules").json()["schedules"][0].clone();
+    let listed = bob.call("schedules").json()["schedules"][0].clone();
     command["at"] = json!("1ms");
-    bob.ask_object(command).ok();
+    bob.call_json(command).ok();
     let event = bob.event().json;
     for key in ["channel", "data", "headers", "reply"] {
         assert_eq!((&event[key], &listed[key]), (&message[key], &message[key]), "{key}");
@@ -93,10 +93,10 @@ fn headers_and_json_are_published_as_they_were_scheduled() {
 }
 
 #[test]
-fn without_a_database_schedules_are_only_in_memory() {
+fn memory_store_warns_that_schedules_are_volatile() {
     let hub = hub::builder().args(["--store=memory"]).start();
     let mut client = hub.client(Encoding::Text);
-    let said = client.ask("schedule ops 1h x").lines()[0].clone();
-    assert!(said.ends_with("Z; a restart of this server forgets it"), "{said}");
-    assert_eq!(client.ask("schedules").rows().len(), 1);
+    let reply = client.call("schedule ops 1h x").lines()[0].clone();
+    assert!(reply.ends_with("Z; a restart of this server forgets it"), "{reply}");
+    assert_eq!(client.call("schedules").rows().len(), 1);
 }

@@ -6,14 +6,14 @@ use serde_json::{json, Value};
 use std::collections::HashSet;
 
 in_every_encoding!(
-    the_hub_offers_reverse_echo_uuid_and_normalize,
-    a_client_serves_in_its_encoding,
-    providers_share_the_requests,
-    a_provider_that_goes_takes_its_requests_with_it,
-    only_who_was_asked_may_answer_and_only_once,
-    services_are_listed_with_what_they_did,
-    unserve_ends_an_offer,
-    a_request_goes_on_to_the_next_provider_when_one_dies,
+    builtin_text_services_respond,
+    provider_serves_requesters_in_any_encoding,
+    requests_are_balanced_across_providers,
+    provider_disconnect_fails_pending_requests,
+    only_assigned_provider_can_respond_once,
+    services_lists_counters_and_descriptions,
+    unserve_removes_provider,
+    request_fails_over_to_next_provider,
 );
 
 /// The id of a request, from the line that the provider gets: `request ID normalize bob: text`.
@@ -23,55 +23,55 @@ fn request_id(event: &hubbub_tests::Event, service: &str) -> String {
     words[1].to_owned()
 }
 
-fn the_hub_offers_reverse_echo_uuid_and_normalize(encoding: Encoding) {
+fn builtin_text_services_respond(encoding: Encoding) {
     let hub = Hub::start();
     let mut client = hub.client(encoding);
-    assert_eq!(client.ask("request reverse stressed").ok(), "reverse: desserts");
-    assert_eq!(client.ask("request echo  as  it is").ok(), "echo:  as  it is");
-    let name = client.ask("request normalize Prof. Dr.-Ing. MÜLLER, hans-peter").ok().to_owned();
+    assert_eq!(client.call("request reverse stressed").ok(), "reverse: desserts");
+    assert_eq!(client.call("request echo  as  it is").ok(), "echo:  as  it is");
+    let name = client.call("request normalize Prof. Dr.-Ing. MÜLLER, hans-peter").ok().to_owned();
     assert_eq!(name, "normalize: Hans-Peter Müller");
     let mut ids = HashSet::new();
     for _ in 0..50 {
-        let answer = client.ask("request uuid a book").ok().strip_prefix("uuid: ").unwrap().to_owned();
-        let answer: Value = serde_json::from_str(&answer).unwrap();
-        let id = answer["uuid"].as_str().unwrap().to_owned();
+        let response = client.call("request uuid a book").ok().strip_prefix("uuid: ").unwrap().to_owned();
+        let response: Value = serde_json::from_str(&response).unwrap();
+        let id = response["uuid"].as_str().unwrap().to_owned();
         assert!(id.len() == 32 && id.bytes().all(|b| b.is_ascii_hexdigit()), "{id}");
-        assert_eq!(answer["title"], "a book");
+        assert_eq!(response["title"], "a book");
         assert!(ids.insert(id));
     }
 }
 
-fn a_client_serves_in_its_encoding(encoding: Encoding) {
+fn provider_serves_requesters_in_any_encoding(encoding: Encoding) {
     let hub = Hub::start();
     let mut provider = hub.named(encoding, "worker");
-    provider.ask("serve shout makes it loud").ok();
-    for asker in Encoding::ALL {
-        let mut client = hub.named(asker, &format!("asker-{}", asker.as_str()));
-        client.say("request shout hello there");
+    provider.call("serve shout makes it loud").ok();
+    for requester_encoding in Encoding::ALL {
+        let mut client = hub.named(requester_encoding, &format!("asker-{}", requester_encoding.as_str()));
+        client.send("request shout hello there");
         let request = provider.event();
         let id = request_id(&request, "shout");
-        assert_eq!(request.line, format!("request {id} shout asker-{}: hello there", asker.as_str()));
-        provider.ask(&format!("respond {id} HELLO THERE")).ok();
+        assert_eq!(request.line, format!("request {id} shout asker-{}: hello there", requester_encoding.as_str()));
+        provider.call(&format!("respond {id} HELLO THERE")).ok();
         assert_eq!(client.reply("request").ok(), "shout: HELLO THERE");
     }
 }
 
-fn providers_share_the_requests(encoding: Encoding) {
+fn requests_are_balanced_across_providers(encoding: Encoding) {
     let hub = Hub::start();
     let mut providers: Vec<Client> = (0..3).map(|_| hub.client(encoding)).collect();
     for provider in &mut providers {
-        provider.ask("serve work").ok();
+        provider.call("serve work").ok();
     }
     let mut client = hub.client(Encoding::Json);
     for n in 0..30 {
-        client.say(&format!("request work {n}"));
+        client.send(&format!("request work {n}"));
     }
-    client.ask("ping").ok();
+    client.call("ping").ok();
     let mut shares = Vec::new();
     for provider in &mut providers {
-        let requests = provider.events_so_far();
+        let requests = provider.drain_events();
         for request in &requests {
-            provider.ask(&format!("respond {} done", request_id(request, "work"))).ok();
+            provider.call(&format!("respond {} done", request_id(request, "work"))).ok();
         }
         shares.push(requests.len());
     }
@@ -82,45 +82,45 @@ fn providers_share_the_requests(encoding: Encoding) {
     }
 }
 
-fn a_provider_that_goes_takes_its_requests_with_it(encoding: Encoding) {
+fn provider_disconnect_fails_pending_requests(encoding: Encoding) {
     let hub = Hub::start();
     let mut provider = hub.client(encoding);
-    provider.ask("serve work").ok();
+    provider.call("serve work").ok();
     let mut client = hub.client(encoding);
-    client.say("request work please");
+    client.send("request work please");
     provider.event();
     drop(provider);
-    let (code, message) = client.reply("request").refusal();
+    let (code, message) = client.reply("request").error();
     assert_eq!(code, "no-responders", "{message}");
-    assert_eq!(client.ask("request work again").code(), "no-responders", "it was offered once");
-    assert_eq!(client.ask("request never.offered").code(), "no-such-service");
+    assert_eq!(client.call("request work again").code(), "no-responders", "it was offered once");
+    assert_eq!(client.call("request never.offered").code(), "no-such-service");
     assert_eq!(hub.stat("requests_open"), 0);
 }
 
-fn only_who_was_asked_may_answer_and_only_once(encoding: Encoding) {
+fn only_assigned_provider_can_respond_once(encoding: Encoding) {
     let hub = Hub::start();
     let mut provider = hub.client(encoding);
-    provider.ask("serve work").ok();
-    let mut stranger = hub.client(encoding);
+    provider.call("serve work").ok();
+    let mut impostor = hub.client(encoding);
     let mut client = hub.client(encoding);
-    client.say("request work please");
+    client.send("request work please");
     let id = request_id(&provider.event(), "work");
-    let refused = stranger.ask(&format!("respond {id} forged")).code();
-    assert!(["not-allowed", "bad-argument"].contains(&refused), "{refused}");
-    provider.ask(&format!("respond {id} real")).ok();
+    let code = impostor.call(&format!("respond {id} forged")).code();
+    assert!(["not-allowed", "bad-argument"].contains(&code), "{code}");
+    provider.call(&format!("respond {id} real")).ok();
     assert_eq!(client.reply("request").ok(), "work: real");
-    assert_eq!(provider.ask(&format!("respond {id} twice")).code(), "bad-argument");
-    assert_eq!(provider.ask("respond 7 what").code(), "bad-argument");
-    client.nothing_more();
+    assert_eq!(provider.call(&format!("respond {id} twice")).code(), "bad-argument");
+    assert_eq!(provider.call("respond 7 what").code(), "bad-argument");
+    client.assert_no_events();
 }
 
-fn services_are_listed_with_what_they_did(encoding: Encoding) {
+fn services_lists_counters_and_descriptions(encoding: Encoding) {
     let hub = Hub::start();
     let mut provider = hub.client(encoding);
-    provider.ask("serve work does things").ok();
+    provider.call("serve work does things").ok();
     let mut client = hub.client(encoding);
-    client.ask("request reverse abc").ok();
-    let rows = client.ask("services").rows().to_vec();
+    client.call("request reverse abc").ok();
+    let rows = client.call("services").rows().to_vec();
     let names: Vec<&str> = rows.iter().filter_map(|r| r.split_whitespace().next()).collect();
     let row = |name: &str| {
         let at = names.iter().position(|n| *n == name).unwrap_or_else(|| panic!("no {name} in {names:?}"));
@@ -137,183 +137,183 @@ fn services_are_listed_with_what_they_did(encoding: Encoding) {
     );
 }
 
-fn unserve_ends_an_offer(encoding: Encoding) {
+fn unserve_removes_provider(encoding: Encoding) {
     let hub = Hub::start();
     let mut provider = hub.client(encoding);
-    provider.ask("serve work").ok();
-    provider.ask("unserve work").ok();
+    provider.call("serve work").ok();
+    provider.call("unserve work").ok();
     let mut client = hub.client(encoding);
-    assert_eq!(client.ask("request work hi").code(), "no-responders");
-    assert_eq!(provider.ask("unserve work").code(), "no-such-service");
-    provider.ask("serve work").ok();
-    client.say("request work hi");
+    assert_eq!(client.call("request work hi").code(), "no-responders");
+    assert_eq!(provider.call("unserve work").code(), "no-such-service");
+    provider.call("serve work").ok();
+    client.send("request work hi");
     let id = request_id(&provider.event(), "work");
-    provider.ask(&format!("respond {id} back again")).ok();
+    provider.call(&format!("respond {id} back again")).ok();
     assert_eq!(client.reply("request").ok(), "work: back again");
 }
 
-fn a_request_goes_on_to_the_next_provider_when_one_dies(encoding: Encoding) {
+fn request_fails_over_to_next_provider(encoding: Encoding) {
     let hub = Hub::start();
     let mut providers: Vec<Client> = (0..3).map(|_| hub.client(encoding)).collect();
     for provider in &mut providers {
-        provider.ask("serve work").ok();
+        provider.call("serve work").ok();
     }
     let mut client = hub.named(encoding, "bob");
-    client.say("request work important");
+    client.send("request work important");
     // One after the other gets it and goes; the last one answers.
     while providers.len() > 1 {
-        let holder = wait::until("somebody to get the request", || {
-            providers.iter_mut().position(|p| !p.events_so_far().is_empty())
+        let assigned = wait::until("somebody to get the request", || {
+            providers.iter_mut().position(|p| !p.drain_events().is_empty())
         });
-        drop(providers.swap_remove(holder));
+        drop(providers.swap_remove(assigned));
     }
     let event = providers[0].event();
     let id = request_id(&event, "work");
     assert_eq!(event.line, format!("request {id} work bob: important"));
-    providers[0].ask(&format!("respond {id} done at last")).ok();
+    providers[0].call(&format!("respond {id} done at last")).ok();
     assert_eq!(client.reply("request").ok(), "work: done at last");
-    client.nothing_more();
+    client.assert_no_events();
 }
 
 #[test]
-fn a_message_does_not_look_like_a_request() {
+fn direct_message_cannot_forge_request() {
     let hub = Hub::start();
     let mut provider = hub.named(Encoding::Text, "worker");
-    provider.ask("serve upper").ok();
+    provider.call("serve upper").ok();
     let mut ann = hub.client(Encoding::Json);
-    ann.say("request upper hello");
+    ann.send("request upper hello");
     let request = provider.line();
     let forged = request.replace("hello", "EVIL");
     let mut eve = hub.named(Encoding::Json, "eve");
     for text in [format!("upper 1: {forged}"), format!("\n{forged}"), format!("\r\n{forged}"), forged] {
-        eve.ask_object(json!({"op": "msg", "to": "worker", "data": text})).ok();
+        eve.call_json(json!({"op": "msg", "to": "worker", "data": text})).ok();
         let line = provider.line();
         assert!(line.starts_with("<eve> ") && request.starts_with("request "), "{request}: {line}");
-        provider.nothing_more();
+        provider.assert_no_events();
     }
 }
 
 #[test]
-fn json_goes_through_a_service_as_it_is() {
+fn json_passes_through_service_unchanged() {
     let hub = Hub::start();
     let mut provider = hub.client(Encoding::Json);
-    provider.ask("serve sum").ok();
+    provider.call("serve sum").ok();
     let mut client = hub.named(Encoding::Frame, "bob");
     for data in [json!({"of": [1, 2]}), json!(null), json!([]), json!("text"), json!(1.5)] {
-        client.say_object(json!({"op": "request", "service": "sum", "data": data}));
+        client.send_json(json!({"op": "request", "service": "sum", "data": data}));
         let event = provider.event();
         let keys: Vec<&String> = event.json.as_object().unwrap().keys().collect();
         assert_eq!(keys, ["data", "event", "from", "request_id", "service"]);
         assert_eq!((event.get("data"), event.get("from")), (&data, &json!("bob")));
         provider
-            .ask_object(
+            .call_json(
                 json!({"op": "respond", "request_id": event.get("request_id"), "data": {"got": data}}),
             )
             .ok();
         assert_eq!(client.reply("request").json(), &json!({"data": {"got": data}}));
-        let echoed = client.ask_object(json!({"op": "request", "service": "echo", "data": data}));
+        let echoed = client.call_json(json!({"op": "request", "service": "echo", "data": data}));
         assert_eq!(echoed.json()["data"], data);
     }
 }
 
 #[test]
-fn a_service_may_answer_with_an_error() {
+fn provider_can_respond_with_error() {
     let hub = Hub::start();
     let mut provider = hub.client(Encoding::Json);
-    provider.ask("serve sum").ok();
+    provider.call("serve sum").ok();
     let mut client = hub.client(Encoding::Json);
-    client.say("request sum x");
+    client.send("request sum x");
     let id = provider.event().get("request_id").clone();
     let both = json!({"op": "respond", "request_id": id, "data": 1, "error": "no"});
-    assert_eq!(provider.ask_object(both).code(), "bad-argument");
+    assert_eq!(provider.call_json(both).code(), "bad-argument");
     let neither = json!({"op": "respond", "request_id": id});
-    assert_eq!(provider.ask_object(neither).code(), "bad-argument");
-    provider.ask_object(json!({"op": "respond", "request_id": id, "error": "x is no number"})).ok();
-    let (_, message) = client.reply("request").refusal();
+    assert_eq!(provider.call_json(neither).code(), "bad-argument");
+    provider.call_json(json!({"op": "respond", "request_id": id, "error": "x is no number"})).ok();
+    let (_, message) = client.reply("request").error();
     assert!(message.contains("x is no number"), "{message}");
-    let services = client.ask("services");
+    let services = client.call("services");
     let sum = services.json()["services"].as_array().unwrap().iter().find(|s| s["name"] == "sum").cloned();
     assert_eq!(sum.unwrap()["errors"], 1);
 }
 
 #[test]
-fn a_request_ends_at_its_time_limit() {
+fn request_times_out() {
     let hub = Hub::start();
     let mut provider = hub.client(Encoding::Json);
-    provider.ask("serve slow").ok();
+    provider.call("serve slow").ok();
     let mut client = hub.client(Encoding::Json);
     let started = std::time::Instant::now();
-    let late = client.ask_object(json!({"op": "request", "service": "slow", "data": 1, "timeout_ms": 200}));
-    let (code, message) = late.refusal();
+    let timed_out = client.call_json(json!({"op": "request", "service": "slow", "data": 1, "timeout_ms": 200}));
+    let (code, message) = timed_out.error();
     assert!(code == "timeout" && message.contains("200"), "{code}: {message}");
     assert!(started.elapsed().as_millis() >= 200);
     let id = provider.event().get("request_id").clone();
-    let answer = provider.ask_object(json!({"op": "respond", "request_id": id, "data": "late"}));
-    assert_eq!(answer.code(), "bad-argument", "there is no such request any more");
-    client.nothing_more();
-    let forever = json!({"op": "request", "service": "slow", "data": 1, "timeout_ms": 3_600_001});
-    assert_eq!(client.ask_object(forever).code(), "bad-argument");
+    let response = provider.call_json(json!({"op": "respond", "request_id": id, "data": "late"}));
+    assert_eq!(response.code(), "bad-argument", "there is no such request any more");
+    client.assert_no_events();
+    let excessive_timeout = json!({"op": "request", "service": "slow", "data": 1, "timeout_ms": 3_600_001});
+    assert_eq!(client.call_json(excessive_timeout).code(), "bad-argument");
 }
 
 #[test]
-fn requests_overtake_each_other_and_other_commands() {
+fn requests_complete_out_of_order() {
     let hub = Hub::start();
     let mut provider = hub.client(Encoding::Json);
-    provider.ask("serve work").ok();
+    provider.call("serve work").ok();
     let mut client = hub.client(Encoding::Json);
     client.socket().send(
         "{\"op\":\"request\",\"id\":\"first\",\"service\":\"work\",\"data\":1}\n\
          {\"op\":\"request\",\"id\":\"second\",\"service\":\"work\",\"data\":2}\n{\"op\":\"ping\",\"id\":\"third\"}\n",
     );
-    assert!(client.socket().must_line().starts_with(r#"{"re":"third""#), "nothing waits for a service");
+    assert!(client.socket().expect_line().starts_with(r#"{"re":"third""#), "nothing waits for a service");
     let ids: Vec<Value> = (0..2).map(|_| provider.event().get("request_id").clone()).collect();
     for (at, re) in [(1, "second"), (0, "first")] {
-        provider.ask_object(json!({"op": "respond", "request_id": ids[at], "data": re})).ok();
-        assert_eq!(client.socket().must_line(), format!(r#"{{"re":"{re}","ok":{{"data":"{re}"}}}}"#));
+        provider.call_json(json!({"op": "respond", "request_id": ids[at], "data": re})).ok();
+        assert_eq!(client.socket().expect_line(), format!(r#"{{"re":"{re}","ok":{{"data":"{re}"}}}}"#));
     }
 }
 
 #[test]
-fn who_asks_and_goes_leaves_nothing_behind() {
+fn requester_disconnect_cancels_request() {
     let hub = Hub::start();
     let mut provider = hub.client(Encoding::Json);
-    provider.ask("serve work").ok();
+    provider.call("serve work").ok();
     let mut client = hub.client(Encoding::Json);
-    client.say("request work hi");
+    client.send("request work hi");
     let id = provider.event().get("request_id").clone();
     drop(client);
     wait::until("the request to be forgotten", || (hub.stat("requests_open") == 0).then_some(()));
-    let answer = provider.ask_object(json!({"op": "respond", "request_id": id, "data": 1}));
-    assert_eq!(answer.code(), "bad-argument");
-    provider.ask("ping").ok();
+    let response = provider.call_json(json!({"op": "respond", "request_id": id, "data": 1}));
+    assert_eq!(response.code(), "bad-argument");
+    provider.call("ping").ok();
 }
 
 #[test]
-fn whoever_said_all_that_he_had_to_say_is_still_answered() {
+fn half_closed_requester_receives_responses() {
     let hub = Hub::start();
     let mut provider = hub.client(Encoding::Json);
-    provider.ask("serve slow").ok();
-    let mut asker = hub.socket();
-    asker.send("request slow one\nrequest slow two\n");
-    asker.finish();
+    provider.call("serve slow").ok();
+    let mut requester = hub.socket();
+    requester.send("request slow one\nrequest slow two\n");
+    requester.shutdown_write();
     for _ in 0..2 {
         let id = provider.event().get("request_id").clone();
-        provider.ask_object(json!({"op": "respond", "request_id": id, "data": "here"})).ok();
+        provider.call_json(json!({"op": "respond", "request_id": id, "data": "here"})).ok();
     }
     // The greeting may follow.
-    assert_eq!(asker.rest_lines()[..2], ["ok slow: here", "ok slow: here"]);
+    assert_eq!(requester.read_lines_to_end()[..2], ["ok slow: here", "ok slow: here"]);
 }
 
 #[test]
-fn a_client_may_ask_itself() {
+fn client_can_call_own_service() {
     let hub = Hub::start();
     let mut client = hub.named(Encoding::Json, "hermit");
-    client.ask("serve think").ok();
-    client.say("request think deeply");
+    client.call("serve think").ok();
+    client.send("request think deeply");
     let event = client.event();
     assert_eq!(event.get("from"), "hermit");
-    client.say_object(json!({"op": "respond", "request_id": event.get("request_id"), "data": "42"}));
-    let mut answers = vec![client.reply("either").lines().to_vec(), client.reply("or").lines().to_vec()];
-    answers.sort();
-    assert_eq!(answers, [vec!["ok".to_owned()], vec!["ok think: 42".to_owned()]]);
+    client.send_json(json!({"op": "respond", "request_id": event.get("request_id"), "data": "42"}));
+    let mut replies = vec![client.reply("either").lines().to_vec(), client.reply("or").lines().to_vec()];
+    replies.sort();
+    assert_eq!(replies, [vec!["ok".to_owned()], vec!["ok think: 42".to_owned()]]);
 }

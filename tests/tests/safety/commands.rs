@@ -3,10 +3,10 @@
 use hubbub_tests::transcript::{matches, play};
 use hubbub_tests::{hubbub, in_every_encoding, Encoding, Hub, Program, Terminal};
 
-in_every_encoding!(two_word_aliases);
+in_every_encoding!(two_word_aliases_are_recognized);
 
 /// Returns each command of the README's conversation with the lines that follow it.
-fn conversation() -> Vec<(&'static str, &'static str)> {
+fn readme_session() -> Vec<(&'static str, &'static str)> {
     let (_, rest) = include_str!("../../../README.md").split_once("<!-- conversation -->").unwrap();
     let block = rest.split("```").nth(1).unwrap();
     let steps: Vec<_> = block.split("\n> ").skip(1).map(|step| step.split_once('\n').unwrap()).collect();
@@ -15,23 +15,23 @@ fn conversation() -> Vec<(&'static str, &'static str)> {
 }
 
 #[test]
-fn the_readme_conversation_works_over_tcp() {
+fn readme_session_works_over_tcp() {
     let hub = Hub::with(["--name", "alpha"]);
     let mut socket = hub.socket();
-    for (command, output) in conversation() {
+    for (command, output) in readme_session() {
         socket.send(format!("{command}\n"));
         for expected in output.lines() {
-            let line = socket.must_line();
+            let line = socket.expect_line();
             assert!(matches(expected, &line), "{command}: expected {expected:?}, got {line:?}");
         }
     }
 }
 
 #[test]
-fn the_readme_conversation_works_in_a_script() {
+fn readme_session_works_from_script() {
     let hub = Hub::with(["--name", "alpha"]);
     let mut script = Program::hubbub(&hub, ["--name", "bob"]);
-    let (commands, outputs): (Vec<_>, Vec<_>) = conversation().into_iter().unzip();
+    let (commands, outputs): (Vec<_>, Vec<_>) = readme_session().into_iter().unzip();
     script.feed(commands.join("\n"));
     let finished = script.finish();
     let expected = outputs.iter().flat_map(|output| output.lines()).filter(|line| line.starts_with("ok "));
@@ -39,7 +39,7 @@ fn the_readme_conversation_works_in_a_script() {
     assert_eq!(replies.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
 }
 
-fn two_word_aliases(encoding: Encoding) {
+fn two_word_aliases_are_recognized(encoding: Encoding) {
     let script = "
         bob> /SET Name ann
         bob= ok name ann
@@ -66,12 +66,12 @@ fn two_word_aliases(encoding: Encoding) {
 }
 
 #[test]
-fn get_changes_nothing() {
+fn get_rejects_value() {
     let hub = Hub::start();
     for line in ["get name eve", "get  welcome hi", r#"{"op":"get name","name":"eve","id":1}"#] {
         let mut socket = hub.socket();
         socket.send(format!("{line}\n"));
-        assert!(socket.must_line().contains("takes no value"), "{line}");
+        assert!(socket.expect_line().contains("takes no value"), "{line}");
     }
 }
 
@@ -80,7 +80,7 @@ fn help_shows_two_word_aliases() {
     let hub = Hub::start();
     for line in ["help", "help set", "help set name"] {
         assert!(
-            hub.client(Encoding::Text).ask(line).lines().concat().contains("set name, get name"),
+            hub.client(Encoding::Text).call(line).lines().concat().contains("set name, get name"),
             "{line}"
         );
     }
@@ -92,11 +92,11 @@ fn both_terminals_accept_two_word_aliases() {
         let hub = Hub::with(["--name", "alpha"]);
         // The terminal joins nothing: the switch to a channel's window would hide earlier replies.
         let mut subscriber = hub.client(Encoding::Text);
-        subscriber.ask("subscribe ops").ok();
+        subscriber.call("subscribe ops").ok();
         let terminal = Terminal::builder().hub(&hub).args(["--name", "bob"]).args(mode).start();
-        terminal.sees("alpha");
-        terminal.enters("/set name ann");
-        terminal.enters("/set welcome back at two");
+        terminal.wait_for_text("alpha");
+        terminal.type_line("/set name ann");
+        terminal.type_line("/set welcome back at two");
         for (line, expected) in [
             ("/whois ann", "welcome: back at two"),
             ("/list clients", "2 clients"),
@@ -104,17 +104,17 @@ fn both_terminals_accept_two_word_aliases() {
             ("/list channels", "ops subscribers=1"),
             ("/get colour", "expected get name"),
         ] {
-            terminal.enters(line);
-            terminal.sees(expected);
+            terminal.type_line(line);
+            terminal.wait_for_text(expected);
         }
     }
 }
 
 #[test]
-fn the_cli_uses_the_words_of_the_protocol() {
+fn cli_subcommands_match_protocol_commands() {
     let hub = Hub::with(["--name", "alpha"]);
     let mut ann = hub.named(Encoding::Text, "ann");
-    ann.ask("subscribe ops").ok();
+    ann.call("subscribe ops").ok();
     for (list, row) in
         [("clients", "ann"), ("servers", "alpha"), ("channels", "ops"), ("services", "reverse")]
     {
@@ -127,8 +127,8 @@ fn the_cli_uses_the_words_of_the_protocol() {
 
     let token = hub.token();
     hubbub(&hub, ["--token", &token, "welcome", "--scope", "server", "everyone"]).ok();
-    let own = hubbub(&hub, ["--token", &token, "welcome", "mine"]);
-    assert_eq!(own.ok(), "mine\n");
-    assert!(own.stderr.contains("--scope server"), "{own:?}");
-    assert_eq!(ann.ask("get welcome scope=server").ok(), "everyone");
+    let client_scoped = hubbub(&hub, ["--token", &token, "welcome", "mine"]);
+    assert_eq!(client_scoped.ok(), "mine\n");
+    assert!(client_scoped.stderr.contains("--scope server"), "{client_scoped:?}");
+    assert_eq!(ann.call("get welcome scope=server").ok(), "everyone");
 }

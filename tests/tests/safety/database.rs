@@ -1,49 +1,49 @@
 //! A server never starts without its access records, and its data files are private.
 
 use crate::fixture::{login, token, try_login, with_admin, PASSWORD};
-use hubbub_tests::disk::Store;
+use hubbub_tests::disk::Backend;
 use hubbub_tests::hub::{self, Builder};
-use hubbub_tests::{on_every_store, Disk, Encoding, Hub};
+use hubbub_tests::{on_every_store, Storage, Encoding, Hub};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 on_every_store!(
-    an_invalid_access_record_stops_the_start,
-    a_damaged_row_stops_the_start,
-    emptied_access_tables_stop_the_start,
-    disabling_the_database_does_not_bypass_accounts,
+    invalid_access_record_prevents_startup,
+    corrupt_row_prevents_startup,
+    emptied_access_tables_prevent_startup,
+    disabling_database_does_not_bypass_accounts,
     tombstones_do_not_displace_rules,
-    the_rule_of_a_lost_account_keeps_the_hub_closed,
+    orphaned_rule_still_denies_anonymous_access,
 );
 
 /// Creates a hub that denies anonymous access, stops it, and returns an admin's token.
-fn create_closed_hub(disk: &Disk) -> String {
+fn create_restricted_hub(disk: &Storage) -> String {
     let mut hub = disk.hub().start();
     let mut operator = hub.operator();
     for line in ["account add ann role=admin", "deny everyone >", "publish ops needle"] {
-        operator.ask(line).ok();
+        operator.call(line).ok();
     }
-    let token = operator.ask("token create ann").json()["token"].as_str().unwrap().to_owned();
+    let token = operator.call("token create ann").json()["token"].as_str().unwrap().to_owned();
     drop(operator);
     hub.terminate();
-    assert!(hub.wait_end().success());
+    assert!(hub.wait_exit().success());
     token
 }
 
 #[track_caller]
-fn assert_closed(hub: &Hub, token: &str) {
+fn assert_requires_login(hub: &Hub, token: &str) {
     let mut client = hub.client(Encoding::Json);
-    assert_eq!(client.ask("subscribe ops").code(), "not-allowed");
-    client.ask(&format!("login {token}")).ok();
+    assert_eq!(client.call("subscribe ops").code(), "not-allowed");
+    client.call(&format!("login {token}")).ok();
 }
 
 /// Checks that the start fails, and fails again when a service manager retries it.
 #[track_caller]
-fn assert_refused(server: impl Fn() -> Builder, advice: &str) {
+fn assert_startup_fails(server: impl Fn() -> Builder, hint: &str) {
     for _ in 0..2 {
         let log = server().try_start().err().expect("the start is refused");
-        assert!(log.starts_with("exit status: 1") && log.contains(advice), "{log}");
+        assert!(log.starts_with("exit status: 1") && log.contains(hint), "{log}");
     }
 }
 
@@ -56,9 +56,9 @@ fn remove_sqlite_files(directory: &Path) {
 }
 
 #[test]
-fn a_damaged_or_missing_file_stops_the_start_until_the_instructions_are_followed() {
-    let disk = Store::Sqlite.disk().unwrap();
-    let (token, file) = (create_closed_hub(&disk), disk.path().join("hubbub.db"));
+fn corrupt_or_missing_file_prevents_startup_until_resolved() {
+    let disk = Backend::Sqlite.storage().unwrap();
+    let (token, file) = (create_restricted_hub(&disk), disk.path().join("hubbub.db"));
     let backup = fs::read(&file).unwrap();
     let mut bad_page = backup.clone();
     let page = backup.windows(6).position(|bytes| bytes == b"needle").unwrap() / 4096 * 4096;
@@ -66,48 +66,48 @@ fn a_damaged_or_missing_file_stops_the_start_until_the_instructions_are_followed
 
     for content in [&bad_page[..], &backup[..backup.len() / 2], b"not a database", b""] {
         fs::write(&file, content).unwrap();
-        assert_refused(|| disk.hub(), "restore a backup");
+        assert_startup_fails(|| disk.hub(), "restore a backup");
         assert!(fs::read(&file).unwrap() == content, "the damaged file was modified");
     }
     remove_sqlite_files(disk.path());
-    assert_refused(|| disk.hub(), "missing");
+    assert_startup_fails(|| disk.hub(), "missing");
 
     fs::write(&file, backup).unwrap();
-    assert_closed(&disk.hub().start(), &token);
+    assert_requires_login(&disk.hub().start(), &token);
 
     remove_sqlite_files(disk.path());
-    assert_refused(|| disk.hub(), "missing");
+    assert_startup_fails(|| disk.hub(), "missing");
     fs::remove_file(disk.path().join("store")).unwrap();
-    disk.hub().start().client(Encoding::Json).ask("subscribe ops").ok();
+    disk.hub().start().client(Encoding::Json).call("subscribe ops").ok();
 }
 
 #[test]
-fn a_lost_write_ahead_log_undoes_no_account_and_no_revocation() {
-    let disk = Store::Sqlite.disk().unwrap();
+fn accounts_and_revocations_survive_wal_loss() {
+    let disk = Backend::Sqlite.storage().unwrap();
     let hub = disk.hub().start();
     let mut operator = with_admin(&hub);
-    let [kept, revoked] = [(); 2].map(|()| token(&mut operator, "ann"));
-    operator.ask(&format!("token delete {revoked}")).ok();
+    let [valid, revoked] = [(); 2].map(|()| token(&mut operator, "ann"));
+    operator.call(&format!("token delete {revoked}")).ok();
     hub.kill();
     fs::remove_file(disk.path().join("hubbub.db-wal")).unwrap();
 
     let hub = disk.hub().start();
-    assert_closed(&hub, &kept);
+    assert_requires_login(&hub, &valid);
     assert!(try_login(&hub, &revoked).is_none());
 }
 
 #[test]
-fn a_lost_write_ahead_log_undoes_no_logout() {
-    let disk = Store::Sqlite.disk().unwrap();
+fn logout_survives_wal_loss() {
+    let disk = Backend::Sqlite.storage().unwrap();
     let hub = disk.hub().start();
     let mut operator = with_admin(&hub);
-    operator.ask(&format!("account change ann {PASSWORD}")).ok();
+    operator.call(&format!("account change ann {PASSWORD}")).ok();
     let session = token(&mut login(&hub, &format!("ann {PASSWORD}")), "ann");
     // This checkpoints the token.
-    operator.ask("allow everyone public read").ok();
+    operator.call("allow everyone public read").ok();
     let mut client = login(&hub, &session);
-    client.say(&format!("token delete {session}"));
-    client.closed_with("not-allowed");
+    client.send(&format!("token delete {session}"));
+    client.expect_close("not-allowed");
     // Commits are ordered, and that of a new token is not checkpointed.
     token(&mut operator, "ann");
     hub.kill();
@@ -117,62 +117,62 @@ fn a_lost_write_ahead_log_undoes_no_logout() {
 }
 
 #[test]
-fn rows_that_a_salvage_has_lost_fail_the_check_and_stop_the_start() {
+fn rows_lost_in_salvage_fail_check_and_startup() {
     for (loss, remedy) in [
         ("DELETE FROM channel", "DELETE FROM message WHERE channel NOT IN (SELECT id FROM channel)"),
         ("DELETE FROM hub", "INSERT INTO hub (origin) VALUES ('hub-repaired')"),
     ] {
-        let disk = Store::Sqlite.disk().unwrap();
-        let token = create_closed_hub(&disk);
+        let disk = Backend::Sqlite.storage().unwrap();
+        let token = create_restricted_hub(&disk);
         disk.sql(loss);
         let mut check = std::process::Command::new(hubbub_tests::binaries::hubbubd());
         check.args(["check", "--database", "--data-dir"]).arg(disk.path());
         let report = hubbub_tests::Program::start(check).finish();
         assert!(report.code == Some(1) && report.stdout.contains(remedy), "{report:?}");
 
-        assert_refused(|| disk.hub(), remedy);
+        assert_startup_fails(|| disk.hub(), remedy);
         disk.sql(remedy);
-        assert_closed(&disk.hub().start(), &token);
+        assert_requires_login(&disk.hub().start(), &token);
     }
 }
 
 #[test]
-fn a_data_directory_without_a_marker_is_protected_too() {
-    let disk = Store::Sqlite.disk().unwrap();
-    create_closed_hub(&disk);
+fn data_directory_without_marker_is_protected() {
+    let disk = Backend::Sqlite.storage().unwrap();
+    create_restricted_hub(&disk);
     fs::remove_file(disk.path().join("store")).unwrap();
-    assert_refused(|| disk.hub().args(["--store=memory"]), "has accounts");
+    assert_startup_fails(|| disk.hub().args(["--store=memory"]), "has accounts");
     fs::remove_file(disk.path().join("hubbub.db")).unwrap();
-    assert_refused(|| disk.hub(), "missing");
+    assert_startup_fails(|| disk.hub(), "missing");
 }
 
 #[test]
-fn a_forgotten_or_emptied_postgres_stops_the_start() {
-    let Some(disk) = Store::Postgres.disk() else { return };
-    let token = create_closed_hub(&disk);
-    assert_refused(|| hub::builder().data_dir(disk.path()), "start it with --store");
+fn omitted_or_emptied_postgres_prevents_startup() {
+    let Some(disk) = Backend::Postgres.storage() else { return };
+    let token = create_restricted_hub(&disk);
+    assert_startup_fails(|| hub::builder().data_dir(disk.path()), "start it with --store");
 
     disk.sql("ALTER SCHEMA hubbub RENAME TO backup");
-    assert_refused(|| disk.hub(), "pg_dump");
+    assert_startup_fails(|| disk.hub(), "pg_dump");
     disk.sql("ALTER SCHEMA backup RENAME TO hubbub");
-    assert_closed(&disk.hub().start(), &token);
+    assert_requires_login(&disk.hub().start(), &token);
 
-    let empty = disk.another();
+    let empty = disk.new_like();
     fs::remove_file(disk.path().join("store")).unwrap();
-    empty.hub().data_dir(disk.path()).start().client(Encoding::Json).ask("subscribe ops").ok();
+    empty.hub().data_dir(disk.path()).start().client(Encoding::Json).call("subscribe ops").ok();
 }
 
 #[test]
-fn switching_to_postgres_requires_migrating_the_accounts() {
-    let Some(postgres) = Store::Postgres.disk() else { return };
-    let disk = Store::Sqlite.disk().unwrap();
-    let token = create_closed_hub(&disk);
-    assert_refused(|| postgres.hub().data_dir(disk.path()), "hubbubd migrate --to");
-    assert_closed(&disk.hub().start(), &token);
+fn switching_to_postgres_requires_migration() {
+    let Some(postgres) = Backend::Postgres.storage() else { return };
+    let disk = Backend::Sqlite.storage().unwrap();
+    let token = create_restricted_hub(&disk);
+    assert_startup_fails(|| postgres.hub().data_dir(disk.path()), "hubbubd migrate --to");
+    assert_requires_login(&disk.hub().start(), &token);
 }
 
-fn an_invalid_access_record_stops_the_start(disk: &Disk) {
-    let token = create_closed_hub(disk);
+fn invalid_access_record_prevents_startup(disk: &Storage) {
+    let token = create_restricted_hub(disk);
     for (key, entry) in [
         ("rule/everyone/hr", r#"{"Rule":"nome"}"#),
         ("rule/everyone/hr", r#""Used""#),
@@ -181,14 +181,14 @@ fn an_invalid_access_record_stops_the_start(disk: &Disk) {
         ("rume/everyone/hr", r#"{"Rule":"none"}"#),
     ] {
         disk.sql(&format!("INSERT INTO access VALUES ('{key}', 1, '{entry}')"));
-        assert_refused(|| disk.hub(), key);
+        assert_startup_fails(|| disk.hub(), key);
         disk.sql(&format!("DELETE FROM access WHERE key = '{key}'"));
     }
-    assert_closed(&disk.hub().start(), &token);
+    assert_requires_login(&disk.hub().start(), &token);
 }
 
-fn a_damaged_row_stops_the_start(disk: &Disk) {
-    let token = create_closed_hub(disk);
+fn corrupt_row_prevents_startup(disk: &Storage) {
+    let token = create_restricted_hub(disk);
     for (table, column, bad, good) in [
         ("acl_rule", "access", "'nome'", "'none'"),
         ("acl_rule", "subject", "'h..r'", "'>'"),
@@ -196,55 +196,55 @@ fn a_damaged_row_stops_the_start(disk: &Disk) {
         ("token", "can", "'[\"raed=x\"]'", "NULL"),
     ] {
         disk.sql(&format!("UPDATE {table} SET {column} = {bad}"));
-        assert_refused(|| disk.hub(), &format!("of the table {table} is damaged"));
+        assert_startup_fails(|| disk.hub(), &format!("of the table {table} is damaged"));
         disk.sql(&format!("UPDATE {table} SET {column} = {good}"));
     }
-    assert_closed(&disk.hub().start(), &token);
+    assert_requires_login(&disk.hub().start(), &token);
 }
 
-fn emptied_access_tables_stop_the_start(disk: &Disk) {
-    create_closed_hub(disk);
+fn emptied_access_tables_prevent_startup(disk: &Storage) {
+    create_restricted_hub(disk);
     for table in ["token", "acl_rule", "account", "account_name"] {
         disk.sql(&format!("DELETE FROM {table}"));
     }
-    assert_refused(|| disk.hub(), "lost its accounts");
+    assert_startup_fails(|| disk.hub(), "lost its accounts");
     disk.sql("DELETE FROM acl_state");
-    assert_refused(|| disk.hub(), "lost its accounts");
+    assert_startup_fails(|| disk.hub(), "lost its accounts");
 }
 
-fn the_rule_of_a_lost_account_keeps_the_hub_closed(disk: &Disk) {
-    create_closed_hub(disk);
+fn orphaned_rule_still_denies_anonymous_access(disk: &Storage) {
+    create_restricted_hub(disk);
     disk.sql("DELETE FROM account");
     disk.sql("DELETE FROM account_name");
     disk.sql("UPDATE acl_rule SET who = 'ann', subject = 'hr'");
-    assert_eq!(disk.hub().start().client(Encoding::Json).ask("subscribe ops").code(), "not-allowed");
+    assert_eq!(disk.hub().start().client(Encoding::Json).call("subscribe ops").code(), "not-allowed");
 }
 
-fn disabling_the_database_does_not_bypass_accounts(disk: &Disk) {
-    let token = create_closed_hub(disk);
-    assert_refused(|| hub::builder().data_dir(disk.path()).args(["--store=memory"]), "accounts");
-    assert_closed(&disk.hub().start(), &token);
+fn disabling_database_does_not_bypass_accounts(disk: &Storage) {
+    let token = create_restricted_hub(disk);
+    assert_startup_fails(|| hub::builder().data_dir(disk.path()).args(["--store=memory"]), "accounts");
+    assert_requires_login(&disk.hub().start(), &token);
 }
 
-fn tombstones_do_not_displace_rules(disk: &Disk) {
-    let token = create_closed_hub(disk);
+fn tombstones_do_not_displace_rules(disk: &Storage) {
+    let token = create_restricted_hub(disk);
     disk.sql(
         "WITH RECURSIVE numbers(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 100000)
          INSERT INTO access SELECT 'ban/user' || n, 1, NULL FROM numbers",
     );
-    assert_closed(&disk.hub().start(), &token);
+    assert_requires_login(&disk.hub().start(), &token);
 }
 
 #[test]
-fn data_files_are_private_in_an_existing_directory() {
-    let disk = Store::Sqlite.disk().unwrap();
+fn data_files_are_private_in_existing_directory() {
+    let disk = Backend::Sqlite.storage().unwrap();
     let make_public =
         |name: &str| fs::set_permissions(disk.path().join(name), Permissions::from_mode(0o755)).unwrap();
     make_public(".");
 
     // The first start creates the files. The second one finds them readable by all users.
     for _ in 0..2 {
-        let server = disk.hub().within(["sh", "-c", "umask 0; exec \"$@\"", "sh"]);
+        let server = disk.hub().wrapper(["sh", "-c", "umask 0; exec \"$@\"", "sh"]);
         let hub = server.args(["--tls", "self-signed"]).start();
         hub.http("PUT /ops", &["Filename: a.txt"], "secret").ok();
         hub.kill();
@@ -268,11 +268,11 @@ fn data_files_are_private_in_an_existing_directory() {
 }
 
 #[test]
-fn a_new_local_server_has_the_accounts_of_its_cluster_without_a_link() {
-    let disk = Store::Sqlite.disk().unwrap();
-    let token = create_closed_hub(&disk);
+fn new_local_server_loads_accounts_before_linking() {
+    let disk = Backend::Sqlite.storage().unwrap();
+    let token = create_restricted_hub(&disk);
     let alpha = disk.hub().start();
     alpha.pause();
 
-    assert_closed(&hub::builder().name("beta").run_dir(alpha.run_dir()).start(), &token);
+    assert_requires_login(&hub::builder().name("beta").run_dir(alpha.run_dir()).start(), &token);
 }

@@ -8,27 +8,27 @@ pub const PASSWORD: &str = "correct-horse";
 /// Adds the admin `ann`, and returns a connection of the operator.
 pub fn with_admin(hub: &Hub) -> Client {
     let mut operator = hub.operator();
-    operator.ask("account add ann role=admin").ok();
+    operator.call("account add ann role=admin").ok();
     operator
 }
 
 /// Runs `token create` with these arguments, and returns the secret.
 #[track_caller]
 pub fn token(issuer: &mut Client, arguments: &str) -> String {
-    issuer.ask(&format!("token create {arguments}")).json()["token"].as_str().unwrap().to_owned()
+    issuer.call(&format!("token create {arguments}")).json()["token"].as_str().unwrap().to_owned()
 }
 
 /// Adds an account with these rules and [`PASSWORD`], and returns a token for it.
 #[track_caller]
 pub fn account(operator: &mut Client, name: &str, rules: &str) -> String {
-    operator.ask(&format!("account add {name} can={rules} {PASSWORD}")).ok();
+    operator.call(&format!("account add {name} can={rules} {PASSWORD}")).ok();
     token(operator, name)
 }
 
 /// Logs in with a token, or with a name and a password. Returns `None` if that is refused.
 pub fn try_login(hub: &Hub, credential: &str) -> Option<Client> {
     let mut client = hub.client(Encoding::Json);
-    let is_accepted = client.ask(&format!("login {credential}")).whole().get("ok").is_some();
+    let is_accepted = client.call(&format!("login {credential}")).raw_json().get("ok").is_some();
     is_accepted.then_some(client)
 }
 
@@ -40,7 +40,7 @@ pub fn login(hub: &Hub, credential: &str) -> Client {
 /// Returns the payloads in a channel's history.
 #[track_caller]
 pub fn history(client: &mut Client, channel: &str) -> Vec<String> {
-    let reply = client.ask(&format!("history {channel}"));
+    let reply = client.call(&format!("history {channel}"));
     let messages = reply.json()["messages"].as_array().unwrap();
     messages.iter().map(|message| message["data"].as_str().unwrap().to_owned()).collect()
 }
@@ -49,7 +49,7 @@ pub fn history(client: &mut Client, channel: &str) -> Vec<String> {
 #[track_caller]
 pub fn pipeline(client: &mut Client, commands: &[impl AsRef<str>]) {
     for command in commands {
-        client.say(command.as_ref());
+        client.send(command.as_ref());
     }
     for command in commands {
         client.reply(command.as_ref()).ok();
@@ -57,6 +57,6 @@ pub fn pipeline(client: &mut Client, commands: &[impl AsRef<str>]) {
 }
 
 /// Sends an anonymous request through a proxy, for the visitor at `addr`.
-pub fn visit(hub: &Hub, addr: &str, start: &str, body: &str) -> Response {
-    hub.http(start, &[&format!("X-Forwarded-For: {addr}")], body)
+pub fn proxied_request(hub: &Hub, addr: &str, request_line: &str, body: &str) -> Response {
+    hub.http(request_line, &[&format!("X-Forwarded-For: {addr}")], body)
 }

@@ -1,32 +1,32 @@
 //! One principal cannot exhaust a shared resource, directly or through a proxy.
 
 use crate::fixture::{pipeline, token, try_login as login, PASSWORD};
-use hubbub_shared::limits::{MAX_GROUPS, MAX_TOKENS_PER_DAY};
+use hubbub_shared::limits::{MAX_GROUPS_PER_CHANNEL, MAX_TOKENS_PER_DAY};
 use hubbub_tests::brokers::Connect;
-use hubbub_tests::http::{ask_on, head};
+use hubbub_tests::http::{request_on, head};
 use hubbub_tests::{hub, wait, Client, Encoding, Hub, Socket};
 use serde_json::json;
 
 const QUOTA_EXCEEDED: u8 = 0x97;
 
 /// A hub with two ordinary accounts, and their tokens.
-fn team(args: &[&str]) -> (Hub, [String; 2]) {
-    populate(hub::builder().args(args.iter().copied()).start())
+fn hub_with_accounts(args: &[&str]) -> (Hub, [String; 2]) {
+    add_accounts(hub::builder().args(args.iter().copied()).start())
 }
 
-fn populate(hub: Hub) -> (Hub, [String; 2]) {
+fn add_accounts(hub: Hub) -> (Hub, [String; 2]) {
     let mut admin = hub.operator();
-    admin.ask("account add root role=admin battery-staple").ok();
-    admin.ask("deny everyone >").ok();
+    admin.call("account add root role=admin battery-staple").ok();
+    admin.call("deny everyone >").ok();
     let tokens = ["eve", "bob"].map(|name| {
-        admin.ask(&format!("account add {name} can=read-write=>")).ok();
+        admin.call(&format!("account add {name} can=read-write=>")).ok();
         token(&mut admin, name)
     });
     (hub, tokens)
 }
 
 fn succeeds(client: &mut Client, line: &str) -> bool {
-    client.ask(line).whole().get("error").is_none()
+    client.call(line).raw_json().get("error").is_none()
 }
 
 fn bearer(token: &str) -> String {
@@ -41,13 +41,13 @@ fn get(hub: &Hub, path: &str, header: &str) -> Option<Socket> {
 }
 
 #[test]
-fn an_account_gets_half_of_the_connections_unless_configured() {
+fn connection_quota_defaults_to_half_of_limit() {
     for (limit, expected) in [("0", 18..=19), ("30", 30..=30)] {
-        let (hub, [eve, bob]) = team(&["--max-clients", "40", "--user-connections", limit]);
-        let mut held: Vec<_> = std::iter::from_fn(|| login(&hub, &eve)).collect();
-        assert!(expected.contains(&held.len()), "{}", held.len());
+        let (hub, [eve, bob]) = hub_with_accounts(&["--max-clients", "40", "--user-connections", limit]);
+        let mut connections: Vec<_> = std::iter::from_fn(|| login(&hub, &eve)).collect();
+        assert!(expected.contains(&connections.len()), "{}", connections.len());
         assert!(login(&hub, &bob).is_some());
-        held.pop();
+        connections.pop();
         wait::until("the lease to be released", || login(&hub, &eve));
     }
 }
@@ -55,63 +55,63 @@ fn an_account_gets_half_of_the_connections_unless_configured() {
 #[test]
 fn unauthenticated_connections_are_evicted_on_every_port() {
     let any = "127.0.0.1:0";
-    let (hub, [eve, _]) = team(&["--max-clients", "10", "--http", any, "--mqtt", any, "--nats", any]);
+    let (hub, [eve, _]) = hub_with_accounts(&["--max-clients", "10", "--http", any, "--mqtt", any, "--nats", any]);
     let mut member = login(&hub, &eve).unwrap();
     for addr in [hub.addr(), hub.port("http"), hub.port("mqtt"), hub.port("nats")] {
-        let mut total = || member.ask("stats").json()["clients_total"].as_u64().unwrap();
+        let mut total = || member.call("stats").json()["clients_total"].as_u64().unwrap();
         let before = total();
-        let _held: Vec<_> = (0..30).map(|_| Socket::connect(addr)).collect();
+        let _connections: Vec<_> = (0..30).map(|_| Socket::connect(addr)).collect();
         wait::until("the flood to be accepted", || (total() >= before + 30).then_some(()));
-        hub.operator().ask("ping").ok();
+        hub.operator().call("ping").ok();
     }
 }
 
 #[test]
-fn a_ping_does_not_extend_the_login_timeout() {
-    let (hub, [eve, _]) = team(&["--idle-timeout", "2s"]);
+fn ping_does_not_extend_login_timeout() {
+    let (hub, [eve, _]) = hub_with_accounts(&["--idle-timeout", "2s"]);
     let (mut member, mut anonymous) = (login(&hub, &eve).unwrap(), hub.client(Encoding::Json));
-    anonymous.ask("ping").ok();
-    anonymous.closed_with("timeout");
-    member.ask("ping").ok();
+    anonymous.call("ping").ok();
+    anonymous.expect_close("timeout");
+    member.call("ping").ok();
 }
 
 #[test]
-fn an_address_over_quota_can_only_log_in() {
-    let (hub, [eve, _]) = team(&["--user-connections", "2"]);
-    hub.operator().ask("allow everyone status read-write").ok();
-    let _held = [(); 2].map(|()| hub.stream("/status/json", &[]));
+fn address_over_quota_can_only_log_in() {
+    let (hub, [eve, _]) = hub_with_accounts(&["--user-connections", "2"]);
+    hub.operator().call("allow everyone status read-write").ok();
+    let _connections = [(); 2].map(|()| hub.stream("/status/json", &[]));
     for line in ["subscribe status", "publish status hi"] {
-        assert_eq!(hub.client(Encoding::Json).ask(line).code(), "too-many");
+        assert_eq!(hub.client(Encoding::Json).call(line).code(), "too-many");
     }
     assert_eq!(hub.http("POST /status", &[], "hi").status, 429);
-    assert_eq!(Connect::default().to(&hub).code, QUOTA_EXCEEDED);
-    login(&hub, &eve).unwrap().ask("subscribe status").ok();
+    assert_eq!(Connect::default().connect(&hub).code, QUOTA_EXCEEDED);
+    login(&hub, &eve).unwrap().call("subscribe status").ok();
 }
 
 #[test]
-fn visitors_behind_a_proxy_have_separate_quotas() {
-    let (hub, _) = team(&["--user-connections", "2", "--user-bytes", "10"]);
-    hub.operator().ask("allow everyone status read-write").ok();
-    let from = |addr: &str| format!("X-Forwarded-For: {addr}");
-    let stream = |n| get(&hub, "/status/json", &from(&format!("10.0.0.{n}, 2001:db8::{n}")));
-    let held: Vec<_> = (1..9).map_while(stream).collect();
-    assert_eq!(held.len(), 2, "neither a forged entry nor another address of the /64 helps");
+fn proxied_clients_have_separate_quotas() {
+    let (hub, _) = hub_with_accounts(&["--user-connections", "2", "--user-bytes", "10"]);
+    hub.operator().call("allow everyone status read-write").ok();
+    let forwarded_for = |addr: &str| format!("X-Forwarded-For: {addr}");
+    let stream = |n| get(&hub, "/status/json", &forwarded_for(&format!("10.0.0.{n}, 2001:db8::{n}")));
+    let connections: Vec<_> = (1..9).map_while(stream).collect();
+    assert_eq!(connections.len(), 2, "neither a forged entry nor another address of the /64 helps");
 
     // Idle connections in the proxy's pool count for no visitor.
     let mut pool = [(); 4].map(|()| hub.socket());
     for socket in &mut pool {
-        ask_on(socket, "POST /status", &[&from("192.0.2.1")], "x").ok();
+        request_on(socket, "POST /status", &[&forwarded_for("192.0.2.1")], "x").ok();
     }
-    let mut post = |addr| ask_on(&mut pool[0], "POST /status", &[&from(addr)], [b'x'; 9_000]).status;
+    let mut post = |addr| request_on(&mut pool[0], "POST /status", &[&forwarded_for(addr)], [b'x'; 9_000]).status;
     assert_eq!(["192.0.2.1", "192.0.2.2", "192.0.2.1:4711"].map(&mut post), [200, 200, 429]);
 }
 
 #[test]
-fn only_trusted_proxies_set_the_address() {
+fn only_trusted_proxies_set_client_address() {
     for (trusted, banned) in [("none", None), ("127.0.0.1", Some(1)), ("127.0.0.1,10.0.0.0/8", Some(0))] {
-        let (hub, [eve, _]) = team(&["--trusted-proxy", trusted]);
+        let (hub, [eve, _]) = hub_with_accounts(&["--trusted-proxy", trusted]);
         let found = ["192.0.2.1", "10.0.0.1"].iter().position(|addr| {
-            hub.operator().ask(&format!("ban {addr}")).ok();
+            hub.operator().call(&format!("ban {addr}")).ok();
             hub.http("POST /ops", &[&bearer(&eve), "X-Forwarded-For: 192.0.2.1, 10.0.0.1"], "x").status == 403
         });
         assert_eq!(found, banned, "{trusted}");
@@ -119,42 +119,42 @@ fn only_trusted_proxies_set_the_address() {
 }
 
 #[test]
-fn an_account_gets_half_of_the_filters() {
-    let (hub, [eve, bob]) = team(&[]);
+fn filter_quota_is_half_of_limit() {
+    let (hub, [eve, bob]) = hub_with_accounts(&[]);
     let open = |token: &str, n: usize| get(&hub, &format!("/ops/json?title={n}"), &bearer(token));
-    let held: Vec<_> = (0..500).map_while(|n| open(&eve, n)).collect();
-    assert_eq!(held.len(), 250);
+    let connections: Vec<_> = (0..500).map_while(|n| open(&eve, n)).collect();
+    assert_eq!(connections.len(), 250);
     assert!(open(&eve, 0).is_some() && open(&bob, 999).is_some());
 }
 
 #[test]
-fn an_account_gets_half_of_the_channels() {
-    for verb in ["subscribe", "create"] {
-        let (hub, [eve, bob]) = team(&["--max-channels", "40"]);
+fn channel_quota_is_half_of_limit() {
+    for command in ["subscribe", "create"] {
+        let (hub, [eve, bob]) = hub_with_accounts(&["--max-channels", "40"]);
         let mut clients = [(); 2].map(|()| login(&hub, &eve).unwrap());
-        assert_eq!((0..40).filter(|n| succeeds(&mut clients[n % 2], &format!("{verb} c{n}"))).count(), 20);
-        login(&hub, &bob).unwrap().ask(&format!("{verb} ops")).ok();
+        assert_eq!((0..40).filter(|n| succeeds(&mut clients[n % 2], &format!("{command} c{n}"))).count(), 20);
+        login(&hub, &bob).unwrap().call(&format!("{command} ops")).ok();
     }
 }
 
 #[test]
 fn pending_requests_and_services_share_one_memory_quota() {
-    let (hub, [eve, bob]) = team(&["--max-memory", "64MiB"]);
+    let (hub, [eve, bob]) = hub_with_accounts(&["--max-memory", "64MiB"]);
     let mut provider = login(&hub, &bob).unwrap();
-    provider.ask("serve slow").ok();
-    let mut held = Vec::new();
-    let is_refused = (0..50).any(|_| {
-        held.push(login(&hub, &eve).unwrap());
-        !(0..100).all(|n| succeeds(held.last_mut().unwrap(), &format!("serve s{n}")))
+    provider.call("serve slow").ok();
+    let mut connections = Vec::new();
+    let is_rejected = (0..50).any(|_| {
+        connections.push(login(&hub, &eve).unwrap());
+        !(0..100).all(|n| succeeds(connections.last_mut().unwrap(), &format!("serve s{n}")))
     });
-    assert!(is_refused);
-    assert!(held[0].ask("request slow x").refusal().1.contains("quota"));
-    provider.ask("serve another").ok();
+    assert!(is_rejected);
+    assert!(connections[0].call("request slow x").error().1.contains("quota"));
+    provider.call("serve another").ok();
 }
 
 #[test]
-fn uploads_evict_only_the_uploaders_files() {
-    let (hub, [eve, bob]) = team(&["--files", "100KiB"]);
+fn uploads_evict_only_own_files() {
+    let (hub, [eve, bob]) = hub_with_accounts(&["--files", "100KiB"]);
     let put =
         |token: &str, to: &str, size| hub.http(&format!("PUT /{to}"), &[&bearer(token)], vec![0xff; size]);
     let upload =
@@ -167,17 +167,17 @@ fn uploads_evict_only_the_uploaders_files() {
 }
 
 #[test]
-fn the_quota_of_retained_messages_survives_a_restart() {
+fn retained_message_quota_survives_restart() {
     let dir = tempfile::tempdir().unwrap();
     let start = || hub::builder().data_dir(dir.path()).args(["--max-memory", "64MiB"]).start();
-    let (mut hub, [eve, bob]) = populate(start());
+    let (mut hub, [eve, bob]) = add_accounts(start());
     let retain = |hub: &Hub, token: &str, n: usize, size: usize| {
-        Connect { token, ..Connect::default() }.to(hub).publish(&format!("t{n}"), &"x".repeat(size), true)
+        Connect { token, ..Connect::default() }.connect(hub).publish(&format!("t{n}"), &"x".repeat(size), true)
             < 0x80
     };
     assert_eq!((0..99).take_while(|n| retain(&hub, &eve, *n, 100_000)).count(), 37);
     hub.terminate();
-    hub.wait_end();
+    hub.wait_exit();
 
     let hub = start();
     assert!(!retain(&hub, &eve, 100, 100_000) && retain(&hub, &eve, 0, 100_000));
@@ -186,19 +186,19 @@ fn the_quota_of_retained_messages_survives_a_restart() {
 }
 
 #[test]
-fn offline_sessions_of_one_account_leave_room_for_others() {
-    let (hub, [eve, bob]) = team(&["--max-memory", "64MiB"]);
-    let connect = |token, id: &str| Connect { id, token, expiry_s: 255, ..Connect::default() }.to(&hub);
+fn offline_sessions_cannot_starve_other_accounts() {
+    let (hub, [eve, bob]) = hub_with_accounts(&["--max-memory", "64MiB"]);
+    let connect = |token, id: &str| Connect { id, token, expiry_s: 255, ..Connect::default() }.connect(&hub);
     for (token, id, topic) in [(&*eve, "a", "noise"), (&eve, "b", "noise"), (&bob, "a", "alerts")] {
         let mut client = connect(token, id);
         client.subscribe(topic, 1);
-        client.leave();
+        client.disconnect();
     }
-    let mut publisher = Connect { token: &hub.token(), ..Connect::default() }.to(&hub);
+    let mut publisher = Connect { token: &hub.token(), ..Connect::default() }.connect(&hub);
     for topic in ["noise"; 40].into_iter().chain(["alerts"]) {
         publisher.publish(topic, &"x".repeat(100_000), false);
     }
-    assert!(connect(&bob, "a").take().starts_with("alerts"));
+    assert!(connect(&bob, "a").receive_and_ack().starts_with("alerts"));
 }
 
 #[test]
@@ -211,100 +211,100 @@ fn rate_limits_count_all_content() {
         json!({"op": "create", "channel": "a", "topic": large}),
     ];
     for command in commands.map(Some).into_iter().chain([None]) {
-        let (hub, [eve, bob]) = team(&["--user-bytes", "10"]);
+        let (hub, [eve, bob]) = hub_with_accounts(&["--user-bytes", "10"]);
         let mut client = login(&hub, &eve).unwrap();
         match command {
-            Some(command) => drop(client.ask_object(command)),
+            Some(command) => drop(client.call_json(command)),
             None => drop(hub.http("PUT /a", &[&bearer(&eve)], [0xff; 9_000]).ok()),
         }
-        assert_eq!(client.ask("publish a 1").code(), "rate-limited");
-        login(&hub, &bob).unwrap().ask("publish a 1").ok();
+        assert_eq!(client.call("publish a 1").code(), "rate-limited");
+        login(&hub, &bob).unwrap().call("publish a 1").ok();
     }
 }
 
 #[test]
 fn worker_time_is_shared_by_account_not_by_connection() {
-    let (hub, [eve, bob]) = team(&["--workers", "1"]);
+    let (hub, [eve, bob]) = hub_with_accounts(&["--workers", "1"]);
     let request = |n| json!({"op": "request", "service": "fibonacci", "data": n, "timeout_ms": 600_000});
-    let mut held: Vec<_> = (0..200).map(|_| login(&hub, &eve).unwrap()).collect();
+    let mut connections: Vec<_> = (0..200).map(|_| login(&hub, &eve).unwrap()).collect();
     let mut other = login(&hub, &bob).unwrap();
-    for client in &mut held {
-        client.say_object(request(1_000_000));
+    for client in &mut connections {
+        client.send_json(request(1_000_000));
     }
-    hub.client(Encoding::Json).ask("login root battery-staple").ok();
-    other.say_object(request(100_000));
+    hub.client(Encoding::Json).call("login root battery-staple").ok();
+    other.send_json(request(100_000));
     // The harness cannot parse a number of this size.
-    assert!(other.socket().must_line().contains(r#""ok":{"data":259740"#));
-    assert!(hub.operator().ask("stats").json()["requests_open"].as_u64().unwrap() > 20);
+    assert!(other.socket().expect_line().contains(r#""ok":{"data":259740"#));
+    assert!(hub.operator().call("stats").json()["requests_open"].as_u64().unwrap() > 20);
 }
 
 #[test]
-fn an_account_gets_half_of_the_groups_of_a_channel() {
-    let (hub, [eve, bob]) = team(&[]);
-    let mut eve = Connect { token: &eve, ..Connect::default() }.to(&hub);
-    let granted = (0..MAX_GROUPS).filter(|n| eve.subscribe(&format!("$share/g{n}/jobs"), 0) == 0).count();
-    assert_eq!(granted, MAX_GROUPS / 2);
-    login(&hub, &bob).unwrap().ask("subscribe jobs group=workers").ok();
+fn per_channel_group_quota_is_half_of_limit() {
+    let (hub, [eve, bob]) = hub_with_accounts(&[]);
+    let mut eve = Connect { token: &eve, ..Connect::default() }.connect(&hub);
+    let granted = (0..MAX_GROUPS_PER_CHANNEL).filter(|n| eve.subscribe(&format!("$share/g{n}/jobs"), 0) == 0).count();
+    assert_eq!(granted, MAX_GROUPS_PER_CHANNEL / 2);
+    login(&hub, &bob).unwrap().call("subscribe jobs group=workers").ok();
 }
 
 #[test]
-fn an_account_creates_a_limited_number_of_tokens_a_day() {
-    let (hub, [eve, bob]) = team(&[]);
+fn token_creation_is_limited_per_day() {
+    let (hub, [eve, bob]) = hub_with_accounts(&[]);
     let [mut eve, mut bob] = [("eve", eve), ("bob", bob)].map(|(name, token)| {
-        hub.operator().ask(&format!("account change {name} {PASSWORD}")).ok();
+        hub.operator().call(&format!("account change {name} {PASSWORD}")).ok();
         login(&hub, &token).unwrap()
     });
     for _ in 0..MAX_TOKENS_PER_DAY / 100 {
         pipeline(&mut eve, &["token create eve expires=1ms"; 100]);
     }
-    assert_eq!(eve.ask("token create eve").code(), "too-many");
-    bob.ask("token create bob").ok();
+    assert_eq!(eve.call("token create eve").code(), "too-many");
+    bob.call("token create bob").ok();
 }
 
 #[test]
-fn offline_messages_of_one_sender_leave_memory_for_others() {
-    let (hub, [eve, bob]) = team(&["--max-memory", "48MiB"]);
+fn offline_messages_are_limited_per_sender() {
+    let (hub, [eve, bob]) = hub_with_accounts(&["--max-memory", "48MiB"]);
     let (mut eve, message) = (login(&hub, &eve).unwrap(), format!("msg root {}", "x".repeat(16_000)));
     assert_eq!((0..100).take_while(|_| succeeds(&mut eve, &message)).count(), (48 << 20) / 32 / 16_000);
-    login(&hub, &bob).unwrap().ask(&message).ok();
+    login(&hub, &bob).unwrap().call(&message).ok();
 }
 
 #[test]
-fn a_pipeline_or_a_will_cannot_exceed_the_rate_limit() {
-    let (hub, [eve, _]) = team(&["--user-messages", "1"]);
+fn pipelining_and_wills_do_not_bypass_rate_limit() {
+    let (hub, [eve, _]) = hub_with_accounts(&["--user-messages", "1"]);
     let mut client = login(&hub, &eve).unwrap();
     let publish = |id| format!("{}\n", json!({"op": "publish", "channel": "ops", "data": 1, "id": id}));
     // The first publish sizes the runs of a channel.
-    client.ask("publish ops x").ok();
+    client.call("publish ops x").ok();
     client.socket().send((0..1_000).map(publish).collect::<String>());
-    let accepted = (0..1_000).filter(|_| client.socket().must_line().contains("\"ok\"")).count();
+    let accepted = (0..1_000).filter(|_| client.socket().expect_line().contains("\"ok\"")).count();
     assert!((4..100).contains(&accepted), "{accepted}");
 
-    let with_will = || Connect { token: &eve, will: Some(("ops", 0)), ..Connect::default() }.to(&hub).code;
+    let with_will = || Connect { token: &eve, will: Some(("ops", 0)), ..Connect::default() }.connect(&hub).code;
     assert!((0..100).any(|_| with_will() != 0));
 }
 
 #[test]
-fn fragments_of_websocket_messages_count_towards_the_memory_quota() {
-    let (hub, [eve, _]) = team(&["--max-memory", "256MiB"]);
+fn websocket_fragments_count_toward_memory_quota() {
+    let (hub, [eve, _]) = hub_with_accounts(&["--max-memory", "256MiB"]);
     let handshake = ["Upgrade: websocket", "Connection: Upgrade", "Sec-WebSocket-Key: a", &bearer(&eve)];
     // Fragments of a text message that never ends, and then a ping.
     let fragment = |opcode| [&[opcode, 0xfe, 0xea, 0x60, 0, 0, 0, 0][..], &[b' '; 60_000]].concat();
     let frames = [fragment(1), fragment(0).repeat(15), vec![0x89, 0x80, 0, 0, 0, 0]].concat();
 
-    let mut held = Vec::new();
-    let farewell = (0..100).find_map(|_| {
+    let mut connections = Vec::new();
+    let reason = (0..100).find_map(|_| {
         let mut socket = hub.stream("/v1/connect", &handshake);
         let _ = socket.try_send(&frames);
         if socket.bytes(1) != [0x8a] {
-            return Some(String::from_utf8_lossy(&socket.rest()).into_owned());
+            return Some(String::from_utf8_lossy(&socket.read_to_end()).into_owned());
         }
-        held.push(socket);
+        connections.push(socket);
         None
     });
     assert!(
-        farewell.as_ref().is_some_and(|text| text.contains("quota")),
-        "{farewell:?} after {}",
-        held.len()
+        reason.as_ref().is_some_and(|text| text.contains("quota")),
+        "{reason:?} after {}",
+        connections.len()
     );
 }

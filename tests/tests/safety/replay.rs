@@ -2,7 +2,7 @@
 
 use crate::fixture::{account, with_admin};
 use hubbub_shared::message_id::MessageId;
-use hubbub_tests::disk::Disk;
+use hubbub_tests::disk::Storage;
 use hubbub_tests::program::hubbub_command;
 use hubbub_tests::{wait, Client, Cluster, Encoding, Hub, Program};
 use serde_json::{json, Value};
@@ -14,14 +14,14 @@ const ROUNDS: usize = 40;
 /// Runs `test` while several clients publish to the durable channel `k.a`.
 fn under_load(threads: &str, test: impl FnOnce(&Hub)) {
     let hub = Hub::with(["--keep", "k.>=1d", "--threads", threads]);
-    hub.operator().ask("publish k.a first").ok();
+    hub.operator().call("publish k.a first").ok();
     std::thread::scope(|scope| {
         let _stop_on_drop = [(); 3].map(|()| {
             let (stop, stopped) = channel::<()>();
             let mut publisher = hub.client(Encoding::Json);
             scope.spawn(move || {
                 while stopped.try_recv() == Err(TryRecvError::Empty) {
-                    publisher.ask("publish k.a x").ok();
+                    publisher.call("publish k.a x").ok();
                 }
             });
             stop
@@ -32,7 +32,7 @@ fn under_load(threads: &str, test: impl FnOnce(&Hub)) {
 
 /// Returns the id and the sequence number of the latest message.
 fn latest(hub: &Hub) -> (String, u64) {
-    let history = hub.client(Encoding::Json).ask("history k.a 1");
+    let history = hub.client(Encoding::Json).call("history k.a 1");
     let message = &history.json()["messages"][0];
     (message["id"].as_str().unwrap().to_owned(), message["seq"].as_u64().unwrap())
 }
@@ -45,12 +45,12 @@ fn assert_contiguous(mut seqs: Vec<u64>) {
 }
 
 #[test]
-fn every_replayed_message_names_its_pattern() {
+fn replayed_messages_include_matching_pattern() {
     under_load("1", |hub| {
         for _ in 0..ROUNDS {
             let mut client = hub.client(Encoding::Json);
-            client.ask(&format!("subscribe k.> since={}", latest(hub).0)).ok();
-            for event in client.events_so_far() {
+            client.call(&format!("subscribe k.> since={}", latest(hub).0)).ok();
+            for event in client.drain_events() {
                 assert_eq!(event.get("via"), "k.>");
             }
         }
@@ -58,7 +58,7 @@ fn every_replayed_message_names_its_pattern() {
 }
 
 #[test]
-fn a_replay_and_an_overlapping_live_subscription_are_both_complete() {
+fn overlapping_replay_and_live_subscription_are_both_complete() {
     under_load("1", |hub| {
         for [live, replayed] in [["k.a", "k.>"], ["k.>", "k.a"], ["k.*", "k.>"]].repeat(ROUNDS / 2) {
             let mut socket = hub.socket();
@@ -66,17 +66,17 @@ fn a_replay_and_an_overlapping_live_subscription_are_both_complete() {
             let first = json!({"op": "subscribe", "channel": live});
             let second = json!({"op": "subscribe", "channel": replayed, "since": since, "id": 1});
             socket.send(format!("{first}\n{second}\n"));
-            let mut lines = std::iter::repeat_with(|| socket.must_line().parse::<Value>().unwrap());
+            let mut lines = std::iter::repeat_with(|| socket.expect_line().parse::<Value>().unwrap());
 
             // Until the reply, a message belongs to the subscription that it names. After that, it belongs to both.
-            let (mut of_live, mut of_replay) = (Vec::new(), vec![seq]);
+            let (mut live_seqs, mut replay_seqs) = (Vec::new(), vec![seq]);
             for message in lines.by_ref().take_while(|line| line["re"] != 1) {
                 let is_live = message["via"].as_str().unwrap_or("k.a") == live;
-                let seqs = if is_live { &mut of_live } else { &mut of_replay };
+                let seqs = if is_live { &mut live_seqs } else { &mut replay_seqs };
                 seqs.push(message["seq"].as_u64().unwrap());
             }
             let next = lines.next().unwrap()["seq"].as_u64().unwrap();
-            for mut seqs in [of_live, of_replay] {
+            for mut seqs in [live_seqs, replay_seqs] {
                 seqs.push(next);
                 assert_contiguous(seqs);
             }
@@ -85,18 +85,18 @@ fn a_replay_and_an_overlapping_live_subscription_are_both_complete() {
 }
 
 #[test]
-fn the_filter_of_an_http_stream_applies_during_the_switch() {
+fn http_stream_filter_applies_during_switch_to_live() {
     under_load("1", |hub| {
         for _ in 0..ROUNDS {
             let path = format!("/k.a/json?poll=1&priority=5&since={}", latest(hub).0);
-            let body = hub.stream(&path, &[]).rest_lines().concat();
+            let body = hub.stream(&path, &[]).read_lines_to_end().concat();
             assert!(!body.contains("message"), "{body}");
         }
     });
 }
 
 #[test]
-fn resuming_a_pattern_prints_every_durable_message() {
+fn resumed_pattern_prints_every_durable_message() {
     under_load("1", |hub| {
         let state = tempfile::tempdir().unwrap();
         let mut printed = 0;
@@ -119,8 +119,8 @@ fn resuming_a_pattern_prints_every_durable_message() {
 fn ids_ascend_with_sequence_numbers_on_several_threads() {
     under_load("3", |hub| {
         let mut client = hub.client(Encoding::Json);
-        client.ask_object(json!({"op": "hello", "ids": true})).ok();
-        client.ask("subscribe k.a").ok();
+        client.call_json(json!({"op": "hello", "ids": true})).ok();
+        client.call("subscribe k.a").ok();
         let ids: Vec<MessageId> =
             (0..3000).map(|_| client.event().get("id").as_str().unwrap().parse().unwrap()).collect();
         assert_eq!(ids.windows(2).find(|pair| pair[0] >= pair[1]), None);
@@ -135,8 +135,8 @@ fn assert_replays_all(hubs: &[Hub], channels: usize, count: usize) {
     }
 
     let mut subscriber = hubs[0].client(Encoding::Json);
-    subscriber.ask("subscribe k.> since=1h").ok();
-    let mut replayed = numbers(&mut subscriber);
+    subscriber.call("subscribe k.> since=1h").ok();
+    let mut replayed = received_numbers(&mut subscriber);
     if hubs.len() > 1 {
         // Servers share no order within a millisecond.
         replayed.sort_unstable();
@@ -146,37 +146,37 @@ fn assert_replays_all(hubs: &[Hub], channels: usize, count: usize) {
 
 fn publish(publisher: &mut Client, channel: &str, number: usize, bytes: usize) {
     publisher
-        .ask_object(json!({"op": "publish", "channel": channel, "data": [number, "x".repeat(bytes)]}))
+        .call_json(json!({"op": "publish", "channel": channel, "data": [number, "x".repeat(bytes)]}))
         .ok();
 }
 
 /// Returns the numbers of the messages from [`publish`] that have arrived.
-fn numbers(subscriber: &mut Client) -> Vec<usize> {
-    subscriber.events_so_far().iter().map(|event| event.get("data")[0].as_u64().unwrap() as usize).collect()
+fn received_numbers(subscriber: &mut Client) -> Vec<usize> {
+    subscriber.drain_events().iter().map(|event| event.get("data")[0].as_u64().unwrap() as usize).collect()
 }
 
 #[test]
-fn a_replay_from_memory_may_be_larger_than_the_queue() {
+fn replay_from_memory_may_exceed_outbox_limit() {
     for database in ["--store=hubbub.db", "--store=memory"] {
         assert_replays_all(&[Hub::with(["--max-queue", "128KiB", database])], 10, 200);
     }
 }
 
-hubbub_tests::on_every_store!(a_replay_from_disk_may_be_larger_than_the_queue);
+hubbub_tests::on_every_store!(replay_from_database_may_exceed_outbox_limit);
 
-fn a_replay_from_disk_may_be_larger_than_the_queue(disk: &Disk) {
+fn replay_from_database_may_exceed_outbox_limit(disk: &Storage) {
     assert_replays_all(&[disk.hub().args(["--max-queue", "128KiB", "--keep", "k.>=1d"]).start()], 1, 200);
 }
 
 #[test]
-fn a_replay_from_several_servers_may_be_larger_than_the_queue() {
+fn replay_from_cluster_may_exceed_outbox_limit() {
     let cluster = Cluster::with(3, |_, hub| hub.args(["--max-queue", "512KiB"]));
     cluster.wait_joined();
     assert_replays_all(cluster.hubs(), 10, 200);
 }
 
 #[test]
-fn a_replay_waits_for_its_reader_when_memory_is_short() {
+fn replay_applies_backpressure_when_memory_is_low() {
     const COUNT: usize = 300;
     let hub = Hub::with(["--max-memory", "48MiB", "--keep", "k.>=1d"]);
     let mut publisher = hub.client(Encoding::Json);
@@ -186,7 +186,7 @@ fn a_replay_waits_for_its_reader_when_memory_is_short() {
 
     // The subscriber reads nothing until the socket's buffers are full, and the replay makes no progress.
     let mut subscriber = hub.client(Encoding::Json);
-    subscriber.say("subscribe k.> since=1h");
+    subscriber.send("subscribe k.> since=1h");
     let mut sent = Vec::new();
     wait::until("the replay to pause", || {
         sent.push(hub.stat("messages_out"));
@@ -195,11 +195,11 @@ fn a_replay_waits_for_its_reader_when_memory_is_short() {
     });
 
     subscriber.reply("subscribe").ok();
-    assert_eq!(numbers(&mut subscriber), Vec::from_iter(0..COUNT));
+    assert_eq!(received_numbers(&mut subscriber), Vec::from_iter(0..COUNT));
 }
 
 #[test]
-fn a_cursor_does_not_move_past_a_channel_that_is_denied_for_a_while() {
+fn cursor_does_not_skip_temporarily_denied_channel() {
     let hub = Hub::with(["--keep", "k.>=1d"]);
     let mut operator = with_admin(&hub);
     let token = account(&mut operator, "bob", "read=k.>");
@@ -213,20 +213,20 @@ fn a_cursor_does_not_move_past_a_channel_that_is_denied_for_a_while() {
     };
 
     let mut first = subscribe();
-    operator.ask("publish k.a 1").ok();
-    assert_eq!(first.must_line(), "1");
+    operator.call("publish k.a 1").ok();
+    assert_eq!(first.expect_line(), "1");
     for command in ["deny bob k.a", "publish k.a 2", "publish k.b 3", "publish k.b 4"] {
-        operator.ask(command).ok();
+        operator.call(command).ok();
     }
     let first = first.finish();
     assert!(first.failed(1).contains("k.a") && first.stdout.is_empty(), "{first:?}");
 
-    operator.ask("allow bob k.a default").ok();
+    operator.call("allow bob k.a default").ok();
     assert_eq!(subscribe().finish().ok(), "2\n3\n4\n");
 }
 
 #[test]
-fn a_replay_ends_if_its_cursor_is_the_end_of_a_page() {
+fn replay_terminates_when_cursor_is_at_page_boundary() {
     let cluster = Cluster::with(2, |_, hub| hub.live_only());
     cluster.wait_joined();
     let mut publisher = cluster.client(0, Encoding::Json);
@@ -236,10 +236,10 @@ fn a_replay_ends_if_its_cursor_is_the_end_of_a_page() {
 
     // A page holds about ten of them.
     for cursor in 8..12 {
-        let history = publisher.ask(&format!("history k.{cursor:02}"));
+        let history = publisher.call(&format!("history k.{cursor:02}"));
         let since = history.json()["messages"][0]["id"].as_str().unwrap();
         let mut subscriber = cluster.client(0, Encoding::Json);
-        subscriber.ask(&format!("subscribe k.> since={since}")).ok();
-        assert_eq!(numbers(&mut subscriber), Vec::from_iter(cursor + 1..22));
+        subscriber.call(&format!("subscribe k.> since={since}")).ok();
+        assert_eq!(received_numbers(&mut subscriber), Vec::from_iter(cursor + 1..22));
     }
 }

@@ -1,49 +1,49 @@
 //! Only an explicit command or a stored retention policy deletes data.
 
 use crate::fixture::{account, history, login, pipeline, with_admin};
-use hubbub_tests::disk::Store;
-use hubbub_tests::{cluster, hub, on_every_store, wait, Client, Cluster, Disk, Hub};
+use hubbub_tests::disk::Backend;
+use hubbub_tests::{cluster, hub, on_every_store, wait, Client, Cluster, Storage, Hub};
 
 on_every_store!(
-    a_start_without_keep_preserves_a_durable_channel,
-    the_retention_is_committed_with_the_first_message,
-    a_broader_rule_does_not_shorten_a_stored_retention,
-    an_explicit_change_replaces_a_stored_retention,
-    an_omitted_history_limit_keeps_its_stored_value,
-    a_channel_beyond_the_channel_limit_stays_durable,
-    a_server_adopts_a_missing_rule_whose_channels_it_cannot_cache,
-    all_dead_letters_survive_a_kill,
-    dead_letters_have_a_configurable_retention,
+    restart_without_keep_preserves_durable_channel,
+    retention_is_committed_with_first_message,
+    broader_rule_does_not_shorten_stored_retention,
+    explicit_change_replaces_stored_retention,
+    omitted_history_limit_keeps_stored_value,
+    channel_beyond_channel_limit_stays_durable,
+    omitted_rule_is_adopted_when_channels_exceed_cache,
+    dead_letters_survive_sigkill,
+    dead_letter_retention_is_configurable,
 );
 
 /// Starts a hub, runs commands as the operator, and stops it, which saves and trims every changed channel.
-fn run(disk: &Disk, options: &[&str], commands: &[&str]) {
+fn run_and_stop(disk: &Storage, options: &[&str], commands: &[&str]) {
     let mut hub = disk.hub().args(options.iter().copied()).start();
     pipeline(&mut hub.operator(), commands);
     hub.terminate();
-    assert!(hub.wait_end().success());
+    assert!(hub.wait_exit().success());
 }
 
-fn stored_messages(disk: &Disk, channel: &str) -> usize {
+fn stored_messages(disk: &Storage, channel: &str) -> usize {
     disk.sql(&format!("SELECT seq FROM history WHERE channel = '{channel}'")).len()
 }
 
 /// Returns each durable channel with its retention in hours.
-fn durable_channels(disk: &Disk) -> Vec<String> {
+fn durable_channels(disk: &Storage) -> Vec<String> {
     disk.sql("SELECT name, keep_ms / 3600000 FROM channel WHERE kept ORDER BY name")
 }
 
-fn a_start_without_keep_preserves_a_durable_channel(disk: &Disk) {
-    run(disk, &["--keep", "audit=9h"], &["publish audit x"; 300]);
+fn restart_without_keep_preserves_durable_channel(disk: &Storage) {
+    run_and_stop(disk, &["--keep", "audit=9h"], &["publish audit x"; 300]);
     for command in ["ping", "create audit", "topic audit logins", "ping"] {
-        run(disk, &[], &[command, "publish audit y"]);
+        run_and_stop(disk, &[], &[command, "publish audit y"]);
     }
     assert_eq!(durable_channels(disk), ["audit|9"]);
     let hub = disk.hub().start();
-    assert_eq!(hub.operator().ask("history audit").json()["messages"].as_array().unwrap().len(), 304);
+    assert_eq!(hub.operator().call("history audit").json()["messages"].as_array().unwrap().len(), 304);
 }
 
-fn the_retention_is_committed_with_the_first_message(disk: &Disk) {
+fn retention_is_committed_with_first_message(disk: &Storage) {
     let hub = disk.hub().args(["--keep", "audit.>=9h"]).start();
     let channels = ["audit.a", "audit.b", "audit.c"];
     pipeline(&mut hub.operator(), &channels.map(|channel| format!("publish {channel} x")));
@@ -51,21 +51,21 @@ fn the_retention_is_committed_with_the_first_message(disk: &Disk) {
     assert_eq!(durable_channels(disk), channels.map(|channel| format!("{channel}|9")));
 }
 
-fn a_broader_rule_does_not_shorten_a_stored_retention(disk: &Disk) {
-    run(disk, &["--keep", "a=9h,>=1h"], &["publish a x", "create b keep=8h", "publish c x"]);
-    run(disk, &["--keep", ">=1h"], &[]);
+fn broader_rule_does_not_shorten_stored_retention(disk: &Storage) {
+    run_and_stop(disk, &["--keep", "a=9h,>=1h"], &["publish a x", "create b keep=8h", "publish c x"]);
+    run_and_stop(disk, &["--keep", ">=1h"], &[]);
     assert_eq!(durable_channels(disk), ["a|9", "b|8", "c|1"]);
 }
 
-fn an_explicit_change_replaces_a_stored_retention(disk: &Disk) {
-    run(disk, &["--keep", ">=9h"], &["publish a x", "publish b x", "publish c x"]);
-    run(disk, &["--keep", "a=2h,>=5h"], &[]);
+fn explicit_change_replaces_stored_retention(disk: &Storage) {
+    run_and_stop(disk, &["--keep", ">=9h"], &["publish a x", "publish b x", "publish c x"]);
+    run_and_stop(disk, &["--keep", "a=2h,>=5h"], &[]);
     assert_eq!(durable_channels(disk), ["a|2", "b|5", "c|5"]);
-    run(disk, &[], &["create a keep=1h", "create b keep=none", "delete c", "publish c y"]);
+    run_and_stop(disk, &[], &["create a keep=1h", "create b keep=none", "delete c", "publish c y"]);
     assert_eq!(durable_channels(disk), ["a|1"]);
 }
 
-fn an_omitted_history_limit_keeps_its_stored_value(disk: &Disk) {
+fn omitted_history_limit_keeps_stored_value(disk: &Storage) {
     let publish = format!("publish ops {}", "x".repeat(20_000));
     let limits = [
         "--history-messages=20000",
@@ -73,35 +73,35 @@ fn an_omitted_history_limit_keeps_its_stored_value(disk: &Disk) {
         "--history-age=90d",
         "--history-disk-bytes=2GiB",
     ];
-    run(disk, &limits, &[publish.as_str(); 300]);
+    run_and_stop(disk, &limits, &[publish.as_str(); 300]);
     disk.sql(&format!("UPDATE message SET at_ms = at_ms - {}", 60 * 86_400_000_u64));
     disk.sql("UPDATE channel SET oldest_ms = 0");
-    run(disk, &[], &["publish ops y"]);
+    run_and_stop(disk, &[], &["publish ops y"]);
     assert_eq!(stored_messages(disk, "ops"), 301);
 
-    let limits = disk.hub().start().operator().ask("hello").json()["limits"].clone();
+    let limits = disk.hub().start().operator().call("hello").json()["limits"].clone();
     assert_eq!(
         (&limits["history_messages"], &limits["history_disk_bytes"]),
         (&20_000.into(), &(2_u64 << 30).into())
     );
-    run(disk, &["--history-messages", "10"], &["publish ops y"]);
+    run_and_stop(disk, &["--history-messages", "10"], &["publish ops y"]);
     assert_eq!(stored_messages(disk, "ops"), 10);
 }
 
-fn a_channel_beyond_the_channel_limit_stays_durable(disk: &Disk) {
-    run(disk, &[], &["publish a x", "publish b x"]);
-    run(disk, &[], &["create z keep=9h", "publish z 1", "publish z 2"]);
-    run(disk, &["--max-channels", "2", "--history-messages", "1"], &["publish z 3"]);
+fn channel_beyond_channel_limit_stays_durable(disk: &Storage) {
+    run_and_stop(disk, &[], &["publish a x", "publish b x"]);
+    run_and_stop(disk, &[], &["create z keep=9h", "publish z 1", "publish z 2"]);
+    run_and_stop(disk, &["--max-channels", "2", "--history-messages", "1"], &["publish z 3"]);
     assert_eq!(stored_messages(disk, "z"), 3);
 }
 
-fn a_server_adopts_a_missing_rule_whose_channels_it_cannot_cache(disk: &Disk) {
+fn omitted_rule_is_adopted_when_channels_exceed_cache(disk: &Storage) {
     let publishes: Vec<_> = (0..30).map(|n| format!("publish audit.{n} x")).collect();
-    run(disk, &["--keep", "audit.>=9h"], &publishes.iter().map(String::as_str).collect::<Vec<_>>());
-    run(disk, &["--max-channels", "100"], &["publish audit.plain x"]);
+    run_and_stop(disk, &["--keep", "audit.>=9h"], &publishes.iter().map(String::as_str).collect::<Vec<_>>());
+    run_and_stop(disk, &["--max-channels", "100"], &["publish audit.plain x"]);
     assert_eq!(durable_channels(disk).len(), 30);
 
-    run(disk, &["--max-channels", "20"], &["publish audit.29 y", "publish audit.new x", "publish other x"]);
+    run_and_stop(disk, &["--max-channels", "20"], &["publish audit.29 y", "publish audit.new x", "publish other x"]);
     assert_eq!(disk.sql("SELECT count(*) FROM message WHERE server = 0"), ["32"]);
     assert_eq!(durable_channels(disk)[30..], ["audit.new|9"]);
 }
@@ -109,17 +109,17 @@ fn a_server_adopts_a_missing_rule_whose_channels_it_cannot_cache(disk: &Disk) {
 /// Publishes jobs to a non-durable channel and rejects each one. Returns a subscriber of the dead letters.
 fn fail_jobs(hub: &Hub, count: usize) -> Client {
     let (mut worker, mut subscriber) = (hub.operator(), hub.operator());
-    subscriber.ask("subscribe $dead.w").ok();
-    worker.ask("subscribe jobs group=w ack=on attempts=1").ok();
+    subscriber.call("subscribe $dead.w").ok();
+    worker.call("subscribe jobs group=w ack=on attempts=1").ok();
     pipeline(&mut hub.operator(), &vec!["publish jobs x"; count]);
     for _ in 0..count {
         let job = worker.event();
-        worker.ask(&format!("nack {}", job.get("delivery").as_str().unwrap())).ok();
+        worker.call(&format!("nack {}", job.get("delivery").as_str().unwrap())).ok();
     }
     subscriber
 }
 
-fn all_dead_letters_survive_a_kill(disk: &Disk) {
+fn dead_letters_survive_sigkill(disk: &Storage) {
     let hub = disk.hub().start();
     let mut subscriber = fail_jobs(&hub, 500);
     for _ in 0..500 {
@@ -128,36 +128,36 @@ fn all_dead_letters_survive_a_kill(disk: &Disk) {
     hub.kill();
 
     let hub = disk.hub().start();
-    assert_eq!(hub.operator().ask("history $dead.w").json()["messages"].as_array().unwrap().len(), 500);
+    assert_eq!(hub.operator().call("history $dead.w").json()["messages"].as_array().unwrap().len(), 500);
 }
 
-fn dead_letters_have_a_configurable_retention(disk: &Disk) {
+fn dead_letter_retention_is_configurable(disk: &Storage) {
     let mut hub = disk.hub().start();
     fail_jobs(&hub, 1);
     hub.terminate();
-    assert!(hub.wait_end().success());
+    assert!(hub.wait_exit().success());
     assert_eq!(disk.sql("SELECT count(*) FROM job WHERE channel IS NOT NULL"), ["0"]);
     assert_eq!(durable_channels(disk), ["$dead.w|720"]);
 
     for hours in [1, 9_000] {
-        run(disk, &["--keep", &format!("$dead.>={hours}h")], &[]);
-        run(disk, &[], &[]);
+        run_and_stop(disk, &["--keep", &format!("$dead.>={hours}h")], &[]);
+        run_and_stop(disk, &[], &[]);
         assert_eq!(durable_channels(disk), [format!("$dead.w|{hours}")]);
     }
 }
 
 #[test]
-fn a_dead_letter_is_retried_until_the_database_accepts_it() {
-    let disk = Store::Sqlite.disk().unwrap();
-    run(&disk, &[], &[]);
+fn dead_letter_is_retried_until_committed() {
+    let disk = Backend::Sqlite.storage().unwrap();
+    run_and_stop(&disk, &[], &[]);
     disk.sql(
         "CREATE TRIGGER outage BEFORE INSERT ON message WHEN new.headers LIKE '%attempts%'
          BEGIN SELECT raise(ABORT, 'injected failure'); END",
     );
     let hub = disk.hub().start();
     let mut subscriber = fail_jobs(&hub, 1);
-    hub.logged("injected failure");
-    subscriber.nothing_more();
+    hub.wait_for_log("injected failure");
+    subscriber.assert_no_events();
 
     disk.sql("DROP TRIGGER outage");
     assert_eq!(subscriber.event().get("data"), "x");
@@ -165,15 +165,15 @@ fn a_dead_letter_is_retried_until_the_database_accepts_it() {
 }
 
 #[test]
-fn dead_letters_are_delivered_without_a_database() {
+fn dead_letters_are_delivered_without_database() {
     let hub = Hub::with(["--store=memory"]);
     assert_eq!(fail_jobs(&hub, 1).event().get("data"), "x");
 }
 
 #[test]
-fn an_omitted_attachment_budget_keeps_its_stored_value() {
-    let disk = Store::Sqlite.disk().unwrap();
-    run(&disk, &["--files", "100GiB"], &[]);
+fn omitted_attachment_budget_keeps_stored_value() {
+    let disk = Backend::Sqlite.storage().unwrap();
+    run_and_stop(&disk, &["--files", "100GiB"], &[]);
     // An attachment above the default budget.
     disk.sql(
         "INSERT INTO attachment (name, state, owner, created_ms, size, charged)
@@ -186,44 +186,44 @@ fn an_omitted_attachment_budget_keeps_its_stored_value() {
 }
 
 #[test]
-fn only_keep_none_on_a_peer_removes_a_stored_retention() {
-    let disk = Store::Sqlite.disk().unwrap();
-    run(&disk, &["--keep", ">=9h"], &["create a first", "create b first"]);
+fn peer_removes_stored_retention_only_with_keep_none() {
+    let disk = Backend::Sqlite.storage().unwrap();
+    run_and_stop(&disk, &["--keep", ">=9h"], &["create a first", "create b first"]);
     let mut alpha = disk.hub().start();
     let beta = hub::builder().name("beta").run_dir(alpha.run_dir()).start();
-    cluster::wait_one_hub(&[&alpha, &beta], wait::PATIENCE);
+    cluster::wait_converged(&[&alpha, &beta], wait::DEFAULT_TIMEOUT);
 
     pipeline(&mut beta.operator(), &["create b keep=none", "topic a second"]);
     let mut operator = alpha.operator();
-    wait::until("the topic", || (operator.ask("topic a").json()["topic"] == "second").then_some(()));
+    wait::until("the topic", || (operator.call("topic a").json()["topic"] == "second").then_some(()));
     drop(operator);
     alpha.terminate();
-    assert!(alpha.wait_end().success());
+    assert!(alpha.wait_exit().success());
     assert_eq!(durable_channels(&disk), ["a|9"]);
 }
 
 #[test]
-fn a_topic_from_a_peer_with_the_rule_keeps_a_stored_retention() {
-    let disk = Store::Sqlite.disk().unwrap();
-    run(&disk, &["--keep", "audit=9h"], &["create audit first"]);
+fn topic_change_on_configured_peer_preserves_retention() {
+    let disk = Backend::Sqlite.storage().unwrap();
+    run_and_stop(&disk, &["--keep", "audit=9h"], &["create audit first"]);
     let mut alpha = disk.hub().start();
     let beta = hub::builder().name("beta").args(["--keep", "audit=9h"]).run_dir(alpha.run_dir()).start();
-    beta.operator().ask("create audit second").ok();
+    beta.operator().call("create audit second").ok();
 
     let mut operator = alpha.operator();
-    wait::until("the topic", || (operator.ask("topic audit").json()["topic"] == "second").then_some(()));
+    wait::until("the topic", || (operator.call("topic audit").json()["topic"] == "second").then_some(()));
     drop(operator);
     alpha.terminate();
-    assert!(alpha.wait_end().success());
+    assert!(alpha.wait_exit().success());
     assert_eq!(durable_channels(&disk), ["audit|9"]);
 }
 
 #[test]
-fn a_flood_of_new_channels_evicts_only_its_own() {
+fn channel_flood_does_not_evict_other_tenants() {
     let hub = Hub::with(["--max-channels", "50"]);
     let mut operator = with_admin(&hub);
-    login(&hub, &account(&mut operator, "bob", "write=ops")).ask("publish ops evidence").ok();
-    operator.ask("publish status evidence").ok();
+    login(&hub, &account(&mut operator, "bob", "write=ops")).call("publish ops evidence").ok();
+    operator.call("publish status evidence").ok();
     let mut eve = login(&hub, &account(&mut operator, "eve", "read-write=eve.>"));
 
     for n in 0..200 {
@@ -240,45 +240,45 @@ fn a_flood_of_new_channels_evicts_only_its_own() {
 }
 
 #[test]
-fn the_creator_of_a_channel_cannot_erase_what_others_publish() {
+fn channel_creator_cannot_erase_messages_of_others() {
     let hub = Hub::start();
     let mut operator = with_admin(&hub);
     let mut eve = login(&hub, &account(&mut operator, "eve", "read-write=>"));
-    for keep in ["1s", "forever/1B"] {
-        assert_eq!(eve.ask(&format!("create audit keep={keep}")).code(), "not-allowed", "{keep}");
+    for retention in ["1s", "forever/1B"] {
+        assert_eq!(eve.call(&format!("create audit keep={retention}")).code(), "not-allowed", "{retention}");
     }
 
-    eve.ask("create audit").ok();
-    operator.ask("create audit keep=forever").ok();
+    eve.call("create audit").ok();
+    operator.call("create audit keep=forever").ok();
     for line in ["create audit keep=1d", "create audit keep=none", "delete audit"] {
-        assert_eq!(eve.ask(line).code(), "not-allowed", "{line}");
+        assert_eq!(eve.call(line).code(), "not-allowed", "{line}");
     }
 }
 
 #[test]
-fn the_creator_of_a_channel_cannot_delete_the_schedules_of_others() {
+fn channel_creator_cannot_delete_schedules_of_others() {
     let hub = Hub::start();
     let mut operator = with_admin(&hub);
     let mut eve = login(&hub, &account(&mut operator, "eve", "read-write=>"));
-    let id = operator.ask("schedule alerts 1h overdue").json()["id"].as_str().unwrap().to_owned();
+    let id = operator.call("schedule alerts 1h overdue").json()["id"].as_str().unwrap().to_owned();
 
-    eve.ask("create alerts").ok();
-    assert_eq!(eve.ask("delete alerts").code(), "not-allowed");
-    operator.ask(&format!("cancel {id}")).ok();
-    eve.ask("delete alerts").ok();
+    eve.call("create alerts").ok();
+    assert_eq!(eve.call("delete alerts").code(), "not-allowed");
+    operator.call(&format!("cancel {id}")).ok();
+    eve.call("delete alerts").ok();
 }
 
 #[test]
-fn a_flood_of_new_channels_on_a_peer_evicts_no_local_one() {
+fn channel_flood_on_peer_does_not_evict_local_channels() {
     let cluster = Cluster::with(2, |_, builder| builder.args(["--max-channels", "50"]));
     cluster.wait_joined();
     let mut operator = with_admin(cluster.hub(0));
-    operator.ask("publish status evidence").ok();
+    operator.call("publish status evidence").ok();
     let eve = account(&mut operator, "eve", "read-write=eve.>");
-    let [mut subscriber, mut publisher] = [0, 1].map(|at| login(cluster.hub(at), &eve));
-    subscriber.ask("subscribe eve.>").ok();
+    let [mut subscriber, mut publisher] = [0, 1].map(|index| login(cluster.hub(index), &eve));
+    subscriber.call("subscribe eve.>").ok();
     wait::until("the subscription", || {
-        (publisher.ask("publish eve.first x").json()["subscribers"] == 1).then_some(())
+        (publisher.call("publish eve.first x").json()["subscribers"] == 1).then_some(())
     });
 
     pipeline(&mut publisher, &(0..200).map(|n| format!("publish eve.{n} x")).collect::<Vec<_>>());

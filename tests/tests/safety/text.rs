@@ -10,22 +10,22 @@ const RAW: &[u8] = b"backup of M\xfcller \xe2\x9c\x97 \x81";
 const DECODED: &str = "backup of Müller ✗ \u{fffd}";
 
 /// Replaces each `@` with [`RAW`].
-fn fill(template: &str) -> Vec<u8> {
+fn substitute_raw(template: &str) -> Vec<u8> {
     template.split('@').map(str::as_bytes).collect::<Vec<_>>().join(RAW)
 }
 
-fn run(hub: &Hub, args: &str, stdin: &str) -> String {
-    let args = args.split(' ').map(|arg| OsStr::from_bytes(&fill(arg)).to_owned());
+fn run_cli(hub: &Hub, args: &str, stdin: &str) -> String {
+    let args = args.split(' ').map(|arg| OsStr::from_bytes(&substitute_raw(arg)).to_owned());
     let mut program = Program::hubbub(hub, args);
-    program.feed(fill(stdin));
+    program.feed(substitute_raw(stdin));
     program.finish().ok().to_owned()
 }
 
 #[test]
-fn the_cli_accepts_invalid_utf8_in_arguments_and_on_stdin() {
+fn cli_accepts_invalid_utf8_in_arguments_and_stdin() {
     let hub = Hub::start();
     let mut ann = hub.named(Encoding::Json, "ann");
-    ann.ask("subscribe ops").ok();
+    ann.call("subscribe ops").ok();
     for (args, stdin) in [
         ("pub ops @", ""),
         ("pub ops @ --in 10ms", ""),
@@ -36,56 +36,56 @@ fn the_cli_accepts_invalid_utf8_in_arguments_and_on_stdin() {
         ("msg ann -", "@\n"),
         ("--join ops", "@\n"),
     ] {
-        run(&hub, args, stdin);
+        run_cli(&hub, args, stdin);
         assert_eq!(ann.event().get("data"), DECODED, "{args}");
     }
 
-    run(&hub, "pub ops hi --title=@ --tag @ -H job=@", "");
+    run_cli(&hub, "pub ops hi --title=@ --tag @ -H job=@", "");
     assert_eq!(*ann.event().get("headers"), json!({"title": DECODED, "tags": DECODED, "job": DECODED}));
 }
 
 #[test]
-fn a_service_may_print_invalid_utf8() {
+fn service_may_print_invalid_utf8() {
     let hub = Hub::start();
     let mut service = Program::hubbub(&hub, ["serve", "job", "--exec", r"printf 'T\374r '; cat"]);
-    service.says_aside("serving job");
-    assert_eq!(run(&hub, "request job @", ""), format!("Tür {DECODED}\n"));
+    service.wait_for_stderr("serving job");
+    assert_eq!(run_cli(&hub, "request job @", ""), format!("Tür {DECODED}\n"));
 }
 
 #[test]
-fn http_accepts_invalid_utf8_in_text_and_keeps_binary_data_as_a_file() {
+fn http_decodes_invalid_text_and_attaches_binary_data() {
     let hub = Hub::start();
     let mut ann = hub.client(Encoding::Json);
-    ann.ask("subscribe ops").ok();
-    for (start, body) in [
+    ann.call("subscribe ops").ok();
+    for (request_line, body) in [
         ("POST /ops", "@"),
         ("POST /", r#"{"topic":"ops","message":"@"}"#),
         ("POST /ops?template=grafana", r#"{"message":"@"}"#),
         ("POST /v1/publish", r#"{"channel":"ops","data":"@"}"#),
     ] {
-        hub.http(start, &[], fill(body)).ok();
-        assert_eq!(ann.event().get("data"), DECODED, "{start}");
+        hub.http(request_line, &[], substitute_raw(body)).ok();
+        assert_eq!(ann.event().get("data"), DECODED, "{request_line}");
     }
 
-    for body in [fill("@\0"), fill("%PDF-1.7 @"), vec![0xfe; 16]] {
+    for body in [substitute_raw("@\0"), substitute_raw("%PDF-1.7 @"), vec![0xfe; 16]] {
         assert_eq!(hub.http("POST /ops", &[], &body).ok()["attachment"]["size"], body.len());
     }
 }
 
 #[test]
-fn backslashes_are_literal_except_in_the_message_parameter() {
+fn backslashes_are_literal_except_in_message_parameter() {
     let hub = Hub::start();
     let path = r"C:\new\\notes";
     let body = json!({"topic": "ops", "message": path, "title": path}).to_string();
-    for start in ["POST /", "POST /ops?template=grafana"] {
-        let sent = hub.http(start, &[], &body).ok();
-        assert_eq!(sent["message"], path);
-        assert!(sent["title"].as_str().unwrap().ends_with(path), "{sent}");
+    for request_line in ["POST /", "POST /ops?template=grafana"] {
+        let published = hub.http(request_line, &[], &body).ok();
+        assert_eq!(published["message"], path);
+        assert!(published["title"].as_str().unwrap().ends_with(path), "{published}");
     }
 
     let action = format!(r"Actions: http, Go, https://example.org, body='{path} \'x\''");
-    let sent = hub.http("POST /ops", &[&action], path).ok();
-    assert_eq!(sent["message"], path);
-    assert_eq!(sent["actions"][0]["body"], format!("{path} 'x'"));
+    let published = hub.http("POST /ops", &[&action], path).ok();
+    assert_eq!(published["message"], path);
+    assert_eq!(published["actions"][0]["body"], format!("{path} 'x'"));
     assert_eq!(hub.http("POST /ops", &[r"Message: a\nb"], "").ok()["message"], "a\nb");
 }

@@ -4,72 +4,72 @@ use hubbub_tests::brokers::{Connect, Nats};
 use hubbub_tests::{http, wait, Client, Encoding, Hub};
 use serde_json::{json, Value};
 
-fn team() -> Hub {
+fn hub_with_accounts() -> Hub {
     // A queue of password hashes takes long on a busy machine.
     wait::allow_long_operations();
     let hub = Hub::with(["--nats", "127.0.0.1:0", "--log-format", "json", "--log-level", "info"]);
     for line in ["account add ann role=admin battery-staple", "account add bob battery-staple"] {
-        hub.operator().ask(line).ok();
+        hub.operator().call(line).ok();
     }
     hub
 }
 
 /// Sends all logins before reading any reply. Returns the error codes, or `ok`.
-fn logins(hub: &Hub, credentials: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<String> {
+fn concurrent_logins(hub: &Hub, credentials: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<String> {
     let mut clients: Vec<Client> = Vec::new();
     for credential in credentials {
         let mut client = hub.client(Encoding::Json);
-        client.say(&format!("login {}", credential.as_ref()));
+        client.send(&format!("login {}", credential.as_ref()));
         clients.push(client);
     }
     let code = |mut client: Client| {
-        client.reply("login").whole()["error"]["code"].as_str().unwrap_or("ok").to_owned()
+        client.reply("login").raw_json()["error"]["code"].as_str().unwrap_or("ok").to_owned()
     };
     clients.into_iter().map(code).collect()
 }
 
-fn events(hub: &Hub, message: &str) -> Vec<Value> {
+fn log_entries(hub: &Hub, message: &str) -> Vec<Value> {
     let log = hub.log();
     log.lines()
         .filter_map(|line| serde_json::from_str::<Value>(line).ok())
-        .filter(|it| it["msg"] == message)
+        .filter(|entry| entry["msg"] == message)
         .collect()
 }
 
 #[test]
 fn simultaneous_correct_logins_all_succeed() {
-    assert_eq!(logins(&team(), ["ann battery-staple", "bob battery-staple"].repeat(75)), ["ok"; 150]);
+    assert_eq!(concurrent_logins(&hub_with_accounts(), ["ann battery-staple", "bob battery-staple"].repeat(75)), ["ok"; 150]);
 }
 
 #[test]
 fn parallel_guesses_are_throttled_without_affecting_other_accounts() {
-    let hub = team();
-    let codes = logins(&hub, (0..100).map(|n| format!("ann guess-{n}")));
+    let hub = hub_with_accounts();
+    let codes = concurrent_logins(&hub, (0..100).map(|n| format!("ann guess-{n}")));
     assert!(codes.iter().filter(|code| *code == "rate-limited").count() >= 90, "{codes:?}");
-    assert_eq!(logins(&hub, ["bob battery-staple"]), ["ok"]);
+    assert_eq!(concurrent_logins(&hub, ["bob battery-staple"]), ["ok"]);
 }
 
 #[test]
-fn an_outdated_password_throttles_only_itself() {
-    let hub = team();
-    assert!(logins(&hub, ["ann outdated"; 40]).contains(&"rate-limited".to_owned()));
-    assert_eq!(logins(&hub, ["ann battery-staple", "bob battery-staple"]), ["ok"; 2]);
+fn repeated_outdated_password_does_not_lock_account() {
+    let hub = hub_with_accounts();
+    assert!(concurrent_logins(&hub, ["ann outdated"; 40]).contains(&"rate-limited".to_owned()));
+    assert_eq!(concurrent_logins(&hub, ["ann battery-staple", "bob battery-staple"]), ["ok"; 2]);
 }
 
 #[test]
 fn failed_logins_are_logged_on_every_protocol() {
-    let hub = team();
-    logins(&hub, ["ann secret-1", "tk_secret2 secret-3"]);
+    let hub = hub_with_accounts();
+    concurrent_logins(&hub, ["ann secret-1", "tk_secret2 secret-3"]);
     let forged = json!({"op": "login", "name": "x\nforged", "password": "secret-4"});
-    hub.client(Encoding::Json).ask_object(forged).code();
-    Connect { token: "secret-5", ..Connect::default() }.to(&hub);
-    Nats::to(&hub, "secret-6").lines(1);
+    hub.client(Encoding::Json).call_json(forged).code();
+    Connect { token: "secret-5", ..Connect::default() }.connect(&hub);
+    Nats::connect(&hub, "secret-6").lines(1);
     hub.http("POST /a", &["Authorization: Bearer secret-7", "X-Forwarded-For: 192.0.2.7"], "");
-    hub.logged("192.0.2.7");
+    hub.wait_for_log("192.0.2.7");
 
-    let failed = events(&hub, "login failed");
+    let failed = log_entries(&hub, "login failed");
     assert_eq!(failed.len(), 6, "{failed:?}");
-    assert!(failed.iter().any(|it| it["account"] == "ann" && it["addr"] == "127.0.0.1"));
+    assert!(failed.iter().any(|entry| entry["account"] == "ann" && entry["addr"] == "127.0.0.1"));
     for absent in ["secret-", "tk_secret", "forged", "client closed"] {
         assert!(!hub.log().contains(absent), "{}", hub.log());
     }
@@ -77,13 +77,13 @@ fn failed_logins_are_logged_on_every_protocol() {
 
 #[test]
 fn access_changes_are_logged_with_their_actor() {
-    let hub = team();
+    let hub = hub_with_accounts();
     let [mut ann, _bob] = ["ann", "bob"].map(|name| {
         let mut client = hub.client(Encoding::Json);
-        client.ask(&format!("login {name} battery-staple")).ok();
+        client.call(&format!("login {name} battery-staple")).ok();
         client
     });
-    let token = ann.ask("token create bob").json()["token"].as_str().unwrap().to_owned();
+    let token = ann.call("token create bob").json()["token"].as_str().unwrap().to_owned();
     for line in [
         "allow bob ops read",
         "kick bob",
@@ -91,12 +91,12 @@ fn access_changes_are_logged_with_their_actor() {
         "account delete bob",
         "ban 192.0.2.9",
     ] {
-        ann.ask(line).ok();
+        ann.call(line).ok();
     }
-    hub.logged("ban/192.0.2.9");
+    hub.wait_for_log("ban/192.0.2.9");
 
-    let mut changes = events(&hub, "access changed");
-    changes.retain(|it| it["by"] == "ann" && it["addr"] == "127.0.0.1");
+    let mut changes = log_entries(&hub, "access changed");
+    changes.retain(|entry| entry["by"] == "ann" && entry["addr"] == "127.0.0.1");
     for change in [
         "created for bob",
         "set to read",
@@ -105,14 +105,14 @@ fn access_changes_are_logged_with_their_actor() {
         "revoked for bob",
         "deleted",
     ] {
-        assert!(changes.iter().any(|it| it["change"] == change), "no {change} in {changes:?}");
+        assert!(changes.iter().any(|entry| entry["change"] == change), "no {change} in {changes:?}");
     }
     assert!(![&*token, "staple", "argon2"].iter().any(|secret| hub.log().contains(secret)));
 }
 
 #[test]
-fn a_burst_from_many_addresses_is_throttled_and_logged() {
-    let hub = team();
+fn burst_from_many_addresses_is_throttled_and_logged() {
+    let hub = hub_with_accounts();
     let mut sockets: Vec<_> = (0..150).map(|_| hub.socket()).collect();
     for (n, socket) in sockets.iter_mut().enumerate() {
         // Basic credentials for `ann:guess`.
@@ -122,12 +122,12 @@ fn a_burst_from_many_addresses_is_throttled_and_logged() {
     let hashed =
         sockets.iter_mut().filter_map(|socket| (http::read(socket).status == 401).then_some(())).count();
     assert!((50..140).contains(&hashed), "{hashed}");
-    wait::until("a line for each failure", || (events(&hub, "login failed").len() == 150).then_some(()));
+    wait::until("a line for each failure", || (log_entries(&hub, "login failed").len() == 150).then_some(()));
 }
 
 #[test]
-fn a_password_in_place_of_the_name_is_not_logged() {
-    let hub = team();
-    logins(&hub, ["battery-staple ann-ann-ann"]);
-    assert!(!hub.logged("login failed").contains("staple"));
+fn password_entered_as_name_is_not_logged() {
+    let hub = hub_with_accounts();
+    concurrent_logins(&hub, ["battery-staple ann-ann-ann"]);
+    assert!(!hub.wait_for_log("login failed").contains("staple"));
 }

@@ -2,7 +2,7 @@
 
 use hubbub_tests::{Encoding, Hub};
 
-const FROM_MARKUP: [&[&str]; 7] = [
+const MARKUP_HEADERS: [&[&str]; 7] = [
     &["Sec-Fetch-Site: same-origin", "Sec-Fetch-Mode: no-cors", "Sec-Fetch-Dest: image"],
     &["Sec-Fetch-Site: same-origin", "Sec-Fetch-Mode: cors", "Sec-Fetch-Dest: image"],
     &["Sec-Fetch-Site: same-origin", "Sec-Fetch-Mode: navigate", "Sec-Fetch-Dest: document"],
@@ -16,13 +16,13 @@ const FROM_MARKUP: [&[&str]; 7] = [
 fn links_and_images_cannot_publish() {
     let hub = Hub::start();
     let mut subscriber = hub.client(Encoding::Json);
-    subscriber.ask("subscribe ops").ok();
-    for headers in FROM_MARKUP {
+    subscriber.call("subscribe ops").ok();
+    for headers in MARKUP_HEADERS {
         for path in ["/ops/publish", "//ops/%73end/", "/ops/trigger?auth=QmVhcmVyIHg"] {
             assert_eq!(hub.http(&format!("GET {path}"), headers, "").status, 403, "{path} {headers:?}");
         }
     }
-    subscriber.nothing_more();
+    subscriber.assert_no_events();
 
     let address_bar = ["Sec-Fetch-Site: none", "Sec-Fetch-Mode: navigate", "Sec-Fetch-Dest: document"];
     hub.http("GET /ops/publish", &address_bar, "").ok();
@@ -32,16 +32,16 @@ fn links_and_images_cannot_publish() {
 #[test]
 fn links_cannot_use_ambient_credentials() {
     let hub = Hub::start();
-    hub.operator().ask("account add ann role=admin correct-horse").ok();
+    hub.operator().call("account add ann role=admin correct-horse").ok();
     let basic = "Authorization: Basic YW5uOmNvcnJlY3QtaG9yc2U=";
-    for headers in FROM_MARKUP {
+    for headers in MARKUP_HEADERS {
         let headers = [headers, &[basic]].concat();
         assert_eq!(hub.http("GET /ops/publish?auth=!", &headers, "").status, 403, "{headers:?}");
     }
 
     hub.http("GET /ops/publish", &[basic], "").ok();
     // The same credentials in the URL.
-    hub.http("GET /ops/publish?auth=QmFzaWMgWVc1dU9tTnZjbkpsWTNRdGFHOXljMlU9", FROM_MARKUP[2], "").ok();
+    hub.http("GET /ops/publish?auth=QmFzaWMgWVc1dU9tTnZjbkpsWTNRdGFHOXljMlU9", MARKUP_HEADERS[2], "").ok();
 }
 
 #[test]

@@ -1,17 +1,17 @@
 //! Attachments are in the database: every server serves them, and backups contain them.
 
 use hubbub_tests::http::{self, head};
-use hubbub_tests::{binaries, hub, on_every_store, wait, Cluster, Disk, Hub, Program, Socket};
+use hubbub_tests::{binaries, hub, on_every_store, wait, Cluster, Storage, Hub, Program, Socket};
 use std::fs::{self, File};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 on_every_store!(
-    an_attachment_outlives_its_server_but_not_its_channel,
+    attachment_survives_crash_but_not_channel_deletion,
     expired_and_incomplete_attachments_are_hidden_and_removed,
-    the_directory_of_an_earlier_version_is_imported_once,
-    an_upload_is_stored_as_it_arrives_and_leaves_nothing_if_it_fails,
-    an_upload_fails_if_the_database_has_lost_a_chunk,
+    legacy_files_directory_is_imported_once,
+    upload_is_streamed_and_cleaned_up_on_failure,
+    upload_fails_if_database_loses_chunk,
 );
 
 /// Returns content whose chunks all differ.
@@ -21,8 +21,8 @@ fn content(size: usize) -> Vec<u8> {
 
 /// Publishes a file, and returns its name.
 fn upload(hub: &Hub, channel: &str, content: &[u8]) -> String {
-    let sent = hub.http(&format!("PUT /{channel}"), &["Filename: a"], content).ok();
-    sent["attachment"]["url"].as_str().unwrap().rsplit('/').next().unwrap().to_owned()
+    let response = hub.http(&format!("PUT /{channel}"), &["Filename: a"], content).ok();
+    response["attachment"]["url"].as_str().unwrap().rsplit('/').next().unwrap().to_owned()
 }
 
 /// Returns a file, or `None` if the status is 404.
@@ -31,12 +31,12 @@ fn download(hub: &Hub, name: &str) -> Option<Vec<u8>> {
     socket.send(format!("GET /file/{name} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"));
     let head = head(&mut socket);
     assert!(head.contains("200 OK") || head.contains("404 Not Found"), "{head}");
-    head.contains("200 OK").then(|| socket.rest())
+    head.contains("200 OK").then(|| socket.read_to_end())
 }
 
-fn an_attachment_outlives_its_server_but_not_its_channel(disk: &Disk) {
+fn attachment_survives_crash_but_not_channel_deletion(disk: &Storage) {
     let hub = disk.hub().start();
-    hub.operator().ask("create ops").ok();
+    hub.operator().call("create ops").ok();
     let files = [("ops", 600_000), ("dev", 256 << 10), ("dev", 0)]
         .map(|(channel, size)| (upload(&hub, channel, &content(size)), content(size)));
     hub.kill();
@@ -45,7 +45,7 @@ fn an_attachment_outlives_its_server_but_not_its_channel(disk: &Disk) {
 
     let hub = disk.hub_named("beta").start();
     assert!(files.iter().all(|(name, content)| download(&hub, name).as_ref() == Some(content)));
-    hub.operator().ask("delete ops").ok();
+    hub.operator().call("delete ops").ok();
     wait::until("the deletion", || download(&hub, &files[0].0).is_none().then_some(()));
     assert!(download(&hub, &files[1].0).is_some());
 
@@ -59,7 +59,7 @@ fn send_chunk(socket: &mut Socket, bytes: &[u8]) {
     socket.send([format!("{:x}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat());
 }
 
-fn an_upload_fails_if_the_database_has_lost_a_chunk(disk: &Disk) {
+fn upload_fails_if_database_loses_chunk(disk: &Storage) {
     let hub = disk.hub().start();
     let (mut socket, content) = (hub.socket(), content(600_000));
     socket.send("PUT /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: 600000\r\n\r\n");
@@ -73,7 +73,7 @@ fn an_upload_fails_if_the_database_has_lost_a_chunk(disk: &Disk) {
     assert!(http::read(&mut socket).body.contains("send it again"));
 }
 
-fn an_upload_is_stored_as_it_arrives_and_leaves_nothing_if_it_fails(disk: &Disk) {
+fn upload_is_streamed_and_cleaned_up_on_failure(disk: &Storage) {
     const CHUNKED: &str = "Transfer-Encoding: chunked";
     let hub = disk.hub().args(["--files", "1MiB", "--max-queue", "16KiB"]).start();
     let (old, content) = (upload(&hub, "ops", &[7; 500_000]), content(900_000));
@@ -115,23 +115,23 @@ fn an_upload_is_stored_as_it_arrives_and_leaves_nothing_if_it_fails(disk: &Disk)
     wait_for(1, 2);
 
     let mut denied = begin(CHUNKED);
-    hub.operator().ask("deny everyone new").ok();
+    hub.operator().call("deny everyone new").ok();
     send_chunk(&mut denied, &content[..(4 << 18) - 800_000]);
     assert_eq!(http::read(&mut denied).status, 403);
     wait_for(1, 2);
     assert!(download(&hub, &old).is_some());
 
-    hub.operator().ask("allow everyone new read-write").ok();
+    hub.operator().call("allow everyone new read-write").ok();
     let mut complete = begin(CHUNKED);
     send_chunk(&mut complete, &content[800_000..]);
     send_chunk(&mut complete, b"");
-    let sent = http::read(&mut complete).ok();
-    let name = sent["attachment"]["url"].as_str().unwrap().rsplit('/').next().unwrap();
+    let response = http::read(&mut complete).ok();
+    let name = response["attachment"]["url"].as_str().unwrap().rsplit('/').next().unwrap();
     assert!(download(&hub, name) == Some(content) && download(&hub, &old).is_none());
     assert_eq!(disk.sql("SELECT DISTINCT bytes FROM attachment_usage"), ["900000"]);
 }
 
-fn expired_and_incomplete_attachments_are_hidden_and_removed(disk: &Disk) {
+fn expired_and_incomplete_attachments_are_hidden_and_removed(disk: &Storage) {
     let hub = disk.hub().start();
     let names = [(); 3].map(|()| upload(&hub, "ops", b"x"));
     let [expired, orphan, _] = &names;
@@ -148,7 +148,7 @@ fn expired_and_incomplete_attachments_are_hidden_and_removed(disk: &Disk) {
     assert_eq!(disk.sql("SELECT DISTINCT bytes FROM attachment_usage"), ["4096"]);
 }
 
-fn the_directory_of_an_earlier_version_is_imported_once(disk: &Disk) {
+fn legacy_files_directory_is_imported_once(disk: &Storage) {
     let directory = disk.path().join("files");
     fs::create_dir(&directory).unwrap();
     let names = ["expired.bin", "older.bin", "newer.bin"];
@@ -171,14 +171,14 @@ fn the_directory_of_an_earlier_version_is_imported_once(disk: &Disk) {
 }
 
 #[test]
-fn every_server_serves_an_attachment() {
+fn every_server_serves_attachments() {
     let cluster = Cluster::start(2);
     let name = upload(cluster.hub(0), "ops", &content(300_000));
     assert!(download(cluster.hub(1), &name) == Some(content(300_000)));
 }
 
 #[test]
-fn a_backup_contains_attachments() {
+fn backup_contains_attachments() {
     let (hub, restored) = (Hub::start(), tempfile::tempdir().unwrap());
     let name = upload(&hub, "ops", &content(300_000));
     let mut backup = Command::new(binaries::hubbubd());

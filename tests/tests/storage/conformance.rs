@@ -3,23 +3,23 @@
 use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::queue::{self, Claim, Job, NewJob, QueueId, Usage};
 use hubbub_store::repository::{channels, history};
-use hubbub_store::{Adds, Database, Durability, Error, Record, Transaction, Value};
-use hubbub_tests::{on_every_store, Disk};
+use hubbub_store::{WriteIntent, Database, Durability, Error, Record, Transaction, Value};
+use hubbub_tests::{on_every_store, Storage};
 use std::time::Duration;
 
 on_every_store!(
     values_round_trip,
-    a_claim_hides_jobs_until_their_leases_end,
-    an_expired_lease_is_fenced_off,
-    a_timer_is_replaced_and_cancelled_by_its_key,
-    jobs_are_deleted_with_their_owner_channel_or_queue,
-    the_last_position_outlives_its_message,
+    claimed_jobs_are_hidden_until_lease_ends,
+    expired_lease_is_fenced,
+    timer_is_replaced_and_canceled_by_key,
+    jobs_are_deleted_with_owner_channel_or_queue,
+    last_position_survives_message_deletion,
 );
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
 fn commit<T>(database: &mut dyn Database, work: impl FnOnce(&mut dyn Transaction) -> Result<T, Error>) -> T {
-    let mut transaction = database.begin(Durability::Soon, &[]).unwrap();
+    let mut transaction = database.begin(Durability::Relaxed, &[]).unwrap();
     let output = work(&mut *transaction).unwrap();
     transaction.commit().unwrap();
     output
@@ -44,7 +44,7 @@ fn summary(jobs: &[Job]) -> Vec<(&str, u32)> {
     jobs.iter().map(|job| (job.metadata.as_str(), job.attempts)).collect()
 }
 
-fn values_round_trip(disk: &Disk) {
+fn values_round_trip(disk: &Storage) {
     let mut database = disk.open("alpha");
     let payload: Vec<u8> = (0..=255).collect();
     let id = queue_with(&mut *database, &[NewJob { payload: &payload, key: Some("it's $1"), ..job("büro") }]);
@@ -56,7 +56,7 @@ fn values_round_trip(disk: &Disk) {
     assert_eq!(row.0, [Value::Text("büro".into()), Value::Bytes(payload), Value::Null, Value::Int(0)]);
 }
 
-fn a_claim_hides_jobs_until_their_leases_end(disk: &Disk) {
+fn claimed_jobs_are_hidden_until_lease_ends(disk: &Storage) {
     let database = &mut *disk.open("alpha");
     let id = queue_with(database, &["a", "b", "c", "d"].map(job));
     let first = claim(database, id, 3, HOUR);
@@ -72,7 +72,7 @@ fn a_claim_hides_jobs_until_their_leases_end(disk: &Disk) {
     assert!(commit(database, |sql| queue::next_due(sql, id)) > Some(HOUR / 2));
 }
 
-fn an_expired_lease_is_fenced_off(disk: &Disk) {
+fn expired_lease_is_fenced(disk: &Storage) {
     let database = &mut *disk.open("alpha");
     let id = queue_with(database, &[job("a")]);
     let stale = claim(database, id, 1, Duration::ZERO)[0].lease;
@@ -87,7 +87,7 @@ fn an_expired_lease_is_fenced_off(disk: &Disk) {
     });
 }
 
-fn a_timer_is_replaced_and_cancelled_by_its_key(disk: &Disk) {
+fn timer_is_replaced_and_canceled_by_key(disk: &Storage) {
     let database = &mut *disk.open("alpha");
     let timer = |metadata, due_ms| NewJob { key: Some("watchdog"), due_ms: Some(due_ms), ..job(metadata) };
     let id = queue_with(database, &[timer("first", 1)]);
@@ -104,7 +104,7 @@ fn a_timer_is_replaced_and_cancelled_by_its_key(disk: &Disk) {
     });
 }
 
-fn jobs_are_deleted_with_their_owner_channel_or_queue(disk: &Disk) {
+fn jobs_are_deleted_with_owner_channel_or_queue(disk: &Storage) {
     let database = &mut *disk.open("alpha");
     let jobs =
         [NewJob { owner: Some("ann"), ..job("a") }, NewJob { channel: Some("ops"), ..job("b") }, job("c")];
@@ -124,14 +124,14 @@ fn jobs_are_deleted_with_their_owner_channel_or_queue(disk: &Disk) {
     });
 }
 
-fn the_last_position_outlives_its_message(disk: &Disk) {
+fn last_position_survives_message_deletion(disk: &Storage) {
     let database = &mut *disk.open("alpha");
-    let adds = [Adds { channel: "ops".into(), keys: Vec::new() }];
-    let mut transaction = database.begin(Durability::Disk, &adds).unwrap();
-    for place in [7, 9] {
-        let record = Record { place, server: Some(MessageId::DURABLE), ..Record::default() };
+    let intents = [WriteIntent { channel: "ops".into(), keys: Vec::new() }];
+    let mut transaction = database.begin(Durability::Sync, &intents).unwrap();
+    for position in [7, 9] {
+        let record = Record { hlc: position, server: Some(MessageId::DURABLE), ..Record::default() };
         transaction.append("ops", 0, &record).unwrap();
-        assert_eq!(transaction.last_position().unwrap(), place);
+        assert_eq!(transaction.last_position().unwrap(), position);
     }
     transaction.commit().unwrap();
 

@@ -2,25 +2,25 @@
 
 use hubbub_shared::cursor::Cursor;
 use hubbub_shared::message_id::MessageId;
-use hubbub_tests::{on_every_store, wait, Client, Disk, Encoding, Hub};
+use hubbub_tests::{on_every_store, wait, Client, Storage, Encoding, Hub};
 use serde_json::{json, Value};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
 on_every_store!(
-    a_pattern_cursor_moves_between_servers_under_load,
-    ids_follow_the_fastest_clock_and_ages_use_timestamps,
-    a_narrow_pattern_finds_its_messages_behind_many_others,
-    a_cursor_behind_the_retention_gets_a_gap,
-    expired_messages_give_a_gap_before_they_are_deleted,
-    an_evicted_channel_gives_a_gap,
-    an_eviction_gives_a_gap_before_the_database_knows_it,
+    pattern_cursor_resumes_across_servers_under_load,
+    ids_follow_fastest_clock_and_ages_use_timestamps,
+    narrow_pattern_replays_past_many_unrelated_messages,
+    cursor_older_than_retention_reports_gap,
+    expired_messages_report_gap_before_deletion,
+    evicted_channel_reports_gap,
+    eviction_reports_gap_before_watermark_is_stored,
 );
 
 /// A year, in places.
-const YEAR: u64 = MessageId::place_at(365 * 86_400_000);
+const YEAR: u64 = MessageId::hlc_at(365 * 86_400_000);
 
-fn start(disk: &Disk, name: &str) -> Hub {
+fn start(disk: &Storage, name: &str) -> Hub {
     let mut hub = disk.hub_named(name).run_dir(&disk.path().join("run"));
     if name != "alpha" {
         hub = hub.data_dir(&disk.path().join(name));
@@ -28,34 +28,34 @@ fn start(disk: &Disk, name: &str) -> Hub {
     hub.args(["--keep", "k.*.durable=forever"]).start()
 }
 
-fn linked<const N: usize>(hubs: [Hub; N]) -> [Hub; N] {
-    hubbub_tests::cluster::wait_one_hub(&hubs.each_ref(), wait::PATIENCE);
+fn wait_linked<const N: usize>(hubs: [Hub; N]) -> [Hub; N] {
+    hubbub_tests::cluster::wait_converged(&hubs.each_ref(), wait::DEFAULT_TIMEOUT);
     hubs
 }
 
-fn id(value: &Value) -> MessageId {
+fn parse_id(value: &Value) -> MessageId {
     value.as_str().unwrap().parse().unwrap()
 }
 
 fn subscribe(hub: &Hub, pattern: &str, since: &str) -> Client {
     let mut client = hub.client(Encoding::Json);
-    client.ask_object(json!({"op": "hello", "ids": true})).ok();
-    client.ask_object(json!({"op": "subscribe", "channel": pattern, "since": since})).ok();
+    client.call_json(json!({"op": "hello", "ids": true})).ok();
+    client.call_json(json!({"op": "subscribe", "channel": pattern, "since": since})).ok();
     client
 }
 
 fn messages(client: &mut Client) -> Vec<Value> {
-    let events = client.events_so_far().into_iter().map(|event| event.json);
+    let events = client.drain_events().into_iter().map(|event| event.json);
     events.filter(|event| event["event"] == "message").collect()
 }
 
 /// Without the client library, which would drop repeated messages.
-fn a_pattern_cursor_moves_between_servers_under_load(disk: &Disk) {
-    let hubs = linked(["alpha", "beta"].map(|name| start(disk, name)));
+fn pattern_cursor_resumes_across_servers_under_load(disk: &Storage) {
+    let hubs = wait_linked(["alpha", "beta"].map(|name| start(disk, name)));
     let (mut received, mut cursor) = (Vec::new(), Cursor { id: MessageId::default(), position: Some(0) });
     let mut resume = |hub: &Hub| {
         for message in messages(&mut subscribe(hub, "k.>", &cursor.to_string())) {
-            let id = id(&message["id"]);
+            let id = parse_id(&message["id"]);
             cursor = Cursor::advance(Some(cursor), id);
             received.extend(id.position());
         }
@@ -64,7 +64,7 @@ fn a_pattern_cursor_moves_between_servers_under_load(disk: &Disk) {
     let mut acknowledged: Vec<u64> = thread::scope(|scope| {
         let publishers = [0, 1, 2, 3].map(|n| {
             let mut client = hubs[n % 2].client(Encoding::Json);
-            let mut publish = move |kind| id(&client.ask(&format!("publish k.{n}.{kind} x")).json()["id"]);
+            let mut publish = move |kind| parse_id(&client.call(&format!("publish k.{n}.{kind} x")).json()["id"]);
             let ids = (0..50).flat_map(move |_| [publish("durable"), publish("live")]);
             scope.spawn(move || ids.filter_map(MessageId::position).collect::<Vec<_>>())
         });
@@ -79,21 +79,21 @@ fn a_pattern_cursor_moves_between_servers_under_load(disk: &Disk) {
     assert_eq!((acknowledged.len(), received), (200, acknowledged));
 }
 
-fn ids_follow_the_fastest_clock_and_ages_use_timestamps(disk: &Disk) {
+fn ids_follow_fastest_clock_and_ages_use_timestamps(disk: &Storage) {
     let slow = start(disk, "alpha");
     let mut bob = slow.client(Encoding::Json);
-    let now = id(&bob.ask("publish k.a.durable first").json()["id"]);
+    let now = parse_id(&bob.call("publish k.a.durable first").json()["id"]);
     // What a server leaves behind whose clock was a year ahead. A starting server continues from there.
-    disk.sql(&format!("UPDATE channel SET last_place = {} WHERE name = 'k.a.durable'", now.place + YEAR));
-    let [slow, fast] = linked([slow, start(disk, "beta")]);
+    disk.sql(&format!("UPDATE channel SET last_place = {} WHERE name = 'k.a.durable'", now.hlc + YEAR));
+    let [slow, fast] = wait_linked([slow, start(disk, "beta")]);
 
-    let ahead = id(&fast.client(Encoding::Json).ask("publish k.a.live second").json()["id"]);
-    assert!(ahead.place > now.place + YEAR);
+    let ahead = parse_id(&fast.client(Encoding::Json).call("publish k.a.live second").json()["id"]);
+    assert!(ahead.hlc > now.hlc + YEAR);
     wait::until("the id clock to follow", || {
-        (id(&bob.ask("publish other x").json()["id"]) > ahead).then_some(())
+        (parse_id(&bob.call("publish other x").json()["id"]) > ahead).then_some(())
     });
-    bob.ask("publish k.b.durable third").ok();
-    bob.ask("publish k.b.live fourth").ok();
+    bob.call("publish k.b.durable third").ok();
+    bob.call("publish k.b.live fourth").ok();
 
     let texts = |since: &str| {
         let messages = messages(&mut subscribe(&slow, "k.>", since));
@@ -105,17 +105,17 @@ fn ids_follow_the_fastest_clock_and_ages_use_timestamps(disk: &Disk) {
     let tomorrow = hubbub_client::Since::from(SystemTime::now() + Duration::from_secs(86_400)).to_string();
     assert_eq!(texts(&tomorrow), [""; 0]);
     for channel in ["k.b.durable", "k.b.live"] {
-        assert_eq!(bob.ask(&format!("history {channel} since={tomorrow}")).json()["messages"], json!([]));
+        assert_eq!(bob.call(&format!("history {channel} since={tomorrow}")).json()["messages"], json!([]));
     }
 }
 
 /// The first pages are empty, because a scan is bounded.
-fn a_narrow_pattern_finds_its_messages_behind_many_others(disk: &Disk) {
+fn narrow_pattern_replays_past_many_unrelated_messages(disk: &Storage) {
     let hub = start(disk, "alpha");
     let mut bob = hub.client(Encoding::Json);
     let noise = json!({"op": "publish", "channel": "k.noise.durable", "data": 0});
     bob.socket().send(format!("{noise}\n").repeat(9_000));
-    bob.ask("publish k.wanted.durable needle").ok();
+    bob.call("publish k.wanted.durable needle").ok();
 
     for pattern in ["k.wanted.*", "k.wanted.durable"] {
         let found = messages(&mut subscribe(&hub, pattern, "1h"));
@@ -124,24 +124,24 @@ fn a_narrow_pattern_finds_its_messages_behind_many_others(disk: &Disk) {
 }
 
 /// After a restart the origin differs, so `seq` does not show the gap.
-fn a_cursor_behind_the_retention_gets_a_gap(disk: &Disk) {
+fn cursor_older_than_retention_reports_gap(disk: &Storage) {
     let start = || disk.hub().args(["--history-messages", "4", "--keep", "k.durable=1d/1KiB"]).start();
     let gaps = |hub: &Hub, pattern: &str, since: MessageId| {
-        let events = subscribe(hub, pattern, &since.to_string()).events_so_far();
+        let events = subscribe(hub, pattern, &since.to_string()).drain_events();
         events.iter().filter(|event| event.json["code"] == "gap").count()
     };
     let mut hub = start();
     let mut bob = hub.client(Encoding::Json);
     let mut publish = |channel: &str| -> Vec<MessageId> {
         let line = format!("publish {channel} {}", "x".repeat(200));
-        (0..10).map(|_| id(&bob.ask(&line).json()["id"])).collect()
+        (0..10).map(|_| parse_id(&bob.call(&line).json()["id"])).collect()
     };
     let (durable, live) = (publish("k.durable"), publish("k.live"));
     assert_eq!([gaps(&hub, "k.live", live[0]), gaps(&hub, "k.live", live[7])], [1, 0]);
 
     drop(bob);
     hub.terminate();
-    hub.wait_end();
+    hub.wait_exit();
     let hub = start();
     assert_eq!([gaps(&hub, "k.*", live[0]), gaps(&hub, "k.*", live[7])], [1, 0]);
     wait::until("the retention to apply", || (gaps(&hub, "k.durable", durable[0]) == 1).then_some(()));
@@ -150,22 +150,22 @@ fn a_cursor_behind_the_retention_gets_a_gap(disk: &Disk) {
 
 /// Returns the payloads and the notice codes that a replay sends.
 fn replayed(hub: &Hub, pattern: &str, since: MessageId) -> Vec<Value> {
-    let events = subscribe(hub, pattern, &since.to_string()).events_so_far();
+    let events = subscribe(hub, pattern, &since.to_string()).drain_events();
     events.iter().map(|event| event.json.get("data").unwrap_or(&event.json["code"]).clone()).collect()
 }
 
-fn expired_messages_give_a_gap_before_they_are_deleted(disk: &Disk) {
+fn expired_messages_report_gap_before_deletion(disk: &Storage) {
     let start = || disk.hub().args(["--keep", "durable.a=1d"]).start();
     let mut hub = start();
     let cursors = ["durable", "live"].map(|kind| {
         let mut bob = hub.client(Encoding::Json);
         (
             kind,
-            ["seen", "old", "new"].map(|text| id(&bob.ask(&format!("publish {kind}.a {text}")).json()["id"])),
+            ["seen", "old", "new"].map(|text| parse_id(&bob.call(&format!("publish {kind}.a {text}")).json()["id"])),
         )
     });
     hub.terminate();
-    hub.wait_end();
+    hub.wait_exit();
     // The cleaner does not find them, because `oldest_ms` is unchanged.
     disk.sql("UPDATE message SET at_ms = 1 WHERE payload LIKE '%old%'");
 
@@ -181,20 +181,20 @@ fn expired_messages_give_a_gap_before_they_are_deleted(disk: &Disk) {
 /// Publishes to new channels until `--max-channels 20` has evicted all idle ones.
 fn flood(client: &mut Client) {
     for n in 0..60 {
-        client.ask(&format!("publish flood.{n} x")).ok();
+        client.call(&format!("publish flood.{n} x")).ok();
     }
 }
 
-fn an_evicted_channel_gives_a_gap(disk: &Disk) {
+fn evicted_channel_reports_gap(disk: &Storage) {
     let start = || disk.hub().args(["--max-channels", "20"]).start();
     let stop = |mut hub: Hub| {
         hub.terminate();
-        hub.wait_end();
+        hub.wait_exit();
     };
     let hub = start();
-    hub.operator().ask("create stable").ok();
+    hub.operator().call("create stable").ok();
     let [_, seen, _] = ["stable old", "ops.a seen", "ops.a missed"]
-        .map(|line| id(&hub.client(Encoding::Json).ask(&format!("publish {line}")).json()["id"]));
+        .map(|line| parse_id(&hub.client(Encoding::Json).call(&format!("publish {line}")).json()["id"]));
     stop(hub);
 
     let hub = start();
@@ -203,7 +203,7 @@ fn an_evicted_channel_gives_a_gap(disk: &Disk) {
     stop(hub);
 
     let hub = disk.hub().args(["--max-channels", "1000"]).start();
-    let later = id(&hub.client(Encoding::Json).ask("publish stable new").json()["id"]);
+    let later = parse_id(&hub.client(Encoding::Json).call("publish stable new").json()["id"]);
     for pattern in ["ops.a", "ops.*"] {
         assert_eq!(replayed(&hub, pattern, seen), ["gap"], "{pattern}");
         assert_eq!(replayed(&hub, pattern, later), [""; 0], "{pattern}");
@@ -211,15 +211,15 @@ fn an_evicted_channel_gives_a_gap(disk: &Disk) {
     assert_eq!(replayed(&hub, "stable", seen), ["new"]);
 }
 
-fn an_eviction_gives_a_gap_before_the_database_knows_it(disk: &Disk) {
+fn eviction_reports_gap_before_watermark_is_stored(disk: &Storage) {
     let hub = disk.hub().args(["--max-channels", "20"]).start();
     let mut bob = hub.client(Encoding::Json);
     // Nothing can be saved while this transaction is open.
     let mut database = disk.open("blocker");
-    let adds = [hubbub_store::Adds { channel: "ops.a".into(), keys: Vec::new() }];
-    let transaction = database.begin(hubbub_store::Durability::Soon, &adds).unwrap();
+    let intents = [hubbub_store::WriteIntent { channel: "ops.a".into(), keys: Vec::new() }];
+    let transaction = database.begin(hubbub_store::Durability::Relaxed, &intents).unwrap();
     let [seen, _] =
-        ["seen", "missed"].map(|text| id(&bob.ask(&format!("publish ops.a {text}")).json()["id"]));
+        ["seen", "missed"].map(|text| parse_id(&bob.call(&format!("publish ops.a {text}")).json()["id"]));
     flood(&mut bob);
     assert_eq!(replayed(&hub, "ops.a", seen), ["gap"]);
     assert_eq!(replayed(&hub, "ops.*", seen), ["gap"]);
@@ -232,10 +232,10 @@ fn an_eviction_gives_a_gap_before_the_database_knows_it(disk: &Disk) {
 }
 
 #[test]
-fn expired_messages_in_memory_give_a_gap() {
+fn expired_messages_in_memory_report_gap() {
     let cluster = hubbub_tests::Cluster::with(1, |_, hub| hub.live_only().args(["--history-age=1s"]));
     let mut bob = cluster.client(0, Encoding::Json);
-    let [seen, _] = ["seen", "old"].map(|text| id(&bob.ask(&format!("publish ops {text}")).json()["id"]));
-    wait::until("the expiry", || crate::restart::data(&mut bob, "ops").is_empty().then_some(()));
+    let [seen, _] = ["seen", "old"].map(|text| parse_id(&bob.call(&format!("publish ops {text}")).json()["id"]));
+    wait::until("the expiry", || crate::restart::history_texts(&mut bob, "ops").is_empty().then_some(()));
     assert_eq!(replayed(cluster.hub(0), "ops", seen), ["gap"]);
 }

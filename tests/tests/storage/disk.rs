@@ -5,10 +5,10 @@ use hubbub_tests::transcript::play;
 use hubbub_tests::{hub, wait, Encoding};
 
 #[test]
-fn a_full_disk_stops_kept_channels_alone_and_only_until_there_is_room() {
-    let folder = tempfile::tempdir().unwrap();
-    let Some(disk) = Tmpfs::mount(folder.path(), 4 << 20) else { return };
-    let hub = hub::builder().name("alpha").data_dir(folder.path()).start();
+fn full_disk_blocks_only_durable_channels_until_freed() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(disk) = Tmpfs::mount(dir.path(), 4 << 20) else { return };
+    let hub = hub::builder().name("alpha").data_dir(dir.path()).start();
     play(
         &hub,
         Encoding::Text,
@@ -20,15 +20,15 @@ fn a_full_disk_stops_kept_channels_alone_and_only_until_there_is_room() {
         ",
     );
     let mut operator = hub.client(Encoding::Json);
-    operator.ask("subscribe $sys.server.disk").ok();
+    operator.call("subscribe $sys.server.disk").ok();
     let ballast = disk.fill();
     // What is written first may still fit.
-    let refused = wait::until("a refusal", || {
-        let reply = hub.client(Encoding::Json).ask(&format!("publish alerts {}", "x".repeat(50_000)));
-        reply.whole().get("error").cloned()
+    let error = wait::until("a refusal", || {
+        let reply = hub.client(Encoding::Json).call(&format!("publish alerts {}", "x".repeat(50_000)));
+        reply.raw_json().get("error").cloned()
     });
-    assert_eq!(refused["code"], "storage");
-    assert!(refused["message"].as_str().unwrap().contains("full"), "{refused}");
+    assert_eq!(error["code"], "storage");
+    assert!(error["message"].as_str().unwrap().contains("full"), "{error}");
     assert!(operator.event().get("data")["problem"].as_str().unwrap().contains("full"));
     play(
         &hub,
@@ -46,23 +46,23 @@ fn a_full_disk_stops_kept_channels_alone_and_only_until_there_is_room() {
     );
     // Short messages fit until the pages that are in use are full.
     let (mut bob, mut stored) = (hub.client(Encoding::Json), vec!["before".to_owned()]);
-    let refused = loop {
+    let rejection = loop {
         let text = format!("short{}", stored.len());
-        let reply = bob.ask(&format!("publish alerts {text}"));
-        if reply.whole().get("ok").is_none() {
+        let reply = bob.call(&format!("publish alerts {text}"));
+        if reply.raw_json().get("ok").is_none() {
             break reply;
         }
         stored.push(text);
     };
-    assert_eq!(refused.code(), "storage");
+    assert_eq!(rejection.code(), "storage");
     std::fs::remove_file(ballast).unwrap();
     wait::until("room on the disk", || {
-        hub.client(Encoding::Json).ask("publish alerts after").whole().get("ok").cloned()
+        hub.client(Encoding::Json).call("publish alerts after").raw_json().get("ok").cloned()
     });
     assert!(operator.event().get("data")["problem"].is_null());
     hub.kill();
-    let hub = hub::builder().name("alpha").data_dir(folder.path()).start();
-    let history = hub.client(Encoding::Json).ask("history alerts").json()["messages"].clone();
+    let hub = hub::builder().name("alpha").data_dir(dir.path()).start();
+    let history = hub.client(Encoding::Json).call("history alerts").json()["messages"].clone();
     let data: Vec<&str> = history.as_array().unwrap().iter().map(|m| m["data"].as_str().unwrap()).collect();
     stored.push("after".to_owned());
     assert_eq!(data.into_iter().filter(|data| !data.starts_with('x')).collect::<Vec<_>>(), stored);
@@ -71,21 +71,21 @@ fn a_full_disk_stops_kept_channels_alone_and_only_until_there_is_room() {
 }
 
 #[test]
-fn deleting_the_channel_that_has_filled_the_disk_makes_room() {
-    let folder = tempfile::tempdir().unwrap();
-    let Some(disk) = Tmpfs::mount(folder.path(), 8 << 20) else { return };
-    let hub = hub::builder().args(["--keep", "big=forever,small=1d"]).data_dir(folder.path()).start();
+fn deleting_channel_frees_disk_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(disk) = Tmpfs::mount(dir.path(), 8 << 20) else { return };
+    let hub = hub::builder().args(["--keep", "big=forever,small=1d"]).data_dir(dir.path()).start();
     let mut admin = hub.operator();
-    let mut fits = |channel: &str, bytes: usize| {
-        admin.ask(&format!("publish {channel} {}", "x".repeat(bytes))).whole().get("ok").is_some()
+    let mut try_publish = |channel: &str, bytes: usize| {
+        admin.call(&format!("publish {channel} {}", "x".repeat(bytes))).raw_json().get("ok").is_some()
     };
     let is_healthy = || hub.http("GET /v1/health", &[], "").ok()["healthy"] == true;
-    while fits("big", 100_000) {}
-    while fits("big", 1_000) {}
+    while try_publish("big", 100_000) {}
+    while try_publish("big", 1_000) {}
     wait::until("the full disk to be reported", || (!is_healthy()).then_some(()));
 
-    hub.operator().ask("delete big").ok();
-    wait::until("room on the disk", || fits("small", 500_000).then_some(()));
+    hub.operator().call("delete big").ok();
+    wait::until("room on the disk", || try_publish("small", 500_000).then_some(()));
     wait::until("the recovery to be reported", || is_healthy().then_some(()));
     drop(hub);
     drop(disk);

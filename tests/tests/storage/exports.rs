@@ -1,12 +1,12 @@
 //! Channels that move as files: `hubbub history --export` and `hubbub import`.
 
-use hubbub_tests::{hub, hubbub, on_every_store, Disk, Encoding, Hub, Program};
+use hubbub_tests::{hub, hubbub, on_every_store, Storage, Encoding, Hub, Program};
 use std::path::Path;
 
 on_every_store!(
-    a_kept_channel_moves_to_another_hub_with_its_ids,
-    a_recent_channel_remembers_the_last_messages_of_a_file,
-    what_cannot_be_imported_is_refused_with_its_lines,
+    export_and_import_preserve_durable_message_ids,
+    import_into_non_durable_channel_applies_retention,
+    invalid_import_is_rejected_with_line_numbers,
 );
 
 fn export(hub: &Hub, channel: &str) -> String {
@@ -18,11 +18,11 @@ fn import(hub: &Hub, path: &Path) -> String {
     hubbub(hub, ["import".as_ref(), path.as_os_str(), "--data-dir".as_ref(), data_dir]).ok().to_owned()
 }
 
-fn a_kept_channel_moves_to_another_hub_with_its_ids(disk: &Disk) {
-    let other = disk.another();
+fn export_and_import_preserve_durable_message_ids(disk: &Storage) {
+    let other = disk.new_like();
     let (old, new) = (disk.hub().start(), other.hub().start());
     for hub in [&old, &new] {
-        hub.client(Encoding::Text).ask("create alerts keep=forever").ok();
+        hub.client(Encoding::Text).call("create alerts keep=forever").ok();
     }
     // More than a page.
     let mut publisher = Program::hubbub(&old, ["pub", "alerts", "-", "--header", "a=b"]);
@@ -33,8 +33,8 @@ fn a_kept_channel_moves_to_another_hub_with_its_ids(disk: &Disk) {
     assert_eq!(lines.len(), 2500);
     assert!(lines[0].contains("\"message 1\"") && lines[2499].contains("\"message 2500\""), "{}", lines[0]);
 
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("alerts.jsonl");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("alerts.jsonl");
     std::fs::write(&file, &exported).unwrap();
     assert_eq!(import(&new, &file), "imported 2500 messages\n");
     assert!(export(&new, "alerts") == exported, "something has changed on the way");
@@ -42,52 +42,52 @@ fn a_kept_channel_moves_to_another_hub_with_its_ids(disk: &Disk) {
     // It works where it came from, too.
     assert!(import(&old, &file).starts_with("imported 0 messages; 2500 were there"));
     // New messages follow.
-    new.client(Encoding::Text).ask("publish alerts newer").ok();
+    new.client(Encoding::Text).call("publish alerts newer").ok();
     assert!(export(&new, "alerts").lines().last().unwrap().contains("\"newer\""));
 }
 
-fn a_recent_channel_remembers_the_last_messages_of_a_file(disk: &Disk) {
+fn import_into_non_durable_channel_applies_retention(disk: &Storage) {
     let hub = disk.hub().args(["--history-messages=100", "--history-age=100y"]).start();
     let message = |n: u64| {
         let at = format!("2026-05-01T09:{:02}:{:02}.000Z", n / 60, n % 60);
         format!(r#"{{"channel":"ops","from":"bob","seq":{n},"origin":"old-1","at":"{at}","data":{n}}}"#)
             + "\n"
     };
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("ops.jsonl");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("ops.jsonl");
     std::fs::write(&file, (1..=300).map(message).collect::<String>()).unwrap();
     assert!(
-        import(&disk.another().hub().start(), &file).starts_with("imported 0 messages"),
+        import(&disk.new_like().hub().start(), &file).starts_with("imported 0 messages"),
         "they have expired"
     );
     assert_eq!(import(&hub, &file), "imported 300 messages\n");
     assert!(import(&hub, &file).starts_with("imported 0 messages"));
     let history = hubbub(&hub, ["history", "ops", "--raw"]).ok().to_owned();
-    let kept: Vec<String> = (201..=300).map(|n| n.to_string()).collect();
-    assert_eq!(history.lines().collect::<Vec<_>>(), kept);
+    let expected: Vec<String> = (201..=300).map(|n| n.to_string()).collect();
+    assert_eq!(history.lines().collect::<Vec<_>>(), expected);
 }
 
-fn what_cannot_be_imported_is_refused_with_its_lines(disk: &Disk) {
+fn invalid_import_is_rejected_with_line_numbers(disk: &Storage) {
     let hub = disk.hub().start();
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("wrong.jsonl");
-    let good =
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("wrong.jsonl");
+    let valid =
         r#"{"channel":"ops","from":"bob","seq":1,"origin":"a-1","at":"2026-05-01T09:30:00.000Z","data":1}"#;
-    for (from, to, code, part) in [
+    for (from, to, code, expected) in [
         ("{", "", 2, "line 1 of "),
         ("2026-05", "2081-01", 1, "in the future"),
         ("\"ops\"", "\"a..b\"", 1, "bad-channel"),
         ("\"ops\"", "\"$sys.x\"", 1, "the channel of an imported message"),
         ("\"seq\":1,", "", 1, "lines 1 to 1: bad-argument"),
     ] {
-        std::fs::write(&file, good.replacen(from, to, 1)).unwrap();
+        std::fs::write(&file, valid.replacen(from, to, 1)).unwrap();
         let args = ["import".as_ref(), file.as_os_str(), "--data-dir".as_ref(), hub.data_dir().as_os_str()];
         let failed = hubbub(&hub, args);
-        assert!(failed.failed(code).contains(part), "{to}: {failed:?}");
+        assert!(failed.failed(code).contains(expected), "{to}: {failed:?}");
     }
-    assert_eq!(hub.client(Encoding::Text).ask("channels").rows().len(), 0);
-    let nowhere = hub::builder().args(["--store=memory", "--cluster-secret=0123456789abcdef"]).start();
-    std::fs::write(&file, good).unwrap();
-    let args = ["import".as_ref(), file.as_os_str(), "--data-dir".as_ref(), nowhere.data_dir().as_os_str()];
-    assert!(hubbub(&nowhere, args).failed(1).contains("needs a database"));
+    assert_eq!(hub.client(Encoding::Text).call("channels").rows().len(), 0);
+    let memory_hub = hub::builder().args(["--store=memory", "--cluster-secret=0123456789abcdef"]).start();
+    std::fs::write(&file, valid).unwrap();
+    let args = ["import".as_ref(), file.as_os_str(), "--data-dir".as_ref(), memory_hub.data_dir().as_os_str()];
+    assert!(hubbub(&memory_hub, args).failed(1).contains("needs a database"));
 }

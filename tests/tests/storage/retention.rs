@@ -2,17 +2,17 @@
 
 use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::history::{self, Query};
-use hubbub_store::{Adds, Budget, Database, Durability, Expiry, Payload, Range, Reader, Record};
-use hubbub_tests::{on_every_store, wait, Disk, Encoding};
+use hubbub_store::{WriteIntent, Budget, Database, Durability, Expiry, Payload, HlcRange, Reader, Record};
+use hubbub_tests::{on_every_store, wait, Storage, Encoding};
 use std::cell::Cell;
 
 on_every_store!(
-    a_replay_examines_few_channels_per_message,
-    pages_are_full_and_complete_however_messages_are_spread,
+    replay_examines_few_channels_per_message,
+    pages_are_full_and_complete_for_any_distribution,
     messages_expire_by_their_timestamps,
-    the_budget_evicts_from_the_largest_non_durable_channels,
-    empty_channels_make_room_near_the_limit,
-    a_server_retains_by_its_options,
+    disk_budget_evicts_from_largest_non_durable_channels,
+    empty_channels_are_evicted_near_channel_limit,
+    server_applies_retention_options,
 );
 
 const NOW_MS: i64 = 1_797_532_800_000;
@@ -20,9 +20,9 @@ const NOW_MS: i64 = 1_797_532_800_000;
 /// Returns the message with this sequence number, accepted `seq` milliseconds after [`NOW_MS`].
 fn record(seq: u64) -> Record<'static> {
     let at_ms = NOW_MS + seq as i64;
-    let place = MessageId::place_at(at_ms);
+    let hlc = MessageId::hlc_at(at_ms);
     Record {
-        place,
+        hlc,
         seq,
         origin: "alpha-1",
         server: Some(7),
@@ -33,9 +33,9 @@ fn record(seq: u64) -> Record<'static> {
 }
 
 fn save(database: &mut dyn Database, messages: &[(String, Record<'_>)]) {
-    let adds: Vec<_> =
-        messages.iter().map(|(name, _)| Adds { channel: name.clone(), keys: Vec::new() }).collect();
-    let mut transaction = database.begin(Durability::Soon, &adds).unwrap();
+    let intents: Vec<_> =
+        messages.iter().map(|(name, _)| WriteIntent { channel: name.clone(), keys: Vec::new() }).collect();
+    let mut transaction = database.begin(Durability::Relaxed, &intents).unwrap();
     for (channel, record) in messages {
         transaction.save(channel, record).unwrap();
     }
@@ -50,7 +50,7 @@ fn replay(reader: &mut dyn Reader, accept: impl Fn(&str) -> bool) -> (Vec<u64>, 
         accept(name)
     };
     while after.is_some() {
-        let query = Query { after, position: u64::MAX, names: None, accept, most: 20, bytes: 1 << 20 };
+        let query = Query { after, position: u64::MAX, names: None, accept, max_messages: 20, max_bytes: 1 << 20 };
         let page = history::read(reader, &query).unwrap();
         seqs.extend(page.iter().map(|(_, record)| record.seq));
         after = page.resume_after();
@@ -58,7 +58,7 @@ fn replay(reader: &mut dyn Reader, accept: impl Fn(&str) -> bool) -> (Vec<u64>, 
     (seqs, examined.get())
 }
 
-fn a_replay_examines_few_channels_per_message(disk: &Disk) {
+fn replay_examines_few_channels_per_message(disk: &Storage) {
     let mut database = disk.open("alpha");
     let mut messages: Vec<_> = (0..3_000).map(|seq| (format!("c{}", seq % 1_000), record(seq))).collect();
     messages.push(("c5".into(), Record { server: Some(0), ..record(3_000) }));
@@ -78,7 +78,7 @@ fn a_replay_examines_few_channels_per_message(disk: &Disk) {
     assert!(examined < 1_500, "{examined}");
 }
 
-fn pages_are_full_and_complete_however_messages_are_spread(disk: &Disk) {
+fn pages_are_full_and_complete_for_any_distribution(disk: &Storage) {
     let mut database = disk.open("alpha");
     // One channel after the other, then all in turn. Three messages share each place, and some are durable.
     let message = |seq: u64| {
@@ -87,7 +87,7 @@ fn pages_are_full_and_complete_however_messages_are_spread(disk: &Disk) {
         (format!("c{channel}"), Record { seq, server, ..record(seq / 3) })
     };
     let mut messages: Vec<_> = (0..900).map(message).collect();
-    messages.dedup_by_key(|(channel, record)| (channel.clone(), record.place, record.server));
+    messages.dedup_by_key(|(channel, record)| (channel.clone(), record.hlc, record.server));
     save(&mut *database, &messages);
 
     let (mut reader, all) =
@@ -102,11 +102,11 @@ fn pages_are_full_and_complete_however_messages_are_spread(disk: &Disk) {
                 position,
                 names: is_named.then_some(&names),
                 accept,
-                most: 20,
-                bytes: 1 << 20,
+                max_messages: 20,
+                max_bytes: 1 << 20,
             };
             let page = history::read(&mut *reader, &query).unwrap();
-            assert!(page.len() <= 30 && page.iter().is_sorted_by_key(|(_, it)| (it.place, it.server)));
+            assert!(page.len() <= 30 && page.iter().is_sorted_by_key(|(_, record)| (record.hlc, record.server)));
             seqs.extend(page.iter().map(|(_, record)| record.seq));
             (pages, after) = (pages + 1, page.resume_after());
         }
@@ -122,7 +122,7 @@ fn clean(database: &mut dyn Database, expiry: Expiry, mut budget: Option<Budget>
     while database.clean(expiry, budget.take(), 3).unwrap() {}
 }
 
-fn messages_expire_by_their_timestamps(disk: &Disk) {
+fn messages_expire_by_their_timestamps(disk: &Storage) {
     const DAY_MS: i64 = 86_400_000;
     let mut database = disk.open("alpha");
     let at = |day: i64| NOW_MS + day * DAY_MS;
@@ -132,9 +132,9 @@ fn messages_expire_by_their_timestamps(disk: &Disk) {
     for (channel, server) in
         [("recent", Some(7)), ("durable", Some(MessageId::DURABLE)), ("forever", Some(7))]
     {
-        for (seq, (place, day)) in (1..).zip(days) {
-            let place = MessageId::place_at(at(place)) + messages.len() as u64;
-            messages.push((channel.to_owned(), Record { place, at_ms: at(day), server, ..record(seq) }));
+        for (seq, (hlc_day, day)) in (1..).zip(days) {
+        let hlc = MessageId::hlc_at(at(hlc_day)) + messages.len() as u64;
+        messages.push((channel.to_owned(), Record { hlc, at_ms: at(day), server, ..record(seq) }));
         }
     }
     save(&mut *database, &messages);
@@ -151,7 +151,7 @@ fn messages_expire_by_their_timestamps(disk: &Disk) {
         for is_deleted in [false, true] {
             reader.set_expiry(if is_deleted { Expiry::NEVER } else { expiry });
             for (channel, seqs) in expected {
-                let newest = history::newest(&mut *reader, channel, Range::ALL, 10, 1 << 20).unwrap();
+                let newest = history::newest(&mut *reader, channel, HlcRange::ALL, 10, 1 << 20).unwrap();
                 let (names, accept) = ([channel], |name: &str| name == channel);
                 let [named, matching] = [Some(&names[..]), None].map(|names| {
                     let query = Query {
@@ -159,8 +159,8 @@ fn messages_expire_by_their_timestamps(disk: &Disk) {
                         position: 0,
                         names,
                         accept: &accept,
-                        most: 10,
-                        bytes: 1 << 20,
+                        max_messages: 10,
+                        max_bytes: 1 << 20,
                     };
                     history::read(&mut *reader, &query).unwrap()
                 });
@@ -178,7 +178,7 @@ fn messages_expire_by_their_timestamps(disk: &Disk) {
     assert_eq!(disk.sql("SELECT sum(messages) FROM channel"), ["8"]);
 }
 
-fn the_budget_evicts_from_the_largest_non_durable_channels(disk: &Disk) {
+fn disk_budget_evicts_from_largest_non_durable_channels(disk: &Storage) {
     let mut database = disk.open("alpha");
     let counts = [("small", 5), ("durable", 90), ("medium", 30), ("large", 60)];
     let names = counts.iter().flat_map(|(name, count)| std::iter::repeat_n(name.to_string(), *count));
@@ -194,7 +194,7 @@ fn the_budget_evicts_from_the_largest_non_durable_channels(disk: &Disk) {
     assert_eq!(stored(), ["durable|90|5", "large|10|175", "medium|10|115", "small|5|0"]);
 }
 
-fn empty_channels_make_room_near_the_limit(disk: &Disk) {
+fn empty_channels_are_evicted_near_channel_limit(disk: &Storage) {
     let mut database = disk.open("alpha");
     save(&mut *database, &(0..8).map(|seq| (format!("c{seq}"), record(seq))).collect::<Vec<_>>());
     disk.sql("UPDATE channel SET stays = true WHERE name = 'c0'");
@@ -209,25 +209,25 @@ fn empty_channels_make_room_near_the_limit(disk: &Disk) {
     assert_eq!(names(1), "c0 c6 c7");
 }
 
-fn a_server_retains_by_its_options(disk: &Disk) {
+fn server_applies_retention_options(disk: &Storage) {
     let hub = disk.hub().args(["--history-age=1s", "--keep=audit=1h/1MiB"]).start();
     let mut client = hub.client(Encoding::Json);
     for channel in ["audit", "ops"] {
-        client.ask(&format!("publish {channel} x")).ok();
+        client.call(&format!("publish {channel} x")).ok();
     }
-    let list = client.ask("channels").json()["channels"].clone();
-    let shown = [0, 1].map(|row| format!("{} {}", list[row]["durable"], list[row]["retention"]));
-    assert_eq!(shown, [r#"true "1h/1.0MiB""#, r#"false "1s/4.0MiB/10000msgs""#]);
+    let list = client.call("channels").json()["channels"].clone();
+    let retention = [0, 1].map(|row| format!("{} {}", list[row]["durable"], list[row]["retention"]));
+    assert_eq!(retention, [r#"true "1h/1.0MiB""#, r#"false "1s/4.0MiB/10000msgs""#]);
     wait::until("the message to expire", || {
-        crate::restart::data(&mut client, "ops").is_empty().then_some(())
+        crate::restart::history_texts(&mut client, "ops").is_empty().then_some(())
     });
-    assert_eq!(crate::restart::data(&mut client, "audit"), ["x"]);
+    assert_eq!(crate::restart::history_texts(&mut client, "audit"), ["x"]);
 
-    let disk = disk.another();
+    let disk = disk.new_like();
     let hub = disk.hub().args(["--history-disk-bytes=50000"]).start();
     let mut client = hub.client(Encoding::Json);
     for _ in 0..10 {
-        client.ask(&format!("publish ops {}", "x".repeat(20_000))).ok();
+        client.call(&format!("publish ops {}", "x".repeat(20_000))).ok();
     }
     wait::until("the eviction", || {
         (disk.sql("SELECT seq FROM history WHERE channel = 'ops' ORDER BY seq") == ["9", "10"]).then_some(())

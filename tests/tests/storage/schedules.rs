@@ -1,15 +1,15 @@
 //! Scheduled messages survive restarts, and what was due meanwhile is published at the start.
 
-use super::restart::data;
-use hubbub_tests::{on_every_store, wait, Disk, Encoding};
+use super::restart::history_texts;
+use hubbub_tests::{on_every_store, wait, Storage, Encoding};
 
-on_every_store!(what_was_due_while_the_server_was_killed_is_published_in_order);
+on_every_store!(overdue_schedules_are_published_in_order_after_crash);
 
-fn what_was_due_while_the_server_was_killed_is_published_in_order(disk: &Disk) {
+fn overdue_schedules_are_published_in_order_after_crash(disk: &Storage) {
     let hub = disk.hub().start();
     let mut bob = hub.named(Encoding::Json, "bob");
-    let ids = [("2h", "second"), ("1h", "first"), ("3h", "third")].map(|(age, text)| {
-        let reply = bob.ask(&format!("schedule ops {age} {text}"));
+    let ids = [("2h", "second"), ("1h", "first"), ("3h", "third")].map(|(delay, text)| {
+        let reply = bob.call(&format!("schedule ops {delay} {text}"));
         reply.json()["id"].as_str().unwrap().to_owned()
     });
     hub.kill();
@@ -20,24 +20,24 @@ fn what_was_due_while_the_server_was_killed_is_published_in_order(disk: &Disk) {
     let mut hub = disk.hub().start();
     let mut eve = hub.named(Encoding::Json, "eve");
     // Who reconnects soon hears them.
-    eve.ask("subscribe ops").ok();
-    let heard = [eve.event(), eve.event()].map(|event| event.json["data"].as_str().unwrap().to_owned());
-    assert_eq!(heard, ["first", "second"]);
-    let published = wait::within(wait::PATIENCE, || {
-        let is_there = !eve.ask("channels").json()["channels"].as_array().unwrap().is_empty();
-        is_there.then(|| data(&mut eve, "ops")).filter(|all| all.len() == 2)
+    eve.call("subscribe ops").ok();
+    let received = [eve.event(), eve.event()].map(|event| event.json["data"].as_str().unwrap().to_owned());
+    assert_eq!(received, ["first", "second"]);
+    let published = wait::within(wait::DEFAULT_TIMEOUT, || {
+        let channel_exists = !eve.call("channels").json()["channels"].as_array().unwrap().is_empty();
+        channel_exists.then(|| history_texts(&mut eve, "ops")).filter(|all| all.len() == 2)
     });
     assert_eq!(published.expect("two messages"), ["first", "second"]);
-    assert_eq!(eve.ask("history ops").json()["messages"][0]["from"], "bob");
-    let left = eve.ask("schedules").json()["schedules"].clone();
-    assert_eq!((left.as_array().unwrap().len(), &left[0]["id"]), (1, &ids[2].clone().into()));
+    assert_eq!(eve.call("history ops").json()["messages"][0]["from"], "bob");
+    let remaining = eve.call("schedules").json()["schedules"].clone();
+    assert_eq!((remaining.as_array().unwrap().len(), &remaining[0]["id"]), (1, &ids[2].clone().into()));
 
     // Neither what was published nor what was cancelled comes back.
-    hub.named(Encoding::Json, "bob").ask(&format!("cancel {}", ids[2])).ok();
+    hub.named(Encoding::Json, "bob").call(&format!("cancel {}", ids[2])).ok();
     hub.terminate();
-    assert!(hub.wait_end().success());
+    assert!(hub.wait_exit().success());
     let hub = disk.hub().start();
     let mut eve = hub.client(Encoding::Json);
-    assert!(eve.ask("schedules").json()["schedules"].as_array().unwrap().is_empty());
-    assert_eq!(data(&mut eve, "ops"), ["first", "second"]);
+    assert!(eve.call("schedules").json()["schedules"].as_array().unwrap().is_empty());
+    assert_eq!(history_texts(&mut eve, "ops"), ["first", "second"]);
 }

@@ -2,10 +2,10 @@
 
 use hubbub_store::{Sql, SqliteReader};
 use hubbub_tests::brokers::Connect;
-use hubbub_tests::cluster::{view, wait_one_hub};
-use hubbub_tests::disk::Store;
+use hubbub_tests::cluster::{view, wait_converged};
+use hubbub_tests::disk::Backend;
 use hubbub_tests::hub::{self, Builder};
-use hubbub_tests::{binaries, on_every_store, wait, Client, Cluster, Disk, Encoding, Finished, Hub, Program};
+use hubbub_tests::{binaries, on_every_store, wait, Client, Cluster, Storage, Encoding, Finished, Hub, Program};
 use serde_json::{json, Value};
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,21 +15,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Mutex;
 
 on_every_store!(
-    the_latest_message_of_each_channel_survives_a_restart,
-    servers_are_killed_and_replaced_under_load_and_nothing_acknowledged_is_lost
+    latest_message_per_channel_survives_restart,
+    replacing_servers_under_load_loses_nothing_acknowledged
 );
 
 fn history(hub: &Hub, channel: &str) -> Vec<Value> {
-    let reply = hub.operator().ask(&format!("history {channel}"));
+    let reply = hub.operator().call(&format!("history {channel}"));
     reply.json()["messages"].as_array().unwrap().iter().map(|message| message["data"].clone()).collect()
 }
 
 fn create_token(admin: &mut Client) -> String {
-    admin.ask("token create ann").json()["token"].as_str().unwrap().to_owned()
+    admin.call("token create ann").json()["token"].as_str().unwrap().to_owned()
 }
 
-fn accepts(hub: &Hub, token: &str) -> bool {
-    hub.client(Encoding::Json).ask(&format!("login {token}")).whole().get("ok").is_some()
+fn accepts_token(hub: &Hub, token: &str) -> bool {
+    hub.client(Encoding::Json).call(&format!("login {token}")).raw_json().get("ok").is_some()
 }
 
 /// Uploads a file, and returns its path.
@@ -43,7 +43,7 @@ fn upload(hub: &Hub, token: &str, content: &str) -> String {
 
 fn stop(hub: &mut Hub) {
     hub.terminate();
-    assert!(hub.wait_end().success());
+    assert!(hub.wait_exit().success());
 }
 
 fn hubbubd(args: &[&str], home: &Path) -> Finished {
@@ -53,76 +53,76 @@ fn hubbubd(args: &[&str], home: &Path) -> Finished {
 }
 
 #[test]
-fn a_transient_message_reaches_live_subscribers_and_is_stored_nowhere() {
+fn transient_message_is_delivered_live_but_never_stored() {
     let cluster = Cluster::with(2, |_, hub| hub.args(["--keep", "kept=1d"]));
     cluster.wait_joined();
-    let (here, there) = (cluster.hub(0), cluster.hub(1));
+    let (local, remote) = (cluster.hub(0), cluster.hub(1));
     for channel in ["chat", "kept"] {
-        let mut worker = here.operator();
-        worker.ask(&format!("subscribe {channel} group={channel} ack=on")).ok();
-        worker.ask(&format!("unsubscribe {channel}")).ok();
+        let mut worker = local.operator();
+        worker.call(&format!("subscribe {channel} group={channel} ack=on")).ok();
+        worker.call(&format!("unsubscribe {channel}")).ok();
         let session = |id: &str| {
-            Connect { id: &format!("{id}-{channel}"), expiry_s: 250, ..Connect::default() }.to(there)
+            Connect { id: &format!("{id}-{channel}"), expiry_s: 250, ..Connect::default() }.connect(remote)
         };
-        let [mut absent, mut present] = ["absent", "present"].map(session);
-        assert_eq!([absent.subscribe(channel, 1), present.subscribe(channel, 1)], [1, 1]);
-        absent.leave();
-        let mut subscribers = [here, there].map(|hub| hub.client(Encoding::Json));
+        let [mut offline, mut online] = ["absent", "present"].map(session);
+        assert_eq!([offline.subscribe(channel, 1), online.subscribe(channel, 1)], [1, 1]);
+        offline.disconnect();
+        let mut subscribers = [local, remote].map(|hub| hub.client(Encoding::Json));
         for subscriber in &mut subscribers {
-            subscriber.ask(&format!("subscribe {channel}")).ok();
+            subscriber.call(&format!("subscribe {channel}")).ok();
         }
 
-        let (mut ids, mut numbers) = (Vec::new(), Vec::new());
+        let (mut ids, mut seqs) = (Vec::new(), Vec::new());
         for (text, cache) in [("one", "Cache: yes"), ("live", "Cache: no"), ("two", "Cache: yes")] {
             ids.push(
-                here.http(&format!("POST /{channel}"), &[cache], text).ok()["id"]
+                local.http(&format!("POST /{channel}"), &[cache], text).ok()["id"]
                     .as_str()
                     .unwrap()
                     .to_owned(),
             );
             let events = subscribers.each_mut().map(Client::message);
             assert!(events.iter().all(|event| event.get("data") == text), "{events:?}");
-            numbers.push(events[1].get("seq").as_u64().unwrap());
-            let message = present.message();
+            seqs.push(events[1].get("seq").as_u64().unwrap());
+            let message = online.message();
             assert_eq!(
                 (message.text.ends_with(text), message.flags & 6),
                 (true, if text == "live" { 0 } else { 2 })
             );
         }
-        assert_eq!(numbers, [numbers[0], 0, numbers[0] + 1]);
+        assert_eq!(seqs, [seqs[0], 0, seqs[0] + 1]);
 
-        for hub in [here, there] {
+        for hub in [local, remote] {
             assert_eq!(history(hub, channel), ["one", "two"]);
-            assert_eq!(hub.stream(&format!("/{channel}/raw?poll=1"), &[]).rest_lines(), ["one", "two"]);
+            assert_eq!(hub.stream(&format!("/{channel}/raw?poll=1"), &[]).read_lines_to_end(), ["one", "two"]);
             let resumed =
-                hub.stream(&format!("/{channel}/json?poll=1&since={}", ids[1]), &[]).rest_lines().concat();
+                hub.stream(&format!("/{channel}/json?poll=1&since={}", ids[1]), &[]).read_lines_to_end().concat();
             assert!(
                 resumed.contains(r#":"two""#)
                     && !resumed.contains(r#":"live""#)
                     && !resumed.contains(r#""gap""#)
             );
         }
-        let groups = here.operator().ask("groups").json()["groups"].clone();
+        let groups = local.operator().call("groups").json()["groups"].clone();
         assert!(groups.as_array().unwrap().iter().all(|group| group["waiting"] == 2), "{groups}");
-        let mut returned = session("absent");
-        assert!(returned.take().ends_with("one") && returned.take().ends_with("two"));
+        let mut reconnected = session("absent");
+        assert!(reconnected.receive_and_ack().ends_with("one") && reconnected.receive_and_ack().ends_with("two"));
     }
-    assert_eq!(here.http("POST /chat?in=1h", &["Cache: no"], "later").code(), 40002);
+    assert_eq!(local.http("POST /chat?in=1h", &["Cache: no"], "later").code(), 40002);
 }
 
 #[test]
-fn the_last_of_three_local_servers_has_everything() {
+fn last_remaining_server_has_all_state() {
     let mut cluster = Cluster::joined(3);
     let mut admin = cluster.hub(0).operator();
-    admin.ask("account add ann role=admin").ok();
+    admin.call("account add ann role=admin").ok();
     let token = create_token(&mut admin);
     let mut worker = cluster.hub(0).operator();
-    worker.ask("subscribe jobs group=workers ack=on").ok();
-    worker.ask("unsubscribe jobs").ok();
+    worker.call("subscribe jobs group=workers ack=on").ok();
+    worker.call("unsubscribe jobs").ok();
     let mut files = Vec::new();
     for hub in &cluster.hubs()[..2] {
         for line in ["publish chat hello", "publish jobs resize", "schedule chat 1h later"] {
-            hub.operator().ask(line).ok();
+            hub.operator().call(line).ok();
         }
         files.push(upload(hub, &token, "report"));
     }
@@ -131,17 +131,17 @@ fn the_last_of_three_local_servers_has_everything() {
     cluster.terminate(1);
 
     let last = cluster.hub(2);
-    assert!(accepts(last, &token));
+    assert!(accepts_token(last, &token));
     assert_eq!(history(last, "chat"), ["hello", "hello"]);
-    assert_eq!(last.operator().ask("schedules").json()["schedules"].as_array().unwrap().len(), 2);
-    assert_eq!(last.operator().ask("groups").json()["groups"][0]["waiting"], 2);
+    assert_eq!(last.operator().call("schedules").json()["schedules"].as_array().unwrap().len(), 2);
+    assert_eq!(last.operator().call("groups").json()["groups"][0]["waiting"], 2);
     for path in files {
         assert_eq!(last.http(&format!("GET {path}"), &[], "").body, "report");
     }
 }
 
 /// Starts a server with a new name and an empty data directory.
-fn replacement(disk: &Disk, run_dir: &Path, generation: usize) -> Hub {
+fn start_replacement(disk: &Storage, run_dir: &Path, generation: usize) -> Hub {
     let builder = hub::builder().name(&format!("pod-{generation}")).args(["--keep", "orders=1d"]);
     // Servers on PostgreSQL have nothing else in common.
     match disk.postgres_url() {
@@ -155,85 +155,85 @@ fn publish_until_killed(
     hub: std::net::SocketAddr,
     token: &str,
     prefix: usize,
-    has_begun: &AtomicBool,
+    has_started: &AtomicBool,
 ) -> Vec<String> {
     use std::io::{BufRead, BufReader, Write};
 
     let mut socket = std::net::TcpStream::connect(hub).unwrap();
     let mut replies = BufReader::new(socket.try_clone().unwrap()).lines();
-    let mut ask = |mut command: Value| {
+    let mut request = |mut command: Value| {
         command["id"] = 1.into();
         socket.write_all(format!("{command}\n").as_bytes()).ok()?;
         let mut events = replies.by_ref().map_while(|line| serde_json::from_str::<Value>(&line.ok()?).ok());
         events.find(|event| event["re"] == 1).map(|reply| reply.get("ok").is_some())
     };
-    assert_eq!(ask(json!({"op": "login", "token": token})), Some(true));
+    assert_eq!(request(json!({"op": "login", "token": token})), Some(true));
 
     let mut acknowledged = Vec::new();
     for n in 0.. {
         let data = format!("{prefix}-{n}");
-        match ask(json!({"op": "publish", "channel": "orders", "data": data})) {
+        match request(json!({"op": "publish", "channel": "orders", "data": data})) {
             Some(true) => acknowledged.push(data),
             Some(false) => {}
             None => break,
         }
-        has_begun.store(acknowledged.len() >= 10, Ordering::Relaxed);
+        has_started.store(acknowledged.len() >= 10, Ordering::Relaxed);
     }
     acknowledged
 }
 
-fn servers_are_killed_and_replaced_under_load_and_nothing_acknowledged_is_lost(disk: &Disk) {
+fn replacing_servers_under_load_loses_nothing_acknowledged(disk: &Storage) {
     const REPLACEMENTS: usize = 4;
     let run_dir = disk.path().join("run");
-    let mut hubs: Vec<Hub> = (0..3).map(|generation| replacement(disk, &run_dir, generation)).collect();
-    wait_one_hub(&hubs.iter().collect::<Vec<_>>(), wait::PATIENCE);
+    let mut hubs: Vec<Hub> = (0..3).map(|generation| start_replacement(disk, &run_dir, generation)).collect();
+    wait_converged(&hubs.iter().collect::<Vec<_>>(), wait::DEFAULT_TIMEOUT);
     let mut admin = hubs[0].operator();
-    admin.ask("account add ann role=admin").ok();
+    admin.call("account add ann role=admin").ok();
     let token = create_token(&mut admin);
-    admin.ask("subscribe orders group=workers ack=on").ok();
-    admin.ask("unsubscribe orders").ok();
+    admin.call("subscribe orders group=workers ack=on").ok();
+    admin.call("unsubscribe orders").ok();
     let connect =
-        |hub: &Hub| Connect { id: "app", expiry_s: 255, token: &token, ..Connect::default() }.to(hub);
+        |hub: &Hub| Connect { id: "app", expiry_s: 255, token: &token, ..Connect::default() }.connect(hub);
     connect(&hubs[0]).subscribe("door", 1);
 
     let (orders, mut files, mut revoked) = (Mutex::new(BTreeSet::new()), Vec::new(), Vec::new());
     for generation in 3..3 + REPLACEMENTS {
-        let (victim, has_begun) = (hubs.remove(0), AtomicBool::new(false));
+        let (victim, has_started) = (hubs.remove(0), AtomicBool::new(false));
         let addr = victim.addr();
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                orders.lock().unwrap().extend(publish_until_killed(addr, &token, generation, &has_begun))
+                orders.lock().unwrap().extend(publish_until_killed(addr, &token, generation, &has_started))
             });
-            wait::until("the load", || has_begun.load(Ordering::Relaxed).then_some(()));
+            wait::until("the load", || has_started.load(Ordering::Relaxed).then_some(()));
             let mut admin = victim.operator();
             files.push(upload(&victim, &token, &generation.to_string()));
-            admin.ask("schedule reminders 1h later").ok();
-            let doomed = create_token(&mut admin);
-            admin.ask(&format!("token delete {doomed}")).ok();
-            revoked.push(doomed);
+            admin.call("schedule reminders 1h later").ok();
+            let revoked_token = create_token(&mut admin);
+            admin.call(&format!("token delete {revoked_token}")).ok();
+            revoked.push(revoked_token);
             victim.kill();
         });
-        hubs.push(replacement(disk, &run_dir, generation));
+        hubs.push(start_replacement(disk, &run_dir, generation));
     }
 
     let (last, orders) = (&hubs[2], orders.into_inner().unwrap());
     let mut reader = last.operator();
-    reader.ask("subscribe orders since=1h").ok();
+    reader.call("subscribe orders since=1h").ok();
     let stored: Vec<_> =
-        reader.events_so_far().iter().filter_map(|event| event.json.get("data").cloned()).collect();
+        reader.drain_events().iter().filter_map(|event| event.json.get("data").cloned()).collect();
     let distinct: BTreeSet<_> = stored.iter().map(|data| data.as_str().unwrap().to_owned()).collect();
     assert!(distinct.is_superset(&orders) && distinct.len() == stored.len(), "{orders:?} {stored:?}");
-    assert_eq!(last.operator().ask("groups").json()["groups"][0]["waiting"], stored.len());
-    assert_eq!(last.operator().ask("schedules").json()["schedules"].as_array().unwrap().len(), REPLACEMENTS);
+    assert_eq!(last.operator().call("groups").json()["groups"][0]["waiting"], stored.len());
+    assert_eq!(last.operator().call("schedules").json()["schedules"].as_array().unwrap().len(), REPLACEMENTS);
     for (generation, path) in (3..).zip(files) {
         assert_eq!(last.http(&format!("GET {path}"), &[], "").body, generation.to_string());
     }
-    assert!(accepts(last, &token) && !revoked.iter().any(|token| accepts(last, token)));
-    assert!(connect(last).was_there);
+    assert!(accepts_token(last, &token) && !revoked.iter().any(|token| accepts_token(last, token)));
+    assert!(connect(last).session_present);
 }
 
 #[test]
-fn eviction_spares_the_history_of_a_channel_with_subscribers_on_another_server() {
+fn eviction_spares_channel_with_remote_subscribers() {
     let cluster = Cluster::with(2, |_, hub| hub.args(["--max-channels", "8"]));
     cluster.wait_joined();
     let mut database = SqliteReader::open(cluster.hub(0).data_dir()).unwrap();
@@ -243,23 +243,23 @@ fn eviction_spares_the_history_of_a_channel_with_subscribers_on_another_server()
         rows.iter().map(|row| row.get(0).unwrap()).collect::<Vec<String>>()
     };
     let (mut publisher, mut subscriber) = (cluster.hub(0).operator(), cluster.hub(1).operator());
-    subscriber.ask("subscribe watched").ok();
+    subscriber.call("subscribe watched").ok();
     for channel in ["watched", "unused"] {
-        publisher.ask(&format!("publish {channel} old")).ok();
+        publisher.call(&format!("publish {channel} old")).ok();
     }
     wait::until("both to be saved", || (stored() == ["unused", "watched"]).then_some(()));
 
     for n in 0..30 {
-        publisher.ask(&format!("publish new.{n} x")).ok();
+        publisher.call(&format!("publish new.{n} x")).ok();
     }
     wait::until("the eviction", || (!stored().contains(&"unused".to_owned())).then_some(()));
     assert_eq!(stored(), ["watched"]);
 }
 
 #[test]
-fn a_data_directory_remembers_the_database_of_its_cluster() {
+fn data_directory_records_cluster_database() {
     let mut cluster = Cluster::joined(2);
-    cluster.hub(0).operator().ask("publish chat hello").ok();
+    cluster.hub(0).operator().call("publish chat hello").ok();
     let file = cluster.hub(0).data_dir().join("hubbub.db");
     assert_eq!(cluster.hub(1).ready()["database"], cluster.hub(0).ready()["database"]);
     cluster.terminate(0);
@@ -270,13 +270,13 @@ fn a_data_directory_remembers_the_database_of_its_cluster() {
     cluster.terminate(1);
 
     fs::remove_file(&file).unwrap();
-    let log = cluster.of(1).try_start().err().expect("the start is refused");
+    let log = cluster.builder_for(1).try_start().err().expect("the start is refused");
     assert!(log.contains("missing") && !file.exists(), "{log}");
 }
 
 #[test]
-fn a_server_with_a_database_of_its_own_does_not_split_a_local_cluster() {
-    let (cluster, disk) = (Cluster::joined(1), Store::Sqlite.disk().unwrap());
+fn server_with_own_database_cannot_split_local_cluster() {
+    let (cluster, disk) = (Cluster::joined(1), Backend::Sqlite.storage().unwrap());
     stop(&mut disk.hub().start());
 
     let log =
@@ -285,15 +285,15 @@ fn a_server_with_a_database_of_its_own_does_not_split_a_local_cluster() {
 }
 
 #[test]
-fn without_a_data_directory_the_database_depends_only_on_the_cluster() {
+fn default_database_path_depends_only_on_cluster_name() {
     let home = tempfile::tempdir().unwrap();
     let server = |name: &str, cluster: &str| -> Builder {
         let builder = hub::builder().default_data_dir(home.path()).run_dir(&home.path().join("run"));
         builder.name(name).args(["--cluster", cluster])
     };
     let hubs: Vec<Hub> = std::thread::scope(|scope| {
-        let starts = [("a", "hubbub"), ("b", "hubbub"), ("c", "blue")];
-        let threads = starts.map(|(name, cluster)| scope.spawn(move || server(name, cluster).start()));
+        let servers = [("a", "hubbub"), ("b", "hubbub"), ("c", "blue")];
+        let threads = servers.map(|(name, cluster)| scope.spawn(move || server(name, cluster).start()));
         threads.into_iter().map(|thread| thread.join().unwrap()).collect()
     });
 
@@ -301,19 +301,19 @@ fn without_a_data_directory_the_database_depends_only_on_the_cluster() {
     let files = hubs.iter().map(|hub| Path::new(hub.ready()["database"].as_str().unwrap()));
     assert!(files.eq(["hubbub.db", "hubbub.db", "@blue/hubbub.db"].map(|file| base.join(file))));
     let copy = home.path().join("copy.db");
-    let said = hubbubd(&["backup", copy.to_str().unwrap(), "--cluster", "blue"], home.path());
-    assert!(said.ok().contains("@blue"), "{said:?}");
+    let output = hubbubd(&["backup", copy.to_str().unwrap(), "--cluster", "blue"], home.path());
+    assert!(output.ok().contains("@blue"), "{output:?}");
 }
 
 #[test]
-fn backup_finds_the_database_of_a_second_server_or_says_why_there_is_none() {
+fn backup_locates_database_or_explains_its_absence() {
     let home = tempfile::tempdir().unwrap();
     let (run_dir, copy) = (home.path().join("run"), home.path().join("copy.db"));
     let unnamed = || hub::builder().default_data_dir(home.path()).run_dir(&run_dir);
     let run =
         |args: &[&str]| hubbubd(&[args, &["--run-dir", run_dir.to_str().unwrap()]].concat(), home.path());
     let backup = |args: &[&str]| run(&[&["backup", copy.to_str().unwrap()], args].concat());
-    let assert_fails = |finished: Finished, why: &str| assert!(finished.stderr.contains(why), "{finished:?}");
+    let assert_fails = |finished: Finished, reason: &str| assert!(finished.stderr.contains(reason), "{finished:?}");
 
     let _first = unnamed().start();
     let mut second = unnamed().args(["--cluster", "blue"]).start();
@@ -333,7 +333,7 @@ fn backup_finds_the_database_of_a_second_server_or_says_why_there_is_none() {
 }
 
 #[test]
-fn the_default_directory_follows_its_merged_database() {
+fn default_directory_points_to_merged_database() {
     let (home, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let default = || hub::builder().name("a").default_data_dir(home.path()).start();
     stop(&mut default());
@@ -346,7 +346,7 @@ fn the_default_directory_follows_its_merged_database() {
 }
 
 #[test]
-fn neither_a_restored_copy_nor_another_database_can_join() {
+fn server_with_restored_or_different_database_cannot_join() {
     let cluster = Cluster::joined(2);
     let (alpha, copy) = (cluster.hub(0), tempfile::tempdir().unwrap());
     let file = copy.path().join("hubbub.db");
@@ -361,15 +361,15 @@ fn neither_a_restored_copy_nor_another_database_can_join() {
         cluster.builder().name(name).run_dir(&own_run_dir).args(["--join", &alpha.peer_addr().to_string()])
     };
     for hub in [outsider("restored").data_dir(copy.path()).start(), outsider("other").start()] {
-        hub.logged("with the same database");
-        wait_one_hub(&[&hub], wait::PATIENCE);
+        hub.wait_for_log("with the same database");
+        wait_converged(&[&hub], wait::DEFAULT_TIMEOUT);
     }
-    let seen = view(&mut alpha.operator());
-    assert_eq!((seen.alive, seen.others), (vec!["alpha".to_owned(), "beta".to_owned()], vec![]));
+    let membership = view(&mut alpha.operator());
+    assert_eq!((membership.alive, membership.not_alive), (vec!["alpha".to_owned(), "beta".to_owned()], vec![]));
 }
 
 #[test]
-fn the_secret_is_rotated_while_the_servers_run() {
+fn cluster_secret_rotates_without_restart() {
     let mut cluster = Cluster::joined(2);
     let directory = cluster.hub(0).data_dir().to_owned();
     hubbubd(&["rotate-secret", "--data-dir", directory.to_str().unwrap()], cluster.dir()).ok();
@@ -377,31 +377,31 @@ fn the_secret_is_rotated_while_the_servers_run() {
     // Skips the delay and the overlap.
     let database = rusqlite::Connection::open(directory.join("hubbub.db")).unwrap();
     assert_eq!(database.execute("UPDATE cluster_secret SET active_ms = 1 WHERE active_ms > 0", []), Ok(1));
-    cluster.push(cluster.of(2).start());
+    cluster.push(cluster.builder_for(2).start());
     cluster.wait_joined();
 }
 
 #[test]
-fn a_frozen_writer_is_named_and_live_traffic_continues() {
+fn stalled_lock_holder_is_logged_and_live_traffic_continues() {
     let hub = Hub::with(["--keep", "orders=1d"]);
     let mut client = hub.client(Encoding::Json);
-    client.ask("subscribe chat").ok();
+    client.call("subscribe chat").ok();
     let lock = fs::File::open(hub.data_dir().join("hubbub.db.lock")).unwrap();
     lock.lock().unwrap();
 
-    client.ask("publish chat live").ok();
+    client.call("publish chat live").ok();
     assert_eq!(client.event().get("data"), "live");
-    assert_eq!(client.ask("publish orders refused").code(), "storage");
-    hub.logged(&format!("process {} has held the write lock", std::process::id()));
+    assert_eq!(client.call("publish orders refused").code(), "storage");
+    hub.wait_for_log(&format!("process {} has held the write lock", std::process::id()));
     assert_eq!(hub.http("GET /v1/health", &[], "").ok()["healthy"], false);
 
     lock.unlock().unwrap();
-    client.ask("publish orders accepted").ok();
+    client.call("publish orders accepted").ok();
     assert_eq!(history(&hub, "orders"), ["accepted"]);
 }
 
 #[test]
-fn a_server_in_memory_supports_everything_but_a_cluster_has_no_shared_state() {
+fn memory_store_supports_stateful_commands_only_when_standalone() {
     let commands = [
         "create orders keep=1d",
         "topic orders paid",
@@ -412,24 +412,24 @@ fn a_server_in_memory_supports_everything_but_a_cluster_has_no_shared_state() {
     ];
     let standalone = Hub::with(["--store", "memory"]);
     for command in commands {
-        standalone.operator().ask(command).ok();
+        standalone.operator().call(command).ok();
     }
     assert!(!standalone.data_dir().join("hubbub.db").exists());
 
     let cluster = Cluster::with(2, |_, hub| hub.live_only());
     cluster.wait_joined();
     for command in commands {
-        let reply = cluster.hub(0).operator().ask(command);
+        let reply = cluster.hub(0).operator().call(command);
         assert!(
-            reply.code() == "storage" && reply.whole().to_string().contains("--store postgres"),
+            reply.code() == "storage" && reply.raw_json().to_string().contains("--store postgres"),
             "{reply:?}"
         );
     }
-    cluster.hub(0).operator().ask("publish chat hello").ok();
+    cluster.hub(0).operator().call("publish chat hello").ok();
     assert_eq!(history(cluster.hub(1), "chat"), ["hello"]);
 }
 
-fn the_latest_message_of_each_channel_survives_a_restart(disk: &Disk) {
+fn latest_message_per_channel_survives_restart(disk: &Storage) {
     let start = || disk.hub().args(["--keep", "door=1d"]).start();
     let latest = |hub: &Hub| -> Vec<Value> {
         let mut stream = hub.stream("/door,empty,lamp/json?poll=1&since=latest", &[]);
@@ -438,7 +438,7 @@ fn the_latest_message_of_each_channel_survives_a_restart(disk: &Disk) {
     };
     let mut hub = start();
     for line in ["publish lamp off", "publish lamp on", "publish door open", "publish door shut"] {
-        hub.operator().ask(line).ok();
+        hub.operator().call(line).ok();
     }
 
     assert_eq!(latest(&hub), ["on", "shut"]);
@@ -447,7 +447,7 @@ fn the_latest_message_of_each_channel_survives_a_restart(disk: &Disk) {
 }
 
 #[test]
-fn the_channels_of_a_stopped_server_are_listed_as_far_as_the_caller_may_see_them() {
+fn stopped_servers_channels_are_listed_subject_to_acls() {
     // A list may fill a quarter of the queue.
     let limits = ["--max-queue", "64KiB", "--max-frame", "16KiB", "--max-line", "16KiB"];
     let mut cluster = Cluster::with(2, move |_, builder| builder.args(limits));
@@ -455,26 +455,26 @@ fn the_channels_of_a_stopped_server_are_listed_as_far_as_the_caller_may_see_them
     let mut writer = cluster.hub(0).operator();
     // These sort first, and overflow the list.
     for n in 0..100 {
-        writer.ask(&format!("publish hidden.{n} x")).ok();
+        writer.call(&format!("publish hidden.{n} x")).ok();
     }
-    writer.ask("publish ops one").ok();
-    writer.ask("publish ops two").ok();
-    let before = writer.ask("channels ops").json()["channels"].clone();
+    writer.call("publish ops one").ok();
+    writer.call("publish ops two").ok();
+    let before = writer.call("channels ops").json()["channels"].clone();
     assert_eq!(before[0]["messages"], 2);
     stop(cluster.hub_mut(0));
 
     let mut admin = cluster.hub(1).operator();
-    assert_eq!(admin.ask("channels ops").json()["channels"], before);
-    assert_eq!(admin.ask("channels").json()["truncated"], true);
+    assert_eq!(admin.call("channels ops").json()["channels"], before);
+    assert_eq!(admin.call("channels").json()["truncated"], true);
 
-    admin.ask("account add root role=admin").ok();
-    admin.ask("account add ann can=read=ops").ok();
+    admin.call("account add root role=admin").ok();
+    admin.call("account add ann can=read=ops").ok();
     let mut ann = cluster.client(1, Encoding::Json);
-    ann.ask(&format!("login {}", create_token(&mut admin))).ok();
-    let list = ann.ask("channels").json().clone();
+    ann.call(&format!("login {}", create_token(&mut admin))).ok();
+    let list = ann.call("channels").json().clone();
     assert_eq!(list["channels"], before);
     assert_ne!(list["truncated"], true);
 
-    admin.ask("publish ops three").ok();
-    assert_eq!(ann.ask("channels").json()["channels"][0]["created_at"], before[0]["created_at"]);
+    admin.call("publish ops three").ok();
+    assert_eq!(ann.call("channels").json()["channels"][0]["created_at"], before[0]["created_at"]);
 }

@@ -2,7 +2,7 @@
 //! in what a program writes. Attacks that could be mistaken for a program's own doing carry a mark.
 
 /// A parameter that no program has a use for.
-const MARK: &str = "7777";
+const MARKER: &str = "7777";
 
 /// Attacks that are as long as they are: a name, and the text.
 pub const ATTACKS: &[(&str, &str)] = &[
@@ -69,7 +69,7 @@ pub const ATTACKS: &[(&str, &str)] = &[
 ];
 
 /// Attacks by length: a name, how it begins, what comes then, and how often.
-const LONG: &[(&str, &str, &str, usize)] = &[
+const LONG_ATTACKS: &[(&str, &str, &str, usize)] = &[
     ("10 kB without a space", "", "x", 10_000),
     ("10 kB of wide characters", "", "漢", 3_334),
     ("wide characters after a narrow one", "a", "字", 3_334),
@@ -93,13 +93,13 @@ const LONG: &[(&str, &str, &str, usize)] = &[
 pub fn attacks() -> Vec<(&'static str, String)> {
     let short = ATTACKS.iter().map(|(name, text)| (*name, (*text).to_owned()));
     let long =
-        LONG.iter().map(|(name, start, piece, times)| (*name, format!("{start}{}", piece.repeat(*times))));
+        LONG_ATTACKS.iter().map(|(name, prefix, piece, times)| (*name, format!("{prefix}{}", piece.repeat(*times))));
     short.chain(long).collect()
 }
 
 /// As much of a text as there is room for in so many bytes.
-pub fn cut(text: &str, bytes: usize) -> &str {
-    let mut end = bytes.min(text.len());
+pub fn truncate(text: &str, max_bytes: usize) -> &str {
+    let mut end = max_bytes.min(text.len());
     while !text.is_char_boundary(end) {
         end -= 1;
     }
@@ -108,50 +108,50 @@ pub fn cut(text: &str, bytes: usize) -> &str {
 
 /// Everything in a program's output that only an attack can have brought there; the program may pass
 /// some characters on that others never do.
-pub fn foreign(output: &[u8], may: fn(char) -> bool) -> Vec<String> {
+pub fn find_leaks(output: &[u8], is_allowed: fn(char) -> bool) -> Vec<String> {
     let text = String::from_utf8_lossy(output);
     let mut found = Vec::new();
-    let mut rest = text.chars().peekable();
-    while let Some(character) = rest.next() {
+    let mut chars = text.chars().peekable();
+    while let Some(character) = chars.next() {
         match character {
-            '\u{1b}' => match rest.next() {
+            '\u{1b}' => match chars.next() {
                 Some('[') => {
                     let mut sequence = String::new();
-                    for part in rest.by_ref() {
+                    for part in chars.by_ref() {
                         sequence.push(part);
                         if !(' '..='?').contains(&part) {
                             break;
                         }
                     }
-                    let ends = sequence.ends_with(|c: char| c.is_ascii_alphabetic() || "@`~".contains(c));
-                    if !ends || sequence.contains(MARK) {
+                    let is_terminated = sequence.ends_with(|c: char| c.is_ascii_alphabetic() || "@`~".contains(c));
+                    if !is_terminated || sequence.contains(MARKER) {
                         found.push(format!("CSI {sequence:?}"));
                     }
                 }
                 Some(']') => {
                     let mut command = String::new();
-                    while let Some(part) = rest.next() {
+                    while let Some(part) = chars.next() {
                         if part == '\u{7}' {
                             break;
                         }
                         if part == '\u{1b}' {
-                            rest.next_if_eq(&'\\');
+                            chars.next_if_eq(&'\\');
                             break;
                         }
                         command.push(part);
                     }
-                    let known = ["0;", "2;", "10;?", "11;?", "22;"].iter().any(|k| command.starts_with(k));
-                    if !known || command.contains("owned") || command.chars().any(is_never_written) {
+                    let is_known = ["0;", "2;", "10;?", "11;?", "22;"].iter().any(|k| command.starts_with(k));
+                    if !is_known || command.contains("owned") || command.chars().any(is_forbidden) {
                         found.push(format!("OSC {command:?}"));
                     }
                 }
                 // Cursor saved and restored, keypad modes, ASCII as the character set.
                 Some('7' | '8' | '=' | '>') => {}
-                Some('(') if rest.next_if_eq(&'B').is_some() => {}
+                Some('(') if chars.next_if_eq(&'B').is_some() => {}
                 other => found.push(format!("ESC {other:?}")),
             },
             '\r' | '\n' => {}
-            other if is_never_written(other) && !may(other) => found.push(format!("{other:?}")),
+            other if is_forbidden(other) && !is_allowed(other) => found.push(format!("{other:?}")),
             _ => {}
         }
     }
@@ -160,12 +160,12 @@ pub fn foreign(output: &[u8], may: fn(char) -> bool) -> Vec<String> {
 }
 
 /// Characters that no screen is better for.
-fn is_never_written(character: char) -> bool {
-    is_moving(character) || is_hidden(character)
+fn is_forbidden(character: char) -> bool {
+    affects_layout(character) || is_hidden(character)
 }
 
 /// Characters that move or reorder others.
-fn is_moving(character: char) -> bool {
+fn affects_layout(character: char) -> bool {
     character.is_control()
         || matches!(character,
             '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
@@ -179,7 +179,7 @@ pub fn is_hidden(character: char) -> bool {
 }
 
 #[test]
-fn what_gets_through_is_found() {
+fn scanner_detects_unescaped_attacks() {
     for (name, text) in [
         "all of C0",
         "all of C1",
@@ -211,10 +211,10 @@ fn what_gets_through_is_found() {
         "a lone byte order mark",
         "noncharacters",
     ]
-    .map(|name| ATTACKS.iter().find(|(known, _)| *known == name).unwrap())
+    .map(|name| ATTACKS.iter().find(|(candidate, _)| *candidate == name).unwrap())
     {
-        assert!(!foreign(text.as_bytes(), |_| false).is_empty(), "{name}");
+        assert!(!find_leaks(text.as_bytes(), |_| false).is_empty(), "{name}");
     }
-    let own = "\u{1b}[?1049h\u{1b}[2J\u{1b}[1;1H\u{1b}[38;2;1;2;3m\u{1b}]2;hubbub\u{7}text │ שלום 漢\r\n\u{1b}(B\u{1b}7";
-    assert_eq!(foreign(own.as_bytes(), |_| false), Vec::<String>::new());
+    let legitimate = "\u{1b}[?1049h\u{1b}[2J\u{1b}[1;1H\u{1b}[38;2;1;2;3m\u{1b}]2;hubbub\u{7}text │ שלום 漢\r\n\u{1b}(B\u{1b}7";
+    assert_eq!(find_leaks(legitimate.as_bytes(), |_| false), Vec::<String>::new());
 }

@@ -1,67 +1,67 @@
 //! Servers that die under full screens: what is told, what stays, and that talking goes on.
 
-use crate::people::{in_ops, listened, lists, script, shows, status, status_has, AtOps};
+use crate::people::{ops_terminal, wait_for_subscribers, wait_for_sidebar_entry, text_client, wait_for_conversation, status_line, wait_for_status, BuilderExt};
 use hubbub_tests::{hub, wait, Cluster, Encoding, Terminal};
 
 /// A terminal that is to connect to one server of a cluster first.
-fn at(cluster: &Cluster, server: usize, name: &str) -> Terminal {
+fn connect_to(cluster: &Cluster, server: usize, name: &str) -> Terminal {
     let servers = cluster.addrs(server);
-    let more = ["--name", name, "--join", "ops", "--join", "dev"];
-    let terminal = Terminal::builder().server(servers).args(more).start();
-    shows(&terminal, "dev");
-    terminal.presses("alt-2");
-    shows(&terminal, "ops");
+    let args = ["--name", name, "--join", "ops", "--join", "dev"];
+    let terminal = Terminal::builder().server(servers).args(args).start();
+    wait_for_conversation(&terminal, "dev");
+    terminal.press("alt-2");
+    wait_for_conversation(&terminal, "ops");
     terminal
 }
 
 #[test]
-fn a_killed_server_costs_neither_the_draft_nor_the_conversation() {
+fn failover_preserves_drafts_and_conversations() {
     let mut cluster = Cluster::joined(3);
-    let bob = at(&cluster, 0, "bob");
-    let ann = at(&cluster, 1, "ann");
-    status_has(&bob, " bob@alpha · ");
-    status_has(&bob, " · 3 servers");
-    let mut eve = script(cluster.hub(2), "eve");
+    let bob = connect_to(&cluster, 0, "bob");
+    let ann = connect_to(&cluster, 1, "ann");
+    wait_for_status(&bob, " bob@alpha · ");
+    wait_for_status(&bob, " · 3 servers");
+    let mut eve = text_client(cluster.hub(2), "eve");
     wait::until("both to listen", || {
-        let said = eve.ask("publish dev before");
-        said.ok().contains("to 2").then_some(())
+        let reply = eve.call("publish dev before");
+        reply.ok().contains("to 2").then_some(())
     });
-    eve.ask("msg bob psst").ok();
-    lists(&bob, 4, "@eve 1!");
-    bob.enters("all is well");
-    ann.sees("bob │ all is well");
-    bob.types("half a sentence");
-    bob.presses("alt-3");
-    bob.input_is("›");
-    bob.types("another half");
-    bob.presses("alt-2");
-    bob.input_is("› half a sentence");
+    eve.call("msg bob psst").ok();
+    wait_for_sidebar_entry(&bob, 4, "@eve 1!");
+    bob.type_line("all is well");
+    ann.wait_for_text("bob │ all is well");
+    bob.type_text("half a sentence");
+    bob.press("alt-3");
+    bob.wait_for_input("›");
+    bob.type_text("another half");
+    bob.press("alt-2");
+    bob.wait_for_input("› half a sentence");
     cluster.kill(0);
-    bob.sees("* │ disconnected: ");
-    bob.waits("another server in the line of state", |screen| {
-        let status = status(screen);
+    bob.wait_for_text("* │ disconnected: ");
+    bob.wait_for("another server in the line of state", |screen| {
+        let status = status_line(screen);
         (status.starts_with(" bob@") && !status.starts_with(" bob@alpha") && status.contains("· connected"))
             .then_some(())
     });
-    bob.sees("* │ connected to ");
-    bob.input_is("› half a sentence");
-    status_has(&bob, " · 2 servers");
-    bob.presses("enter");
-    ann.sees("bob │ half a sentence");
-    ann.enters("welcome back");
-    bob.sees("ann │ welcome back");
-    bob.presses("alt-3");
-    bob.input_is("› another half");
-    bob.sees("eve │ before");
-    bob.presses("alt-4");
-    bob.sees("what was written is lost");
+    bob.wait_for_text("* │ connected to ");
+    bob.wait_for_input("› half a sentence");
+    wait_for_status(&bob, " · 2 servers");
+    bob.press("enter");
+    ann.wait_for_text("bob │ half a sentence");
+    ann.type_line("welcome back");
+    bob.wait_for_text("ann │ welcome back");
+    bob.press("alt-3");
+    bob.wait_for_input("› another half");
+    bob.wait_for_text("eve │ before");
+    bob.press("alt-4");
+    bob.wait_for_text("what was written is lost");
 }
 
 /// Waits until the status line counts more than `seconds` without a connection, and returns its count.
 #[track_caller]
 fn offline_longer_than(terminal: &Terminal, seconds: u64) -> u64 {
-    terminal.waits(&format!("more than {seconds} s without a connection"), |screen| {
-        let status = status(screen);
+    terminal.wait_for(&format!("more than {seconds} s without a connection"), |screen| {
+        let status = status_line(screen);
         let (_, rest) = status.split_once("no connection for ")?;
         let (count, _) = rest.split_once(" s, trying again")?;
         count.parse::<u64>().ok().filter(|count| *count > seconds)
@@ -69,63 +69,63 @@ fn offline_longer_than(terminal: &Terminal, seconds: u64) -> u64 {
 }
 
 #[test]
-fn without_any_server_seconds_are_counted_and_typing_goes_on() {
+fn outage_shows_elapsed_time_and_allows_typing() {
     let data = tempfile::tempdir().unwrap();
     let hub = hub::builder().name("alpha").data_dir(data.path()).start();
-    let bob = in_ops(&hub, "bob").at_ops();
-    listened(&hub, "ops", 1);
-    status_has(&bob, "· connected");
+    let bob = ops_terminal(&hub, "bob").start_in_ops();
+    wait_for_subscribers(&hub, "ops", 1);
+    wait_for_status(&bob, "· connected");
     let (addr, _) = hub.kill();
     let seconds = offline_longer_than(&bob, 0);
-    bob.input_is("!");
-    bob.types("typed in the dark");
-    bob.input_is("! typed in the dark");
+    bob.wait_for_input("!");
+    bob.type_text("typed in the dark");
+    bob.wait_for_input("! typed in the dark");
     offline_longer_than(&bob, seconds);
     let hub = hub::builder().name("alpha").data_dir(data.path()).listen(addr).start();
-    status_has(&bob, "· connected");
-    bob.sees("* │ connected again to alpha as bob");
-    bob.input_is("› typed in the dark");
-    listened(&hub, "ops", 1);
+    wait_for_status(&bob, "· connected");
+    bob.wait_for_text("* │ connected again to alpha as bob");
+    bob.wait_for_input("› typed in the dark");
+    wait_for_subscribers(&hub, "ops", 1);
     let mut eve = hub.named(Encoding::Json, "eve");
-    eve.ask("publish ops here we are again").ok();
-    bob.sees("eve │ here we are again");
-    bob.presses("enter");
+    eve.call("publish ops here we are again").ok();
+    bob.wait_for_text("eve │ here we are again");
+    bob.press("enter");
     wait::until("his word", || {
-        (eve.ask("history ops 1").json()["messages"][0]["data"] == "typed in the dark").then_some(())
+        (eve.call("history ops 1").json()["messages"][0]["data"] == "typed in the dark").then_some(())
     });
 }
 
 #[test]
-fn what_was_missed_is_shown_in_its_place() {
+fn missed_messages_are_shown_in_order() {
     let mut cluster = Cluster::joined(2);
-    let bob = at(&cluster, 0, "bob");
-    let mut eve = script(cluster.hub(1), "eve");
-    wait::until("bob to listen", || eve.ask("publish ops one").ok().contains("to 1").then_some(()));
-    bob.sees("eve │ one");
+    let bob = connect_to(&cluster, 0, "bob");
+    let mut eve = text_client(cluster.hub(1), "eve");
+    wait::until("bob to listen", || eve.call("publish ops one").ok().contains("to 1").then_some(()));
+    bob.wait_for_text("eve │ one");
     cluster.hub(0).pause();
     for word in ["two", "three", "four"] {
-        eve.ask(&format!("publish ops {word}")).ok();
+        eve.call(&format!("publish ops {word}")).ok();
     }
     cluster.kill(0);
-    bob.sees("* │ connected to beta");
-    eve.ask("publish ops five").ok();
-    bob.waits("all messages in order", |screen| {
+    bob.wait_for_text("* │ connected to beta");
+    eve.call("publish ops five").ok();
+    bob.wait_for("all messages in order", |screen| {
         let rows = screen.rows(18, 60).map(|row| row.trim_end().to_owned()).collect::<Vec<_>>().join("\n");
-        let places = ["one", "disconnected", "two", "three", "four", "connected to beta", "five"]
+        let offsets = ["one", "disconnected", "two", "three", "four", "connected to beta", "five"]
             .map(|word| rows.find(&format!("│ {word}")));
-        (places.iter().all(Option::is_some) && places.is_sorted()).then_some(())
+        (offsets.iter().all(Option::is_some) && offsets.is_sorted()).then_some(())
     });
-    bob.sees_not("missed");
+    bob.wait_until_absent("missed");
 }
 
 #[test]
-fn a_server_that_hangs_is_left_for_another() {
+fn unresponsive_server_triggers_failover() {
     let cluster = Cluster::joined(2);
-    let bob = at(&cluster, 0, "bob");
-    status_has(&bob, " bob@alpha · ");
-    status_has(&bob, " · 2 servers");
+    let bob = connect_to(&cluster, 0, "bob");
+    wait_for_status(&bob, " bob@alpha · ");
+    wait_for_status(&bob, " · 2 servers");
     cluster.hub(0).pause();
-    bob.sees("disconnected: no sign of life from the hub");
-    status_has(&bob, " bob@beta · ");
+    bob.wait_for_text("disconnected: no sign of life from the hub");
+    wait_for_status(&bob, " bob@beta · ");
     cluster.hub(0).process().resume();
 }

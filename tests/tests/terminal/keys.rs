@@ -1,86 +1,86 @@
 //! Every key that people have in their fingers, typed at real screens.
 
-use crate::people::{configured, in_ops, lists, person, script, shows, status_has, AtOps};
+use crate::people::{home_with_config, ops_terminal, wait_for_sidebar_entry, start_user, text_client, wait_for_conversation, wait_for_status, BuilderExt};
 use hubbub_tests::terminal::Button;
 use hubbub_tests::{wait, Client, Encoding, Hub, Terminal};
 use rustix::process::Signal;
 
 /// Says so many lines into a channel.
-fn says(from: &mut Client, channel: &str, words: &str, count: usize) {
+fn publish_numbered(client: &mut Client, channel: &str, prefix: &str, count: usize) {
     (0..count).for_each(|n| {
-        from.ask(&format!("publish {channel} {words} {n}")).ok();
+        client.call(&format!("publish {channel} {prefix} {n}")).ok();
     });
 }
 
 #[test]
 fn tab_completes_commands_channels_names_and_services() {
     let hub = Hub::start();
-    let bob = person(&hub, "bob");
-    let mut eve = script(&hub, "eve");
-    eve.ask("subscribe ops dev.web dev.db").ok();
-    eve.ask("name mallory").ok();
-    bob.types("/who");
-    bob.presses("tab");
-    bob.input_is("› /who");
-    bob.sees("list who receives a channel's messages");
-    bob.presses("tab");
-    bob.input_is("› /whoami");
-    bob.presses("down");
-    bob.input_is("› /whois");
-    bob.presses("shift-tab");
-    bob.input_is("› /whoami");
-    bob.presses("escape");
-    bob.input_is("› /who");
-    bob.sees_not("list who receives");
-    bob.presses("ctrl-u");
-    bob.types("/join dev.");
-    bob.presses("tab");
-    bob.waits("both channels", |screen| {
+    let bob = start_user(&hub, "bob");
+    let mut eve = text_client(&hub, "eve");
+    eve.call("subscribe ops dev.web dev.db").ok();
+    eve.call("name mallory").ok();
+    bob.type_text("/who");
+    bob.press("tab");
+    bob.wait_for_input("› /who");
+    bob.wait_for_text("list who receives a channel's messages");
+    bob.press("tab");
+    bob.wait_for_input("› /whoami");
+    bob.press("down");
+    bob.wait_for_input("› /whois");
+    bob.press("shift-tab");
+    bob.wait_for_input("› /whoami");
+    bob.press("escape");
+    bob.wait_for_input("› /who");
+    bob.wait_until_absent("list who receives");
+    bob.press("ctrl-u");
+    bob.type_text("/join dev.");
+    bob.press("tab");
+    bob.wait_for("both channels", |screen| {
         let text = screen.contents();
         (text.contains(" dev.db ") && text.contains(" dev.web ")).then_some(())
     });
-    bob.input_is("› /join dev.db");
-    bob.presses("tab");
-    bob.input_is("› /join dev.web");
+    bob.wait_for_input("› /join dev.db");
+    bob.press("tab");
+    bob.wait_for_input("› /join dev.web");
     // The first takes it, the second sends it.
-    bob.presses("enter");
-    bob.presses("enter");
-    shows(&bob, "dev.web");
-    bob.types("/whois mal");
-    bob.presses("tab");
-    bob.input_is("› /whois mallory");
+    bob.press("enter");
+    bob.press("enter");
+    wait_for_conversation(&bob, "dev.web");
+    bob.type_text("/whois mal");
+    bob.press("tab");
+    bob.wait_for_input("› /whois mallory");
     // The popup opens if the name was known before the client list arrived. The first Enter then only closes it.
-    bob.presses("enter");
-    bob.presses("enter");
-    bob.sees("name: mallory");
-    bob.types("/call fib");
-    bob.presses("tab");
-    bob.input_is("› /call fibonacci");
-    bob.presses("ctrl-u");
-    eve.ask("publish dev.web hi").ok();
-    bob.sees("mallory │ hi");
-    bob.types("mal");
-    bob.presses("tab");
-    bob.input_is("› mallory:");
+    bob.press("enter");
+    bob.press("enter");
+    bob.wait_for_text("name: mallory");
+    bob.type_text("/call fib");
+    bob.press("tab");
+    bob.wait_for_input("› /call fibonacci");
+    bob.press("ctrl-u");
+    eve.call("publish dev.web hi").ok();
+    bob.wait_for_text("mallory │ hi");
+    bob.type_text("mal");
+    bob.press("tab");
+    bob.wait_for_input("› mallory:");
 }
 
 #[test]
-fn what_was_typed_comes_back_in_the_next_session_and_secrets_do_not() {
-    let (hub, home) = (Hub::start(), configured(""));
-    let bob = in_ops(&hub, "bob").home(home.path()).at_ops();
-    bob.enters("the first line");
-    bob.sees("bob │ the first line");
-    bob.enters(&format!("/operator {}", hub.token()));
-    bob.sees("you are an operator");
-    bob.enters("/nick robert");
-    status_has(&bob, " robert@");
-    bob.enters("/quit");
+fn input_history_persists_without_secrets() {
+    let (hub, home) = (Hub::start(), home_with_config(""));
+    let bob = ops_terminal(&hub, "bob").home(home.path()).start_in_ops();
+    bob.type_line("the first line");
+    bob.wait_for_text("bob │ the first line");
+    bob.type_line(&format!("/operator {}", hub.token()));
+    bob.wait_for_text("you are an operator");
+    bob.type_line("/nick robert");
+    wait_for_status(&bob, " robert@");
+    bob.type_line("/quit");
     assert_eq!(bob.exit_code(), 0);
-    let kept = std::fs::read_to_string(home.path().join("state/hubbub/history")).unwrap();
-    assert_eq!(kept, "the first line\n/nick robert\n/quit\n");
-    let bob = in_ops(&hub, "bob").home(home.path()).at_ops();
-    bob.types("begun");
-    for (key, shown) in [
+    let saved = std::fs::read_to_string(home.path().join("state/hubbub/history")).unwrap();
+    assert_eq!(saved, "the first line\n/nick robert\n/quit\n");
+    let bob = ops_terminal(&hub, "bob").home(home.path()).start_in_ops();
+    bob.type_text("begun");
+    for (key, expected) in [
         ("up", "› /quit"),
         ("up", "› /nick robert"),
         ("up", "› the first line"),
@@ -89,25 +89,25 @@ fn what_was_typed_comes_back_in_the_next_session_and_secrets_do_not() {
         ("down", "› /quit"),
         ("down", "› begun"),
     ] {
-        bob.presses(key);
-        bob.input_is(shown);
+        bob.press(key);
+        bob.wait_for_input(expected);
     }
-    bob.presses("ctrl-r");
-    bob.sees("typed before: ");
-    bob.types("first");
-    bob.sees("typed before: first  1");
-    bob.presses("enter");
-    bob.input_is("› the first line");
+    bob.press("ctrl-r");
+    bob.wait_for_text("typed before: ");
+    bob.type_text("first");
+    bob.wait_for_text("typed before: first  1");
+    bob.press("enter");
+    bob.wait_for_input("› the first line");
     assert!(!bob.screen().contains(&hub.token()));
 }
 
 #[test]
-fn conversations_are_walked_by_number_arrow_and_letters() {
+fn conversations_switch_by_number_arrow_search_and_click() {
     let hub = Hub::start();
-    let bob = in_ops(&hub, "bob").args(["--join", "dev", "--join", "web"]).start();
-    shows(&bob, "web");
-    bob.types("a draft");
-    for (key, shown) in [
+    let bob = ops_terminal(&hub, "bob").args(["--join", "dev", "--join", "web"]).start();
+    wait_for_conversation(&bob, "web");
+    bob.type_text("a draft");
+    for (key, expected) in [
         ("alt-1", "(hub)"),
         ("alt-2", "ops"),
         ("alt-3", "dev"),
@@ -118,236 +118,236 @@ fn conversations_are_walked_by_number_arrow_and_letters() {
         ("alt-left", "dev"),
         ("alt-right", "web"),
     ] {
-        bob.presses(key);
-        shows(&bob, shown);
+        bob.press(key);
+        wait_for_conversation(&bob, expected);
     }
-    bob.input_is("› a draft");
-    bob.presses("ctrl-k");
-    bob.sees("go to:");
-    bob.types("op");
-    bob.presses("enter");
-    shows(&bob, "ops");
+    bob.wait_for_input("› a draft");
+    bob.press("ctrl-k");
+    bob.wait_for_text("go to:");
+    bob.type_text("op");
+    bob.press("enter");
+    wait_for_conversation(&bob, "ops");
     let row = bob.row_of("3 dev");
-    bob.clicks(row, 4);
-    shows(&bob, "dev");
-    bob.enters("/go web");
-    shows(&bob, "web");
+    bob.click(row, 4);
+    wait_for_conversation(&bob, "dev");
+    bob.type_line("/go web");
+    wait_for_conversation(&bob, "web");
 }
 
 #[test]
-fn older_messages_are_seen_by_page_wheel_and_whole() {
+fn scrollback_responds_to_keys_and_mouse_wheel() {
     let hub = Hub::start();
-    let bob = person(&hub, "bob");
-    let mut eve = script(&hub, "eve");
-    says(&mut eve, "ops", "line number", 100);
-    bob.sees("line number 99");
-    bob.presses("page-up");
-    bob.sees("newer messages, press End");
-    bob.sees_not("line number 99");
-    bob.presses("page-down");
-    bob.sees("line number 99");
-    bob.sees_not("press End");
-    bob.wheel(Button::WheelUp, 5, 40);
-    bob.sees("3 newer messages, press End");
+    let bob = start_user(&hub, "bob");
+    let mut eve = text_client(&hub, "eve");
+    publish_numbered(&mut eve, "ops", "line number", 100);
+    bob.wait_for_text("line number 99");
+    bob.press("page-up");
+    bob.wait_for_text("newer messages, press End");
+    bob.wait_until_absent("line number 99");
+    bob.press("page-down");
+    bob.wait_for_text("line number 99");
+    bob.wait_until_absent("press End");
+    bob.scroll(Button::WheelUp, 5, 40);
+    bob.wait_for_text("3 newer messages, press End");
     // What arrives moves nothing.
-    eve.ask("publish ops one more").ok();
-    bob.sees("4 newer messages, press End");
-    bob.wheel(Button::WheelDown, 5, 40);
-    bob.sees("1 newer message, press End");
-    bob.presses("ctrl-home");
-    bob.sees("line number 0");
-    bob.presses("ctrl-end");
-    bob.sees("one more");
-    bob.sees_not("press End");
-    bob.presses("shift-up");
-    bob.sees("1 newer message, press End");
-    bob.presses("end");
-    bob.sees_not("press End");
+    eve.call("publish ops one more").ok();
+    bob.wait_for_text("4 newer messages, press End");
+    bob.scroll(Button::WheelDown, 5, 40);
+    bob.wait_for_text("1 newer message, press End");
+    bob.press("ctrl-home");
+    bob.wait_for_text("line number 0");
+    bob.press("ctrl-end");
+    bob.wait_for_text("one more");
+    bob.wait_until_absent("press End");
+    bob.press("shift-up");
+    bob.wait_for_text("1 newer message, press End");
+    bob.press("end");
+    bob.wait_until_absent("press End");
 }
 
 #[test]
-fn folded_messages_open_by_click_and_key() {
+fn folded_messages_expand_by_click_and_key() {
     let hub = Hub::start();
-    let bob = person(&hub, "bob");
+    let bob = start_user(&hub, "bob");
     let mut build = hub.named(Encoding::Json, "build");
     let steps: Vec<_> = (0..30).map(|n| serde_json::json!({"step": n, "well": true})).collect();
-    build.ask_object(serde_json::json!({"op": "publish", "channel": "ops", "data": {"steps": steps}})).ok();
+    build.call_json(serde_json::json!({"op": "publish", "channel": "ops", "data": {"steps": steps}})).ok();
     let row = bob.row_of("build │ {steps: [");
-    bob.sees_not("\"step\": 29");
-    bob.clicks(row, 60);
-    bob.sees("\"step\": 29");
-    bob.presses("alt-e");
+    bob.wait_until_absent("\"step\": 29");
+    bob.click(row, 60);
+    bob.wait_for_text("\"step\": 29");
+    bob.press("alt-e");
     bob.row_of("build │ {steps: [");
-    bob.presses("alt-e");
-    bob.sees("\"step\": 29");
+    bob.press("alt-e");
+    bob.wait_for_text("\"step\": 29");
 }
 
 #[test]
-fn a_search_goes_from_match_to_match() {
+fn search_steps_through_matches() {
     let hub = Hub::start();
-    let bob = person(&hub, "bob");
-    let mut eve = script(&hub, "eve");
+    let bob = start_user(&hub, "bob");
+    let mut eve = text_client(&hub, "eve");
     for word in ["a needle here", "hay", "the second Needle"] {
-        eve.ask(&format!("publish ops {word}")).ok();
-        says(&mut eve, "ops", "hay", 40);
+        eve.call(&format!("publish ops {word}")).ok();
+        publish_numbered(&mut eve, "ops", "hay", 40);
     }
-    eve.ask("publish ops the last message").ok();
-    bob.sees("the last message");
-    bob.types("a draft");
-    bob.presses("ctrl-f");
-    bob.sees("search:");
-    bob.types("needle");
-    bob.sees("the second Needle");
-    bob.presses("enter");
-    bob.sees("a needle here");
-    bob.presses("enter");
-    bob.sees("no more; Esc leaves");
-    bob.presses("down");
-    bob.sees("the second Needle");
-    bob.presses("escape");
-    bob.input_is("› a draft");
-    bob.presses("end");
-    bob.sees("the last message");
+    eve.call("publish ops the last message").ok();
+    bob.wait_for_text("the last message");
+    bob.type_text("a draft");
+    bob.press("ctrl-f");
+    bob.wait_for_text("search:");
+    bob.type_text("needle");
+    bob.wait_for_text("the second Needle");
+    bob.press("enter");
+    bob.wait_for_text("a needle here");
+    bob.press("enter");
+    bob.wait_for_text("no more; Esc leaves");
+    bob.press("down");
+    bob.wait_for_text("the second Needle");
+    bob.press("escape");
+    bob.wait_for_input("› a draft");
+    bob.press("end");
+    bob.wait_for_text("the last message");
 }
 
 #[test]
-fn copy_mode_copies_to_the_clipboard() {
+fn copy_mode_copies_to_clipboard() {
     let hub = Hub::start();
-    let bob = person(&hub, "bob");
-    let mut eve = script(&hub, "eve");
-    says(&mut eve, "ops", "line", 3);
-    bob.sees("line 2");
-    bob.presses("alt-c");
-    status_has(&bob, "copy: arrows move");
+    let bob = start_user(&hub, "bob");
+    let mut eve = text_client(&hub, "eve");
+    publish_numbered(&mut eve, "ops", "line", 3);
+    bob.wait_for_text("line 2");
+    bob.press("alt-c");
+    wait_for_status(&bob, "copy: arrows move");
     assert!(!bob.modes().mouse, "the terminal's own selection works meanwhile");
     for key in ["up", "space", "up"] {
-        bob.presses(key);
+        bob.press(key);
     }
-    status_has(&bob, "Space unmarks");
-    bob.presses("enter");
-    status_has(&bob, "copied 2 messages");
+    wait_for_status(&bob, "Space unmarks");
+    bob.press("enter");
+    wait_for_status(&bob, "copied 2 messages");
     assert_eq!(bob.clipboard().as_deref(), Some("eve: line 0\neve: line 1"));
     assert!(bob.modes().mouse);
 }
 
 #[test]
-fn a_paste_of_some_lines_is_sent_and_of_many_asks() {
+fn only_long_paste_requires_confirmation() {
     let hub = Hub::start();
-    let bob = person(&hub, "bob");
+    let bob = start_user(&hub, "bob");
     let mut eve = hub.named(Encoding::Json, "eve");
-    eve.ask("subscribe ops").ok();
-    bob.pastes("one\ntwo\nthree");
-    bob.sees("three");
-    bob.presses("enter");
+    eve.call("subscribe ops").ok();
+    bob.paste("one\ntwo\nthree");
+    bob.wait_for_text("three");
+    bob.press("enter");
     assert_eq!(eve.event().get("data"), "one\ntwo\nthree");
     let many = (0..20).map(|n| format!("line {n}")).collect::<Vec<_>>().join("\n");
-    bob.pastes(&many);
-    bob.sees("line 19");
-    bob.presses("enter");
-    bob.sees("Send 20 lines to ops as one message?");
-    bob.presses("escape");
-    bob.sees_not("Send 20 lines");
-    bob.sees("line 19");
-    bob.presses("enter");
-    bob.sees("Send 20 lines");
-    bob.presses("y");
+    bob.paste(&many);
+    bob.wait_for_text("line 19");
+    bob.press("enter");
+    bob.wait_for_text("Send 20 lines to ops as one message?");
+    bob.press("escape");
+    bob.wait_until_absent("Send 20 lines");
+    bob.wait_for_text("line 19");
+    bob.press("enter");
+    bob.wait_for_text("Send 20 lines");
+    bob.press("y");
     assert_eq!(eve.event().get("data"), many.as_str());
-    bob.input_is("›");
-    eve.nothing_more();
+    bob.wait_for_input("›");
+    eve.assert_no_events();
 }
 
 #[test]
-fn ctrl_c_asks_once_gives_a_draft_back_and_leaves_twice() {
+fn first_ctrl_c_clears_draft_and_second_quits() {
     let hub = Hub::start();
-    let bob = person(&hub, "bob");
-    bob.types("not to be sent");
-    bob.presses("ctrl-c");
-    status_has(&bob, "Ctrl-C again quits");
-    bob.input_is("›");
-    bob.presses("up");
-    bob.input_is("› not to be sent");
+    let bob = start_user(&hub, "bob");
+    bob.type_text("not to be sent");
+    bob.press("ctrl-c");
+    wait_for_status(&bob, "Ctrl-C again quits");
+    bob.wait_for_input("›");
+    bob.press("up");
+    bob.wait_for_input("› not to be sent");
     // On a draft it deletes; it never ends a conversation.
     for key in ["home", "ctrl-d", "ctrl-d", "ctrl-d", "ctrl-d"] {
-        bob.presses(key);
+        bob.press(key);
     }
-    bob.input_is("› to be sent");
-    bob.presses("end");
-    bob.presses("ctrl-u");
+    bob.wait_for_input("› to be sent");
+    bob.press("end");
+    bob.press("ctrl-u");
     // As in a shell, where nothing is typed.
-    bob.presses("ctrl-d");
-    status_has(&bob, "Ctrl-C again quits");
-    bob.presses("ctrl-c");
+    bob.press("ctrl-d");
+    wait_for_status(&bob, "Ctrl-C again quits");
+    bob.press("ctrl-c");
     assert_eq!(bob.exit_code(), 0);
-    bob.is_restored();
+    bob.assert_restored();
 }
 
 #[test]
-fn both_sides_go_and_come_and_a_conversation_falls_silent() {
+fn keys_toggle_sidebars_and_mute_conversation() {
     let hub = Hub::start();
-    let bob = person(&hub, "bob");
-    bob.sees("│ 1 person");
-    bob.presses("alt-p");
-    bob.sees_not("1 person");
-    bob.presses("alt-b");
-    bob.sees_not("2 ops");
-    bob.presses("alt-p");
-    bob.presses("alt-b");
-    bob.sees("│ 1 person");
-    lists(&bob, 2, "ops");
-    bob.presses("alt-m");
-    status_has(&bob, "ops is muted");
-    bob.sees(" ops (muted)");
-    bob.presses("alt-1");
-    bob.sees("what the hub says");
-    let mut eve = script(&hub, "eve");
-    eve.ask("publish ops bob, are you there?").ok();
-    lists(&bob, 2, "ops 1");
+    let bob = start_user(&hub, "bob");
+    bob.wait_for_text("│ 1 person");
+    bob.press("alt-p");
+    bob.wait_until_absent("1 person");
+    bob.press("alt-b");
+    bob.wait_until_absent("2 ops");
+    bob.press("alt-p");
+    bob.press("alt-b");
+    bob.wait_for_text("│ 1 person");
+    wait_for_sidebar_entry(&bob, 2, "ops");
+    bob.press("alt-m");
+    wait_for_status(&bob, "ops is muted");
+    bob.wait_for_text(" ops (muted)");
+    bob.press("alt-1");
+    bob.wait_for_text("what the hub says");
+    let mut eve = text_client(&hub, "eve");
+    eve.call("publish ops bob, are you there?").ok();
+    wait_for_sidebar_entry(&bob, 2, "ops 1");
     let row = bob.row_of("2 ops");
     assert!(bob.cell(row, 2).dim(), "what is silent is dim");
     assert_eq!(bob.bells(), 0);
 }
 
 #[test]
-fn the_screen_is_drawn_anew_when_something_has_spoilt_it() {
+fn ctrl_l_redraws_screen() {
     let hub = Hub::start();
-    let bob = person(&hub, "bob");
-    bob.sees("1 person");
-    let before = bob.bytes().len();
-    bob.presses("ctrl-l");
+    let bob = start_user(&hub, "bob");
+    bob.wait_for_text("1 person");
+    let before = bob.raw_output().len();
+    bob.press("ctrl-l");
     wait::until("a whole frame", || {
-        let bytes = bob.bytes();
+        let bytes = bob.raw_output();
         let new = String::from_utf8_lossy(&bytes[before..]).into_owned();
         (new.contains("\x1b[2J") && new.contains("1 person")).then_some(())
     });
 }
 
 #[test]
-fn ctrl_z_goes_back_to_the_shell_and_fg_returns() {
+fn ctrl_z_suspends_and_fg_resumes() {
     let hub = Hub::with(["--name", "alpha"]);
     let script = "set -m; \"$0\" --server \"$1\" --name bob --join ops; echo in the shell again; \
                   read -r line; echo \"read $line\"; fg >/dev/null; echo \"ended with $?\"";
     let hubbub = hubbub_tests::binaries::hubbub();
     let args = ["-c".into(), script.into(), hubbub.into_os_string(), hub.addr().to_string().into()];
     let shell = Terminal::builder().program("bash").args::<std::ffi::OsString>(args).start();
-    shows(&shell, "ops");
-    shell.types("a draft");
-    shell.input_is("› a draft");
-    shell.presses("ctrl-z");
-    shell.sees("in the shell again");
-    shell.is_restored();
+    wait_for_conversation(&shell, "ops");
+    shell.type_text("a draft");
+    shell.wait_for_input("› a draft");
+    shell.press("ctrl-z");
+    shell.wait_for_text("in the shell again");
+    shell.assert_restored();
     let stopped = child_of(shell.pid());
     assert_eq!(state_of(stopped), "T");
-    shell.enters("meanwhile");
+    shell.type_line("meanwhile");
     wait::until("the shell to have read it", || {
-        String::from_utf8_lossy(&shell.bytes()).contains("read meanwhile").then_some(())
+        String::from_utf8_lossy(&shell.raw_output()).contains("read meanwhile").then_some(())
     });
-    shows(&shell, "ops");
-    shell.input_is("› a draft");
-    assert!(shell.modes().alternate_screen && !shell.line_flags().contains("ICANON"));
+    wait_for_conversation(&shell, "ops");
+    shell.wait_for_input("› a draft");
+    assert!(shell.modes().alternate_screen && !shell.local_flags().contains("ICANON"));
     hubbub_tests::process::Process(stopped).signal(Signal::TERM);
-    shell.sees("ended with ");
+    shell.wait_for_text("ended with ");
     assert_eq!(shell.exit_code(), 0);
-    shell.is_restored();
+    shell.assert_restored();
 }
 
 /// The one child of a process.
@@ -363,20 +363,20 @@ fn state_of(pid: u32) -> String {
 }
 
 #[test]
-fn much_that_is_typed_at_once_arrives_whole() {
+fn typeahead_is_not_lost() {
     let hub = Hub::start();
-    let bob = person(&hub, "bob");
+    let bob = start_user(&hub, "bob");
     let mut eve = hub.named(Encoding::Json, "eve");
-    eve.ask("subscribe ops").ok();
-    let words = |n| format!("line {n} of what a hand typed ahead");
-    bob.types(&(0..60).map(|n| words(n) + "\r").collect::<String>());
+    eve.call("subscribe ops").ok();
+    let line = |n| format!("line {n} of what a hand typed ahead");
+    bob.type_text(&(0..60).map(|n| line(n) + "\r").collect::<String>());
     for n in 0..60 {
-        assert_eq!(eve.event().get("data"), words(n).as_str());
+        assert_eq!(eve.event().get("data"), line(n).as_str());
     }
     // And what is typed while the window changes its size.
     for n in 0..20 {
         bob.resize(24, 100 - n);
-        bob.enters(&format!("line {n}"));
+        bob.type_line(&format!("line {n}"));
         assert_eq!(eve.event().get("data"), format!("line {n}").as_str());
     }
 }

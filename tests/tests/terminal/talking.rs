@@ -1,147 +1,147 @@
 //! People and a script that talk to each other through full screens: channels, direct conversations,
 //! and every command that people know by heart.
 
-use crate::people::{lists, person, script, shows, status_has, top_has};
+use crate::people::{wait_for_sidebar_entry, start_user, text_client, wait_for_conversation, wait_for_status, wait_for_header};
 use hubbub_tests::{wait, Encoding, Hub, Terminal};
 
 #[test]
-fn two_people_and_a_script_talk_in_a_channel() {
+fn users_and_script_chat_in_channel() {
     let hub = Hub::with(["--name", "alpha"]);
-    let bob = person(&hub, "bob");
+    let bob = start_user(&hub, "bob");
     let ann = Terminal::start(&hub, &["--name", "ann"]);
-    shows(&ann, "(hub)");
-    ann.enters("/join #ops");
-    shows(&ann, "ops");
-    let mut build = script(&hub, "build");
-    build.ask("subscribe ops").ok();
-    bob.enters("is anybody here?");
+    wait_for_conversation(&ann, "(hub)");
+    ann.type_line("/join #ops");
+    wait_for_conversation(&ann, "ops");
+    let mut build = text_client(&hub, "build");
+    build.call("subscribe ops").ok();
+    bob.type_line("is anybody here?");
     for terminal in [&ann, &bob] {
-        terminal.sees("bob │ is anybody here?");
+        terminal.wait_for_text("bob │ is anybody here?");
     }
     assert_eq!(build.line(), "[ops] bob: is anybody here?");
-    ann.enters("I am");
-    bob.sees("ann │ I am");
+    ann.type_line("I am");
+    bob.wait_for_text("ann │ I am");
     assert_eq!(build.line(), "[ops] ann: I am");
-    build.ask("publish ops build 512 failed").ok();
+    build.call("publish ops build 512 failed").ok();
     for terminal in [&bob, &ann] {
-        terminal.sees("build │ build 512 failed");
+        terminal.wait_for_text("build │ build 512 failed");
         for name in ["│ 3 people", "│ ann", "│ bob", "│ build"] {
             terminal
-                .waits(name, |screen| screen.rows(83, 17).any(|row| row.trim_end() == name).then_some(()));
+                .wait_for(name, |screen| screen.rows(83, 17).any(|row| row.trim_end() == name).then_some(()));
         }
     }
-    ann.enters("/me sighs");
-    bob.sees("* │ ann sighs");
-    bob.enters("//etc/passwd is a path");
-    ann.sees("bob │ /etc/passwd is a path");
-    bob.enters("/part");
-    shows(&bob, "(hub)");
-    bob.sees_not("2 ops");
-    bob.enters("nobody hears this");
-    bob.sees("! │ not-subscribed: there is nobody to talk to");
-    bob.input_is("› nobody hears this");
+    ann.type_line("/me sighs");
+    bob.wait_for_text("* │ ann sighs");
+    bob.type_line("//etc/passwd is a path");
+    ann.wait_for_text("bob │ /etc/passwd is a path");
+    bob.type_line("/part");
+    wait_for_conversation(&bob, "(hub)");
+    bob.wait_until_absent("2 ops");
+    bob.type_line("nobody hears this");
+    bob.wait_for_text("! │ not-subscribed: there is nobody to talk to");
+    bob.wait_for_input("› nobody hears this");
 }
 
 #[test]
-fn two_people_talk_alone() {
+fn direct_messages_open_conversations() {
     let hub = Hub::with(["--name", "alpha"]);
-    let (ann, bob) = (person(&hub, "ann"), person(&hub, "bob"));
-    let mut build = script(&hub, "build");
-    build.ask("msg bob disk is full").ok();
-    lists(&bob, 3, "@build 1!");
-    ann.enters("/msg bob psst");
-    ann.sees("said to bob");
-    lists(&bob, 4, "@ann 1!");
-    lists(&ann, 3, "@bob");
-    ann.enters("/query bob");
-    shows(&ann, "bob");
-    ann.sees("ann │ psst");
-    ann.enters("are you there?");
-    lists(&bob, 4, "@ann 2!");
-    bob.presses("alt-a");
-    shows(&bob, "build");
-    bob.sees("build │ disk is full");
-    bob.presses("alt-a");
-    shows(&bob, "ann");
-    bob.sees("ann │ are you there?");
-    lists(&bob, 4, "@ann");
-    bob.enters("yes");
-    ann.sees("bob │ yes");
-    bob.presses("alt-a");
-    status_has(&bob, "nothing is unread");
-    bob.enters("/msg build I know");
+    let (ann, bob) = (start_user(&hub, "ann"), start_user(&hub, "bob"));
+    let mut build = text_client(&hub, "build");
+    build.call("msg bob disk is full").ok();
+    wait_for_sidebar_entry(&bob, 3, "@build 1!");
+    ann.type_line("/msg bob psst");
+    ann.wait_for_text("said to bob");
+    wait_for_sidebar_entry(&bob, 4, "@ann 1!");
+    wait_for_sidebar_entry(&ann, 3, "@bob");
+    ann.type_line("/query bob");
+    wait_for_conversation(&ann, "bob");
+    ann.wait_for_text("ann │ psst");
+    ann.type_line("are you there?");
+    wait_for_sidebar_entry(&bob, 4, "@ann 2!");
+    bob.press("alt-a");
+    wait_for_conversation(&bob, "build");
+    bob.wait_for_text("build │ disk is full");
+    bob.press("alt-a");
+    wait_for_conversation(&bob, "ann");
+    bob.wait_for_text("ann │ are you there?");
+    wait_for_sidebar_entry(&bob, 4, "@ann");
+    bob.type_line("yes");
+    ann.wait_for_text("bob │ yes");
+    bob.press("alt-a");
+    wait_for_status(&bob, "nothing is unread");
+    bob.type_line("/msg build I know");
     assert_eq!(build.line(), "<bob> I know");
-    bob.enters("/query nobody-there hello?");
-    shows(&bob, "nobody-there");
-    bob.sees("! │ no-such-client");
-    bob.enters("/part");
-    bob.waits("it to leave the list", |screen| {
+    bob.type_line("/query nobody-there hello?");
+    wait_for_conversation(&bob, "nobody-there");
+    bob.wait_for_text("! │ no-such-client");
+    bob.type_line("/part");
+    bob.wait_for("it to leave the list", |screen| {
         (!screen.rows(0, 17).any(|row| row.contains("nobody-there"))).then_some(())
     });
 }
 
 #[test]
-fn a_new_name_and_a_topic_are_seen_by_everybody() {
+fn name_and_topic_changes_reach_other_users() {
     let hub = Hub::with(["--name", "alpha"]);
-    let (ann, bob) = (person(&hub, "ann"), person(&hub, "bob"));
-    status_has(&bob, " bob@alpha · ");
-    bob.enters("/nick robert");
-    status_has(&bob, " robert@alpha · ");
-    bob.enters("it is still me");
-    ann.sees("robert │ it is still me");
-    ann.waits("the new name among the people", |screen| {
+    let (ann, bob) = (start_user(&hub, "ann"), start_user(&hub, "bob"));
+    wait_for_status(&bob, " bob@alpha · ");
+    bob.type_line("/nick robert");
+    wait_for_status(&bob, " robert@alpha · ");
+    bob.type_line("it is still me");
+    ann.wait_for_text("robert │ it is still me");
+    ann.wait_for("the new name among the people", |screen| {
         screen.rows(83, 17).any(|row| row.trim_end() == "│ robert").then_some(())
     });
-    ann.enters("/topic ops deploys on Friday");
+    ann.type_line("/topic ops deploys on Friday");
     for terminal in [&ann, &bob] {
-        top_has(terminal, " ops deploys on Friday");
+        wait_for_header(terminal, " ops deploys on Friday");
     }
-    bob.enters("/topic");
-    bob.sees("topic of ops: deploys on Friday (set by ann)");
+    bob.type_line("/topic");
+    bob.wait_for_text("topic of ops: deploys on Friday (set by ann)");
     // A name that is taken is refused, and nothing changes.
-    let Some(_eve) = hub.stranger(Encoding::Text, "eve") else { return };
-    bob.enters("/nick eve");
-    bob.sees("! │ name-taken");
-    status_has(&bob, " robert@alpha · ");
+    let Some(_eve) = hub.remote_client(Encoding::Text, "eve") else { return };
+    bob.type_line("/nick eve");
+    bob.wait_for_text("! │ name-taken");
+    wait_for_status(&bob, " robert@alpha · ");
 }
 
 #[test]
-fn two_terminals_of_one_person_get_what_is_written_to_them() {
+fn direct_message_reaches_every_terminal_of_user() {
     let hub = Hub::with(["--name", "alpha"]);
-    let bob = person(&hub, "bob");
-    let anns = [person(&hub, "ann"), person(&hub, "ann")];
-    bob.enters("/msg ann are you there?");
+    let bob = start_user(&hub, "bob");
+    let anns = [start_user(&hub, "ann"), start_user(&hub, "ann")];
+    bob.type_line("/msg ann are you there?");
     for ann in &anns {
-        lists(ann, 3, "@bob 1!");
-        ann.presses("alt-3");
-        ann.sees("bob │ are you there?");
+        wait_for_sidebar_entry(ann, 3, "@bob 1!");
+        ann.press("alt-3");
+        ann.wait_for_text("bob │ are you there?");
     }
-    bob.presses("alt-2");
-    bob.enters("anybody else?");
+    bob.press("alt-2");
+    bob.type_line("anybody else?");
     // She is one person, whose words are hers in both.
-    bob.sees("2 people");
-    anns[0].presses("alt-2");
-    anns[0].enters("only me");
-    anns[1].presses("alt-2");
+    bob.wait_for_text("2 people");
+    anns[0].press("alt-2");
+    anns[0].type_line("only me");
+    anns[1].press("alt-2");
     for terminal in [&anns[0], &anns[1], &bob] {
-        terminal.sees("ann │ only me");
+        terminal.wait_for_text("ann │ only me");
     }
-    bob.enters("/whois ann");
-    bob.sees("connections: 2");
+    bob.type_line("/whois ann");
+    bob.wait_for_text("connections: 2");
 }
 
 #[test]
-fn the_hub_answers_every_question_where_it_was_asked() {
+fn command_replies_appear_in_current_conversation() {
     let hub = Hub::with(["--name", "alpha"]);
-    let bob = person(&hub, "bob");
-    let mut eve = script(&hub, "eve");
-    eve.ask("subscribe ops dev").ok();
-    eve.ask("welcome gone fishing").ok();
+    let bob = start_user(&hub, "bob");
+    let mut eve = text_client(&hub, "eve");
+    eve.call("subscribe ops dev").ok();
+    eve.call("welcome gone fishing").ok();
     let mut upper = hub.named(Encoding::Json, "upper");
-    upper.ask("serve upper makes it large").ok();
-    eve.ask("publish ops hello").ok();
-    bob.sees("eve │ hello");
-    for (line, words) in [
+    upper.call("serve upper makes it large").ok();
+    eve.call("publish ops hello").ok();
+    bob.wait_for_text("eve │ hello");
+    for (line, expected) in [
         ("/whois eve", "gone fishing"),
         ("/who", "2 clients"),
         ("/names dev", "1 client"),
@@ -158,54 +158,54 @@ fn the_hub_answers_every_question_where_it_was_asked() {
         ("/jion dev", "did you mean /join?"),
         ("/serach x", "did you mean"),
     ] {
-        bob.enters("/clear");
-        bob.waits("an empty conversation", |screen| {
+        bob.type_line("/clear");
+        bob.wait_for("an empty conversation", |screen| {
             (!screen.rows(18, 60).any(|row| row.contains("│ "))).then_some(())
         });
-        bob.enters(line);
-        bob.sees(words);
-        bob.input_is("›");
+        bob.type_line(line);
+        bob.wait_for_text(expected);
+        bob.wait_for_input("›");
     }
-    bob.enters("/help");
-    bob.sees("keys: show the keys");
-    bob.enters("/help join");
-    bob.sees("subscribe");
-    bob.enters("/call upper some words");
-    let asked = upper.event();
-    let id = asked.get("request_id").as_str().expect("a request has a number").to_owned();
-    upper.ask(&format!("respond {id} SOME WORDS")).ok();
-    bob.sees("SOME WORDS");
+    bob.type_line("/help");
+    bob.wait_for_text("keys: show the keys");
+    bob.type_line("/help join");
+    bob.wait_for_text("subscribe");
+    bob.type_line("/call upper some words");
+    let request = upper.event();
+    let id = request.get("request_id").as_str().expect("a request has a number").to_owned();
+    upper.call(&format!("respond {id} SOME WORDS")).ok();
+    bob.wait_for_text("SOME WORDS");
 }
 
 #[test]
-fn a_person_answers_what_a_script_asks() {
+fn user_responds_to_service_request() {
     let hub = Hub::start();
-    let bob = person(&hub, "bob");
-    bob.enters("/serve approve says yes or no");
-    bob.sees("serving approve");
+    let bob = start_user(&hub, "bob");
+    bob.type_line("/serve approve says yes or no");
+    bob.wait_for_text("serving approve");
     let mut eve = hub.named(Encoding::Json, "eve");
-    eve.say("request approve deploy 512?");
-    lists(&bob, 1, "(hub) 1!");
-    bob.presses("alt-1");
-    bob.sees("eve asks approve: deploy 512?");
-    let screen = bob.sees("answer with /respond ");
-    let number = screen.split("/respond ").nth(1).and_then(|rest| rest.split(' ').next()).unwrap();
-    bob.enters(&format!("/respond {number} go on"));
+    eve.send("request approve deploy 512?");
+    wait_for_sidebar_entry(&bob, 1, "(hub) 1!");
+    bob.press("alt-1");
+    bob.wait_for_text("eve asks approve: deploy 512?");
+    let screen = bob.wait_for_text("answer with /respond ");
+    let request_id = screen.split("/respond ").nth(1).and_then(|rest| rest.split(' ').next()).unwrap();
+    bob.type_line(&format!("/respond {request_id} go on"));
     assert!(eve.reply("request approve").json().to_string().contains("go on"));
 }
 
 #[test]
-fn whoever_leaves_has_the_terminal_back() {
+fn quit_restores_terminal_and_disconnects() {
     let hub = Hub::start();
-    let before = hubbub_tests::terminal::Modes::default();
-    for leave in ["/quit", "/exit"] {
-        let bob = person(&hub, "bob");
-        assert_ne!(bob.modes(), before);
-        bob.enters(leave);
+    let default_modes = hubbub_tests::terminal::Modes::default();
+    for command in ["/quit", "/exit"] {
+        let bob = start_user(&hub, "bob");
+        assert_ne!(bob.modes(), default_modes);
+        bob.type_line(command);
         assert_eq!(bob.exit_code(), 0);
-        bob.is_restored();
-        bob.sees_not("ops");
+        bob.assert_restored();
+        bob.wait_until_absent("ops");
     }
-    let mut eve = script(&hub, "eve");
-    wait::until("nobody to be there", || (eve.ask("clients").rows().len() == 1).then_some(()));
+    let mut eve = text_client(&hub, "eve");
+    wait::until("nobody to be there", || (eve.call("clients").rows().len() == 1).then_some(()));
 }

@@ -30,12 +30,12 @@ impl Authority {
         &self,
         name: &str,
         hosts: &[&str],
-        more: impl FnOnce(&mut CertificateParams),
+        customize: impl FnOnce(&mut CertificateParams),
     ) -> (PathBuf, PathBuf) {
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(hosts).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
-        more(&mut params);
+        customize(&mut params);
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         let paths = (self.dir.join(format!("{name}-cert.pem")), self.dir.join(format!("{name}-key.pem")));

@@ -3,7 +3,7 @@
 use crate::fingerprint;
 use futures::executor::{block_on, block_on_stream};
 use hubbub_client::{Event, Options};
-use hubbub_tests::cluster::wait_one_hub;
+use hubbub_tests::cluster::wait_converged;
 use hubbub_tests::{hub, wait, Hub};
 use std::path::Path;
 
@@ -12,37 +12,37 @@ fn start(run_dir: &Path, name: &str, args: &[&str]) -> Hub {
 }
 
 /// Which server a client is on after its first one has died.
-fn moved_to(first: Hub) -> String {
+fn failover_target(first: Hub) -> String {
     let options =
         Options::new(format!("tls://{}", first.addr())).fingerprint(fingerprint(&first).parse().unwrap());
     let client = block_on(options.connect()).unwrap();
     let events = client.events();
     first.kill();
     let mut events = block_on_stream(events);
-    let found = events.find_map(|event| match event {
+    let reconnected = events.find_map(|event| match event {
         Event::Reconnected { server, addr, .. } => Some((server, addr)),
         _ => None,
     });
-    let (server, addr) = found.unwrap();
+    let (server, addr) = reconnected.unwrap();
     assert!(addr.starts_with("tls://"), "{addr}");
     server
 }
 
 #[test]
-fn a_client_moves_to_a_server_with_another_certificate() {
+fn client_fails_over_to_server_with_different_certificate() {
     let run_dir = tempfile::tempdir().unwrap();
     let alpha = start(run_dir.path(), "alpha", &["--tls", "self-signed"]);
     let beta = start(run_dir.path(), "beta", &["--tls", "self-signed"]);
-    wait_one_hub(&[&alpha, &beta], wait::PATIENCE);
-    assert_eq!(moved_to(alpha), "beta");
+    wait_converged(&[&alpha, &beta], wait::DEFAULT_TIMEOUT);
+    assert_eq!(failover_target(alpha), "beta");
 }
 
 #[test]
-fn a_client_never_moves_to_a_server_without_tls() {
+fn client_never_fails_over_to_plaintext_server() {
     let run_dir = tempfile::tempdir().unwrap();
     let alpha = start(run_dir.path(), "alpha", &["--tls", "self-signed"]);
     let beta = start(run_dir.path(), "beta", &[]);
     let gamma = start(run_dir.path(), "gamma", &["--tls", "self-signed"]);
-    wait_one_hub(&[&alpha, &beta, &gamma], wait::PATIENCE);
-    assert_eq!(moved_to(alpha), "gamma");
+    wait_converged(&[&alpha, &beta, &gamma], wait::DEFAULT_TIMEOUT);
+    assert_eq!(failover_target(alpha), "gamma");
 }

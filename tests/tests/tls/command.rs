@@ -1,7 +1,7 @@
 //! `hubbub` and the certificates of hubs: it asks once, remembers, and refuses a changed one.
 
 use crate::authority::Authority;
-use crate::{encrypted, fingerprint, serving};
+use crate::{self_signed_hub, fingerprint, certificate_args};
 use hubbub_tests::program::hubbub_command;
 use hubbub_tests::{hub, Finished, Hub, Program, Terminal};
 use std::io::{self, Write};
@@ -19,60 +19,60 @@ fn hubbub(home: &Path, addr: impl ToString, args: &[&str]) -> Finished {
 const PING: &[&str] = &["ping", "--count", "1"];
 
 #[test]
-fn on_a_terminal_it_asks_once_whether_the_fingerprint_is_right() {
-    let hub = encrypted([]);
+fn terminal_prompts_for_fingerprint_until_accepted() {
+    let hub = self_signed_hub([]);
     let home = tempfile::tempdir().unwrap();
     let start =
         || Terminal::builder().server(format!("tls://{}", hub.addr())).home(home.path()).args(PING).start();
     let terminal = start();
-    terminal.sees("Is the fingerprint right? (yes/no)");
-    terminal.sees(&fingerprint(&hub));
-    terminal.enters("no");
-    terminal.sees("is not accepted");
+    terminal.wait_for_text("Is the fingerprint right? (yes/no)");
+    terminal.wait_for_text(&fingerprint(&hub));
+    terminal.type_line("no");
+    terminal.wait_for_text("is not accepted");
     let terminal = start();
-    terminal.sees("Is the fingerprint right? (yes/no)");
-    terminal.enters("yes");
-    terminal.sees("pong from");
-    let again = start();
-    again.sees("pong from");
-    again.sees_not("Is the fingerprint right?");
+    terminal.wait_for_text("Is the fingerprint right? (yes/no)");
+    terminal.type_line("yes");
+    terminal.wait_for_text("pong from");
+    let terminal = start();
+    terminal.wait_for_text("pong from");
+    terminal.wait_until_absent("Is the fingerprint right?");
 }
 
 #[test]
-fn without_a_terminal_it_says_what_would_help() {
-    let hub = encrypted([]);
+fn non_interactive_error_suggests_fingerprint_option() {
+    let hub = self_signed_hub([]);
     let home = tempfile::tempdir().unwrap();
-    let refused = hubbub(home.path(), hub.addr(), PING);
-    let right = format!("hubbub --server tls://{} --fingerprint {}", hub.addr(), fingerprint(&hub));
-    assert!(refused.failed(3).contains(&right) && refused.stderr.contains("SSL_CERT_FILE"), "{refused:?}");
+    let output = hubbub(home.path(), hub.addr(), PING);
+    let suggestion = format!("hubbub --server tls://{} --fingerprint {}", hub.addr(), fingerprint(&hub));
+    assert!(output.failed(3).contains(&suggestion) && output.stderr.contains("SSL_CERT_FILE"), "{output:?}");
     hubbub(home.path(), hub.addr(), &["--fingerprint", &fingerprint(&hub), "ping", "--count", "1"]).ok();
     hubbub(home.path(), hub.addr(), PING).ok();
     hubbub(home.path(), hub.addr(), &["pub", "ops", "hello"]).ok();
 }
 
 #[test]
-fn a_changed_certificate_is_refused_loudly() {
+fn changed_certificate_is_rejected_with_warning() {
     let home = tempfile::tempdir().unwrap();
-    let first = encrypted([]);
+    let first = self_signed_hub([]);
     let before = fingerprint(&first);
     hubbub(home.path(), first.addr(), &["--fingerprint", &before, "ping", "--count", "1"]).ok();
     let (addr, _) = first.kill();
     let second = hub::builder().listen(addr).args(["--tls", "self-signed"]).start();
-    let refused = hubbub(home.path(), addr, PING);
-    let told = refused.failed(3);
-    assert!(told.contains("HAS CHANGED") && told.contains(&before), "{told}");
-    assert!(told.contains(&format!("--fingerprint {}", fingerprint(&second))), "{told}");
+    let output = hubbub(home.path(), addr, PING);
+    let stderr = output.failed(3);
+    assert!(stderr.contains("HAS CHANGED") && stderr.contains(&before), "{stderr}");
+    assert!(stderr.contains(&format!("--fingerprint {}", fingerprint(&second))), "{stderr}");
 }
 
 #[test]
-fn a_certificate_of_an_authority_of_the_system_needs_no_question() {
-    let folder = tempfile::tempdir().unwrap();
-    let (certificate, key) = Authority::new(folder.path(), "authority").issue("server", &["localhost"]);
-    let hub = hub::builder().args(serving(&certificate, &key)).start();
+fn certificate_from_system_ca_needs_no_prompt() {
+    let dir = tempfile::tempdir().unwrap();
+    let (certificate, key) = Authority::new(dir.path(), "authority").issue("server", &["localhost"]);
+    let hub = hub::builder().args(certificate_args(&certificate, &key)).start();
     let ping = |authority: &str, host: &str| {
         let mut command = hubbub_command();
-        command.env("HOME", folder.path()).env("XDG_CONFIG_HOME", folder.path().join("config"));
-        command.env("SSL_CERT_FILE", folder.path().join(authority)).env_remove("SSL_CERT_DIR");
+        command.env("HOME", dir.path()).env("XDG_CONFIG_HOME", dir.path().join("config"));
+        command.env("SSL_CERT_FILE", dir.path().join(authority)).env_remove("SSL_CERT_DIR");
         command.args(["--server", &format!("tls://{host}:{}", hub.addr().port())]).args(PING);
         Program::start(command).finish()
     };
@@ -84,15 +84,15 @@ fn a_certificate_of_an_authority_of_the_system_needs_no_question() {
 }
 
 #[test]
-fn a_server_without_tls_is_told_apart() {
+fn plaintext_server_is_diagnosed() {
     let home = tempfile::tempdir().unwrap();
     let hub = Hub::start();
-    let told = hubbub(home.path(), hub.addr(), PING);
-    assert!(told.failed(3).contains("does not answer with TLS"), "{told:?}");
+    let output = hubbub(home.path(), hub.addr(), PING);
+    assert!(output.failed(3).contains("does not answer with TLS"), "{output:?}");
 }
 
 #[test]
-fn an_http_server_is_told_apart() {
+fn http_server_is_diagnosed() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
     std::thread::spawn(move || {
@@ -103,6 +103,6 @@ fn an_http_server_is_told_apart() {
     });
     let mut command = hubbub_command();
     command.args(["--server", &addr.to_string()]).args(PING);
-    let refused = Program::start(command).finish();
-    assert!(refused.failed(3).contains(&format!("use http://{addr}")), "{refused:?}");
+    let output = Program::start(command).finish();
+    assert!(output.failed(3).contains(&format!("use http://{addr}")), "{output:?}");
 }

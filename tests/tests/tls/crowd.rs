@@ -1,6 +1,6 @@
 //! Many clients over TLS, and clients that mean harm, beside others.
 
-use crate::{encrypted, fingerprint, own_certificate, session};
+use crate::{self_signed_hub, fingerprint, self_signed_certificate, session};
 use futures::executor::block_on;
 use futures::future::join_all;
 use futures::StreamExt;
@@ -12,14 +12,14 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 #[test]
-fn two_hundred_clients_get_everything_in_order() {
+fn two_hundred_clients_receive_all_messages_in_order() {
     const CLIENTS: usize = 200;
     const MESSAGES: u64 = 300;
-    let hub = encrypted([]);
+    let hub = self_signed_hub([]);
     let options =
         Options::new(format!("tls://{}", hub.addr())).fingerprint(fingerprint(&hub).parse().unwrap());
     // All handshakes share one thread on each side.
-    let options = options.connect_timeout(wait::PATIENCE);
+    let options = options.connect_timeout(wait::DEFAULT_TIMEOUT);
     block_on(async {
         let clients = join_all((0..CLIENTS).map(|_| options.clone().connect())).await;
         let clients: Vec<_> = clients.into_iter().map(Result::unwrap).collect();
@@ -49,7 +49,7 @@ fn subscriber(hub: &Hub) -> StreamOwned<ClientConnection, TcpStream> {
     let socket = hub.socket();
     socket.shrink_receive_buffer();
     let mut stream =
-        StreamOwned::new(session(&own_certificate(hub), None), socket.stream().try_clone().unwrap());
+        StreamOwned::new(session(&self_signed_certificate(hub), None), socket.stream().try_clone().unwrap());
     stream.write_all(b"subscribe flood\n").unwrap();
     stream.read_exact(&mut [0; 3]).unwrap();
     stream
@@ -58,67 +58,67 @@ fn subscriber(hub: &Hub) -> StreamOwned<ClientConnection, TcpStream> {
 /// Publishes some megabytes: more than the kernel takes, and less than the limit of a queue.
 fn flood(hub: &Hub, messages: usize) {
     let mut writer = hub.client(Encoding::Json);
-    let load = "x".repeat(50_000);
+    let payload = "x".repeat(50_000);
     for _ in 0..messages {
-        writer.ask(&format!("publish flood {load}")).ok();
+        writer.call(&format!("publish flood {payload}")).ok();
     }
 }
 
 #[test]
-fn a_reader_without_progress_is_cut() {
-    let hub = encrypted(["--stall-timeout", "1s"]);
+fn stalled_reader_is_disconnected() {
+    let hub = self_signed_hub(["--stall-timeout", "1s"]);
     let _stalled = subscriber(&hub);
     flood(&hub, 120);
     wait::until("the slow consumer to be cut", || (hub.stat("slow_consumers") == 1).then_some(()));
 }
 
 #[test]
-fn a_slow_reader_that_goes_on_reading_is_not_cut() {
+fn slow_but_progressing_reader_stays_connected() {
     const MESSAGES: usize = 80;
-    let hub = encrypted(["--stall-timeout", "2s"]);
+    let hub = self_signed_hub(["--stall-timeout", "2s"]);
     let mut slow = subscriber(&hub);
-    slow.sock.set_read_timeout(Some(wait::PATIENCE)).unwrap();
+    slow.sock.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).unwrap();
     // It reads during the flood, which may itself take longer than the stall timeout.
-    let reading = std::thread::spawn(move || {
+    let reader = std::thread::spawn(move || {
         // 4 MB in about 5 s: longer than the limit, and never still for as long.
-        let (mut room, mut read) = (vec![0; 40_000], 0);
+        let (mut buffer, mut read) = (vec![0; 40_000], 0);
         while read < MESSAGES * 50_000 {
-            read += slow.read(&mut room).unwrap();
+            read += slow.read(&mut buffer).unwrap();
             std::thread::sleep(Duration::from_millis(20));
         }
         slow
     });
     flood(&hub, MESSAGES);
-    let _slow = reading.join().unwrap();
+    let _slow = reader.join().unwrap();
     assert_eq!(hub.stat("slow_consumers"), 0);
 }
 
 /// The first bytes of a client.
 fn client_hello(hub: &Hub) -> Vec<u8> {
     let mut bytes = Vec::new();
-    session(&own_certificate(hub), None).write_tls(&mut bytes).unwrap();
+    session(&self_signed_certificate(hub), None).write_tls(&mut bytes).unwrap();
     bytes
 }
 
 #[test]
 fn unfinished_handshakes_time_out() {
-    let hub = encrypted(["--idle-timeout", "1s"]);
+    let hub = self_signed_hub(["--idle-timeout", "1s"]);
     let hello = client_hello(&hub);
     for length in [hello.len(), hello.len() / 2] {
         let mut socket = hub.socket();
         socket.send(&hello[..length]);
-        socket.rest();
+        socket.read_to_end();
     }
 }
 
 #[test]
 fn unfinished_handshakes_are_cheap() {
-    const MANY: usize = 400;
-    let hub = encrypted(["--idle-timeout", "60s"]);
+    const CONNECTIONS: usize = 400;
+    let hub = self_signed_hub(["--idle-timeout", "60s"]);
     let hello = client_hello(&hub);
     let canary = Canary::start(&hub);
     let before = hub.process().rss();
-    let sockets: Vec<Socket> = (0..MANY)
+    let sockets: Vec<Socket> = (0..CONNECTIONS)
         .map(|n| {
             let mut socket = hub.socket();
             // Half of them get the server's answer, and say nothing more.
@@ -126,17 +126,17 @@ fn unfinished_handshakes_are_cheap() {
             socket
         })
         .collect();
-    wait::until("all to be there", || (hub.stat("clients") >= MANY as u64).then_some(()));
-    let each = hub.process().rss().saturating_sub(before) / MANY as u64;
-    assert!(each < 64 << 10, "each holds {each} bytes");
+    wait::until("all to be there", || (hub.stat("clients") >= CONNECTIONS as u64).then_some(()));
+    let per_connection = hub.process().rss().saturating_sub(before) / CONNECTIONS as u64;
+    assert!(per_connection < 64 << 10, "each holds {per_connection} bytes");
     drop(sockets);
     wait::until("all to be closed", || (hub.stat("clients") <= 4).then_some(()));
-    canary.unharmed();
+    canary.assert_healthy();
 }
 
 #[test]
-fn garbage_after_the_first_byte_is_refused() {
-    let hub = encrypted([]);
+fn malformed_handshakes_are_rejected() {
+    let hub = self_signed_hub([]);
     let canary = Canary::start(&hub);
     let hello = client_hello(&hub);
     let mut damaged = hello.clone();
@@ -148,15 +148,15 @@ fn garbage_after_the_first_byte_is_refused() {
         // The hub may close before it has all.
         let _ = socket.try_send(bytes);
         let _ = socket.try_send(bytes);
-        let answer = socket.rest();
+        let response = socket.read_to_end();
         // An alert, or nothing if the connection was reset.
-        assert!(answer.is_empty() || answer[0] == 0x15, "{answer:?}");
+        assert!(response.is_empty() || response[0] == 0x15, "{response:?}");
     }
     // A client that ends in the middle.
     let mut socket = hub.socket();
     socket.send(&hello[..100]);
-    socket.finish();
-    socket.rest();
-    canary.unharmed();
+    socket.shutdown_write();
+    socket.read_to_end();
+    canary.assert_healthy();
     wait::until("all to be gone", || (hub.stat("clients") <= 2).then_some(()));
 }

@@ -21,26 +21,26 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// A hub that has made its own certificate.
-fn encrypted<const N: usize>(args: [&str; N]) -> Hub {
+fn self_signed_hub<const N: usize>(args: [&str; N]) -> Hub {
     hub::builder().args(["--tls", "self-signed"]).args(args).start()
 }
 
 /// The arguments of a hub that serves a certificate.
-fn serving(certificate: &Path, key: &Path) -> [String; 4] {
+fn certificate_args(certificate: &Path, key: &Path) -> [String; 4] {
     let text = |path: &Path| path.to_str().unwrap().to_owned();
     ["--tls-cert".into(), text(certificate), "--tls-key".into(), text(key)]
 }
 
 /// The file with the certificate that a hub has made.
-fn own_certificate(hub: &Hub) -> PathBuf {
+fn self_signed_certificate(hub: &Hub) -> PathBuf {
     hub.data_dir().join("tls-cert.pem")
 }
 
 /// The fingerprint that a hub has logged last.
 fn fingerprint(hub: &Hub) -> String {
-    let log = hub.logged("SHA256:");
-    let at = log.rfind("SHA256:").unwrap();
-    log[at..at + 71].to_owned()
+    let log = hub.wait_for_log("SHA256:");
+    let start = log.rfind("SHA256:").unwrap();
+    log[start..start + 71].to_owned()
 }
 
 /// A TLS session that has not begun. It trusts the certificates in a file.
@@ -62,17 +62,17 @@ fn session(trusted: &Path, identity: Option<(&Path, &Path)>) -> ClientConnection
 }
 
 /// Says something over TLS, and returns what is answered until the hub ends the session properly.
-fn answered(addr: SocketAddr, session: ClientConnection, bytes: &[u8]) -> Vec<u8> {
+fn exchange(addr: SocketAddr, session: ClientConnection, bytes: &[u8]) -> Vec<u8> {
     let socket = TcpStream::connect(addr).unwrap();
-    socket.set_read_timeout(Some(hubbub_tests::wait::PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(hubbub_tests::wait::DEFAULT_TIMEOUT)).unwrap();
     let mut stream = StreamOwned::new(session, socket);
     stream.write_all(bytes).unwrap();
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).unwrap();
-    answer
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).unwrap();
+    response
 }
 
 /// The same as text, to a hub with its own certificate.
-fn lines(hub: &Hub, text: &str) -> String {
-    String::from_utf8(answered(hub.addr(), session(&own_certificate(hub), None), text.as_bytes())).unwrap()
+fn exchange_text(hub: &Hub, text: &str) -> String {
+    String::from_utf8(exchange(hub.addr(), session(&self_signed_certificate(hub), None), text.as_bytes())).unwrap()
 }

@@ -1,49 +1,49 @@
 //! The subcommands by which admins decide who may do what: `account`, `token`, `allow`, `deny`, `kick`, `ban`, `unban`.
 //! What they decided is shown by `rights.rs`.
 
-use crate::connect::{Globals, Lost};
+use crate::connect::{Globals, OnDisconnect};
 use crate::exit::Failure;
 use crate::logins;
-use crate::output::{aside, Output};
+use crate::output::{print_notice, Output};
 use crate::rights;
 use crate::secret;
 use clap::{Args, Subcommand};
 use hubbub_client::reply::{AccessReply, TokenReply};
 use hubbub_client::Client;
 use hubbub_shared::access::{describe_change, Access};
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 use serde_json::value::RawValue;
 use serde_json::{json, Map, Value};
 use std::io::IsTerminal;
 
 /// What was given of some optional arguments, for a command to the hub.
-fn given<const N: usize>(args: [(&str, Option<String>); N]) -> Map<String, Value> {
-    let given = args.into_iter().filter_map(|(key, value)| Some((key.to_owned(), Value::from(value?))));
-    given.collect()
+fn command_params<const N: usize>(args: [(&str, Option<String>); N]) -> Map<String, Value> {
+    let present = args.into_iter().filter_map(|(key, value)| Some((key.to_owned(), Value::from(value?))));
+    present.collect()
 }
 
 /// Several rules as one argument.
-fn rules(can: &[String]) -> Option<String> {
+fn join_rules(can: &[String]) -> Option<String> {
     (!can.is_empty()).then(|| can.join(","))
 }
 
 /// Words as one text, if there are any.
-fn text(words: &[String]) -> Option<String> {
+fn join_words(words: &[String]) -> Option<String> {
     (!words.is_empty()).then(|| words.join(" "))
 }
 
 impl Globals {
     /// A connection that may do what only admins may.
     pub async fn connect_as_admin(&self) -> Result<Client, Failure> {
-        let client = self.connect(Lost::End).await?;
-        self.become_operator(&client).await?;
+        let client = self.connect(OnDisconnect::Exit).await?;
+        self.login_as_operator(&client).await?;
         Ok(client)
     }
 
     /// Has an admin's decision carried out, and says so.
-    async fn decide(&self, op: &str, args: Map<String, Value>, said: &str) -> Result<(), Failure> {
+    async fn run_admin_command(&self, op: &str, args: Map<String, Value>, message: &str) -> Result<(), Failure> {
         let client = self.connect_as_admin().await?;
-        self.ask_on(client, op, args, |_: &Value, out| out.text(&format!("{}\n", shown(said)))).await
+        self.run_command_on(client, op, args, |_: &Value, out| out.text(&format!("{}\n", escape_text(message)))).await
     }
 }
 
@@ -143,39 +143,39 @@ pub async fn account(globals: &Globals, command: AccountCommand) -> Result<(), F
         AccountCommand::Add(args) => add(globals, args).await,
         AccountCommand::Change(args) => change(globals, args).await,
         AccountCommand::Delete(DeleteArgs { account }) => {
-            let asked = given([("action", Some("delete".into())), ("name", Some(account.clone()))]);
-            globals.decide("account", asked, &format!("deleted {account}")).await
+            let params = command_params([("action", Some("delete".into())), ("name", Some(account.clone()))]);
+            globals.run_admin_command("account", params, &format!("deleted {account}")).await
         }
-        AccountCommand::Password(_) => password(globals).await,
+        AccountCommand::Password(_) => change_password(globals).await,
     }
 }
 
 async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
     let client = globals.connect_as_admin().await?;
     // What the hub would refuse is said before somebody types a password twice.
-    let known: AccessReply = client.command("access", ()).await?;
-    if !args.admin && known.accounts.is_empty() {
-        let name = shown(&args.account);
+    let existing: AccessReply = client.command("access", ()).await?;
+    if !args.admin && existing.accounts.is_empty() {
+        let name = escape_text(&args.account);
         let message = format!("the first account must be an admin's: hubbub account add {name} --admin");
-        return Err(Failure::local(message));
+        return Err(Failure::usage(message));
     }
-    if known.accounts.iter().any(|account| account.name.eq_ignore_ascii_case(&args.account)) {
-        let name = shown(&args.account);
-        return Err(Failure::local(format!("there is an account {name} already; see hubbub account change")));
+    if existing.accounts.iter().any(|account| account.name.eq_ignore_ascii_case(&args.account)) {
+        let name = escape_text(&args.account);
+        return Err(Failure::usage(format!("there is an account {name} already; see hubbub account change")));
     }
-    let whose = format!("for {}", shown(&args.account));
-    let password = if args.no_password { None } else { Some(secret::ask_new(&whose)?) };
-    let asked = given([
+    let qualifier = format!("for {}", escape_text(&args.account));
+    let password = if args.no_password { None } else { Some(secret::read_new_password(&qualifier)?) };
+    let params = command_params([
         ("action", Some("add".into())),
         ("name", Some(args.account.clone())),
         ("role", args.admin.then(|| "admin".into())),
-        ("can", rules(&args.can)),
+        ("can", join_rules(&args.can)),
         ("password", password),
     ]);
-    let said = format!("added {}\n", shown(&args.account));
-    globals.ask_on(client, "account", asked, |_: &Value, out| out.text(&said)).await?;
+    let message = format!("added {}\n", escape_text(&args.account));
+    globals.run_command_on(client, "account", params, |_: &Value, out| out.text(&message)).await?;
     if !args.admin && args.can.is_empty() {
-        aside(&format!(
+        print_notice(&format!(
             "{0} may do only what everyone may; for more: hubbub allow {0} '>' read-write",
             args.account
         ));
@@ -185,39 +185,39 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
 
 async fn change(globals: &Globals, args: ChangeArgs) -> Result<(), Failure> {
     if !(args.admin || args.user || args.password) && args.can.is_empty() {
-        return Err(Failure::local("say what to change: --admin, --user, --password or --can"));
+        return Err(Failure::usage("say what to change: --admin, --user, --password or --can"));
     }
-    let whose = format!("for {}", shown(&args.account));
-    let password = if args.password { Some(secret::ask_new(&whose)?) } else { None };
+    let qualifier = format!("for {}", escape_text(&args.account));
+    let password = if args.password { Some(secret::read_new_password(&qualifier)?) } else { None };
     let role = if args.admin { Some("admin") } else { args.user.then_some("user") };
-    let asked = given([
+    let params = command_params([
         ("action", Some("change".into())),
         ("name", Some(args.account.clone())),
         ("role", role.map(str::to_owned)),
-        ("can", rules(&args.can)),
+        ("can", join_rules(&args.can)),
         ("password", password),
     ]);
-    globals.decide("account", asked, &format!("changed {}", args.account)).await
+    globals.run_admin_command("account", params, &format!("changed {}", args.account)).await
 }
 
 /// The hub takes a new password only from somebody who knows the old one.
-async fn password(globals: &Globals) -> Result<(), Failure> {
+async fn change_password(globals: &Globals) -> Result<(), Failure> {
     let saved = logins::find(&globals.addresses(None).join(","))?;
     let name = match (&globals.name, &saved) {
         (Some(name), _) => name.clone(),
         (None, Some(saved)) => saved.account.clone(),
-        (None, None) if std::io::stdin().is_terminal() => secret::ask("Name")?,
-        (None, None) => return Err(Failure::local("you are not logged in; give your account with --name")),
+        (None, None) if std::io::stdin().is_terminal() => secret::read_text("Name")?,
+        (None, None) => return Err(Failure::usage("you are not logged in; give your account with --name")),
     };
-    let old = secret::ask_secret(&format!("Old password of {}", shown(&name)))?;
-    let client = globals.connect_with(Lost::End, |options| options.login(&name, old)).await?;
-    let new = secret::ask_new("")?;
+    let old = secret::read_secret(&format!("Old password of {}", escape_text(&name)))?;
+    let client = globals.connect_with(OnDisconnect::Exit, |options| options.login(&name, old)).await?;
+    let new = secret::read_new_password("")?;
     let reply: Box<RawValue> = client.command("password", json!({ "password": new })).await?;
 
     // The saved token was revoked with the old password.
     if let Some(mut saved) = saved.filter(|saved| saved.account.eq_ignore_ascii_case(&name)) {
-        saved.token = crate::login::own_token(globals, &client, &saved.account).await?;
-        logins::keep(&globals.addresses(None).join(","), Some(&saved))?;
+        saved.token = crate::login::create_machine_token(globals, &client, &saved.account).await?;
+        logins::save(&globals.addresses(None).join(","), Some(&saved))?;
     }
     let _ = client.close().await;
 
@@ -289,28 +289,28 @@ pub struct DeleteTokenArgs {
 pub async fn token(globals: &Globals, command: TokenCommand) -> Result<(), Failure> {
     let args = match command {
         TokenCommand::Delete(DeleteTokenArgs { id }) => {
-            let asked = given([("action", Some("delete".into())), ("of", Some(id.clone()))]);
-            let shown = if id.starts_with("tk_") { "the token" } else { &id };
-            return globals.decide("token", asked, &format!("deleted {shown}")).await;
+            let params = command_params([("action", Some("delete".into())), ("of", Some(id.clone()))]);
+            let label = if id.starts_with("tk_") { "the token" } else { &id };
+            return globals.run_admin_command("token", params, &format!("deleted {label}")).await;
         }
         TokenCommand::List { account } => return rights::list_tokens(globals, account.as_deref()).await,
         TokenCommand::Create(args) => args,
     };
-    let asked = given([
+    let params = command_params([
         ("action", Some("create".into())),
         ("of", Some(args.account)),
         ("label", args.label),
-        ("can", rules(&args.can)),
+        ("can", join_rules(&args.can)),
         ("expires", args.expires),
     ]);
     let client = globals.connect_as_admin().await?;
     globals
-        .ask_on(client, "token", asked, |new: &TokenReply, out| {
-            out.text(&format!("{}\n", shown(&new.token)))?;
+        .run_command_on(client, "token", params, |reply: &TokenReply, out| {
+            out.text(&format!("{}\n", escape_text(&reply.token)))?;
             out.flush()?;
-            aside(&format!(
+            print_notice(&format!(
                 "keep it now, it is not shown again; programs use it as HUBBUB_TOKEN, and hubbub token delete {} ends it",
-                new.id
+                reply.id
             ));
             Ok(())
         })
@@ -338,9 +338,9 @@ pub struct AllowArgs {
 pub async fn allow(globals: &Globals, args: AllowArgs) -> Result<(), Failure> {
     let AllowArgs { who, subject, access } = args;
     let granted = (!access.eq_ignore_ascii_case("default")).then(|| access.parse()).transpose();
-    let said = confirmation(&who, &subject, granted.unwrap_or_default());
-    let asked = given([("who", Some(who)), ("subject", Some(subject)), ("access", Some(access))]);
-    globals.decide("allow", asked, &said).await
+    let message = confirmation(&who, &subject, granted.unwrap_or_default());
+    let params = command_params([("who", Some(who)), ("subject", Some(subject)), ("access", Some(access))]);
+    globals.run_admin_command("allow", params, &message).await
 }
 
 /// Returns the text for a changed rule. The hub refuses an invalid one, so that is never shown.
@@ -365,8 +365,8 @@ pub struct DenyArgs {
 
 /// `hubbub deny`
 pub async fn deny(globals: &Globals, args: DenyArgs) -> Result<(), Failure> {
-    let said = confirmation(&args.who, &args.subject, Some(Access::None));
-    globals.decide("deny", given([("who", Some(args.who)), ("subject", Some(args.subject))]), &said).await
+    let message = confirmation(&args.who, &args.subject, Some(Access::None));
+    globals.run_admin_command("deny", command_params([("who", Some(args.who)), ("subject", Some(args.subject))]), &message).await
 }
 
 /// Close somebody's connections
@@ -388,9 +388,9 @@ pub struct KickArgs {
 
 /// `hubbub kick`
 pub async fn kick(globals: &Globals, args: KickArgs) -> Result<(), Failure> {
-    let said = format!("kicked {}", args.client);
-    let asked = given([("name", Some(args.client)), ("reason", text(&args.reason))]);
-    globals.decide("kick", asked, &said).await
+    let message = format!("kicked {}", args.client);
+    let params = command_params([("name", Some(args.client)), ("reason", join_words(&args.reason))]);
+    globals.run_admin_command("kick", params, &message).await
 }
 
 /// Keep an account or an address out
@@ -402,7 +402,7 @@ Examples:
 pub struct BanArgs {
     /// An account or an IP address
     #[arg(value_name = "NAME|ADDRESS")]
-    whom: String,
+    target: String,
     /// Until a time, or for a length of time such as 1h [default: until hubbub unban]
     #[arg(long = "for", value_name = "TIME")]
     until: Option<String>,
@@ -412,9 +412,9 @@ pub struct BanArgs {
 
 /// `hubbub ban`
 pub async fn ban(globals: &Globals, args: BanArgs) -> Result<(), Failure> {
-    let said = format!("banned {}", args.whom);
-    let asked = given([("whom", Some(args.whom)), ("for", args.until), ("reason", text(&args.reason))]);
-    globals.decide("ban", asked, &said).await
+    let message = format!("banned {}", args.target);
+    let params = command_params([("whom", Some(args.target)), ("for", args.until), ("reason", join_words(&args.reason))]);
+    globals.run_admin_command("ban", params, &message).await
 }
 
 /// Take a ban back
@@ -425,11 +425,11 @@ Examples:
 pub struct UnbanArgs {
     /// An account or an IP address
     #[arg(value_name = "NAME|ADDRESS")]
-    whom: String,
+    target: String,
 }
 
 /// `hubbub unban`
 pub async fn unban(globals: &Globals, args: UnbanArgs) -> Result<(), Failure> {
-    let said = format!("{} may come back", args.whom);
-    globals.decide("unban", given([("whom", Some(args.whom))]), &said).await
+    let message = format!("{} may come back", args.target);
+    globals.run_admin_command("unban", command_params([("whom", Some(args.target))]), &message).await
 }

@@ -2,7 +2,7 @@
 
 use crate::connect::Globals;
 use crate::exit::{self, Exit, Failure};
-use crate::legacy::Legacy;
+use crate::legacy::LegacyCommand;
 use crate::{
     accounts, bench, docs, drain, facts, legacy, lists, login, logins, message, mqtt, ping, publish, rights,
     schedules, serve, subscribe, terminal, transfer, words,
@@ -47,7 +47,7 @@ fn long_help() -> String {
 /// One variant a subcommand, in the order of `--help`; the file of the same name, or the one named beside it, has
 /// its arguments and runs it.
 #[derive(Debug, Subcommand)]
-#[command(mut_subcommands(hide_former))]
+#[command(mut_subcommands(hide_legacy_aliases))]
 pub enum Command {
     /// Publish a message, or each line of standard input
     #[command(alias = "publish")]
@@ -140,7 +140,7 @@ Examples:
   hubbub ping
   hubbub ping --count 1 --timeout 1s && echo alive
   hubbub ping --json --count 100 --interval 0 | jq .rtt_us")]
-    Ping(ping::Rounds),
+    Ping(ping::PingArgs),
     /// Measure throughput and latency
     Bench(bench::BenchArgs),
     /// Show or set your welcome, or the server's
@@ -175,10 +175,10 @@ Examples:
   hubbub legacy points
   hubbub legacy persistent ping"
     )]
-    Legacy(Legacy),
+    Legacy(LegacyCommand),
     /// The same without `legacy`, for scripts that were written before it.
     #[command(flatten)]
-    Former(Legacy),
+    LegacyAlias(LegacyCommand),
 }
 
 /// The protocol's `list …` aliases.
@@ -209,7 +209,7 @@ const GROUPS: [(&str, &str); 5] = [
 ];
 
 /// Commands that share a row of `--help`, so that it fits on a screen. They stand side by side in [`Command`].
-const SHARED: [(&str, &str); 11] = [
+const COMBINED_ROWS: [(&str, &str); 11] = [
     ("create, delete", "Create a channel that stays, or delete one"),
     ("clients, who", "List the clients, or the subscribers of a channel"),
     ("services, groups", "List services, or groups whose members acknowledge messages"),
@@ -225,17 +225,17 @@ const SHARED: [(&str, &str); 11] = [
 
 /// `--help` with the commands in groups, which clap does not have.
 fn help_template() -> String {
-    let table = Command::augment_subcommands(clap::Command::new("hubbub"));
-    let heading = table.get_styles().get_header();
+    let root = Command::augment_subcommands(clap::Command::new("hubbub"));
+    let heading = root.get_styles().get_header();
     let mut commands = String::new();
-    for command in table.get_subcommands().filter(|command| !command.is_hide_set()) {
+    for command in root.get_subcommands().filter(|command| !command.is_hide_set()) {
         let name = command.get_name();
         if let Some((_, group)) = GROUPS.iter().find(|(first, _)| *first == name) {
             commands.push_str(&format!("{heading}{group}:{heading:#}\n"));
         }
         let about = command.get_about().unwrap_or_default().to_string();
-        let shared = SHARED.iter().find(|(names, _)| names.split(", ").any(|other| other == name));
-        let (names, about) = shared.copied().unwrap_or((name, &about));
+        let combined = COMBINED_ROWS.iter().find(|(names, _)| names.split(", ").any(|other| other == name));
+        let (names, about) = combined.copied().unwrap_or((name, &about));
         if names.starts_with(name) {
             commands.push_str(&format!("  {names:<16}  {about}\n"));
         }
@@ -246,27 +246,27 @@ fn help_template() -> String {
     )
 }
 
-/// Hides [`Command::Former`]: under `legacy` the same commands are seen.
-fn hide_former(command: clap::Command) -> clap::Command {
-    let is_hidden = command.is_hide_set() || Legacy::has_subcommand(command.get_name());
+/// Hides [`Command::LegacyAlias`]: under `legacy` the same commands are seen.
+fn hide_legacy_aliases(command: clap::Command) -> clap::Command {
+    let is_hidden = command.is_hide_set() || LegacyCommand::has_subcommand(command.get_name());
     command.hide(is_hidden)
 }
 
 /// Does what was typed.
 pub async fn run(cli: Cli) -> Result<Exit, Failure> {
     let globals = cli.globals.clone();
-    run_with(&globals, cli).await.map_err(|failure| globals.advise(failure))
+    dispatch(&globals, cli).await.map_err(|failure| globals.add_permission_hint(failure))
 }
 
-async fn run_with(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
+async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
     let Some(command) = cli.command else {
         return terminal::run(globals, cli.terminal).await;
     };
     if !cli.terminal.join.is_empty() {
-        return Err(Failure::local("--join is for the terminal, without a command"));
+        return Err(Failure::usage("--join is for the terminal, without a command"));
     }
     if cli.terminal.plain {
-        return Err(Failure::local("--plain is for the terminal, without a command"));
+        return Err(Failure::usage("--plain is for the terminal, without a command"));
     }
     match command {
         Command::Pub(args) => publish::run(globals, *args).await,
@@ -306,38 +306,38 @@ async fn run_with(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         Command::Kick(args) => accounts::kick(globals, args).await,
         Command::Ban(args) => accounts::ban(globals, args).await,
         Command::Unban(args) => accounts::unban(globals, args).await,
-        Command::Ping(rounds) => ping::run(globals, &rounds).await,
+        Command::Ping(args) => ping::run(globals, &args).await,
         Command::Bench(args) => bench::run(globals, args).await,
         Command::Import(args) => transfer::import(globals, args).await,
         Command::Mqtt(command) => mqtt::run(globals, command).await,
         Command::Drain(args) => drain::run(globals, args).await,
         Command::Completions(args) => docs::completions(Cli::command(), args),
         Command::Man(args) => docs::man(Cli::command(), args),
-        Command::Legacy(command) | Command::Former(command) => return legacy::run(globals, command).await,
+        Command::Legacy(command) | Command::LegacyAlias(command) => return legacy::run(globals, command).await,
     }?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// Reads the command line. Help and the version are printed here, and whatever is wrong becomes one
 /// line.
 pub fn parse() -> Result<Cli, Failure> {
-    read(words::sort(Cli::command(), std::env::args_os())).map_err(|error| match error.kind() {
+    parse_from(words::reorder(Cli::command(), std::env::args_os())).map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             // `--help | head` is a quiet end, too.
             let _ = error.print();
-            Failure::quiet(Exit::Done)
+            Failure::silent(Exit::Success)
         }
-        ErrorKind::MissingSubcommand => Failure::local(missing_command(&error)),
-        _ => Failure::local(in_one_line(&error.to_string())),
+        ErrorKind::MissingSubcommand => Failure::usage(missing_subcommand_message(&error)),
+        _ => Failure::usage(one_line_message(&error.to_string())),
     })
 }
 
-fn read(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Cli, clap::Error> {
+fn parse_from(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Cli, clap::Error> {
     /// Where a command is missing clap would print help as an error.
-    fn without_help(command: clap::Command) -> clap::Command {
-        command.arg_required_else_help(false).mut_subcommands(without_help)
+    fn disable_help_on_error(command: clap::Command) -> clap::Command {
+        command.arg_required_else_help(false).mut_subcommands(disable_help_on_error)
     }
-    let matches = without_help(Cli::command()).try_get_matches_from(words)?;
+    let matches = disable_help_on_error(Cli::command()).try_get_matches_from(args)?;
     let mut cli = Cli::from_arg_matches(&matches)?;
     if matches.value_source("server") == Some(ValueSource::DefaultValue) {
         cli.globals.server = logins::default_server().unwrap_or(cli.globals.server);
@@ -346,33 +346,33 @@ fn read(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<
 }
 
 /// What may stand where nothing stands.
-fn missing_command(error: &clap::Error) -> String {
+fn missing_subcommand_message(error: &clap::Error) -> String {
     let mut command = Cli::command();
-    if let Some(ContextValue::String(words)) = error.get(ContextKind::InvalidSubcommand) {
-        for word in words.split(' ').skip(1) {
-            command = command.find_subcommand(word).cloned().unwrap_or(command);
+    if let Some(ContextValue::String(path)) = error.get(ContextKind::InvalidSubcommand) {
+        for name in path.split(' ').skip(1) {
+            command = command.find_subcommand(name).cloned().unwrap_or(command);
         }
     }
-    let seen = command.get_subcommands().filter(|sub| !sub.is_hide_set());
-    let names: Vec<&str> = seen.map(clap::Command::get_name).filter(|name| *name != "help").collect();
+    let visible = command.get_subcommands().filter(|sub| !sub.is_hide_set());
+    let names: Vec<&str> = visible.map(clap::Command::get_name).filter(|name| *name != "help").collect();
     format!("missing command, one of: {}; see --help", names.join(", "))
 }
 
 /// What Rust says of numbers, and what would have been right.
-const IN_WORDS: [(&str, &str); 3] = [
+const NUMBER_ERRORS: [(&str, &str); 3] = [
     ("invalid digit found in string", "try a whole number, such as 10"),
     ("cannot parse integer from empty string", "try a whole number, such as 10"),
     ("invalid float literal", "try a number, such as 10 or 12.5"),
 ];
 
 /// clap's message without its usage and its pointer to --help, which takes its place at the end.
-fn in_one_line(error: &str) -> String {
-    let said = error.split("\n\nUsage:").next().unwrap_or_default();
-    let said = said.split("\n\nFor more information").next().unwrap_or_default();
-    let said = said.strip_prefix("error: ").unwrap_or(said);
-    let in_words = |part: &str| part.split_ascii_whitespace().collect::<Vec<_>>().join(" ");
-    let mut parts: Vec<String> = said.split("\n\n").map(in_words).collect();
-    for (rust, words) in IN_WORDS {
+fn one_line_message(error: &str) -> String {
+    let message = error.split("\n\nUsage:").next().unwrap_or_default();
+    let message = message.split("\n\nFor more information").next().unwrap_or_default();
+    let message = message.strip_prefix("error: ").unwrap_or(message);
+    let collapse_whitespace = |part: &str| part.split_ascii_whitespace().collect::<Vec<_>>().join(" ");
+    let mut parts: Vec<String> = message.split("\n\n").map(collapse_whitespace).collect();
+    for (rust, words) in NUMBER_ERRORS {
         parts.iter_mut().for_each(|part| *part = part.replace(rust, words));
     }
     format!("{} (see --help)", parts.join("; "))
@@ -384,35 +384,35 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn the_table_of_commands_is_sound() {
+    fn command_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
     /// All commands below one, each with its words: `hubbub bench pub`.
-    fn below(command: &clap::Command, words: &str) -> Vec<(String, clap::Command)> {
-        let with_those_below = |sub: &clap::Command| {
-            let words = format!("{words} {}", sub.get_name());
-            let deeper = below(sub, &words);
-            std::iter::once((words, sub.clone())).chain(deeper).collect::<Vec<_>>()
+    fn descendants(command: &clap::Command, path: &str) -> Vec<(String, clap::Command)> {
+        let with_descendants = |sub: &clap::Command| {
+            let path = format!("{path} {}", sub.get_name());
+            let nested = descendants(sub, &path);
+            std::iter::once((path, sub.clone())).chain(nested).collect::<Vec<_>>()
         };
-        let seen = command.get_subcommands().filter(|sub| !sub.is_hide_set());
-        seen.flat_map(with_those_below).collect()
+        let visible = command.get_subcommands().filter(|sub| !sub.is_hide_set());
+        visible.flat_map(with_descendants).collect()
     }
 
     /// clap would fill both from one value.
     #[test]
-    fn no_argument_is_called_as_a_global_one() {
+    fn subcommand_argument_ids_differ_from_global_ids() {
         let cli = Cli::command();
-        let own: Vec<&str> = cli.get_arguments().map(|a| a.get_id().as_str()).collect();
-        for (words, command) in below(&cli, "hubbub") {
+        let global_ids: Vec<&str> = cli.get_arguments().map(|a| a.get_id().as_str()).collect();
+        for (path, command) in descendants(&cli, "hubbub") {
             for argument in command.get_arguments() {
-                assert!(!own.contains(&argument.get_id().as_str()), "{words} {argument}");
+                assert!(!global_ids.contains(&argument.get_id().as_str()), "{path} {argument}");
             }
         }
     }
 
     #[test]
-    fn the_short_help_fits_on_a_screen_and_groups_all_commands() {
+    fn short_help_fits_screen_and_groups_commands() {
         let help = Cli::command().term_width(80).render_help().to_string();
         assert!(help.lines().count() <= 46, "{help}");
         assert!(help.lines().all(|line| line.chars().count() <= 80), "{help}");
@@ -426,56 +426,56 @@ mod tests {
 
     /// The page of a command has each of its options, with a text.
     #[test]
-    fn every_command_has_a_page_with_all_options() {
+    fn man_pages_describe_all_options() {
         let mut cli = Cli::command();
         cli.build();
-        let below = below(&cli, "hubbub").into_iter().filter(|(words, _)| !words.contains(" help"));
-        for (words, command) in below.chain([("hubbub".to_owned(), cli.clone())]) {
-            let name = words.replace(' ', "-");
-            let page = docs::page(command).unwrap_or_else(|f| panic!("{name}: {}", f.message));
+        let subcommands = descendants(&cli, "hubbub").into_iter().filter(|(path, _)| !path.contains(" help"));
+        for (path, command) in subcommands.chain([("hubbub".to_owned(), cli.clone())]) {
+            let name = path.replace(' ', "-");
+            let page = docs::render_page(command).unwrap_or_else(|f| panic!("{name}: {}", f.message));
             let page = String::from_utf8(page).expect("UTF-8");
             assert!(page.contains(&format!(".TH {name} 1")), "{page}");
             let lines: Vec<&str> = page.lines().collect();
             let options = lines.windows(3).filter(|lines| lines[0] == ".TP" && lines[1].contains("\\-\\-"));
-            let without: Vec<&str> =
+            let undocumented: Vec<&str> =
                 options.clone().filter(|lines| lines[2].starts_with('.')).map(|lines| lines[1]).collect();
-            assert!(options.count() >= 8 && without.is_empty(), "{name}: {without:?}");
+            assert!(options.count() >= 8 && undocumented.is_empty(), "{name}: {undocumented:?}");
         }
     }
 
     #[test]
-    fn every_command_has_an_example() {
-        for (words, command) in below(&Cli::command(), "hubbub") {
+    fn every_command_has_example() {
+        for (path, command) in descendants(&Cli::command(), "hubbub") {
             let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
             // Examples stand as they are; paragraphs are one line each, and wrapped where they are read.
             let examples = help.lines().filter(|line| line.starts_with(' '));
             for line in examples {
-                assert!(line.chars().count() <= 80, "{words} is wrapped: {line}");
+                assert!(line.chars().count() <= 80, "{path} is wrapped: {line}");
             }
-            assert!(help.contains(&words), "{words}");
+            assert!(help.contains(&path), "{path}");
         }
     }
 
     #[test]
-    fn what_is_wrong_is_one_line() {
-        let wrong = |words: &[&str]| {
-            let error = read(words).expect_err("wrong usage");
+    fn usage_errors_are_one_line() {
+        let usage_error = |args: &[&str]| {
+            let error = parse_from(args).expect_err("wrong usage");
             match error.kind() {
-                ErrorKind::MissingSubcommand => missing_command(&error),
-                _ => in_one_line(&error.to_string()),
+                ErrorKind::MissingSubcommand => missing_subcommand_message(&error),
+                _ => one_line_message(&error.to_string()),
             }
         };
         assert_eq!(
-            wrong(&["hubbub", "fleet"]),
+            usage_error(&["hubbub", "fleet"]),
             "missing command, one of: client, demo, report, runs; see --help"
         );
-        let blob = wrong(&["hubbub", "blob", "--at", "127.0.0.1:9500"]);
+        let blob = usage_error(&["hubbub", "blob", "--at", "127.0.0.1:9500"]);
         assert!(blob.starts_with("missing command, one of: factor, palindrome, fib"), "{blob}");
         assert!(!blob.contains("in-session"), "{blob}");
-        for words in [["hubbub", "bench"], ["hubbub", "persistent"]] {
-            assert!(wrong(&words).starts_with("missing command, one of: "), "{words:?}");
+        for args in [["hubbub", "bench"], ["hubbub", "persistent"]] {
+            assert!(usage_error(&args).starts_with("missing command, one of: "), "{args:?}");
         }
-        let sessions = [
+        let cases = [
             (&["hubbub", "ping", "-c", "0"][..], "try a whole number from 1 on, such as 4"),
             (&["hubbub", "persistent", "ping", "-c", "0"], "try a whole number from 1 on, such as 4"),
             (&["hubbub", "blob", "busy", "--clients", "x"], "try a whole number, such as 10"),
@@ -484,38 +484,38 @@ mod tests {
             (&["hubbub", "fleet", "client", "--runtime", "abc"], "try 500ms, 5s or 2m"),
             (&["hubbub", "-t", ".2s", "ping"], "try 500ms, 5s or 2m"),
         ];
-        for (words, right) in sessions {
-            let said = wrong(words);
-            assert!(said.contains(right), "{said}");
-            for rust in ["literal", "expected", "non-zero", "Duration", "digit"] {
-                assert!(!said.contains(rust), "{said}");
+        for (args, hint) in cases {
+            let message = usage_error(args);
+            assert!(message.contains(hint), "{message}");
+            for jargon in ["literal", "expected", "non-zero", "Duration", "digit"] {
+                assert!(!message.contains(jargon), "{message}");
             }
         }
         assert_eq!(
-            wrong(&["hubbub", "channel"]),
+            usage_error(&["hubbub", "channel"]),
             "unrecognized subcommand 'channel'; tip: a similar subcommand exists: 'channels' (see --help)"
         );
         assert_eq!(
-            wrong(&["hubbub", "who"]),
+            usage_error(&["hubbub", "who"]),
             "the following required arguments were not provided: <CHANNEL> (see --help)"
         );
     }
 
     #[test]
-    fn every_length_of_time_has_an_end() {
-        let is_time =
+    fn duration_options_are_bounded() {
+        let is_duration =
             |arg: &&clap::Arg| arg.get_value_parser().type_id() == std::any::TypeId::of::<Duration>();
-        let mut found = 0;
-        for (words, command) in below(&Cli::command(), "hubbub") {
-            let own = command.get_arguments().filter(is_time).filter_map(clap::Arg::get_long);
-            for long in own.chain(["timeout"]) {
+        let mut checked = 0;
+        for (path, command) in descendants(&Cli::command(), "hubbub") {
+            let options = command.get_arguments().filter(is_duration).filter_map(clap::Arg::get_long);
+            for long in options.chain(["timeout"]) {
                 let option = [format!("--{long}"), "1e19".to_owned()];
-                let typed = words.split(' ').map(str::to_owned).chain(option);
-                let error = Cli::try_parse_from(typed).expect_err("so long a time");
-                assert!(error.to_string().contains("at most ten years"), "{words} --{long}: {error}");
-                found += 1;
+                let args = path.split(' ').map(str::to_owned).chain(option);
+                let error = Cli::try_parse_from(args).expect_err("so long a time");
+                assert!(error.to_string().contains("at most ten years"), "{path} --{long}: {error}");
+                checked += 1;
             }
         }
-        assert!(found > 40, "only {found} were tried");
+        assert!(checked > 40, "only {checked} were tried");
     }
 }

@@ -3,12 +3,12 @@
 use crate::exit::Failure;
 use crate::known;
 use crate::logins;
-use crate::output::{Form, Output};
-use crate::running::{self, Living};
-use crate::units::some_time;
+use crate::output::{OutputFormat, Output};
+use crate::running::{self, LiveServer};
+use crate::units::parse_timeout;
 use clap::Args;
 use hubbub_client::{Client, Error, Fingerprint, Options};
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::run::TOKEN_FILE;
 use hubbub_shared::DEFAULT_CLIENT_ADDR;
 use serde::de::DeserializeOwned;
@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The hub's default port.
-const PORT: u16 = 7411;
+const DEFAULT_PORT: u16 = 7411;
 
 /// Options that every command takes.
 #[derive(Debug, Clone, Args)]
@@ -44,7 +44,7 @@ pub struct Globals {
     /// Time limit [default: 5s; 30s for pub, msg, request]
     ///
     /// Such as 500ms or 2m. Most commands apply it to each step: connecting, and each answer
-    #[arg(long, short = 't', global = true, value_name = "DURATION", value_parser = some_time)]
+    #[arg(long, short = 't', global = true, value_name = "DURATION", value_parser = parse_timeout)]
     pub timeout: Option<Duration>,
     /// The server's data folder, which has the operator token [default: that of the connected server, if you
     /// run it on this machine]
@@ -82,60 +82,60 @@ pub struct Globals {
 
 /// What becomes of a lost connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lost {
+pub enum OnDisconnect {
     /// The command ends. Its caller can repeat it.
-    End,
+    Exit,
     /// The connection is made again: the command is there to listen or to serve.
     Reconnect,
 }
 
 impl Globals {
     /// Connects by these options.
-    pub async fn connect(&self, lost: Lost) -> Result<Client, Failure> {
-        self.connect_with(lost, |options| options).await
+    pub async fn connect(&self, on_disconnect: OnDisconnect) -> Result<Client, Failure> {
+        self.connect_with(on_disconnect, |options| options).await
     }
 
     /// Connects by these options and some more.
     pub async fn connect_with(
         &self,
-        lost: Lost,
-        more: impl FnOnce(Options) -> Options,
+        on_disconnect: OnDisconnect,
+        configure: impl FnOnce(Options) -> Options,
     ) -> Result<Client, Failure> {
-        let options = more(self.options(lost)?);
+        let options = configure(self.options(on_disconnect)?);
         loop {
             match options.clone().connect().await {
                 Ok(client) => return Ok(client),
-                Err(error) if known::ask(&error, &self.server)? => {}
-                Err(error) => return Err(self.explain(error)),
+                Err(error) if known::prompt_for_trust(&error, &self.server)? => {}
+                Err(error) => return Err(self.connect_failure(error)),
             }
         }
     }
 
     /// The library's options by these.
-    pub fn options(&self, lost: Lost) -> Result<Options, Failure> {
-        let given = self.fingerprint;
-        let mut options = Options::from_servers(&with_ports(&self.server))
+    pub fn options(&self, on_disconnect: OnDisconnect) -> Result<Options, Failure> {
+        let pinned = self.fingerprint;
+        let mut options = Options::from_servers(&with_default_ports(&self.server))
             .agent(concat!("hubbub ", env!("CARGO_PKG_VERSION")))
-            .reconnect(lost == Lost::Reconnect)
+            .reconnect(on_disconnect == OnDisconnect::Reconnect)
             // Most commands show them to nobody.
-            .direct(false)
+            .direct_messages(false)
             // Who stays for a while goes where there is room. Who asks one thing means the server that it
             // named: `drain` and `stats` must not end up at another.
-            .follow(lost == Lost::Reconnect)
-            .known(move |addr, fingerprint| known::is_known(addr, fingerprint, given));
+            .follow_redirects(on_disconnect == OnDisconnect::Reconnect)
+            .fingerprint_verifier(move |addr, fingerprint| known::is_trusted(addr, fingerprint, pinned));
         if let Some(name) = &self.name {
             options = options.name(name);
         }
-        if let Some(limit) = self.timeout {
-            options = options.connect_timeout(limit).command_timeout(limit);
+        if let Some(timeout) = self.timeout {
+            options = options.connect_timeout(timeout).command_timeout(timeout);
         }
         if let Some(certificate) = &self.cert {
             let read = |path: &Path| {
                 std::fs::read(path)
-                    .map_err(|e| Failure::local(format!("cannot read {}: {e}", path.display())))
+                    .map_err(|e| Failure::usage(format!("cannot read {}: {e}", path.display())))
             };
             let key = self.key.as_ref().unwrap_or(certificate);
-            options = options.certificate(&read(certificate)?, &read(key)?)?;
+            options = options.client_certificate(&read(certificate)?, &read(key)?)?;
         }
         if let Some(token) = self.login_token()? {
             options = options.token(token);
@@ -143,15 +143,15 @@ impl Globals {
         let globals = self.clone();
         Ok(options.fallback_token(move |local, peer| {
             // `--data-dir` says nothing about servers on other machines.
-            let given =
+            let explicit_dir =
                 globals.data_dir.clone().filter(|_| peer.ip().is_loopback() || peer.ip() == local.ip());
-            read_token(&globals.own_data_dir((local, peer)).or(given)?.join(TOKEN_FILE)).ok()
+            read_token(&globals.local_data_dir((local, peer)).or(explicit_dir)?.join(TOKEN_FILE)).ok()
         }))
     }
 
     /// Returns the data directory of the server at the other end of a connection, if this user runs it.
-    fn own_data_dir(&self, addrs: (SocketAddr, SocketAddr)) -> Option<PathBuf> {
-        running::data_folder_of(&self.run_folder(), data_folder(|key| std::env::var_os(key)), addrs)
+    fn local_data_dir(&self, addrs: (SocketAddr, SocketAddr)) -> Option<PathBuf> {
+        running::data_dir_of_peer(&self.runtime_dir(), default_data_dir(|key| std::env::var_os(key)), addrs)
     }
 
     /// The token that was given, or that of the saved login.
@@ -159,101 +159,101 @@ impl Globals {
         if self.token.is_some() {
             return Ok(self.token.clone());
         }
-        Ok(logins::find(&with_ports(&self.server))?.map(|login| login.token))
+        Ok(logins::find(&with_default_ports(&self.server))?.map(|login| login.token))
     }
 
     /// Says what to do next where rights are missing.
-    pub fn advise(&self, mut failure: Failure) -> Failure {
-        let Some(said) = failure.message.strip_prefix("not-allowed: ") else { return failure };
+    pub fn add_permission_hint(&self, mut failure: Failure) -> Failure {
+        let Some(message) = failure.message.strip_prefix("not-allowed: ") else { return failure };
         let default = logins::default_server();
         let server = if self.server == default.as_deref().unwrap_or(DEFAULT_CLIENT_ADDR) {
             String::new()
         } else {
             format!(" {}", self.server)
         };
-        let advice = match &self.token {
-            Some(_) if said.contains("that token") => "it came from --token or HUBBUB_TOKEN".to_owned(),
-            None if said.contains("that token") => {
+        let hint = match &self.token {
+            Some(_) if message.contains("that token") => "it came from --token or HUBBUB_TOKEN".to_owned(),
+            None if message.contains("that token") => {
                 format!("your saved login has ended: hubbub login{server} makes a new one, hubbub logout{server} forgets it")
             }
-            None if said.contains("is for admins")
+            None if message.contains("is for admins")
                 && self.login_token().is_ok_and(|saved| saved.is_some()) =>
             {
                 format!("your saved login is not an admin's; if you run the server, add --data-dir with its data folder, or run hubbub logout{server}")
             }
-            _ if said.contains("log in") => format!("to log in: hubbub login{server}"),
-            _ if said.starts_with("you may not") => "hubbub access shows what you may do".to_owned(),
+            _ if message.contains("log in") => format!("to log in: hubbub login{server}"),
+            _ if message.starts_with("you may not") => "hubbub access shows what you may do".to_owned(),
             _ => return failure,
         };
-        failure.message += &format!("\n{}", shown(&advice));
+        failure.message += &format!("\n{}", escape_text(&hint));
         failure
     }
 
     /// Adds to a refused connection which servers run on this machine.
-    pub fn explain(&self, error: Error) -> Failure {
+    pub fn connect_failure(&self, error: Error) -> Failure {
         let refused =
             matches!(&error, Error::Connect { source, .. } if source.kind() == ErrorKind::ConnectionRefused);
         let mut failure = Failure::from(error);
         if refused {
-            let runs = running::runs(&self.run_folder());
-            let living = runs.iter().filter(|run| Living::of(run).is_some()).map(|run| &run.serving);
-            let living: Vec<_> =
-                living.map(|it| format!("{} at {}", shown(&it.name), it.client_addr)).collect();
-            failure.message += &match living.as_slice() {
+            let files = running::run_files(&self.runtime_dir());
+            let ready = files.iter().filter(|run| LiveServer::from_run_file(run).is_some()).map(|run| &run.ready);
+            let servers: Vec<_> =
+                ready.map(|info| format!("{} at {}", escape_text(&info.name), info.client_addr)).collect();
+            failure.message += &match servers.as_slice() {
                 [] => "; start a server with hubbubd".to_owned(),
-                living => format!("; running here: {} (choose one with --server)", living.join(", ")),
+                servers => format!("; running here: {} (choose one with --server)", servers.join(", ")),
             };
         }
         failure
     }
 
     /// The addresses for a legacy protocol on the client port: those given, or the server's.
-    pub fn addresses(&self, at: Option<&str>) -> Vec<String> {
-        let all = with_ports(at.unwrap_or(&self.server));
+    pub fn addresses(&self, servers: Option<&str>) -> Vec<String> {
+        let all = with_default_ports(servers.unwrap_or(&self.server));
         all.split(',').filter(|addr| !addr.is_empty()).map(str::to_owned).collect()
     }
 
     /// The folder where the servers of this machine tell of themselves.
-    pub fn run_folder(&self) -> PathBuf {
-        self.run_dir.clone().unwrap_or_else(running::run_folder)
+    pub fn runtime_dir(&self) -> PathBuf {
+        self.run_dir.clone().unwrap_or_else(running::runtime_dir)
     }
 
     /// How payloads and replies are written.
-    pub fn form(&self, raw: bool) -> Form {
+    pub fn output_format(&self, raw: bool) -> OutputFormat {
         match (self.json, raw) {
-            (true, _) => Form::Json,
-            (false, true) => Form::Raw,
-            (false, false) => Form::People,
+            (true, _) => OutputFormat::Json,
+            (false, true) => OutputFormat::Raw,
+            (false, false) => OutputFormat::Human,
         }
     }
 
     /// Connects, gives one command, and prints its reply: as it is with `--json`, else as `show` puts
     /// it.
-    pub async fn ask<T: DeserializeOwned>(
+    pub async fn run_command<T: DeserializeOwned>(
         &self,
         op: &str,
         args: impl Serialize,
-        show: impl FnOnce(&T, &mut Output) -> Result<(), Failure>,
+        print: impl FnOnce(&T, &mut Output) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let client = self.connect(Lost::End).await?;
-        self.ask_on(client, op, args, show).await
+        let client = self.connect(OnDisconnect::Exit).await?;
+        self.run_command_on(client, op, args, print).await
     }
 
     /// The same on a connection that is there already; it is closed afterwards.
-    pub async fn ask_on<T: DeserializeOwned>(
+    pub async fn run_command_on<T: DeserializeOwned>(
         &self,
         client: Client,
         op: &str,
         args: impl Serialize,
-        show: impl FnOnce(&T, &mut Output) -> Result<(), Failure>,
+        print: impl FnOnce(&T, &mut Output) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let reply: Box<RawValue> = match client.command(op, &args).await {
-            Err(Error::Refused(refusal)) if refusal.wants_login() => match self.own_token(&client)? {
+            Err(Error::Rejected(error)) if error.requires_login() => match self.local_operator_token(&client)? {
                 Some(token) => {
                     client.login_with_token(&token).await?;
                     client.command(op, &args).await?
                 }
-                None => return Err(refusal.into()),
+                None => return Err(error.into()),
             },
             reply => reply?,
         };
@@ -261,7 +261,7 @@ impl Globals {
         if self.json {
             out.json(&reply)?;
         } else {
-            show(&read(&reply)?, &mut out)?;
+            print(&parse_reply(&reply)?, &mut out)?;
         }
         out.flush()?;
         // The answer is printed: how the goodbye fares is of no interest any more.
@@ -271,7 +271,7 @@ impl Globals {
 
     /// Makes the connection an operator's if this user runs the server. Elsewhere somebody must have logged in, and the
     /// hub says whether that is enough.
-    pub async fn become_operator(&self, client: &Client) -> Result<(), Failure> {
+    pub async fn login_as_operator(&self, client: &Client) -> Result<(), Failure> {
         if let Some(token) = self.operator_token(client)? {
             let _: Box<RawValue> = client.command("login", json!({ "token": token })).await?;
         } else if self.token.is_none() && client.account().is_none() {
@@ -280,17 +280,17 @@ impl Globals {
                  give a token with --token; if you do run it, name one of its folders with --data-dir or --run-dir",
                 client.addr()
             );
-            return Err(Failure::local(message));
+            return Err(Failure::usage(message));
         }
         Ok(())
     }
 
     /// The operator token that was given, or that lies in the data folder that was.
-    pub fn given_token(&self) -> Result<Option<String>, Failure> {
+    pub fn explicit_token(&self) -> Result<Option<String>, Failure> {
         if let Some(token) = &self.token {
             return Ok(Some(token.clone()));
         }
-        self.data_dir.as_ref().map(|folder| read_token(&folder.join(TOKEN_FILE))).transpose()
+        self.data_dir.as_ref().map(|dir| read_token(&dir.join(TOKEN_FILE))).transpose()
     }
 
     /// The operator token in the data folder that was given, or in that of the server that this client is connected to, if
@@ -300,57 +300,57 @@ impl Globals {
         if self.token.is_some() {
             return Ok(None);
         }
-        if let Some(token) = self.given_token()? {
+        if let Some(token) = self.explicit_token()? {
             return Ok(Some(token));
         }
-        self.own_token(client)
+        self.local_operator_token(client)
     }
 
     /// The operator token of the server that this client is connected to, if this user runs it on this machine.
-    fn own_token(&self, client: &Client) -> Result<Option<String>, Failure> {
+    fn local_operator_token(&self, client: &Client) -> Result<Option<String>, Failure> {
         if self.token.is_some() || client.account().is_some() {
             return Ok(None);
         }
-        let own = client.socket_addrs().and_then(|addrs| self.own_data_dir(addrs));
-        own.map(|folder| read_token(&folder.join(TOKEN_FILE))).transpose()
+        let data_dir = client.socket_addrs().and_then(|addrs| self.local_data_dir(addrs));
+        data_dir.map(|dir| read_token(&dir.join(TOKEN_FILE))).transpose()
     }
 }
 
 /// A list of addresses, each with a port: the hub's default port where none is given.
-fn with_ports(servers: &str) -> String {
-    let with_port = |addr: &str| {
+fn with_default_ports(servers: &str) -> String {
+    let normalize = |addr: &str| {
         if addr.is_empty() {
             return String::new();
         }
-        for (scheme, port) in [("tls://", PORT), ("https://", 443), ("http://", 80)] {
+        for (scheme, port) in [("tls://", DEFAULT_PORT), ("https://", 443), ("http://", 80)] {
             // A URL from a browser's address bar may have a channel as its path.
             if let Some(authority) =
                 addr.strip_prefix(scheme).and_then(|rest| rest.split(['/', '?', '#']).next())
             {
-                return format!("{scheme}{}", with_port(authority, port));
+                return format!("{scheme}{}", with_default_port(authority, port));
             }
         }
-        with_port(addr, PORT)
+        with_default_port(addr, DEFAULT_PORT)
     };
-    servers.split(',').map(|addr| with_port(addr.trim())).collect::<Vec<_>>().join(",")
+    servers.split(',').map(|addr| normalize(addr.trim())).collect::<Vec<_>>().join(",")
 }
 
 /// An address with a port. A port alone is one of this machine.
-pub fn with_port(at: &str, default: u16) -> String {
-    match at.rsplit_once(':') {
-        None if !at.is_empty() && at.bytes().all(|byte| byte.is_ascii_digit()) => format!("127.0.0.1:{at}"),
+pub fn with_default_port(addr: &str, default: u16) -> String {
+    match addr.rsplit_once(':') {
+        None if !addr.is_empty() && addr.bytes().all(|byte| byte.is_ascii_digit()) => format!("127.0.0.1:{addr}"),
         // An IPv6 address has its port after a bracket.
-        Some((host, _)) if !host.contains(':') || host.ends_with(']') => at.to_owned(),
-        Some(_) if !at.starts_with('[') => format!("[{at}]:{default}"),
-        _ => format!("{at}:{default}"),
+        Some((host, _)) if !host.contains(':') || host.ends_with(']') => addr.to_owned(),
+        Some(_) if !addr.starts_with('[') => format!("[{addr}]:{default}"),
+        _ => format!("{addr}:{default}"),
     }
 }
 
 fn read_token(path: &Path) -> Result<String, Failure> {
     match std::fs::read_to_string(path) {
         Ok(token) if !token.trim().is_empty() => Ok(token.trim().to_owned()),
-        Ok(_) => Err(Failure::local(format!("the operator token {} is empty", path.display()))),
-        Err(e) => Err(Failure::local(format!(
+        Ok(_) => Err(Failure::usage(format!("the operator token {} is empty", path.display()))),
+        Err(e) => Err(Failure::usage(format!(
             "this needs the operator token, and {} cannot be read ({e}); name the server's data folder \
              with --data-dir or HUBBUB_DATA_DIR, or log in as an admin with hubbub login",
             path.display()
@@ -360,28 +360,28 @@ fn read_token(path: &Path) -> Result<String, Failure> {
 
 /// The data folder of a server that was not told another, by the rules of the XDG base directories:
 /// a relative path in the variable does not count.
-pub fn data_folder(env: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
-    xdg_folder(env, "XDG_DATA_HOME", ".local/share")
+pub fn default_data_dir(env: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
+    xdg_dir(env, "XDG_DATA_HOME", ".local/share")
 }
 
 /// Where `hubbub` keeps what it remembers between runs.
-pub fn state_folder() -> Option<PathBuf> {
-    xdg_folder(|key| std::env::var_os(key), "XDG_STATE_HOME", ".local/state")
+pub fn state_dir() -> Option<PathBuf> {
+    xdg_dir(|key| std::env::var_os(key), "XDG_STATE_HOME", ".local/state")
 }
 
 /// Where `hubbub` looks for its configuration.
-pub fn config_folder() -> Option<PathBuf> {
-    xdg_folder(|key| std::env::var_os(key), "XDG_CONFIG_HOME", ".config")
+pub fn config_dir() -> Option<PathBuf> {
+    xdg_dir(|key| std::env::var_os(key), "XDG_CONFIG_HOME", ".config")
 }
 
-fn xdg_folder(env: impl Fn(&str) -> Option<OsString>, variable: &str, otherwise: &str) -> Option<PathBuf> {
+fn xdg_dir(env: impl Fn(&str) -> Option<OsString>, variable: &str, fallback: &str) -> Option<PathBuf> {
     let absolute = |key| env(key).map(PathBuf::from).filter(|path| path.is_absolute());
-    let base = absolute(variable).or_else(|| Some(absolute("HOME")?.join(otherwise)))?;
+    let base = absolute(variable).or_else(|| Some(absolute("HOME")?.join(fallback)))?;
     Some(base.join("hubbub"))
 }
 
 /// Reads a reply of the hub as one of the known shapes.
-pub fn read<T: DeserializeOwned>(reply: &RawValue) -> Result<T, Failure> {
+pub fn parse_reply<T: DeserializeOwned>(reply: &RawValue) -> Result<T, Failure> {
     serde_json::from_str(reply.get()).map_err(|e| Error::BadReply(e.to_string()).into())
 }
 
@@ -391,18 +391,18 @@ mod tests {
     use crate::exit::Exit;
 
     #[test]
-    fn a_port_is_added_where_none_is_given() {
-        assert_eq!(with_ports("alpha, beta:1,[::1]:2"), "alpha:7411,beta:1,[::1]:2");
-        assert_eq!(with_ports(""), "");
+    fn default_port_is_added_when_missing() {
+        assert_eq!(with_default_ports("alpha, beta:1,[::1]:2"), "alpha:7411,beta:1,[::1]:2");
+        assert_eq!(with_default_ports(""), "");
         assert_eq!(
-            with_ports("https://a/ops,http://a,https://a:1/"),
+            with_default_ports("https://a/ops,http://a,https://a:1/"),
             "https://a:443,http://a:80,https://a:1"
         );
         assert_eq!(
-            with_ports("tls://alpha,tls://[::1]/,tls://b:1"),
+            with_default_ports("tls://alpha,tls://[::1]/,tls://b:1"),
             "tls://alpha:7411,tls://[::1]:7411,tls://b:1"
         );
-        for (typed, meant) in [
+        for (input, expected) in [
             ("alpha", "alpha:9500"),
             ("alpha:1", "alpha:1"),
             ("21050", "127.0.0.1:21050"),
@@ -412,22 +412,22 @@ mod tests {
             ("[::1]", "[::1]:9500"),
             ("[::1]:7", "[::1]:7"),
         ] {
-            assert_eq!(with_port(typed, 9500), meant);
+            assert_eq!(with_default_port(input, 9500), expected);
         }
     }
 
     #[test]
-    fn the_data_folder_follows_xdg() {
-        let with = |pairs: &'static [(&str, &str)]| {
-            data_folder(|key| pairs.iter().find(|(k, _)| *k == key).map(|(_, v)| OsString::from(v)))
+    fn default_data_dir_follows_xdg() {
+        let with_env = |pairs: &'static [(&str, &str)]| {
+            default_data_dir(|key| pairs.iter().find(|(k, _)| *k == key).map(|(_, v)| OsString::from(v)))
         };
-        assert_eq!(with(&[("XDG_DATA_HOME", "/d"), ("HOME", "/h")]), Some("/d/hubbub".into()));
-        assert_eq!(with(&[("XDG_DATA_HOME", "d"), ("HOME", "/h")]), Some("/h/.local/share/hubbub".into()));
-        assert_eq!(with(&[]), None);
+        assert_eq!(with_env(&[("XDG_DATA_HOME", "/d"), ("HOME", "/h")]), Some("/d/hubbub".into()));
+        assert_eq!(with_env(&[("XDG_DATA_HOME", "d"), ("HOME", "/h")]), Some("/h/.local/share/hubbub".into()));
+        assert_eq!(with_env(&[]), None);
     }
 
     #[test]
-    fn a_token_that_cannot_be_read_says_what_to_do() {
+    fn unreadable_token_error_includes_hint() {
         let failure = read_token(Path::new("/nonexistent/operator.token")).expect_err("no such file");
         assert_eq!(failure.exit, Exit::Usage);
         assert!(failure.message.contains("--data-dir") && failure.message.contains("/nonexistent/"));

@@ -45,34 +45,34 @@ pub struct ManArgs {
 /// `hubbub man`
 pub fn man(mut command: Command, args: ManArgs) -> Result<(), Failure> {
     command.build();
-    if let Some(folder) = args.dir {
-        return write_all(&command, &folder);
+    if let Some(dir) = args.dir {
+        return write_pages(&command, &dir);
     }
     for name in &args.subcommand {
         let found = command.find_subcommand(name).cloned();
-        command = found.ok_or_else(|| Failure::local(format!("there is no command {name}")))?;
+        command = found.ok_or_else(|| Failure::usage(format!("there is no command {name}")))?;
     }
-    print(&page(command)?)
+    print(&render_page(command)?)
 }
 
 /// A command and all below it.
 fn with_subcommands(command: &Command) -> Vec<Command> {
-    let below = command.get_subcommands().filter(|c| c.get_name() != "help" && !c.is_hide_set());
-    std::iter::once(command.clone()).chain(below.flat_map(with_subcommands)).collect()
+    let children = command.get_subcommands().filter(|c| c.get_name() != "help" && !c.is_hide_set());
+    std::iter::once(command.clone()).chain(children.flat_map(with_subcommands)).collect()
 }
 
-fn write_all(command: &Command, folder: &Path) -> Result<(), Failure> {
+fn write_pages(command: &Command, dir: &Path) -> Result<(), Failure> {
     for command in with_subcommands(command) {
         // A built subcommand is called as its page is: `hubbub-pub`.
         let name = command.get_display_name().unwrap_or_else(|| command.get_name());
-        let path = folder.join(format!("{name}.1"));
-        let cannot = |e| Failure::local(format!("cannot write {}: {e}", path.display()));
-        std::fs::write(&path, page(command)?).map_err(cannot)?;
+        let path = dir.join(format!("{name}.1"));
+        let write_error = |e| Failure::usage(format!("cannot write {}: {e}", path.display()));
+        std::fs::write(&path, render_page(command)?).map_err(write_error)?;
     }
     Ok(())
 }
 
-pub fn page(command: Command) -> Result<Vec<u8>, Failure> {
+pub fn render_page(command: Command) -> Result<Vec<u8>, Failure> {
     let mut page = Vec::new();
     // clap_mangen leaves out the text of options that only `-h` hides.
     let command = command.mut_args(|arg| arg.hide_short_help(false));

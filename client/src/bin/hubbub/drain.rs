@@ -2,9 +2,9 @@
 
 use crate::connect::Globals;
 use crate::exit::Failure;
-use crate::units::duration;
+use crate::units::parse_duration;
 use clap::Args;
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 use serde_json::{json, Value};
 use std::time::Duration;
 
@@ -20,14 +20,14 @@ This is for admins: log in as one. On the server's machine, whoever runs the ser
 reads the operator token from the server's data folder.")]
 pub struct DrainArgs {
     /// Disconnect the remaining clients after this time
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     deadline: Option<Duration>,
 }
 
 /// `hubbub drain`
 pub async fn run(globals: &Globals, args: DrainArgs) -> Result<(), Failure> {
     let client = globals.connect_as_admin().await?;
-    let said = format!("{} is draining\n", shown(&client.server().server));
-    let asked = args.deadline.map_or(json!({}), |d| json!({ "deadline_ms": d.as_millis() as u64 }));
-    globals.ask_on(client, "drain", asked, |_: &Value, out| out.text(&said)).await
+    let confirmation = format!("{} is draining\n", escape_text(&client.server_info().server));
+    let params = args.deadline.map_or(json!({}), |d| json!({ "deadline_ms": d.as_millis() as u64 }));
+    globals.run_command_on(client, "drain", params, |_: &Value, out| out.text(&confirmation)).await
 }

@@ -16,12 +16,12 @@ use std::time::Duration;
 
 /// The longest value that goes into the environment; Linux refuses 128 KiB. Whoever needs longer
 /// data reads standard input, where it always is.
-const MAX_ENV_VALUE: usize = 64 << 10;
+const MAX_ENV_VALUE_BYTES: usize = 64 << 10;
 /// How much of the end of standard error is kept for the last line. A guess: a long line.
-const STDERR_TAIL: usize = 8 << 10;
+const STDERR_TAIL_BYTES: usize = 8 << 10;
 
 /// What to run.
-pub struct Run<'a> {
+pub struct ShellCommand<'a> {
     /// For `sh -c`.
     pub command: &'a str,
     /// Variables; values that no environment can hold are left out.
@@ -29,76 +29,76 @@ pub struct Run<'a> {
     /// For standard input.
     pub input: Vec<u8>,
     /// When to kill it.
-    pub limit: Option<Duration>,
+    pub timeout: Option<Duration>,
     /// How many bytes of standard output to take; `None` lets it go to our own.
-    pub capture: Option<usize>,
+    pub capture_limit: Option<usize>,
 }
 
 /// How it ended.
-pub struct Ended {
+pub struct ExecOutput {
     /// Its exit code or signal.
     pub status: ExitStatus,
     /// What it wrote, when captured.
     pub stdout: Vec<u8>,
     /// The last line of standard error that is not blank, when captured.
-    pub complaint: Option<String>,
+    pub last_error_line: Option<String>,
 }
 
 /// Why there is no end to report.
-pub enum Broken {
+pub enum ExecError {
     /// It could not be started or waited for.
     Io(std::io::Error),
     /// It was killed at the time limit.
     Timeout(Duration),
     /// It was killed for writing more than was asked for.
-    TooLong(usize),
+    OutputTooLarge(usize),
 }
 
-impl std::fmt::Display for Broken {
+impl std::fmt::Display for ExecError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Broken::Io(e) => write!(f, "cannot run the command: {e}"),
-            Broken::Timeout(limit) => {
-                write!(f, "the command ran longer than {} and was killed", humantime::format_duration(*limit))
+            ExecError::Io(e) => write!(f, "cannot run the command: {e}"),
+            ExecError::Timeout(timeout) => {
+                write!(f, "the command ran longer than {} and was killed", humantime::format_duration(*timeout))
             }
-            Broken::TooLong(bytes) => write!(f, "the command wrote more than {bytes} bytes and was killed"),
+            ExecError::OutputTooLarge(bytes) => write!(f, "the command wrote more than {bytes} bytes and was killed"),
         }
     }
 }
 
 /// Runs a command to its end.
-pub async fn run(run: Run<'_>) -> Result<Ended, Broken> {
+pub async fn run(run: ShellCommand<'_>) -> Result<ExecOutput, ExecError> {
     let mut command = std::process::Command::new("/bin/sh");
     command.arg("-c").arg(run.command).process_group(0);
     for (key, value) in run.env {
-        if value.len() <= MAX_ENV_VALUE && !value.contains('\0') {
+        if value.len() <= MAX_ENV_VALUE_BYTES && !value.contains('\0') {
             command.env(key, value);
         }
     }
     let mut command = Command::from(command);
     command.stdin(Stdio::piped());
-    let output = || if run.capture.is_some() { Stdio::piped() } else { Stdio::inherit() };
+    let output = || if run.capture_limit.is_some() { Stdio::piped() } else { Stdio::inherit() };
     command.stdout(output()).stderr(output());
-    let mut child = command.spawn().map_err(Broken::Io)?;
-    let group = Group::of(&child);
-    let work = Box::pin(attend(&mut child, &run.input, run.capture));
-    let ended = match run.limit {
+    let mut child = command.spawn().map_err(ExecError::Io)?;
+    let guard = KillGuard::new(&child);
+    let work = Box::pin(communicate(&mut child, &run.input, run.capture_limit));
+    let result = match run.timeout {
         None => work.await,
-        Some(limit) => match select(work, Timer::after(limit)).await {
-            Either::Left((ended, _)) => ended,
-            Either::Right(_) => Err(Broken::Timeout(limit)),
+        Some(timeout) => match select(work, Timer::after(timeout)).await {
+            Either::Left((result, _)) => result,
+            Either::Right(_) => Err(ExecError::Timeout(timeout)),
         },
     };
-    if ended.is_ok() {
-        group.ended();
+    if result.is_ok() {
+        guard.disarm();
     }
-    ended
+    result
 }
 
 /// Feeds a child, listens to it, and waits for it.
-async fn attend(child: &mut Child, input: &[u8], capture: Option<usize>) -> Result<Ended, Broken> {
+async fn communicate(child: &mut Child, input: &[u8], capture_limit: Option<usize>) -> Result<ExecOutput, ExecError> {
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
-    let feed = async {
+    let write_input = async {
         if let Some(mut stdin) = stdin {
             // Whether it reads its input is the command's own affair.
             let _ = stdin.write_all(input).await;
@@ -106,33 +106,33 @@ async fn attend(child: &mut Child, input: &[u8], capture: Option<usize>) -> Resu
         }
         Ok(())
     };
-    let complaint = async { Ok(read_tail(stderr).await) };
-    let status = async { child.status().await.map_err(Broken::Io) };
-    let ((), stdout, complaint, status) =
-        try_join!(feed, read_up_to(stdout, capture.unwrap_or(0)), complaint, status)?;
-    Ok(Ended { status, stdout, complaint })
+    let last_error_line = async { Ok(forward_stderr(stderr).await) };
+    let status = async { child.status().await.map_err(ExecError::Io) };
+    let ((), stdout, last_error_line, status) =
+        try_join!(write_input, read_up_to(stdout, capture_limit.unwrap_or(0)), last_error_line, status)?;
+    Ok(ExecOutput { status, stdout, last_error_line })
 }
 
-async fn read_up_to(from: Option<impl AsyncRead + Unpin>, limit: usize) -> Result<Vec<u8>, Broken> {
+async fn read_up_to(reader: Option<impl AsyncRead + Unpin>, limit: usize) -> Result<Vec<u8>, ExecError> {
     let mut bytes = Vec::new();
-    if let Some(from) = from {
-        from.take(limit as u64 + 1).read_to_end(&mut bytes).await.map_err(Broken::Io)?;
+    if let Some(reader) = reader {
+        reader.take(limit as u64 + 1).read_to_end(&mut bytes).await.map_err(ExecError::Io)?;
     }
     if bytes.len() > limit {
-        return Err(Broken::TooLong(limit));
+        return Err(ExecError::OutputTooLarge(limit));
     }
     Ok(bytes)
 }
 
 /// Passes standard error on as it comes, and keeps its end.
-async fn read_tail(from: Option<impl AsyncRead + Unpin>) -> Option<String> {
-    let mut from = from?;
+async fn forward_stderr(reader: Option<impl AsyncRead + Unpin>) -> Option<String> {
+    let mut reader = reader?;
     let mut tail = Vec::new();
     let mut buffer = [0; 4096];
-    while let Ok(n @ 1..) = from.read(&mut buffer).await {
+    while let Ok(n @ 1..) = reader.read(&mut buffer).await {
         let _ = std::io::stderr().write_all(&buffer[..n]);
         tail.extend_from_slice(&buffer[..n]);
-        let surplus = tail.len().saturating_sub(STDERR_TAIL);
+        let surplus = tail.len().saturating_sub(STDERR_TAIL_BYTES);
         tail.drain(..surplus);
     }
     last_line(&tail)
@@ -144,7 +144,7 @@ fn last_line(bytes: &[u8]) -> Option<String> {
 }
 
 /// A status in words: `exit code 3`, `signal 9`.
-pub fn status_in_words(status: ExitStatus) -> String {
+pub fn describe_status(status: ExitStatus) -> String {
     use std::os::unix::process::ExitStatusExt;
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit code {code}"),
@@ -154,19 +154,19 @@ pub fn status_in_words(status: ExitStatus) -> String {
 }
 
 /// Kills a process group unless it ended by itself.
-struct Group(Option<Pid>);
+struct KillGuard(Option<Pid>);
 
-impl Group {
-    fn of(child: &Child) -> Self {
-        Group(i32::try_from(child.id()).ok().and_then(Pid::from_raw))
+impl KillGuard {
+    fn new(child: &Child) -> Self {
+        KillGuard(i32::try_from(child.id()).ok().and_then(Pid::from_raw))
     }
 
-    fn ended(mut self) {
+    fn disarm(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Group {
+impl Drop for KillGuard {
     fn drop(&mut self) {
         if let Some(pid) = self.0 {
             let _ = kill_process_group(pid, Signal::KILL);
@@ -174,9 +174,9 @@ impl Drop for Group {
     }
 }
 
-impl From<Broken> for Failure {
-    fn from(broken: Broken) -> Self {
-        Failure::local(broken.to_string())
+impl From<ExecError> for Failure {
+    fn from(error: ExecError) -> Self {
+        Failure::usage(error.to_string())
     }
 }
 
@@ -185,41 +185,41 @@ mod tests {
     use super::*;
     use std::time::Instant;
 
-    fn sh(command: &str, input: &str, limit: Option<Duration>) -> Result<Ended, Broken> {
+    fn sh(command: &str, input: &str, timeout: Option<Duration>) -> Result<ExecOutput, ExecError> {
         let env = vec![("HUBBUB_FROM", "bob".to_owned()), ("HUBBUB_DATA", "x\0y".to_owned())];
         let input = input.as_bytes().to_vec();
-        async_io::block_on(run(Run { command, env, input, limit, capture: Some(100) }))
+        async_io::block_on(run(ShellCommand { command, env, input, timeout, capture_limit: Some(100) }))
     }
 
     #[test]
     fn input_environment_output_and_status_pass_through() {
-        let ended = sh("read x; echo $x $HUBBUB_FROM ${HUBBUB_DATA-none}; exit 3", "hi\n", None);
-        let ended = ended.unwrap_or_else(|b| panic!("{b}"));
-        assert_eq!(ended.stdout, b"hi bob none\n");
-        assert_eq!(status_in_words(ended.status), "exit code 3");
+        let output = sh("read x; echo $x $HUBBUB_FROM ${HUBBUB_DATA-none}; exit 3", "hi\n", None);
+        let output = output.unwrap_or_else(|b| panic!("{b}"));
+        assert_eq!(output.stdout, b"hi bob none\n");
+        assert_eq!(describe_status(output.status), "exit code 3");
     }
 
     #[test]
-    fn a_command_that_reads_nothing_is_no_error() {
+    fn unread_input_is_not_an_error() {
         let big = "x".repeat(1 << 20);
-        assert!(sh("exec true", &big, None).is_ok_and(|ended| ended.status.success()));
+        assert!(sh("exec true", &big, None).is_ok_and(|output| output.status.success()));
     }
 
     #[test]
-    fn the_time_limit_ends_the_whole_pipeline() {
-        let before = Instant::now();
-        let ended = sh("sleep 60 | cat", "", Some(Duration::from_millis(50)));
-        assert!(matches!(ended, Err(Broken::Timeout(_))));
-        assert!(before.elapsed() < Duration::from_secs(30));
+    fn timeout_kills_whole_pipeline() {
+        let start = Instant::now();
+        let output = sh("sleep 60 | cat", "", Some(Duration::from_millis(50)));
+        assert!(matches!(output, Err(ExecError::Timeout(_))));
+        assert!(start.elapsed() < Duration::from_secs(30));
     }
 
     #[test]
-    fn endless_output_is_cut() {
-        assert!(matches!(sh("yes", "", Some(Duration::from_secs(30))), Err(Broken::TooLong(100))));
+    fn unbounded_output_is_rejected() {
+        assert!(matches!(sh("yes", "", Some(Duration::from_secs(30))), Err(ExecError::OutputTooLarge(100))));
     }
 
     #[test]
-    fn the_last_line_is_found() {
+    fn last_line_skips_blank_lines() {
         assert_eq!(last_line(b"one\ntwo \n\n").as_deref(), Some("two"));
         assert_eq!(last_line(b"\n"), None);
     }

@@ -1,9 +1,9 @@
 //! How `hubbub` ends: the exit codes, and the one table from the library's errors to them.
 
 use hubbub_client::{persistent, Error};
-use hubbub_shared::encoding::escape::shown;
-use hubbub_shared::persistent::number;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::persistent::status_code;
+use hubbub_shared::refusal::{Code, ProtocolError};
 use std::io;
 
 /// The exit codes that scripts rely on. The larger of two is the worse one.
@@ -11,15 +11,15 @@ use std::io;
 #[repr(u8)]
 pub enum Exit {
     /// All was done.
-    Done = 0,
+    Success = 0,
     /// The server or a service refused, a response broke the protocol, or a benchmark lost messages.
-    Refused = 1,
+    Rejected = 1,
     /// The command line, the input or a local file is wrong.
     Usage = 2,
     /// No hub was reached, or it went away.
     NoConnection = 3,
     /// A time limit was reached.
-    TimeLimit = 4,
+    Timeout = 4,
 }
 
 /// What is said about exit codes at the end of `--help`.
@@ -48,47 +48,47 @@ impl Failure {
     }
 
     /// Wrong usage or input, or a local file that cannot be used.
-    pub fn local(message: impl Into<String>) -> Self {
+    pub fn usage(message: impl Into<String>) -> Self {
         Failure::new(Exit::Usage, message)
     }
 
     /// A time limit.
-    pub fn time_limit(message: impl Into<String>) -> Self {
-        Failure::new(Exit::TimeLimit, message)
+    pub fn timeout(message: impl Into<String>) -> Self {
+        Failure::new(Exit::Timeout, message)
     }
 
     /// The end of a subscription or a service, by a refusal or with the connection.
-    pub fn stream_ended(refusal: Option<Refusal>) -> Self {
-        refusal.map_or_else(|| Failure::new(Exit::NoConnection, "the connection ended"), Failure::from)
+    pub fn stream_ended(error: Option<ProtocolError>) -> Self {
+        error.map_or_else(|| Failure::new(Exit::NoConnection, "the connection ended"), Failure::from)
     }
 
     /// An end without a word.
-    pub fn quiet(exit: Exit) -> Self {
+    pub fn silent(exit: Exit) -> Self {
         Failure::new(exit, "")
     }
 }
 
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Self {
-        let exit = match refusal.code {
-            Code::Timeout => Exit::TimeLimit,
-            _ => Exit::Refused,
+impl From<ProtocolError> for Failure {
+    fn from(error: ProtocolError) -> Self {
+        let exit = match error.code {
+            Code::Timeout => Exit::Timeout,
+            _ => Exit::Rejected,
         };
-        Failure::new(exit, shown(&refusal.to_string()))
+        Failure::new(exit, escape_text(&error.to_string()))
     }
 }
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let exit = match error {
-            Error::Refused(refusal) => return refusal.into(),
+            Error::Rejected(error) => return error.into(),
             Error::Connect { .. } | Error::Disconnected { .. } => Exit::NoConnection,
-            Error::Timeout { .. } => Exit::TimeLimit,
+            Error::Timeout { .. } => Exit::Timeout,
             Error::BadArgument { .. } => Exit::Usage,
             // What is no hub, or none of our kind, is no connection to a hub.
             _ => Exit::NoConnection,
         };
-        Failure::new(exit, shown(&error.to_string()))
+        Failure::new(exit, escape_text(&error.to_string()))
     }
 }
 
@@ -97,10 +97,10 @@ impl From<persistent::Error> for Failure {
     fn from(error: persistent::Error) -> Self {
         match error {
             persistent::Error::Client(error) => error.into(),
-            persistent::Error::Refused { code, .. } if code == number(Code::Timeout) => {
-                Failure::time_limit(shown(&error.to_string()))
+            persistent::Error::Rejected { code, .. } if code == status_code(Code::Timeout) => {
+                Failure::timeout(escape_text(&error.to_string()))
             }
-            _ => Failure::new(Exit::Refused, shown(&error.to_string())),
+            _ => Failure::new(Exit::Rejected, escape_text(&error.to_string())),
         }
     }
 }
@@ -110,8 +110,8 @@ impl From<persistent::Error> for Failure {
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::BrokenPipe => Failure::quiet(Exit::Done),
-            _ => Failure::local(format!("cannot write to standard output: {error}")),
+            io::ErrorKind::BrokenPipe => Failure::silent(Exit::Success),
+            _ => Failure::usage(format!("cannot write to standard output: {error}")),
         }
     }
 }

@@ -1,14 +1,14 @@
 //! The subcommands that ask or set one thing: `whois`, `stats`, `create`, `topic`, `reverse`,
 //! `welcome`.
 
-use crate::connect::{Globals, Lost};
+use crate::connect::{Globals, OnDisconnect};
 use crate::exit::Failure;
-use crate::output::aside;
-use crate::table::{facts, lasted};
+use crate::output::print_notice;
+use crate::table::{key_values, format_seconds};
 use crate::words::free_text;
 use clap::{Args, ValueEnum};
 use hubbub_client::reply::{ClientInfo, NameReply, StatsReply, TextReply, TopicReply};
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::quoted_list;
 use serde_json::{json, Value};
 
@@ -27,28 +27,28 @@ pub struct WhoisArgs {
 
 /// `hubbub whois`
 pub async fn whois(globals: &Globals, args: WhoisArgs) -> Result<(), Failure> {
-    let (op, asked) = match args.client {
+    let (op, params) = match args.client {
         Some(name) => ("whois", json!({ "name": name })),
         None => ("whoami", json!({})),
     };
-    globals.ask(op, asked, |info: &ClientInfo, out| out.text(&facts(client_facts(info), out.style))).await
+    globals.run_command(op, params, |info: &ClientInfo, out| out.text(&key_values(client_details(info), out.style))).await
 }
 
-fn client_facts(info: &ClientInfo) -> Vec<(&'static str, String)> {
-    let mut facts = vec![
+fn client_details(info: &ClientInfo) -> Vec<(&'static str, String)> {
+    let mut details = vec![
         ("name", info.name.clone()),
         ("server", info.server.clone()),
         ("client_id", info.client_id.clone()),
         ("ip", info.ip.clone()),
         ("port", info.port.to_string()),
         ("connected_at", info.connected_at.clone()),
-        ("duration", lasted(info.duration_s)),
+        ("duration", format_seconds(info.duration_s)),
         ("encoding", info.encoding.clone()),
         ("channels", quoted_list(&info.channels)),
         ("welcome", info.welcome.clone().unwrap_or_default()),
     ];
     if let Some(account) = &info.account {
-        facts.insert(1, ("account", account.clone()));
+        details.insert(1, ("account", account.clone()));
     }
     let optional = [
         ("connections", info.connections.map(|n| format!("{n}, this is the latest"))),
@@ -58,8 +58,8 @@ fn client_facts(info: &ClientInfo) -> Vec<(&'static str, String)> {
         ("messages_in", info.messages_in.map(|n| n.to_string())),
         ("messages_out", info.messages_out.map(|n| n.to_string())),
     ];
-    facts.extend(optional.into_iter().filter_map(|(key, value)| Some((key, value?))));
-    facts
+    details.extend(optional.into_iter().filter_map(|(key, value)| Some((key, value?))));
+    details
 }
 
 /// Show the counters of the server
@@ -73,17 +73,17 @@ pub struct StatsArgs {}
 /// `hubbub stats`
 pub async fn stats(globals: &Globals, _: StatsArgs) -> Result<(), Failure> {
     globals
-        .ask("stats", (), |stats: &StatsReply, out| {
+        .run_command("stats", (), |stats: &StatsReply, out| {
             let Ok(Value::Object(counters)) = serde_json::to_value(stats) else { return Ok(()) };
-            let shown = counters.iter().map(|(key, value)| {
+            let rows = counters.iter().map(|(key, value)| {
                 let value = match (key.as_str(), value) {
-                    ("uptime_s", Value::Number(n)) => lasted(n.as_f64().unwrap_or_default()),
+                    ("uptime_s", Value::Number(n)) => format_seconds(n.as_f64().unwrap_or_default()),
                     (_, Value::String(text)) => text.clone(),
                     (_, other) => other.to_string(),
                 };
                 (key.strip_suffix("_s").unwrap_or(key), value)
             });
-            out.text(&facts(shown, out.style))
+            out.text(&key_values(rows, out.style))
         })
         .await
 }
@@ -105,14 +105,14 @@ pub struct CreateArgs {
 
 /// `hubbub create`
 pub async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Failure> {
-    let said = format!("created {}\n", shown(&args.channel));
+    let confirmation = format!("created {}\n", escape_text(&args.channel));
     // As at the hub's own prompt.
     let keep = args.topic.first().and_then(|word| word.strip_prefix("keep="));
-    let mut asked = with_text(json!({ "channel": args.channel }), "topic", &args.topic[keep.iter().len()..]);
+    let mut params = with_text(json!({ "channel": args.channel }), "topic", &args.topic[keep.iter().len()..]);
     if let Some(keep) = keep {
-        asked["keep"] = json!(keep);
+        params["keep"] = json!(keep);
     }
-    globals.ask("create", asked, |_: &Value, out| out.text(&said)).await
+    globals.run_command("create", params, |_: &Value, out| out.text(&confirmation)).await
 }
 
 /// Delete a channel with its topic and history
@@ -130,9 +130,9 @@ pub struct DeleteArgs {
 /// `hubbub delete`
 pub async fn delete(globals: &Globals, args: DeleteArgs) -> Result<(), Failure> {
     let client = globals.connect_as_admin().await?;
-    let said = format!("deleted {}\n", shown(&args.channel));
+    let confirmation = format!("deleted {}\n", escape_text(&args.channel));
     globals
-        .ask_on(client, "delete", json!({ "channel": args.channel }), |_: &Value, out| out.text(&said))
+        .run_command_on(client, "delete", json!({ "channel": args.channel }), |_: &Value, out| out.text(&confirmation))
         .await
 }
 
@@ -152,16 +152,16 @@ pub struct TopicArgs {
 
 /// `hubbub topic`
 pub async fn topic(globals: &Globals, args: TopicArgs) -> Result<(), Failure> {
-    let asked = with_text(json!({ "channel": args.channel }), "topic", &args.topic);
+    let params = with_text(json!({ "channel": args.channel }), "topic", &args.topic);
     globals
-        .ask("topic", asked, |reply: &TopicReply, out| {
-            let by = match (&reply.set_by, &reply.set_at) {
-                (Some(by), Some(at)) => format!("  (set by {} at {})", shown(by), shown(at)),
+        .run_command("topic", params, |reply: &TopicReply, out| {
+            let attribution = match (&reply.set_by, &reply.set_at) {
+                (Some(by), Some(at)) => format!("  (set by {} at {})", escape_text(by), escape_text(at)),
                 _ => String::new(),
             };
             match reply.topic.as_str() {
                 "" => out.text(&format!("{}\n", out.style.dim("no topic"))),
-                topic => out.text(&format!("{}{}\n", shown(topic), out.style.dim(&by))),
+                topic => out.text(&format!("{}{}\n", escape_text(topic), out.style.dim(&attribution))),
             }
         })
         .await
@@ -180,9 +180,9 @@ pub struct ReverseArgs {
 
 /// `hubbub reverse`
 pub async fn reverse(globals: &Globals, args: ReverseArgs) -> Result<(), Failure> {
-    let asked = json!({ "text": args.text.join(" ") });
+    let params = json!({ "text": args.text.join(" ") });
     globals
-        .ask("reverse", asked, |reply: &TextReply, out| out.text(&format!("{}\n", shown(&reply.text))))
+        .run_command("reverse", params, |reply: &TextReply, out| out.text(&format!("{}\n", escape_text(&reply.text))))
         .await
 }
 
@@ -215,20 +215,20 @@ pub struct WelcomeArgs {
 /// `hubbub welcome`
 pub async fn welcome(globals: &Globals, args: WelcomeArgs) -> Result<(), Failure> {
     let scope = if args.scope == Scope::Server { "server" } else { "me" };
-    let asked = with_text(json!({ "scope": scope }), "text", &args.text);
-    let client = globals.connect(Lost::End).await?;
+    let params = with_text(json!({ "scope": scope }), "text", &args.text);
+    let client = globals.connect(OnDisconnect::Exit).await?;
     if args.scope == Scope::Server && !args.text.is_empty() {
-        globals.become_operator(&client).await?;
+        globals.login_as_operator(&client).await?;
     }
     if args.scope == Scope::Me {
-        aside(
+        print_notice(
             "this is your own welcome, which ends with this connection; use --scope server for the server's",
         );
     }
     globals
-        .ask_on(client, "welcome", asked, |reply: &TextReply, out| match reply.text.as_str() {
+        .run_command_on(client, "welcome", params, |reply: &TextReply, out| match reply.text.as_str() {
             "" => out.text(&format!("{}\n", out.style.dim("no welcome is set"))),
-            text => out.text(&format!("{}\n", shown(text))),
+            text => out.text(&format!("{}\n", escape_text(text))),
         })
         .await
 }
@@ -242,29 +242,29 @@ Examples:
 A name lasts as long as the connection: to use one for a command, run hubbub --name bob COMMAND.")]
 pub struct NameArgs {
     /// The new name
-    new: Option<String>,
+    new_name: Option<String>,
 }
 
 /// `hubbub get name` and `hubbub set name`
 pub async fn name(globals: &Globals, args: NameArgs) -> Result<(), Failure> {
-    if args.new.is_some() {
-        aside("a name ends with its connection; use --name for other commands");
+    if args.new_name.is_some() {
+        print_notice("a name ends with its connection; use --name for other commands");
     }
-    let asked = with_text(json!({}), "name", args.new.as_slice());
-    let client = globals.connect(Lost::End).await?;
+    let params = with_text(json!({}), "name", args.new_name.as_slice());
+    let client = globals.connect(OnDisconnect::Exit).await?;
     globals
-        .ask_on(client, "name", asked, |reply: &NameReply, out| {
-            out.text(&format!("{}\n", shown(&reply.name)))
+        .run_command_on(client, "name", params, |reply: &NameReply, out| {
+            out.text(&format!("{}\n", escape_text(&reply.name)))
         })
         .await
 }
 
 /// Adds the words of a text to the arguments of a command, unless there are none.
-fn with_text(mut args: Value, key: &str, words: &[String]) -> Value {
+fn with_text(mut params: Value, key: &str, words: &[String]) -> Value {
     if !words.is_empty() {
-        args[key] = json!(words.join(" "));
+        params[key] = json!(words.join(" "));
     }
-    args
+    params
 }
 
 #[cfg(test)]
@@ -272,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_left_out_when_there_is_none() {
+    fn absent_text_is_omitted() {
         assert_eq!(with_text(json!({"a": 1}), "t", &[]), json!({"a": 1}));
         assert_eq!(with_text(json!({}), "t", &["x".into(), "y".into()]), json!({"t": "x y"}));
         // An empty word is a text: it takes a topic away.

@@ -7,20 +7,20 @@ use hubbub_shared::encoding::lossy;
 use std::io::Read;
 
 /// The longest line: the hub takes no longer payload in any encoding.
-const MAX_LINE: usize = 1 << 20;
+const MAX_LINE_BYTES: usize = 1 << 20;
 /// Bytes of one read. What a pipe holds.
 const READ_SIZE: usize = 64 << 10;
 /// Batches that may wait. A guess: enough that neither side waits for the other all the time.
-const BATCHES: usize = 8;
+const MAX_QUEUED_BATCHES: usize = 8;
 
 /// Some lines, without their ends.
-pub type Batch = Result<Vec<String>, Failure>;
+pub type LineBatch = Result<Vec<String>, Failure>;
 
 /// Starts to read standard input. After a failure, or when the receiver is dropped, nothing more is
 /// read.
-pub fn of_stdin() -> Receiver<Batch> {
-    let (sender, receiver) = async_channel::bounded(BATCHES);
-    std::thread::spawn(move || pump(std::io::stdin().lock(), &sender));
+pub fn stdin_lines() -> Receiver<LineBatch> {
+    let (sender, receiver) = async_channel::bounded(MAX_QUEUED_BATCHES);
+    std::thread::spawn(move || read_lines(std::io::stdin().lock(), &sender));
     receiver
 }
 
@@ -28,19 +28,19 @@ pub fn of_stdin() -> Receiver<Batch> {
 pub fn read_stdin() -> Result<String, Failure> {
     let mut bytes = Vec::new();
     let read = std::io::stdin().read_to_end(&mut bytes);
-    read.map_err(|e| Failure::local(format!("cannot read standard input: {e}")))?;
+    read.map_err(|e| Failure::usage(format!("cannot read standard input: {e}")))?;
     Ok(lossy::decode(&bytes).into_owned())
 }
 
-fn pump(mut input: impl Read, sender: &Sender<Batch>) {
-    let mut splitter = Splitter::default();
+fn read_lines(mut input: impl Read, sender: &Sender<LineBatch>) {
+    let mut splitter = LineSplitter::default();
     let mut buffer = vec![0; READ_SIZE];
     loop {
-        let (batch, ended) = match input.read(&mut buffer) {
+        let (batch, is_last) = match input.read(&mut buffer) {
             Ok(0) => (Ok(splitter.finish()), true),
             Ok(n) => (splitter.push(&buffer[..n]), false),
             Err(e) if e.kind() == std::io::ErrorKind::Interrupted => continue,
-            Err(e) => (Err(Failure::local(format!("cannot read standard input: {e}"))), true),
+            Err(e) => (Err(Failure::usage(format!("cannot read standard input: {e}"))), true),
         };
         let (lines, failure) = match batch {
             Ok(lines) => (lines, None),
@@ -53,7 +53,7 @@ fn pump(mut input: impl Read, sender: &Sender<Batch>) {
             let _ = sender.send_blocking(Err(failure));
             return;
         }
-        if ended {
+        if is_last {
             return;
         }
     }
@@ -61,46 +61,46 @@ fn pump(mut input: impl Read, sender: &Sender<Batch>) {
 
 /// Cuts bytes into lines, however they arrive.
 #[derive(Default)]
-struct Splitter {
+struct LineSplitter {
     partial: Vec<u8>,
     lines: Vec<String>,
-    number: u64,
+    line_count: u64,
 }
 
-impl Splitter {
+impl LineSplitter {
     /// Takes bytes in; gives the lines that they complete. On failure, the good lines before it stay
     /// in `lines`.
-    fn push(&mut self, bytes: &[u8]) -> Batch {
+    fn push(&mut self, bytes: &[u8]) -> LineBatch {
         let mut pieces = bytes.split(|b| *b == b'\n');
         let last = pieces.next_back().unwrap_or_default();
         for piece in pieces {
-            self.take(piece)?;
-            self.complete();
+            self.append(piece)?;
+            self.finish_line();
         }
-        self.take(last)?;
+        self.append(last)?;
         Ok(std::mem::take(&mut self.lines))
     }
 
     /// The last line, where it has no end.
     fn finish(&mut self) -> Vec<String> {
         if !self.partial.is_empty() {
-            self.complete();
+            self.finish_line();
         }
         std::mem::take(&mut self.lines)
     }
 
-    fn take(&mut self, piece: &[u8]) -> Result<(), Failure> {
-        if self.partial.len() + piece.len() > MAX_LINE {
-            let line = self.number + 1;
-            let message = format!("line {line} of standard input is longer than {MAX_LINE} bytes");
-            return Err(Failure::local(message));
+    fn append(&mut self, piece: &[u8]) -> Result<(), Failure> {
+        if self.partial.len() + piece.len() > MAX_LINE_BYTES {
+            let line = self.line_count + 1;
+            let message = format!("line {line} of standard input is longer than {MAX_LINE_BYTES} bytes");
+            return Err(Failure::usage(message));
         }
         self.partial.extend_from_slice(piece);
         Ok(())
     }
 
-    fn complete(&mut self) {
-        self.number += 1;
+    fn finish_line(&mut self) {
+        self.line_count += 1;
         let mut line = std::mem::take(&mut self.partial);
         if line.last() == Some(&b'\r') {
             line.pop();
@@ -116,28 +116,28 @@ mod tests {
 
     fn read(input: &[u8]) -> (Vec<String>, Option<String>) {
         let (sender, receiver) = async_channel::unbounded();
-        pump(input, &sender);
+        read_lines(input, &sender);
         drop(sender);
-        let (mut lines, mut complaint) = (Vec::new(), None);
+        let (mut lines, mut error) = (Vec::new(), None);
         while let Ok(batch) = receiver.recv_blocking() {
             match batch {
                 Ok(batch) => lines.extend(batch),
-                Err(failure) => complaint = Some(failure.message),
+                Err(failure) => error = Some(failure.message),
             }
         }
-        (lines, complaint)
+        (lines, error)
     }
 
     #[test]
-    fn lines_end_with_lf_or_crlf_or_the_end() {
+    fn lines_end_at_lf_crlf_or_eof() {
         assert_eq!(read(b"a\r\n\nb\r\rc").0, ["a", "", "b\r\rc"]);
         assert_eq!(read(b"").0.len(), 0);
         assert_eq!(read(b"a\n").0, ["a"]);
     }
 
     #[test]
-    fn the_cuts_of_reads_do_not_show() {
-        let mut splitter = Splitter::default();
+    fn lines_are_reassembled_across_reads() {
+        let mut splitter = LineSplitter::default();
         let mut lines = Vec::new();
         for byte in "grüße\r\nzwei\n".as_bytes() {
             lines.extend(splitter.push(&[*byte]).expect("good lines"));
@@ -146,9 +146,9 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_line_is_named_and_the_lines_before_it_are_kept() {
-        let (lines, complaint) = read(format!("one\ntwo\n{}", "x".repeat(MAX_LINE + 1)).as_bytes());
+    fn overlong_line_fails_after_earlier_lines_are_delivered() {
+        let (lines, error) = read(format!("one\ntwo\n{}", "x".repeat(MAX_LINE_BYTES + 1)).as_bytes());
         assert_eq!(lines, ["one", "two"]);
-        assert!(complaint.is_some_and(|c| c.starts_with("line 3 of standard input is longer")));
+        assert!(error.is_some_and(|c| c.starts_with("line 3 of standard input is longer")));
     }
 }

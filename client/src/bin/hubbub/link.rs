@@ -2,89 +2,89 @@
 //! there yet, and says on a terminal what the command waits for. The library connects again and repeats what was not
 //! answered.
 
-use crate::board::Board;
-use crate::connect::{Globals, Lost};
+use crate::board::StatusArea;
+use crate::connect::{Globals, OnDisconnect};
 use crate::exit::{Exit, Failure};
 use crate::known;
-use crate::output::aside;
+use crate::output::print_notice;
 use futures::{pin_mut, select_biased, FutureExt, StreamExt};
-use hubbub_client::{Client, Code, Error, Event, Events, Refusal};
-use hubbub_shared::encoding::escape::shown;
+use hubbub_client::{Client, Code, Error, Event, Events, ProtocolError};
+use hubbub_shared::encoding::escape::escape_text;
 use std::future::Future;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 /// How long these commands wait for a hub, and then for its answer, unless `--timeout` says otherwise. A guess: a server
 /// that is updated is back by then.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// One attempt to connect. The library's default.
-const MAX_ATTEMPT: Duration = Duration::from_secs(5);
+const MAX_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A hub that is silent for a shorter time may only be busy. A guess.
-const MIN_SILENCE: Duration = Duration::from_secs(5);
+const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first and the longest pause between attempts. A guess: soon enough for people, and no load for the machine.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
 /// How long a script waits before it says so in its output. A guess: a restart is no news.
-const WORTH_A_WORD: Duration = Duration::from_secs(3);
+const NOTICE_DELAY: Duration = Duration::from_secs(3);
 
 /// A connection that may be away for a while.
-pub struct Link {
+pub struct RetryingConnection {
     /// The client.
     pub client: Client,
     events: Events,
-    limit: Duration,
+    timeout: Duration,
     /// Why there is no connection at the moment.
-    lost: Option<String>,
+    disconnect_reason: Option<String>,
     /// The first refusal of something whose answer nobody waits for.
-    refused: Option<Refusal>,
-    board: Board,
+    first_error: Option<ProtocolError>,
+    status: StatusArea,
 }
 
-impl Link {
+impl RetryingConnection {
     /// Connects, and tries until the time limit if there is no hub.
-    pub async fn open(globals: &Globals) -> Result<Link, Failure> {
-        let limit = globals.timeout.unwrap_or(PATIENCE);
-        let options = globals.options(Lost::Reconnect)?;
-        let options = options.connect_timeout(limit.min(MAX_ATTEMPT)).command_timeout(limit);
+    pub async fn open(globals: &Globals) -> Result<RetryingConnection, Failure> {
+        let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
+        let options = globals.options(OnDisconnect::Reconnect)?;
+        let options = options.connect_timeout(timeout.min(MAX_ATTEMPT_TIMEOUT)).command_timeout(timeout);
         // So that there is time for another server if this one hangs.
-        let options = options.dead_after((limit / 3).max(MIN_SILENCE));
-        let (started, mut pause, mut board) = (Instant::now(), PAUSES.0, Board::new(true));
-        let mut is_told = false;
+        let options = options.idle_timeout((timeout / 3).max(MIN_IDLE_TIMEOUT));
+        let (started, mut backoff, mut status) = (Instant::now(), PAUSES.0, StatusArea::new(true));
+        let mut is_reported = false;
         loop {
             let error = match options.clone().connect().await {
                 Ok(client) => {
-                    board.clear();
+                    status.clear();
                     let events = client.events();
-                    return Ok(Link { client, events, limit, lost: None, refused: None, board });
+                    return Ok(RetryingConnection { client, events, timeout, disconnect_reason: None, first_error: None, status });
                 }
                 Err(error) => error,
             };
-            if known::ask(&error, &globals.server)? {
+            if known::prompt_for_trust(&error, &globals.server)? {
                 continue;
             }
-            let may_pass = match &error {
+            let is_transient = match &error {
                 Error::Connect { .. } | Error::Timeout { .. } => true,
-                Error::Refused(refusal) => refusal.code == Code::Draining,
+                Error::Rejected(error) => error.code == Code::Draining,
                 _ => false,
             };
-            let failure = globals.explain(error);
-            if !may_pass || started.elapsed() + pause >= limit {
-                board.clear();
+            let failure = globals.connect_failure(error);
+            if !is_transient || started.elapsed() + backoff >= timeout {
+                status.clear();
                 return Err(failure);
             }
-            let why = format!("waiting for a hub: {}", failure.message);
-            if !is_told && !std::io::stderr().is_terminal() && started.elapsed() >= WORTH_A_WORD {
-                aside(&why);
-                is_told = true;
+            let message = format!("waiting for a hub: {}", failure.message);
+            if !is_reported && !std::io::stderr().is_terminal() && started.elapsed() >= NOTICE_DELAY {
+                print_notice(&message);
+                is_reported = true;
             }
-            board.draw(&[why]);
-            async_io::Timer::after(pause).await;
-            pause = (pause * 2).min(PAUSES.1);
+            status.draw(&[message]);
+            async_io::Timer::after(backoff).await;
+            backoff = (backoff * 2).min(PAUSES.1);
         }
     }
 
     /// Waits for a result.
-    pub async fn hold<T>(&mut self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Failure> {
+    pub async fn drive<T>(&mut self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Failure> {
         let work = work.fuse();
         pin_mut!(work);
         let result = loop {
@@ -94,16 +94,16 @@ impl Link {
                 event = events => event,
             };
             match event {
-                Some(event) => self.heed(event),
+                Some(event) => self.handle_event(event),
                 // The client has ended, and the work with it.
                 None => break work.await,
             }
         };
-        self.board.clear();
-        match (result, &self.lost) {
-            (Err(Error::Timeout { .. }), Some(why)) => {
+        self.status.clear();
+        match (result, &self.disconnect_reason) {
+            (Err(Error::Timeout { .. }), Some(reason)) => {
                 let message =
-                    format!("disconnected: {}; no hub was back within {:?}", shown(why), self.limit);
+                    format!("disconnected: {}; no hub was back within {:?}", escape_text(reason), self.timeout);
                 Err(Failure::new(Exit::NoConnection, message))
             }
             (result, _) => Ok(result?),
@@ -111,38 +111,38 @@ impl Link {
     }
 
     /// Waits until the hub refuses something, or the client ends.
-    pub async fn trouble(&mut self) -> Failure {
+    pub async fn wait_for_failure(&mut self) -> Failure {
         loop {
-            if let Some(refusal) = self.refused.take() {
-                return refusal.into();
+            if let Some(error) = self.first_error.take() {
+                return error.into();
             }
             match self.events.next().await {
-                Some(event) => self.heed(event),
+                Some(event) => self.handle_event(event),
                 None => return Failure::new(Exit::NoConnection, "the connection ended"),
             }
         }
     }
 
     /// What the hub has refused so far, if anything.
-    pub fn refusal(&mut self) -> Option<Refusal> {
+    pub fn take_error(&mut self) -> Option<ProtocolError> {
         while let Some(Some(event)) = self.events.next().now_or_never() {
-            self.heed(event);
+            self.handle_event(event);
         }
-        self.refused.take()
+        self.first_error.take()
     }
 
-    fn heed(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Refused(refusal) => {
-                self.refused.get_or_insert(refusal);
+            Event::Rejected(error) => {
+                self.first_error.get_or_insert(error);
             }
-            Event::Disconnected { why } => {
-                self.board.draw(&[format!("waiting for a hub: {}", shown(&why))]);
-                self.lost = Some(why);
+            Event::Disconnected { reason } => {
+                self.status.draw(&[format!("waiting for a hub: {}", escape_text(&reason))]);
+                self.disconnect_reason = Some(reason);
             }
             Event::Reconnected { .. } => {
-                self.board.clear();
-                self.lost = None;
+                self.status.clear();
+                self.disconnect_reason = None;
             }
             _ => {}
         }

@@ -1,17 +1,17 @@
 //! The subcommands that print a list: `clients`, `servers`, `channels`, `who`, `services`, `history`.
 
-use crate::connect::{Globals, Lost};
+use crate::connect::{Globals, OnDisconnect};
 use crate::exit::Failure;
-use crate::output::{aside, complain, Form, Output};
+use crate::output::{print_notice, print_error, OutputFormat, Output};
 use crate::show;
-use crate::table::{Side, Table};
+use crate::table::{Align, Table};
 use crate::transfer;
 use clap::{Args, ValueEnum};
 use hubbub_client::reply::{
     ChannelsReply, ClientsReply, GroupsReply, HistoryReply, ServersReply, ServicesReply,
 };
 use hubbub_client::Message;
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 use serde_json::json;
 use std::io::IsTerminal;
 
@@ -41,7 +41,7 @@ Examples:
 pub struct ClientsArgs {
     /// open, closed or all, and a pattern of names, in which * stands for any characters
     #[arg(value_name = "STATE|PATTERN", num_args = 0..=2)]
-    words: Vec<String>,
+    filters: Vec<String>,
     /// List at most this many
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
@@ -52,8 +52,8 @@ pub struct ClientsArgs {
 
 /// `hubbub clients`
 pub async fn clients(globals: &Globals, args: ClientsArgs) -> Result<(), Failure> {
-    let (state, pattern) = state_and_pattern(&args.words)?;
-    let mut asked = serde_json::Map::new();
+    let (state, pattern) = parse_filters(&args.filters)?;
+    let mut params = serde_json::Map::new();
     let scope = args.scope.and_then(|s| s.to_possible_value()).map(|v| v.get_name().to_owned());
     let state = state.and_then(|s| s.to_possible_value()).map(|v| v.get_name().to_owned());
     for (key, value) in [
@@ -63,29 +63,29 @@ pub async fn clients(globals: &Globals, args: ClientsArgs) -> Result<(), Failure
         ("scope", json!(scope)),
     ] {
         if !value.is_null() {
-            asked.insert(key.to_owned(), value);
+            params.insert(key.to_owned(), value);
         }
     }
     globals
-        .ask("clients", asked, |list: &ClientsReply, out| {
+        .run_command("clients", params, |list: &ClientsReply, out| {
             // A user who sets a limit knows that there may be more.
             let truncated = list.truncated && args.limit.is_none();
-            print(out, &show::clients(&list.clients, out.style), "no clients", truncated, &list.missing)
+            print_list(out, &show::clients(&list.clients, out.style), "no clients", truncated, &list.missing)
         })
         .await
 }
 
 /// The words of `clients [open|closed|all] [PATTERN]`.
-fn state_and_pattern(words: &[String]) -> Result<(Option<State>, Option<&str>), Failure> {
-    match words {
+fn parse_filters(filters: &[String]) -> Result<(Option<State>, Option<&str>), Failure> {
+    match filters {
         [] => Ok((None, None)),
-        [one] => match State::from_str(one, true) {
+        [filter] => match State::from_str(filter, true) {
             Ok(state) => Ok((Some(state), None)),
-            Err(_) => Ok((None, Some(one))),
+            Err(_) => Ok((None, Some(filter))),
         },
         [state, pattern, ..] => match State::from_str(state, true) {
             Ok(state) => Ok((Some(state), Some(pattern))),
-            Err(_) => Err(Failure::local(format!("{} is none of open, closed, all", shown(state)))),
+            Err(_) => Err(Failure::usage(format!("{} is none of open, closed, all", escape_text(state)))),
         },
     }
 }
@@ -101,10 +101,10 @@ pub struct ServersArgs {}
 /// `hubbub servers`
 pub async fn servers(globals: &Globals, _: ServersArgs) -> Result<(), Failure> {
     globals
-        .ask("servers", (), |list: &ServersReply, out| {
-            print(out, &show::servers(&list.servers, out.style), "no servers", false, &[])?;
+        .run_command("servers", (), |list: &ServersReply, out| {
+            print_list(out, &show::servers(&list.servers, out.style), "no servers", false, &[])?;
             let Some(store) = &list.store else { return Ok(()) };
-            out.bytes(&crate::output::notice(&store.about))
+            out.bytes(&crate::output::format_notice(&store.about))
         })
         .await
 }
@@ -122,19 +122,19 @@ pub struct ChannelsArgs {
 
 /// `hubbub channels`
 pub async fn channels(globals: &Globals, args: ChannelsArgs) -> Result<(), Failure> {
-    let asked = args.pattern.map_or(json!({}), |p| json!({ "match": p }));
+    let params = args.pattern.map_or(json!({}), |p| json!({ "match": p }));
     globals
-        .ask("channels", asked, |list: &ChannelsReply, out| {
+        .run_command("channels", params, |list: &ChannelsReply, out| {
             let mut table = Table::new(&[
-                ("NAME", Side::Left),
-                ("SUBSCRIBERS", Side::Right),
-                ("MESSAGES", Side::Right),
-                ("RETENTION", Side::Left),
-                ("CREATED", Side::Left),
-                ("TOPIC", Side::Left),
+                ("NAME", Align::Left),
+                ("SUBSCRIBERS", Align::Right),
+                ("MESSAGES", Align::Right),
+                ("RETENTION", Align::Left),
+                ("CREATED", Align::Left),
+                ("TOPIC", Align::Left),
             ]);
             for c in &list.channels {
-                table.row([
+                table.add_row([
                     c.name.clone(),
                     c.subscribers.to_string(),
                     c.messages.to_string(),
@@ -143,7 +143,7 @@ pub async fn channels(globals: &Globals, args: ChannelsArgs) -> Result<(), Failu
                     c.topic.clone(),
                 ]);
             }
-            print(out, &table.render(out.style), "no channels", list.truncated, &list.missing)
+            print_list(out, &table.render(out.style), "no channels", list.truncated, &list.missing)
         })
         .await
 }
@@ -161,8 +161,8 @@ pub struct WhoArgs {
 /// `hubbub who`
 pub async fn who(globals: &Globals, args: WhoArgs) -> Result<(), Failure> {
     globals
-        .ask("who", json!({ "channel": args.channel }), |list: &ClientsReply, out| {
-            print(out, &show::clients(&list.clients, out.style), "nobody", list.truncated, &list.missing)
+        .run_command("who", json!({ "channel": args.channel }), |list: &ClientsReply, out| {
+            print_list(out, &show::clients(&list.clients, out.style), "nobody", list.truncated, &list.missing)
         })
         .await
 }
@@ -177,18 +177,18 @@ pub struct ServicesArgs {}
 /// `hubbub services`
 pub async fn services(globals: &Globals, _: ServicesArgs) -> Result<(), Failure> {
     globals
-        .ask("services", (), |list: &ServicesReply, out| {
+        .run_command("services", (), |list: &ServicesReply, out| {
             let mut table = Table::new(&[
-                ("NAME", Side::Left),
-                ("PROVIDERS", Side::Right),
-                ("REQUESTS", Side::Right),
-                ("ERRORS", Side::Right),
-                ("P50 µs", Side::Right),
-                ("P99 µs", Side::Right),
-                ("ABOUT", Side::Left),
+                ("NAME", Align::Left),
+                ("PROVIDERS", Align::Right),
+                ("REQUESTS", Align::Right),
+                ("ERRORS", Align::Right),
+                ("P50 µs", Align::Right),
+                ("P99 µs", Align::Right),
+                ("ABOUT", Align::Left),
             ]);
             for s in &list.services {
-                table.row([
+                table.add_row([
                     s.name.clone(),
                     s.providers.to_string(),
                     s.requests.to_string(),
@@ -198,7 +198,7 @@ pub async fn services(globals: &Globals, _: ServicesArgs) -> Result<(), Failure>
                     s.about.clone(),
                 ]);
             }
-            print(out, &table.render(out.style), "no services", false, &list.missing)
+            print_list(out, &table.render(out.style), "no services", false, &list.missing)
         })
         .await
 }
@@ -229,35 +229,35 @@ pub async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Failure> 
     };
     if let Some((action, group, channel)) = change {
         // The group may be the user's own, and then the operator's token is not needed.
-        let client = globals.connect(Lost::End).await?;
-        let _ = globals.become_operator(&client).await;
+        let client = globals.connect(OnDisconnect::Exit).await?;
+        let _ = globals.login_as_operator(&client).await;
         let command = json!({ "action": action, "group": group, "channel": channel });
-        let group = format!("the group {} of {}", shown(group), shown(channel));
-        let said = |reply: &serde_json::Value| match reply["retried"].as_u64() {
+        let group = format!("the group {} of {}", escape_text(group), escape_text(channel));
+        let confirmation = |reply: &serde_json::Value| match reply["retried"].as_u64() {
             Some(1) => format!("retried 1 dead letter of {group}\n"),
             Some(count) => format!("retried {count} dead letters of {group}\n"),
             None => format!("deleted {group}\n"),
         };
         return globals
-            .ask_on(client, "group", command, |reply: &serde_json::Value, out| out.text(&said(reply)))
+            .run_command_on(client, "group", command, |reply: &serde_json::Value, out| out.text(&confirmation(reply)))
             .await;
     }
 
     globals
-        .ask("groups", (), |list: &GroupsReply, out| {
+        .run_command("groups", (), |list: &GroupsReply, out| {
             let mut table = Table::new(&[
-                ("GROUP", Side::Left),
-                ("CHANNEL", Side::Left),
-                ("MEMBERS", Side::Right),
-                ("WAITING", Side::Right),
-                ("IN FLIGHT", Side::Right),
+                ("GROUP", Align::Left),
+                ("CHANNEL", Align::Left),
+                ("MEMBERS", Align::Right),
+                ("WAITING", Align::Right),
+                ("IN FLIGHT", Align::Right),
             ]);
             for g in &list.groups {
                 let [members, waiting, in_flight] =
                     [g.members, g.waiting, g.in_flight].map(|count| count.to_string());
-                table.row([g.group.clone(), g.channel.clone(), members, waiting, in_flight]);
+                table.add_row([g.group.clone(), g.channel.clone(), members, waiting, in_flight]);
             }
-            print(out, &table.render(out.style), "no groups", false, &list.missing)
+            print_list(out, &table.render(out.style), "no groups", false, &list.missing)
         })
         .await
 }
@@ -293,68 +293,68 @@ pub async fn history(globals: &Globals, args: HistoryArgs) -> Result<(), Failure
     if args.export {
         return transfer::export(globals, &args.channel, args.since).await;
     }
-    let mut asked = serde_json::Map::new();
-    asked.insert("channel".into(), json!(args.channel));
+    let mut params = serde_json::Map::new();
+    params.insert("channel".into(), json!(args.channel));
     if let Some(limit) = args.limit {
-        asked.insert("limit".into(), json!(limit));
+        params.insert("limit".into(), json!(limit));
     }
     if let Some(since) = args.since {
-        asked.insert("since".into(), json!(since));
+        params.insert("since".into(), json!(since));
     }
-    let form = globals.form(args.raw);
-    let client = globals.connect(Lost::End).await?;
+    let format = globals.output_format(args.raw);
+    let client = globals.connect(OnDisconnect::Exit).await?;
     globals
-        .ask_on(client, "history", asked, |list: &HistoryReply, out| {
+        .run_command_on(client, "history", params, |list: &HistoryReply, out| {
             let mut lines = Vec::new();
             for message in &list.messages {
-                push_remembered(message, form, out, &mut lines);
+                push_history_line(message, format, out, &mut lines);
             }
             let empty = lines.is_empty();
             out.bytes(&lines)?;
-            tell_missing(&list.missing);
+            warn_missing(&list.missing);
             if list.truncated {
-                aside("older messages were left out; --export writes all");
+                print_notice("older messages were left out; --export writes all");
             }
-            tell_empty(empty, "no messages")
+            report_empty(empty, "no messages")
         })
         .await
 }
 
-fn push_remembered(message: &Message, form: Form, out: &Output, lines: &mut Vec<u8>) {
-    if form == Form::People {
-        lines.extend_from_slice(format!("{} ", out.style.dim(&shown(&message.at))).as_bytes());
+fn push_history_line(message: &Message, format: OutputFormat, out: &Output, lines: &mut Vec<u8>) {
+    if format == OutputFormat::Human {
+        lines.extend_from_slice(format!("{} ", out.style.dim(&escape_text(&message.at))).as_bytes());
     }
-    show::push_message(message, form, out.style, lines);
+    show::push_message(message, format, out.style, lines);
 }
 
 /// Prints a table, and says what is missing.
-pub fn print(
+pub fn print_list(
     out: &mut Output,
     table: &str,
-    none: &str,
+    empty_notice: &str,
     truncated: bool,
     missing: &[String],
 ) -> Result<(), Failure> {
     out.text(table)?;
-    tell_missing(missing);
+    warn_missing(missing);
     if truncated {
-        aside("more rows were left out; a pattern narrows the list");
+        print_notice("more rows were left out; a pattern narrows the list");
     }
-    tell_empty(table.is_empty(), none)
+    report_empty(table.is_empty(), empty_notice)
 }
 
 /// Tells that the list is not the whole one: what is there is right all the same, so that this is no
 /// failure.
-fn tell_missing(servers: &[String]) {
-    if let Some(words) = show::missing(servers) {
-        complain(&words);
+fn warn_missing(servers: &[String]) {
+    if let Some(warning) = show::missing_servers_warning(servers) {
+        print_error(&warning);
     }
 }
 
 /// Tells a person that there is nothing; a script sees it from the lack of lines.
-fn tell_empty(empty: bool, none: &str) -> Result<(), Failure> {
+fn report_empty(empty: bool, empty_notice: &str) -> Result<(), Failure> {
     if empty && std::io::stdout().is_terminal() {
-        aside(none);
+        print_notice(empty_notice);
     }
     Ok(())
 }
@@ -364,15 +364,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_words_of_clients() {
-        let words = |w: &[&str]| {
+    fn client_filters_are_parsed() {
+        let parse = |w: &[&str]| {
             let words: Vec<String> = w.iter().map(|w| (*w).to_owned()).collect();
-            state_and_pattern(&words).map(|(s, p)| (s.is_some(), p.map(str::to_owned))).ok()
+            parse_filters(&words).map(|(s, p)| (s.is_some(), p.map(str::to_owned))).ok()
         };
-        assert_eq!(words(&[]), Some((false, None)));
-        assert_eq!(words(&["closed"]), Some((true, None)));
-        assert_eq!(words(&["bob*"]), Some((false, Some("bob*".into()))));
-        assert_eq!(words(&["ALL", "bob*"]), Some((true, Some("bob*".into()))));
-        assert_eq!(words(&["bob*", "all"]), None);
+        assert_eq!(parse(&[]), Some((false, None)));
+        assert_eq!(parse(&["closed"]), Some((true, None)));
+        assert_eq!(parse(&["bob*"]), Some((false, Some("bob*".into()))));
+        assert_eq!(parse(&["ALL", "bob*"]), Some((true, Some("bob*".into()))));
+        assert_eq!(parse(&["bob*", "all"]), None);
     }
 }

@@ -1,22 +1,22 @@
 //! The logins that `hubbub login` has made: for each server, an account and its token. They are in a file of the
 //! configuration folder that only its owner can read.
 
-use crate::connect::config_folder;
+use crate::connect::config_dir;
 use crate::exit::Failure;
-use crate::files::{private, private_folder, replace_synced};
+use crate::files::{open_private, create_private_dir, replace_synced};
 use rustix::fs::{flock, FlockOperation};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-const FILE: &str = "logins.json";
+const LOGINS_FILE: &str = "logins.json";
 /// The file with the address that was last named to `hubbub login`.
-const DEFAULT_SERVER: &str = "default_server";
+const DEFAULT_SERVER_FILE: &str = "default_server";
 
 /// One login. Has no `Debug`, so that the token is not shown by accident.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Saved {
+pub struct SavedLogin {
     /// The account.
     pub account: String,
     /// Its token for this machine.
@@ -27,63 +27,63 @@ pub struct Saved {
 }
 
 /// By the server's address, as it is connected to.
-type Logins = BTreeMap<String, Saved>;
+type Logins = BTreeMap<String, SavedLogin>;
 
 /// The login for one of these servers, which are separated by commas.
-pub fn find(servers: &str) -> Result<Option<Saved>, Failure> {
-    let Some(folder) = config_folder() else { return Ok(None) };
-    let logins = read(&folder).map_err(|why| cannot("read", &folder, &why))?;
+pub fn find(servers: &str) -> Result<Option<SavedLogin>, Failure> {
+    let Some(dir) = config_dir() else { return Ok(None) };
+    let logins = read(&dir).map_err(|error| file_error("read", &dir, &error))?;
     Ok(servers.split(',').find_map(|server| logins.get(server)).cloned())
 }
 
 /// Keeps a login for these servers, or forgets it.
-pub fn keep(servers: &str, login: Option<&Saved>) -> Result<(), Failure> {
-    let missing = || Failure::local("there is no folder for logins: neither XDG_CONFIG_HOME nor HOME is set");
-    let folder = config_folder().ok_or_else(missing)?;
-    change(&folder, servers, login).map_err(|why| cannot("write", &folder, &why))
+pub fn save(servers: &str, login: Option<&SavedLogin>) -> Result<(), Failure> {
+    let missing = || Failure::usage("there is no folder for logins: neither XDG_CONFIG_HOME nor HOME is set");
+    let dir = config_dir().ok_or_else(missing)?;
+    update(&dir, servers, login).map_err(|error| file_error("write", &dir, &error))
 }
 
 /// Returns the server for commands that name none, if a login has set one.
 pub fn default_server() -> Option<String> {
-    let text = std::fs::read_to_string(config_folder()?.join(DEFAULT_SERVER)).ok()?;
+    let text = std::fs::read_to_string(config_dir()?.join(DEFAULT_SERVER_FILE)).ok()?;
     Some(text.trim().to_owned()).filter(|server| !server.is_empty())
 }
 
-/// Sets or clears the server for commands that name none. The configuration folder must exist, as it does after [`keep`].
+/// Sets or clears the server for commands that name none. The configuration folder must exist, as it does after [`save`].
 pub fn set_default_server(server: Option<&str>) -> Result<(), Failure> {
-    let Some(path) = config_folder().map(|folder| folder.join(DEFAULT_SERVER)) else { return Ok(()) };
-    let changed = match server {
+    let Some(path) = config_dir().map(|dir| dir.join(DEFAULT_SERVER_FILE)) else { return Ok(()) };
+    let result = match server {
         Some(server) => replace_synced(&path, format!("{server}\n").as_bytes()),
         None => std::fs::remove_file(&path),
     };
-    changed.map_err(|why| Failure::local(format!("cannot write {}: {why}", path.display())))
+    result.map_err(|error| Failure::usage(format!("cannot write {}: {error}", path.display())))
 }
 
-fn cannot(what: &str, folder: &Path, why: &io::Error) -> Failure {
-    Failure::local(format!("cannot {what} {}, which has your logins: {why}", folder.join(FILE).display()))
+fn file_error(action: &str, dir: &Path, error: &io::Error) -> Failure {
+    Failure::usage(format!("cannot {action} {}, which has your logins: {error}", dir.join(LOGINS_FILE).display()))
 }
 
-fn read(folder: &Path) -> io::Result<Logins> {
-    match std::fs::read(folder.join(FILE)) {
+fn read(dir: &Path) -> io::Result<Logins> {
+    match std::fs::read(dir.join(LOGINS_FILE)) {
         Ok(text) => Ok(serde_json::from_slice(&text)?),
-        Err(why) if why.kind() == ErrorKind::NotFound => Ok(Logins::new()),
-        Err(why) => Err(why),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Logins::new()),
+        Err(error) => Err(error),
     }
 }
 
-fn change(folder: &Path, servers: &str, login: Option<&Saved>) -> io::Result<()> {
-    private_folder(folder)?;
+fn update(dir: &Path, servers: &str, login: Option<&SavedLogin>) -> io::Result<()> {
+    create_private_dir(dir)?;
     // Two of these at a time must not lose one.
-    let lock = private(&folder.join("logins.lock"))?;
+    let lock = open_private(&dir.join("logins.lock"))?;
     flock(&lock, FlockOperation::LockExclusive)?;
-    let mut logins = read(folder)?;
+    let mut logins = read(dir)?;
     for server in servers.split(',') {
         match login {
             Some(login) => drop(logins.insert(server.to_owned(), login.clone())),
             None => drop(logins.remove(server)),
         }
     }
-    replace_synced(&folder.join(FILE), &serde_json::to_vec_pretty(&logins)?)
+    replace_synced(&dir.join(LOGINS_FILE), &serde_json::to_vec_pretty(&logins)?)
 }
 
 #[cfg(test)]
@@ -93,18 +93,18 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn logins_are_kept_by_server_in_a_private_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let folder = folder.path().join("hubbub");
-        assert!(read(&folder).unwrap().is_empty());
-        let ann = Saved { account: "ann".into(), token: "tk_1".into(), from_password: true };
-        change(&folder, "a:1,b:1", Some(&ann)).unwrap();
-        change(&folder, "c:1", Some(&ann)).unwrap();
-        change(&folder, "a:1", None).unwrap();
-        assert_eq!(read(&folder).unwrap().keys().collect::<Vec<_>>(), ["b:1", "c:1"]);
-        let mode = std::fs::metadata(folder.join(FILE)).unwrap().permissions().mode();
+    fn logins_are_saved_per_server_in_private_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().join("hubbub");
+        assert!(read(&dir).unwrap().is_empty());
+        let ann = SavedLogin { account: "ann".into(), token: "tk_1".into(), from_password: true };
+        update(&dir, "a:1,b:1", Some(&ann)).unwrap();
+        update(&dir, "c:1", Some(&ann)).unwrap();
+        update(&dir, "a:1", None).unwrap();
+        assert_eq!(read(&dir).unwrap().keys().collect::<Vec<_>>(), ["b:1", "c:1"]);
+        let mode = std::fs::metadata(dir.join(LOGINS_FILE)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        std::fs::write(folder.join(FILE), "{").unwrap();
-        assert!(change(&folder, "a:1", None).is_err(), "what cannot be read is not replaced");
+        std::fs::write(dir.join(LOGINS_FILE), "{").unwrap();
+        assert!(update(&dir, "a:1", None).is_err(), "what cannot be read is not replaced");
     }
 }

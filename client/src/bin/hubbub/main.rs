@@ -47,7 +47,7 @@ fn main() -> ExitCode {
         Ok(exit) => exit,
         Err(failure) => {
             if !failure.message.is_empty() {
-                output::complain(&failure.message);
+                output::print_error(&failure.message);
             }
             failure.exit
         }

@@ -3,13 +3,13 @@
 use crate::connect::Globals;
 use crate::exit::Failure;
 use crate::lines;
-use crate::link::{Link, PATIENCE};
+use crate::link::{RetryingConnection, DEFAULT_TIMEOUT};
 use crate::output::Output;
-use crate::publish::{not_json, payload};
+use crate::publish::{invalid_json, parse_payload};
 use crate::show;
 use crate::words::free_text;
 use clap::Args;
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 
 /// Send a message to one client
 #[derive(Debug, Args)]
@@ -28,21 +28,21 @@ pub struct MsgArgs {
 
 /// `hubbub msg`
 pub async fn msg(globals: &Globals, args: MsgArgs) -> Result<(), Failure> {
-    let text = text(&args.text)?;
-    let data = payload(&text, globals.json).map_err(|e| not_json("the message", &e))?;
-    let mut link = Link::open(globals).await?;
-    let client = link.client.clone();
-    let reply = link.hold(client.message(&args.to, data)).await?;
+    let text = text_or_stdin(&args.text)?;
+    let data = parse_payload(&text, globals.json).map_err(|e| invalid_json("the message", &e))?;
+    let mut connection = RetryingConnection::open(globals).await?;
+    let client = connection.client.clone();
+    let reply = connection.drive(client.send_direct(&args.to, data)).await?;
     let mut out = Output::new();
     if globals.json {
         out.text(&format!("{}\n", serde_json::json!(reply)))?;
     } else {
-        let to = shown(&args.to);
-        let said = match reply.delivered_to.len() as u64 {
+        let to = escape_text(&args.to);
+        let confirmation = match reply.delivered_to.len() as u64 {
             0 => format!("{to} is away and will get it later\n"),
-            clients => format!("sent to {to} ({})\n", show::count(clients, "client")),
+            clients => format!("sent to {to} ({})\n", show::pluralize(clients, "client")),
         };
-        out.text(&said)?;
+        out.text(&confirmation)?;
     }
     out.flush()?;
     let _ = client.close().await;
@@ -71,23 +71,23 @@ pub struct RequestArgs {
 
 /// `hubbub request`
 pub async fn request(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
-    let text = text(&args.text)?;
+    let text = text_or_stdin(&args.text)?;
     // No question at all is null, so that `hubbub request time --json` works.
     let text = if globals.json && args.text.is_empty() { "null".to_owned() } else { text };
-    let data = payload(&text, globals.json).map_err(|e| not_json("the question", &e))?;
-    let mut link = Link::open(globals).await?;
-    let client = link.client.clone();
-    let limit = globals.timeout.unwrap_or(PATIENCE);
-    let answer = link.hold(client.request_timeout(&args.service, data, limit)).await?;
+    let data = parse_payload(&text, globals.json).map_err(|e| invalid_json("the question", &e))?;
+    let mut connection = RetryingConnection::open(globals).await?;
+    let client = connection.client.clone();
+    let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
+    let response = connection.drive(client.request_timeout(&args.service, data, timeout)).await?;
     let mut out = Output::new();
-    out.payload(&answer, globals.form(args.raw))?;
+    out.payload(&response, globals.output_format(args.raw))?;
     out.flush()?;
     let _ = client.close().await;
     Ok(())
 }
 
 /// The words of a text, or for `-` all of standard input without its last line end.
-fn text(words: &[String]) -> Result<String, Failure> {
+fn text_or_stdin(words: &[String]) -> Result<String, Failure> {
     if words != ["-"] {
         return Ok(words.join(" "));
     }

@@ -1,13 +1,13 @@
 //! `hubbub mqtt`: lists and deletes what the hub stores for MQTT clients.
 
-use crate::connect::{Globals, Lost};
+use crate::connect::{Globals, OnDisconnect};
 use crate::exit::Failure;
-use crate::lists::print;
-use crate::table::{Side, Table};
+use crate::lists::print_list;
+use crate::table::{Align, Table};
 use clap::Subcommand;
 use hubbub_client::reply::{RetainedReply, SessionsReply};
 use hubbub_client::Client;
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 use serde_json::{json, Value};
 
 #[derive(Debug, Subcommand)]
@@ -39,67 +39,67 @@ pub enum MqttCommand {
 }
 
 pub async fn run(globals: &Globals, command: MqttCommand) -> Result<(), Failure> {
-    let client = globals.connect(Lost::End).await?;
+    let client = globals.connect(OnDisconnect::Exit).await?;
     // The user may be an admin already. If not, the hub refuses the command and says why.
-    let _ = globals.become_operator(&client).await;
+    let _ = globals.login_as_operator(&client).await;
     match command {
         MqttCommand::Retained { pattern } => retained(globals, client, pattern).await,
         MqttCommand::Sessions { client: name } => sessions(globals, client, name).await,
         MqttCommand::Discard { id } => {
-            let said = format!("discarded session {}\n", shown(&id));
+            let confirmation = format!("discarded session {}\n", escape_text(&id));
             globals
-                .ask_on(client, "discard", json!({ "session_id": id }), |_: &Value, out| out.text(&said))
+                .run_command_on(client, "discard", json!({ "session_id": id }), |_: &Value, out| out.text(&confirmation))
                 .await
         }
         MqttCommand::Unretain { channel } => {
-            let said = format!("deleted the retained message of {}\n", shown(&channel));
+            let confirmation = format!("deleted the retained message of {}\n", escape_text(&channel));
             globals
-                .ask_on(client, "unretain", json!({ "channel": channel }), |_: &Value, out| out.text(&said))
+                .run_command_on(client, "unretain", json!({ "channel": channel }), |_: &Value, out| out.text(&confirmation))
                 .await
         }
     }
 }
 
 async fn retained(globals: &Globals, client: Client, pattern: Option<String>) -> Result<(), Failure> {
-    let arguments = pattern.map_or(json!({}), |pattern| json!({ "match": pattern }));
-    let listed = globals.ask_on(client, "retained", arguments, |list: &RetainedReply, out| {
+    let params = pattern.map_or(json!({}), |pattern| json!({ "match": pattern }));
+    let command = globals.run_command_on(client, "retained", params, |list: &RetainedReply, out| {
         let mut table = Table::new(&[
-            ("CHANNEL", Side::Left),
-            ("BYTES", Side::Right),
-            ("PUBLISHED", Side::Left),
-            ("EXPIRES", Side::Left),
+            ("CHANNEL", Align::Left),
+            ("BYTES", Align::Right),
+            ("PUBLISHED", Align::Left),
+            ("EXPIRES", Align::Left),
         ]);
-        for one in &list.retained {
-            let expires = one.expires_at.clone().unwrap_or_default();
-            table.row([one.channel.clone(), one.bytes.to_string(), one.at.clone(), expires]);
+        for message in &list.retained {
+            let expires = message.expires_at.clone().unwrap_or_default();
+            table.add_row([message.channel.clone(), message.bytes.to_string(), message.at.clone(), expires]);
         }
-        print(out, &table.render(out.style), "nothing is retained", list.truncated, &[])
+        print_list(out, &table.render(out.style), "nothing is retained", list.truncated, &[])
     });
-    listed.await
+    command.await
 }
 
 async fn sessions(globals: &Globals, client: Client, name: Option<String>) -> Result<(), Failure> {
-    let arguments = name.map_or(json!({}), |name| json!({ "name": name }));
-    let listed = globals.ask_on(client, "sessions", arguments, |list: &SessionsReply, out| {
+    let params = name.map_or(json!({}), |name| json!({ "name": name }));
+    let command = globals.run_command_on(client, "sessions", params, |list: &SessionsReply, out| {
         let mut table = Table::new(&[
-            ("ID", Side::Left),
-            ("NAME", Side::Left),
-            ("CLIENT ID", Side::Left),
-            ("SUBSCRIPTIONS", Side::Right),
-            ("QUEUED", Side::Right),
-            ("EXPIRES", Side::Left),
+            ("ID", Align::Left),
+            ("NAME", Align::Left),
+            ("CLIENT ID", Align::Left),
+            ("SUBSCRIPTIONS", Align::Right),
+            ("QUEUED", Align::Right),
+            ("EXPIRES", Align::Left),
         ]);
-        for one in &list.sessions {
-            table.row([
-                one.id.clone(),
-                one.name.clone(),
-                shown(&one.client_id).to_string(),
-                one.subscriptions.to_string(),
-                one.queued.to_string(),
-                one.expires_at.clone().unwrap_or_else(|| "connected".to_owned()),
+        for session in &list.sessions {
+            table.add_row([
+                session.id.clone(),
+                session.name.clone(),
+                escape_text(&session.client_id).to_string(),
+                session.subscriptions.to_string(),
+                session.queued.to_string(),
+                session.expires_at.clone().unwrap_or_else(|| "connected".to_owned()),
             ]);
         }
-        print(out, &table.render(out.style), "there are no persistent sessions", list.truncated, &[])
+        print_list(out, &table.render(out.style), "there are no persistent sessions", list.truncated, &[])
     });
-    listed.await
+    command.await
 }

@@ -1,29 +1,29 @@
 //! `hubbub ping`: how long a command takes to the hub and back. `hubbub legacy persistent ping` uses it too.
 
-use crate::connect::{Globals, Lost};
+use crate::connect::{Globals, OnDisconnect};
 use crate::exit::Failure;
 use crate::output::Output;
-use crate::units::{duration, short, some_number};
+use crate::units::{parse_duration, format_latency, parse_positive};
 use async_io::Timer;
 use clap::Args;
 use hubbub_client::reply::PongReply;
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 use serde_json::{json, Value};
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
 /// How many round trips to measure, and how often.
 #[derive(Debug, Args)]
-pub struct Rounds {
+pub struct PingArgs {
     /// Number of round trips
-    #[arg(long, short = 'c', value_name = "N", default_value = "4", value_parser = some_number::<NonZeroU64>)]
+    #[arg(long, short = 'c', value_name = "N", default_value = "4", value_parser = parse_positive::<NonZeroU64>)]
     count: NonZeroU64,
     /// Time to wait between them
-    #[arg(long, short = 'i', value_name = "DURATION", default_value = "250ms", value_parser = duration)]
+    #[arg(long, short = 'i', value_name = "DURATION", default_value = "250ms", value_parser = parse_duration)]
     interval: Duration,
 }
 
-impl Rounds {
+impl PingArgs {
     /// Measures and prints the round trips, then a summary. `ping` makes one, and returns who answered: in words,
     /// and as a JSON object.
     pub async fn measure(
@@ -34,15 +34,15 @@ impl Rounds {
         let mut out = Output::new();
         let mut times = Vec::new();
         for n in 1..=self.count.get() {
-            let before = Instant::now();
-            let (who, mut line) = ping().await?;
-            let time = before.elapsed();
+            let start = Instant::now();
+            let (responder, mut line) = ping().await?;
+            let time = start.elapsed();
             if json {
                 line["n"] = n.into();
                 line["rtt_us"] = (time.as_micros() as u64).into();
                 out.text(&format!("{line}\n"))?;
             } else {
-                out.text(&format!("pong from {who}: {}\n", short(time)))?;
+                out.text(&format!("pong from {responder}: {}\n", format_latency(time)))?;
             }
             // People watch: each line must appear at once.
             out.flush()?;
@@ -61,14 +61,14 @@ impl Rounds {
 }
 
 /// `hubbub ping`
-pub async fn run(globals: &Globals, rounds: &Rounds) -> Result<(), Failure> {
-    let client = globals.connect(Lost::End).await?;
-    let server = client.server().server;
+pub async fn run(globals: &Globals, args: &PingArgs) -> Result<(), Failure> {
+    let client = globals.connect(OnDisconnect::Exit).await?;
+    let server = client.server_info().server;
     let ping = async || {
         let pong: PongReply = client.command("ping", ()).await?;
-        Ok((shown(&server), json!({ "server": server, "server_time": pong.server_time })))
+        Ok((escape_text(&server), json!({ "server": server, "server_time": pong.server_time })))
     };
-    rounds.measure(globals.json, ping).await?;
+    args.measure(globals.json, ping).await?;
     let _ = client.close().await;
     Ok(())
 }
@@ -76,16 +76,16 @@ pub async fn run(globals: &Globals, rounds: &Rounds) -> Result<(), Failure> {
 /// Sums up several round trips.
 fn summary(mut times: Vec<Duration>) -> String {
     times.sort_unstable();
-    let (least, most) = (times[0], times[times.len() - 1]);
+    let (min, max) = (times[0], times[times.len() - 1]);
     // Of an even number there is no middle one: it is half way between the two.
     let (below, above) = (times[(times.len() - 1) / 2], times[times.len() / 2]);
     let median = below + (above - below) / 2;
     format!(
         "{} round trips: least {}, median {}, most {}",
         times.len(),
-        short(least),
-        short(median),
-        short(most)
+        format_latency(min),
+        format_latency(median),
+        format_latency(max)
     )
 }
 
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn round_trips_are_summed_up() {
+    fn summary_shows_min_median_and_max() {
         let times = [3, 1, 2].map(Duration::from_micros).to_vec();
         assert_eq!(summary(times), "3 round trips: least 1 µs, median 2 µs, most 3 µs");
         let times = [8, 2, 1, 4].map(Duration::from_micros).to_vec();

@@ -8,20 +8,20 @@ use crate::board::Progress;
 use crate::connect::Globals;
 use crate::exit::{Exit, Failure};
 use crate::lines;
-use crate::link::Link;
-use crate::output::{Form, Output};
-use crate::schedules::{self, Later, When};
+use crate::link::RetryingConnection;
+use crate::output::{OutputFormat, Output};
+use crate::schedules::{self, ScheduleRequest, ScheduleTime};
 use crate::show;
-use crate::template::{self, Scene};
-use crate::units::{delay, duration, some_number};
+use crate::template::{self, TemplateContext};
+use crate::units::{parse_delay, parse_duration, parse_positive};
 use crate::words::free_text;
 use async_io::Timer;
 use chrono::Utc;
 use clap::builder::TypedValueParser;
 use clap::Args;
 use futures::FutureExt;
-use hubbub_shared::encoding::escape::shown;
-use hubbub_shared::limits::MAX_FILE;
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::limits::MAX_ATTACHMENT_BYTES;
 use hubbub_shared::notification::{self, Attachment, PRIORITIES};
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -33,9 +33,9 @@ use std::time::Duration;
 
 /// Messages between two looks at whether the hub is content. A guess: few enough that a refusal
 /// stops the rest within a fraction of a second, many enough to cost nothing.
-const CHECK_EVERY: u64 = 256;
+const MESSAGES_PER_CHECK: u64 = 256;
 /// Messages between two flushes, so that an error can say how far it got.
-const FLUSH_EVERY: u64 = 20_000;
+const MESSAGES_PER_FLUSH: u64 = 20_000;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -60,7 +60,7 @@ pub struct PubArgs {
     #[arg(allow_hyphen_values = true, value_parser = free_text())]
     text: Vec<String>,
     /// Add a header; can be repeated
-    #[arg(long = "header", short = 'H', value_name = "K=V", value_parser = free_text().try_map(|text| header(&text)))]
+    #[arg(long = "header", short = 'H', value_name = "K=V", value_parser = free_text().try_map(|text| parse_header(&text)))]
     headers: Vec<(String, String)>,
     /// Attach a file; `-` reads it from standard input. Without TEXT, the message is its name
     #[arg(long, value_name = "PATH")]
@@ -72,17 +72,17 @@ pub struct PubArgs {
     #[arg(long, value_name = "CHANNEL")]
     reply: Option<String>,
     /// Publish TEXT this many times
-    #[arg(long, short = 'c', value_name = "N", value_parser = some_number::<NonZeroU64>)]
+    #[arg(long, short = 'c', value_name = "N", value_parser = parse_positive::<NonZeroU64>)]
     count: Option<NonZeroU64>,
     /// Time to wait between messages
-    #[arg(long, short = 'i', value_name = "DURATION", value_parser = duration)]
+    #[arg(long, short = 'i', value_name = "DURATION", value_parser = parse_duration)]
     interval: Option<Duration>,
     /// Publish it later: at 9:30, 'tomorrow 9:30' or '2026-12-24 18:00' of your time
-    #[arg(long, value_name = "TIME", value_parser = schedules::at, conflicts_with_all = ["count", "interval"])]
+    #[arg(long, value_name = "TIME", value_parser = schedules::parse_at, conflicts_with_all = ["count", "interval"])]
     #[arg(group = "later")]
-    at: Option<When>,
+    at: Option<ScheduleTime>,
     /// Publish it after this time, such as 20m or 'two hours'
-    #[arg(long = "in", value_name = "DURATION", value_parser = delay)]
+    #[arg(long = "in", value_name = "DURATION", value_parser = parse_delay)]
     #[arg(conflicts_with_all = ["count", "interval", "at"], group = "later")]
     after: Option<Duration>,
     /// With --at or --in: replace the message that you scheduled with this key in the channel
@@ -99,34 +99,34 @@ pub struct PubArgs {
     quiet: bool,
     // Last, because its heading is for all that follows.
     #[command(flatten)]
-    look: Look,
+    notification: NotificationArgs,
 }
 
 /// How the message is shown. Each becomes a header.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "How it is shown")]
-struct Look {
+struct NotificationArgs {
     /// A title
     #[arg(long, value_name = "TEXT", value_parser = free_text())]
     title: Option<String>,
     /// min, low, default, high or max; the last two ring
-    #[arg(long, value_name = "PRIORITY", value_parser = priority)]
+    #[arg(long, value_name = "PRIORITY", value_parser = parse_priority)]
     priority: Option<String>,
     /// A tag; can be repeated
     #[arg(long = "tag", value_name = "WORD", value_delimiter = ',', value_parser = free_text())]
     tags: Vec<String>,
     /// What a click opens
-    #[arg(long, value_name = "URL", value_parser = free_text().try_map(|text| url(&text)))]
+    #[arg(long, value_name = "URL", value_parser = free_text().try_map(|text| parse_url(&text)))]
     click: Option<String>,
     /// A picture
-    #[arg(long, value_name = "URL", value_parser = free_text().try_map(|text| url(&text)))]
+    #[arg(long, value_name = "URL", value_parser = free_text().try_map(|text| parse_url(&text)))]
     icon: Option<String>,
     /// TEXT is Markdown
     #[arg(long)]
     markdown: bool,
 }
 
-impl Look {
+impl NotificationArgs {
     fn headers(&self) -> impl Iterator<Item = (String, String)> {
         let all = [
             ("title", self.title.clone()),
@@ -140,17 +140,17 @@ impl Look {
     }
 }
 
-fn priority(text: &str) -> Result<String, String> {
-    let number = notification::priority(text);
-    let word = number.and_then(|number| PRIORITIES.get(usize::from(number) - 1));
+fn parse_priority(text: &str) -> Result<String, String> {
+    let level = notification::parse_priority(text);
+    let word = level.and_then(|level| PRIORITIES.get(usize::from(level) - 1));
     word.map(|word| (*word).to_owned()).ok_or_else(|| format!("try {}", PRIORITIES.join(", ")))
 }
 
-fn url(text: &str) -> Result<String, String> {
+fn parse_url(text: &str) -> Result<String, String> {
     notification::is_url(text).then(|| text.to_owned()).ok_or_else(|| "try https://example.com".into())
 }
 
-fn header(text: &str) -> Result<(String, String), String> {
+fn parse_header(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err("a header is written KEY=VALUE".into()),
@@ -159,27 +159,27 @@ fn header(text: &str) -> Result<(String, String), String> {
 
 /// Publishes what the arguments say.
 pub async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Failure> {
-    args.headers.extend(args.look.headers());
+    args.headers.extend(args.notification.headers());
     let expand = args.template && !args.no_templates;
     if expand && (args.text.is_empty() || args.text == ["-"]) {
-        return Err(Failure::local("--template is for TEXT; standard input is published as it is"));
+        return Err(Failure::usage("--template is for TEXT; standard input is published as it is"));
     }
     if args.text == ["-"] {
         if args.file.is_some() {
-            return Err(Failure::local("--file is for one message, not for the lines of standard input"));
+            return Err(Failure::usage("--file is for one message, not for the lines of standard input"));
         }
         if args.count.is_some() {
-            return Err(Failure::local("--count is for TEXT; with - each line is one message"));
+            return Err(Failure::usage("--count is for TEXT; with - each line is one message"));
         }
         if args.at.is_some() || args.after.is_some() {
-            return Err(Failure::local(
+            return Err(Failure::usage(
                 "--at and --in are for one message, not for the lines of standard input",
             ));
         }
         return publish_lines(globals, &args).await;
     }
     let text = match (args.text.as_slice(), &args.file) {
-        ([], None) => whole_stdin()?,
+        ([], None) => read_stdin_message()?,
         ([], Some(path)) if globals.json => serde_json::json!(file_name(&args, path)).to_string(),
         ([], Some(path)) => file_name(&args, path),
         (words, _) => words.join(" "),
@@ -197,44 +197,44 @@ fn file_name(args: &PubArgs, path: &Path) -> String {
 
 /// Stores a file on the hub.
 async fn upload(globals: &Globals, args: &PubArgs, path: &Path) -> Result<Attachment, Failure> {
-    let (mut content, limit) = (Vec::new(), MAX_FILE as u64 + 1);
+    let (mut content, limit) = (Vec::new(), MAX_ATTACHMENT_BYTES as u64 + 1);
     let read = if path == Path::new("-") {
         std::io::stdin().take(limit).read_to_end(&mut content)
     } else {
         File::open(path).and_then(|file| file.take(limit).read_to_end(&mut content))
     };
-    read.map_err(|why| Failure::local(format!("cannot read {}: {why}", path.display())))?;
-    if content.len() > MAX_FILE {
-        return Err(Failure::local(format!(
+    read.map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))?;
+    if content.len() > MAX_ATTACHMENT_BYTES {
+        return Err(Failure::usage(format!(
             "{} is too large: a file may have {} MiB",
             path.display(),
-            MAX_FILE >> 20
+            MAX_ATTACHMENT_BYTES >> 20
         )));
     }
 
-    let client = Link::open(globals).await?.client;
+    let client = RetryingConnection::open(globals).await?.client;
     let attachment = client.upload(&args.channel, &file_name(args, path), &content).await?;
     let _ = client.close().await;
     Ok(attachment)
 }
 
 /// Standard input as one message, without the line end that `echo` and editors leave.
-fn whole_stdin() -> Result<String, Failure> {
+fn read_stdin_message() -> Result<String, Failure> {
     if std::io::stdin().is_terminal() {
-        return Err(Failure::local("nothing to publish: give TEXT, or - for the lines of standard input"));
+        return Err(Failure::usage("nothing to publish: give TEXT, or - for the lines of standard input"));
     }
     let text = lines::read_stdin()?;
     let text = text.strip_suffix('\n').unwrap_or(&text);
     match text.strip_suffix('\r').unwrap_or(text) {
-        "" => Err(Failure::local("nothing to publish: standard input is empty")),
+        "" => Err(Failure::usage("nothing to publish: standard input is empty")),
         text => Ok(text.to_owned()),
     }
 }
 
 async fn publish_text(globals: &Globals, mut args: PubArgs, text: &str, expand: bool) -> Result<(), Failure> {
     // What is wrong with the text is found before anybody is connected to.
-    let check = if expand { template::expand(text, &scene(1)) } else { text.to_owned() };
-    let data = payload(&check, globals.json).map_err(|e| not_json("the message", &e))?;
+    let first_text = if expand { template::expand(text, &template_context(1)) } else { text.to_owned() };
+    let data = parse_payload(&first_text, globals.json).map_err(|e| invalid_json("the message", &e))?;
     let Some(path) = &args.file else { return send(globals, &args, text, data, expand).await };
 
     let file = upload(globals, &args, path).await?;
@@ -242,7 +242,7 @@ async fn publish_text(globals: &Globals, mut args: PubArgs, text: &str, expand: 
     send(globals, &args, text, data, expand).await?;
     if !args.quiet && !globals.json {
         let mut out = Output::new();
-        out.text(&format!("attached {}: {}\n", shown(&file.name), shown(&file.url)))?;
+        out.text(&format!("attached {}: {}\n", escape_text(&file.name), escape_text(&file.url)))?;
         out.flush()?;
     }
     Ok(())
@@ -253,13 +253,13 @@ async fn send(
     globals: &Globals,
     args: &PubArgs,
     text: &str,
-    data: Outgoing<'_>,
+    data: OutgoingPayload<'_>,
     expand: bool,
 ) -> Result<(), Failure> {
     let count = args.count.map_or(1, NonZeroU64::get);
-    if let Some(when) = args.at.clone().or(args.after.map(When::In)) {
-        let headers = if expand { filled(&args.headers, &scene(1)) } else { args.headers.clone() };
-        let later = Later::new(
+    if let Some(when) = args.at.clone().or(args.after.map(ScheduleTime::In)) {
+        let headers = if expand { expand_headers(&args.headers, &template_context(1)) } else { args.headers.clone() };
+        let request = ScheduleRequest::new(
             &when,
             &args.channel,
             args.schedule_key.as_deref(),
@@ -267,20 +267,20 @@ async fn send(
             &headers,
             args.reply.as_deref(),
         );
-        return schedules::schedule(globals, later, args.quiet).await;
+        return schedules::schedule(globals, request, args.quiet).await;
     }
-    let mut publisher = Publisher::new(globals, args, Link::open(globals).await?);
+    let mut publisher = Publisher::new(globals, args, RetryingConnection::open(globals).await?);
     let headers_vary = args.headers.iter().any(|(_, value)| template::is_template(value));
-    let fixed = !(expand && (template::is_template(text) || headers_vary));
+    let is_constant = !(expand && (template::is_template(text) || headers_vary));
     if count == 1 {
-        return publisher.single(args, text, expand).await;
+        return publisher.publish_one(args, text, expand).await;
     }
     for n in 1..=count {
-        if fixed {
+        if is_constant {
             publisher.push(text, &args.headers).await?;
         } else {
-            let scene = scene(n);
-            publisher.push(&template::expand(text, &scene), &filled(&args.headers, &scene)).await?;
+            let context = template_context(n);
+            publisher.push(&template::expand(text, &context), &expand_headers(&args.headers, &context)).await?;
         }
         if let Some(interval) = args.interval.filter(|_| n < count) {
             // If it waits anyway, it reports a refusal at once.
@@ -292,9 +292,9 @@ async fn send(
 }
 
 async fn publish_lines(globals: &Globals, args: &PubArgs) -> Result<(), Failure> {
-    let mut publisher = Publisher::new(globals, args, Link::open(globals).await?);
-    let input = lines::of_stdin();
-    let mut number = 0u64;
+    let mut publisher = Publisher::new(globals, args, RetryingConnection::open(globals).await?);
+    let input = lines::stdin_lines();
+    let mut line_number = 0u64;
     loop {
         let batch = match input.try_recv() {
             Ok(batch) => batch,
@@ -303,20 +303,20 @@ async fn publish_lines(globals: &Globals, args: &PubArgs) -> Result<(), Failure>
                 publisher.flush().await?;
                 let batch = futures::select_biased! {
                     batch = input.recv().fuse() => batch,
-                    failure = publisher.trouble().fuse() => return Err(failure),
+                    failure = publisher.wait_for_failure().fuse() => return Err(failure),
                 };
                 let Ok(batch) = batch else { break };
                 batch
             }
         };
-        for line in publisher.or_all_before(batch).await? {
-            number += 1;
+        for line in publisher.flush_on_error(batch).await? {
+            line_number += 1;
             if globals.json && line.trim().is_empty() {
                 continue;
             }
-            if let Err(e) = payload(&line, globals.json) {
-                let wrong = not_json(&format!("line {number} of standard input"), &e);
-                return publisher.or_all_before(Err(wrong)).await;
+            if let Err(e) = parse_payload(&line, globals.json) {
+                let failure = invalid_json(&format!("line {line_number} of standard input"), &e);
+                return publisher.flush_on_error(Err(failure)).await;
             }
             publisher.push(&line, &args.headers).await?;
             if let Some(interval) = args.interval {
@@ -328,18 +328,18 @@ async fn publish_lines(globals: &Globals, args: &PubArgs) -> Result<(), Failure>
     publisher.finish().await
 }
 
-fn scene(count: u64) -> Scene {
-    Scene { count, now: Utc::now() }
+fn template_context(count: u64) -> TemplateContext {
+    TemplateContext { count, now: Utc::now() }
 }
 
-fn filled(headers: &[(String, String)], scene: &Scene) -> Vec<(String, String)> {
-    headers.iter().map(|(key, value)| (key.clone(), template::expand(value, scene))).collect()
+fn expand_headers(headers: &[(String, String)], context: &TemplateContext) -> Vec<(String, String)> {
+    headers.iter().map(|(key, value)| (key.clone(), template::expand(value, context))).collect()
 }
 
 /// A payload on its way out: a text, or JSON as it was written.
 #[derive(Serialize)]
 #[serde(untagged)]
-pub enum Outgoing<'a> {
+pub enum OutgoingPayload<'a> {
     /// Becomes a JSON string.
     Text(&'a str),
     /// Stays as it is.
@@ -347,32 +347,32 @@ pub enum Outgoing<'a> {
 }
 
 /// A text as a payload.
-pub fn payload(text: &str, json: bool) -> Result<Outgoing<'_>, serde_json::Error> {
+pub fn parse_payload(text: &str, json: bool) -> Result<OutgoingPayload<'_>, serde_json::Error> {
     if json {
-        serde_json::from_str(text).map(Outgoing::Json)
+        serde_json::from_str(text).map(OutgoingPayload::Json)
     } else {
-        Ok(Outgoing::Text(text))
+        Ok(OutgoingPayload::Text(text))
     }
 }
 
 /// What to say of a text that should have been JSON.
-pub fn not_json(what: &str, error: &serde_json::Error) -> Failure {
-    let words = error.to_string();
+pub fn invalid_json(source: &str, error: &serde_json::Error) -> Failure {
+    let reason = error.to_string();
     // serde names a line and a column of the text; the text may be one line of many itself.
-    let words = words.split(" at line ").next().unwrap_or_default();
-    let place = match error.line() {
+    let reason = reason.split(" at line ").next().unwrap_or_default();
+    let location = match error.line() {
         0 | 1 => format!("column {}", error.column()),
         line => format!("line {line}, column {}", error.column()),
     };
-    Failure::local(format!("{what} is not valid JSON: {words} at {place}"))
+    Failure::usage(format!("{source} is not valid JSON: {reason} at {location}"))
 }
 
 /// Sends messages without waiting for each, and keeps count.
 struct Publisher<'a> {
-    link: Link,
+    connection: RetryingConnection,
     channel: &'a str,
     reply: Option<&'a str>,
-    form: Form,
+    format: OutputFormat,
     quiet: bool,
     sent: u64,
     /// How many of those the hub is known to have taken.
@@ -381,12 +381,12 @@ struct Publisher<'a> {
 }
 
 impl<'a> Publisher<'a> {
-    fn new(globals: &Globals, args: &'a PubArgs, link: Link) -> Self {
+    fn new(globals: &Globals, args: &'a PubArgs, connection: RetryingConnection) -> Self {
         Publisher {
-            link,
+            connection,
             channel: &args.channel,
             reply: args.reply.as_deref(),
-            form: globals.form(false),
+            format: globals.output_format(false),
             quiet: args.quiet,
             sent: 0,
             confirmed: 0,
@@ -395,85 +395,85 @@ impl<'a> Publisher<'a> {
     }
 
     /// One message, whose place and receivers are told.
-    async fn single(mut self, args: &PubArgs, text: &str, expand: bool) -> Result<(), Failure> {
-        let scene = scene(1);
-        let text = if expand { template::expand(text, &scene) } else { text.to_owned() };
-        let headers = if expand { filled(&args.headers, &scene) } else { args.headers.clone() };
-        let data = payload(&text, self.form == Form::Json).map_err(|e| not_json("the message", &e))?;
-        let client = self.link.client.clone();
+    async fn publish_one(mut self, args: &PubArgs, text: &str, expand: bool) -> Result<(), Failure> {
+        let context = template_context(1);
+        let text = if expand { template::expand(text, &context) } else { text.to_owned() };
+        let headers = if expand { expand_headers(&args.headers, &context) } else { args.headers.clone() };
+        let data = parse_payload(&text, self.format == OutputFormat::Json).map_err(|e| invalid_json("the message", &e))?;
+        let client = self.connection.client.clone();
         let mut message = client.publish_with(self.channel, data);
         for (key, value) in &headers {
             message = message.header(key, value);
         }
         if let Some(reply) = self.reply {
-            message = message.reply(reply);
+            message = message.reply_to(reply);
         }
-        let reply = self.link.hold(message.send()).await?;
+        let reply = self.connection.drive(message.send()).await?;
         if !self.quiet {
             let mut out = Output::new();
-            match self.form {
-                Form::Json => out.text(&format!("{}\n", serde_json::json!(reply)))?,
-                _ => out.text(&show::published(self.channel, &reply))?,
+            match self.format {
+                OutputFormat::Json => out.text(&format!("{}\n", serde_json::json!(reply)))?,
+                _ => out.text(&show::publish_confirmation(self.channel, &reply))?,
             }
             out.flush()?;
         }
-        let _ = self.link.client.close().await;
+        let _ = self.connection.client.close().await;
         Ok(())
     }
 
     /// Sends one message, and from time to time looks whether the hub is content.
     async fn push(&mut self, text: &str, headers: &[(String, String)]) -> Result<(), Failure> {
-        let data = payload(text, self.form == Form::Json).map_err(|e| not_json("the message", &e))?;
-        let client = self.link.client.clone();
+        let data = parse_payload(text, self.format == OutputFormat::Json).map_err(|e| invalid_json("the message", &e))?;
+        let client = self.connection.client.clone();
         let mut message = client.publish_with(self.channel, data);
         for (key, value) in headers {
             message = message.header(key, value);
         }
         if let Some(reply) = self.reply {
-            message = message.reply(reply);
+            message = message.reply_to(reply);
         }
-        let mut sending = std::pin::pin!(message.forget());
+        let mut sending = std::pin::pin!(message.send_unacked());
         let sent = match sending.as_mut().now_or_never() {
             Some(sent) => sent.map_err(Failure::from),
-            None => self.link.hold(sending).await,
+            None => self.connection.drive(sending).await,
         };
         match sent {
             Ok(()) => self.sent += 1,
             // Not sent at all: what was sent before it is still to be accepted.
-            Err(e) if e.exit == Exit::Refused => return self.or_all_before(Err(e)).await,
-            Err(e) => return Err(self.so_far(e)),
+            Err(e) if e.exit == Exit::Rejected => return self.flush_on_error(Err(e)).await,
+            Err(e) => return Err(self.with_progress(e)),
         }
-        if self.sent.is_multiple_of(CHECK_EVERY) {
-            self.check()?;
+        if self.sent.is_multiple_of(MESSAGES_PER_CHECK) {
+            self.check_errors()?;
             self.progress.tick(self.sent, None);
         }
-        if self.sent - self.confirmed >= FLUSH_EVERY {
+        if self.sent - self.confirmed >= MESSAGES_PER_FLUSH {
             self.flush().await?;
         }
         Ok(())
     }
 
     /// Waits for something to go wrong.
-    async fn trouble(&mut self) -> Failure {
-        let failure = self.link.trouble().await;
-        self.so_far(failure)
+    async fn wait_for_failure(&mut self) -> Failure {
+        let failure = self.connection.wait_for_failure().await;
+        self.with_progress(failure)
     }
 
     /// Whether the hub refused something of what was sent.
-    fn check(&mut self) -> Result<(), Failure> {
-        match self.link.refusal() {
-            Some(refusal) => Err(self.so_far(refusal.into())),
+    fn check_errors(&mut self) -> Result<(), Failure> {
+        match self.connection.take_error() {
+            Some(error) => Err(self.with_progress(error.into())),
             None => Ok(()),
         }
     }
 
     /// Waits until the hub has taken everything that was sent.
     async fn flush(&mut self) -> Result<(), Failure> {
-        let client = self.link.client.clone();
-        let outcome = self.link.hold(client.flush()).await;
+        let client = self.connection.client.clone();
+        let outcome = self.connection.drive(client.flush()).await;
         // A refusal tells more than the end of the connection that may follow it.
-        self.check()?;
-        outcome.map_err(|e| self.so_far(e))?;
+        self.check_errors()?;
+        outcome.map_err(|e| self.with_progress(e))?;
         self.confirmed = self.sent;
         self.progress.tick(self.sent, None);
         Ok(())
@@ -481,15 +481,15 @@ impl<'a> Publisher<'a> {
 
     /// Lets a failure of the input through only after all that came before it is accepted, and says
     /// how much that was.
-    async fn or_all_before<T>(&mut self, outcome: Result<T, Failure>) -> Result<T, Failure> {
+    async fn flush_on_error<T>(&mut self, outcome: Result<T, Failure>) -> Result<T, Failure> {
         match outcome {
-            Ok(fine) => Ok(fine),
+            Ok(value) => Ok(value),
             Err(mut failure) => {
                 self.flush().await?;
                 self.progress.clear();
                 failure
                     .message
-                    .push_str(&format!("; published before it: {}", show::count(self.sent, "message")));
+                    .push_str(&format!("; published before it: {}", show::pluralize(self.sent, "message")));
                 Err(failure)
             }
         }
@@ -500,31 +500,31 @@ impl<'a> Publisher<'a> {
         self.progress.clear();
         if !self.quiet {
             let mut out = Output::new();
-            match self.form {
-                Form::Json => out.text(&format!("{}\n", serde_json::json!({ "published": self.sent })))?,
+            match self.format {
+                OutputFormat::Json => out.text(&format!("{}\n", serde_json::json!({ "published": self.sent })))?,
                 _ => out.text(&format!(
                     "published {} to {}\n",
-                    show::count(self.sent, "message"),
-                    hubbub_shared::encoding::escape::shown(self.channel)
+                    show::pluralize(self.sent, "message"),
+                    hubbub_shared::encoding::escape::escape_text(self.channel)
                 ))?,
             }
             out.flush()?;
         }
-        let _ = self.link.client.close().await;
+        let _ = self.connection.client.close().await;
         Ok(())
     }
 
     /// Adds to a failure what is known of the messages before it.
-    fn so_far(&mut self, mut failure: Failure) -> Failure {
+    fn with_progress(&mut self, mut failure: Failure) -> Failure {
         self.progress.clear();
         if self.sent > 0 {
-            let sent = show::count(self.sent, "message");
+            let sent = show::pluralize(self.sent, "message");
             let accepted = match failure.exit {
-                Exit::Refused => match self.confirmed {
+                Exit::Rejected => match self.confirmed {
                     0 => format!("; any of the {sent} sent until then may be missing"),
-                    taken => format!(
-                        "; {taken} were accepted, and any of the next {} may be missing",
-                        self.sent - taken
+                    confirmed => format!(
+                        "; {confirmed} were accepted, and any of the next {} may be missing",
+                        self.sent - confirmed
                     ),
                 },
                 _ if self.confirmed == self.sent => format!("; accepted before it: {sent}"),
@@ -541,20 +541,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_are_pairs() {
-        assert_eq!(header("a=b=c"), Ok(("a".into(), "b=c".into())));
-        assert_eq!(header("a="), Ok(("a".into(), String::new())));
-        assert!(header("=b").is_err() && header("a").is_err());
+    fn header_splits_at_first_equals_sign() {
+        assert_eq!(parse_header("a=b=c"), Ok(("a".into(), "b=c".into())));
+        assert_eq!(parse_header("a="), Ok(("a".into(), String::new())));
+        assert!(parse_header("=b").is_err() && parse_header("a").is_err());
     }
 
     #[test]
-    fn payloads_are_texts_or_json() {
-        let written = |text, json| payload(text, json).map(|p| serde_json::json!(p).to_string()).ok();
-        assert_eq!(written("a \"b\"", false).as_deref(), Some(r#""a \"b\"""#));
-        assert_eq!(written("{\"a\": 1}", true).as_deref(), Some(r#"{"a":1}"#));
-        assert_eq!(written("{", true), None);
-        assert_eq!(written("1 2", true), None);
-        let wrong = payload("{\"a\" 1}", true).err().map(|e| not_json("line 7", &e).message);
-        assert_eq!(wrong.as_deref(), Some("line 7 is not valid JSON: expected `:` at column 6"));
+    fn payload_is_text_or_validated_json() {
+        let serialize = |text, json| parse_payload(text, json).map(|p| serde_json::json!(p).to_string()).ok();
+        assert_eq!(serialize("a \"b\"", false).as_deref(), Some(r#""a \"b\"""#));
+        assert_eq!(serialize("{\"a\": 1}", true).as_deref(), Some(r#"{"a":1}"#));
+        assert_eq!(serialize("{", true), None);
+        assert_eq!(serialize("1 2", true), None);
+        let message = parse_payload("{\"a\" 1}", true).err().map(|e| invalid_json("line 7", &e).message);
+        assert_eq!(message.as_deref(), Some("line 7 is not valid JSON: expected `:` at column 6"));
     }
 }

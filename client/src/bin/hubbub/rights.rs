@@ -1,14 +1,14 @@
 //! `hubbub access`, `account list` and `token list`: who may do what, and by which rule.
 
-use crate::connect::{read, Globals};
+use crate::connect::{parse_reply, Globals};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::schedules::in_words;
+use crate::schedules::format_timestamp;
 use crate::style::Style;
-use crate::table::{Side, Table};
+use crate::table::{Align, Table};
 use clap::Args;
 use hubbub_client::reply::{AccessReply, DecisionReply, TokenInfo};
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::quoted_list;
 use serde_json::value::RawValue;
 use serde_json::{json, Value};
@@ -36,78 +36,78 @@ pub struct AccessArgs {
 /// `hubbub access`
 pub async fn access(globals: &Globals, args: AccessArgs) -> Result<(), Failure> {
     let client = globals.connect_as_admin().await?;
-    if let [who, right, subject] = args.check.as_slice() {
-        let asked = json!({ "who": who, "right": right, "subject": subject });
-        let reply: Box<RawValue> = client.command("access", asked).await?;
-        let decision: DecisionReply = read(&reply)?;
+    if let [who, permission, subject] = args.check.as_slice() {
+        let params = json!({ "who": who, "right": permission, "subject": subject });
+        let reply: Box<RawValue> = client.command("access", params).await?;
+        let decision: DecisionReply = parse_reply(&reply)?;
         let mut out = Output::new();
         match (globals.json, decision.allowed) {
             (true, _) => out.json(&reply)?,
-            (false, true) => out.text(&format!("yes: {}\n", shown(&decision.why)))?,
-            (false, false) => out.text(&format!("no: {}\n", shown(&decision.why)))?,
+            (false, true) => out.text(&format!("yes: {}\n", escape_text(&decision.why)))?,
+            (false, false) => out.text(&format!("no: {}\n", escape_text(&decision.why)))?,
         }
         out.flush()?;
-        return if decision.allowed { Ok(()) } else { Err(Failure::quiet(Exit::Refused)) };
+        return if decision.allowed { Ok(()) } else { Err(Failure::silent(Exit::Rejected)) };
     }
-    let asked = args.account.map_or(json!({}), |who| json!({ "who": who }));
+    let params = args.account.map_or(json!({}), |who| json!({ "who": who }));
     globals
-        .ask_on(client, "access", asked, |list: &AccessReply, out| out.text(&tables(list, out.style)))
+        .run_command_on(client, "access", params, |list: &AccessReply, out| out.text(&render_access(list, out.style)))
         .await
 }
 
 /// Who may do what; then tokens and bans, if there are any.
-fn tables(list: &AccessReply, style: Style) -> String {
-    let mut who =
-        Table::new(&[("WHO", Side::Left), ("MAY", Side::Left), ("ON", Side::Left), ("", Side::Left)]);
+fn render_access(list: &AccessReply, style: Style) -> String {
+    let mut permissions =
+        Table::new(&[("WHO", Align::Left), ("MAY", Align::Left), ("ON", Align::Left), ("", Align::Left)]);
     for account in &list.accounts {
         let rules: Vec<_> = list.rules.iter().filter(|r| r.who.eq_ignore_ascii_case(&account.name)).collect();
         let note = if account.password { "" } else { "tokens only" };
-        let row = |may: &str, on: &str, note: &str| [&account.name, may, on, note].map(str::to_owned);
+        let row = |access: &str, subject: &str, note: &str| [&account.name, access, subject, note].map(str::to_owned);
         if account.role == "admin" {
-            who.row(row("everything", "", "admin"));
+            permissions.add_row(row("everything", "", "admin"));
         } else if rules.is_empty() {
-            who.row(row("what everyone may", "", note));
+            permissions.add_row(row("what everyone may", "", note));
         } else {
-            rules.iter().for_each(|r| who.row(row(&r.access.to_string(), &r.subject, note)));
+            rules.iter().for_each(|r| permissions.add_row(row(&r.access.to_string(), &r.subject, note)));
         }
     }
     let everyone: Vec<_> = list.rules.iter().filter(|rule| rule.who == "everyone").collect();
     for rule in &everyone {
-        who.row([rule.who.clone(), rule.access.to_string(), rule.subject.clone(), String::new()]);
+        permissions.add_row([rule.who.clone(), rule.access.to_string(), rule.subject.clone(), String::new()]);
     }
     if everyone.is_empty() {
-        who.row(["everyone", "none", ">", "log in first"].map(str::to_owned));
+        permissions.add_row(["everyone", "none", ">", "log in first"].map(str::to_owned));
     }
-    let mut bans = Table::new(&[("BANNED", Side::Left), ("UNTIL", Side::Left), ("REASON", Side::Left)]);
+    let mut bans = Table::new(&[("BANNED", Align::Left), ("UNTIL", Align::Left), ("REASON", Align::Left)]);
     for ban in &list.bans {
-        let until = ban.until.as_deref().map_or_else(|| "hubbub unban".to_owned(), in_words);
-        bans.row([ban.whom.clone(), until, ban.reason.clone()]);
+        let until = ban.until.as_deref().map_or_else(|| "hubbub unban".to_owned(), format_timestamp);
+        bans.add_row([ban.whom.clone(), until, ban.reason.clone()]);
     }
-    let tables = [who, token_table(&list.tokens), bans].map(|table| table.render(style));
+    let tables = [permissions, token_table(&list.tokens), bans].map(|table| table.render(style));
     let tables: Vec<String> = tables.into_iter().filter(|table| !table.is_empty()).collect();
     tables.join("\n")
 }
 
 fn token_table(list: &[TokenInfo]) -> Table {
     let mut tokens = Table::new(&[
-        ("TOKEN", Side::Left),
-        ("OF", Side::Left),
-        ("FOR", Side::Left),
-        ("ONLY", Side::Left),
-        ("LAST USED", Side::Left),
-        ("ENDS", Side::Left),
+        ("TOKEN", Align::Left),
+        ("OF", Align::Left),
+        ("FOR", Align::Left),
+        ("ONLY", Align::Left),
+        ("LAST USED", Align::Left),
+        ("ENDS", Align::Left),
     ]);
     for token in list {
-        let can: Vec<String> = token.can.iter().flatten().map(ToString::to_string).collect();
-        let time = |at: &Option<String>| at.as_deref().map_or_else(|| "never".to_owned(), in_words);
-        let (used, ends) = (time(&token.used_at), time(&token.expires_at));
-        tokens.row([
+        let scope: Vec<String> = token.can.iter().flatten().map(ToString::to_string).collect();
+        let time = |at: &Option<String>| at.as_deref().map_or_else(|| "never".to_owned(), format_timestamp);
+        let (used, expires) = (time(&token.used_at), time(&token.expires_at));
+        tokens.add_row([
             token.id.clone(),
             token.account.clone(),
             token.label.clone(),
-            quoted_list(&can),
+            quoted_list(&scope),
             used,
-            ends,
+            expires,
         ]);
     }
     tokens
@@ -115,29 +115,29 @@ fn token_table(list: &[TokenInfo]) -> Table {
 
 /// `hubbub account list`
 pub async fn list_accounts(globals: &Globals) -> Result<(), Failure> {
-    let accounts = read_access(globals).await?.accounts;
-    let mut table = Table::new(&[("ACCOUNT", Side::Left), ("ROLE", Side::Left), ("PASSWORD", Side::Left)]);
+    let accounts = fetch_access(globals).await?.accounts;
+    let mut table = Table::new(&[("ACCOUNT", Align::Left), ("ROLE", Align::Left), ("PASSWORD", Align::Left)]);
     for account in &accounts {
         let password = if account.password { "yes" } else { "no" };
-        table.row([account.name.clone(), account.role.clone(), password.to_owned()]);
+        table.add_row([account.name.clone(), account.role.clone(), password.to_owned()]);
     }
     print(globals, &json!({ "accounts": accounts }), &table)
 }
 
 /// `hubbub token list`
 pub async fn list_tokens(globals: &Globals, account: Option<&str>) -> Result<(), Failure> {
-    let AccessReply { accounts, mut tokens, .. } = read_access(globals).await?;
+    let AccessReply { accounts, mut tokens, .. } = fetch_access(globals).await?;
     if let Some(name) = account {
         if !accounts.iter().any(|account| account.name.eq_ignore_ascii_case(name)) {
-            let message = format!("{} is not among your accounts; see hubbub account list", shown(name));
-            return Err(Failure::new(Exit::Refused, message));
+            let message = format!("{} is not among your accounts; see hubbub account list", escape_text(name));
+            return Err(Failure::new(Exit::Rejected, message));
         }
         tokens.retain(|token| token.account.eq_ignore_ascii_case(name));
     }
     print(globals, &json!({ "tokens": tokens }), &token_table(&tokens))
 }
 
-async fn read_access(globals: &Globals) -> Result<AccessReply, Failure> {
+async fn fetch_access(globals: &Globals) -> Result<AccessReply, Failure> {
     let client = globals.connect_as_admin().await?;
     let reply = client.command("access", ()).await?;
     let _ = client.close().await;
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_table_says_who_may_do_what() {
+    fn access_tables_list_permissions_tokens_and_bans() {
         let list = json!({
             "accounts": [
                 {"name": "Ann", "role": "admin", "password": true},
@@ -172,7 +172,7 @@ mod tests {
         });
         let list: AccessReply = serde_json::from_value(list).expect("a reply");
         assert_eq!(
-            tables(&list, Style::PLAIN),
+            render_access(&list, Style::PLAIN),
             "\
 WHO       MAY                ON
 Ann       everything                   admin

@@ -1,16 +1,16 @@
 //! Messages that are published later: `hubbub pub --at` and `--in`, and `hubbub schedules`.
 
-use crate::connect::{Globals, Lost};
+use crate::connect::{Globals, OnDisconnect};
 use crate::exit::Failure;
-use crate::lists::print;
-use crate::output::{push_payload, Form};
-use crate::publish::Outgoing;
-use crate::table::{Side, Table};
+use crate::lists::print_list;
+use crate::output::{push_payload, OutputFormat};
+use crate::publish::OutgoingPayload;
+use crate::table::{Align, Table};
 use chrono::{DateTime, Local, SecondsFormat, Utc};
 use clap::Args;
 use hubbub_client::reply::{ScheduleReply, SchedulesReply};
 use hubbub_shared::clock;
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::push_title;
 use serde::Serialize;
 use serde_json::{json, Value};
@@ -19,7 +19,7 @@ use std::time::Duration;
 
 /// When to publish something.
 #[derive(Debug, Clone)]
-pub enum When {
+pub enum ScheduleTime {
     /// At this time.
     At(DateTime<Local>),
     /// So much later. The hub adds it to its own clock.
@@ -27,70 +27,70 @@ pub enum When {
 }
 
 /// Reads the value of `--at`.
-pub fn at(text: &str) -> Result<When, String> {
+pub fn parse_at(text: &str) -> Result<ScheduleTime, String> {
     let now = Local::now();
-    let time = clock::read(text, &now)?;
+    let time = clock::parse(text, &now)?;
     if time < now {
-        return Err(format!("that was {}", clock::words(&time, &now)));
+        return Err(format!("that was {}", clock::format_relative(&time, &now)));
     }
-    Ok(When::At(time))
+    Ok(ScheduleTime::At(time))
 }
 
 /// A message that is to be published later.
 #[derive(Serialize)]
-pub struct Later<'a> {
+pub struct ScheduleRequest<'a> {
     channel: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<&'a str>,
     at: String,
-    data: Outgoing<'a>,
+    data: OutgoingPayload<'a>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     headers: BTreeMap<&'a str, &'a str>,
     reply: Option<&'a str>,
 }
 
-impl<'a> Later<'a> {
+impl<'a> ScheduleRequest<'a> {
     /// Describes a message. It replaces the sender's schedule with the same `key` in the channel.
     pub fn new(
-        when: &When,
+        when: &ScheduleTime,
         channel: &'a str,
         key: Option<&'a str>,
-        data: Outgoing<'a>,
+        data: OutgoingPayload<'a>,
         headers: &'a [(String, String)],
         reply: Option<&'a str>,
-    ) -> Later<'a> {
+    ) -> ScheduleRequest<'a> {
         let at = match when {
-            When::At(time) => time.with_timezone(&Utc).to_rfc3339_opts(SecondsFormat::Millis, true),
-            When::In(length) => humantime::format_duration(*length).to_string().replace(' ', ""),
+            ScheduleTime::At(time) => time.with_timezone(&Utc).to_rfc3339_opts(SecondsFormat::Millis, true),
+            ScheduleTime::In(delay) => humantime::format_duration(*delay).to_string().replace(' ', ""),
         };
         let headers = headers.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
-        Later { channel, key, at, data, headers, reply }
+        ScheduleRequest { channel, key, at, data, headers, reply }
     }
 }
 
 /// Schedules a message, and prints when it will be published.
-pub async fn schedule(globals: &Globals, later: Later<'_>, quiet: bool) -> Result<(), Failure> {
-    let channel = later.channel;
-    let client = globals.connect(Lost::End).await?;
+pub async fn schedule(globals: &Globals, request: ScheduleRequest<'_>, quiet: bool) -> Result<(), Failure> {
+    let channel = request.channel;
+    let client = globals.connect(OnDisconnect::Exit).await?;
     if quiet {
-        let _: ScheduleReply = client.command("schedule", later).await?;
+        let _: ScheduleReply = client.command("schedule", request).await?;
         let _ = client.close().await;
         return Ok(());
     }
     globals
-        .ask_on(client, "schedule", later, |reply: &ScheduleReply, out| {
-            let forgets = if reply.in_memory { "; a restart of the server forgets it" } else { "" };
-            let (channel, when) = (shown(channel), in_words(&reply.at));
-            out.text(&format!("will be published to {channel} {when} (schedule {}){forgets}\n", reply.id))
+        .run_command_on(client, "schedule", request, |reply: &ScheduleReply, out| {
+            let warning = if reply.in_memory { "; a restart of the server forgets it" } else { "" };
+            let (channel, when) = (escape_text(channel), format_timestamp(&reply.at));
+            out.text(&format!("will be published to {channel} {when} (schedule {}){warning}\n", reply.id))
         })
         .await
 }
 
 /// A time of the hub in words, in the user's time zone.
-pub fn in_words(at: &str) -> String {
+pub fn format_timestamp(at: &str) -> String {
     match DateTime::parse_from_rfc3339(at) {
-        Ok(time) => clock::words(&time.with_timezone(&Local), &Local::now()),
-        Err(_) => shown(at),
+        Ok(time) => clock::format_relative(&time.with_timezone(&Local), &Local::now()),
+        Err(_) => escape_text(at),
     }
 }
 
@@ -123,44 +123,44 @@ pub async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<(), Fai
     }
     if let Some(key) = args.cancel_key {
         // Not as the operator, whose keys are in another namespace.
-        let (asked, said) =
-            (json!({ "channel": args.pattern, "key": key }), format!("cancelled {}\n", shown(&key)));
-        let client = globals.connect(Lost::End).await?;
-        return globals.ask_on(client, "cancel", asked, |_: &Value, out| out.text(&said)).await;
+        let (params, confirmation) =
+            (json!({ "channel": args.pattern, "key": key }), format!("cancelled {}\n", escape_text(&key)));
+        let client = globals.connect(OnDisconnect::Exit).await?;
+        return globals.run_command_on(client, "cancel", params, |_: &Value, out| out.text(&confirmation)).await;
     }
-    let asked = args.pattern.map_or(json!({}), |pattern| json!({ "match": pattern }));
+    let params = args.pattern.map_or(json!({}), |pattern| json!({ "match": pattern }));
     globals
-        .ask("schedules", asked, |list: &SchedulesReply, out| {
+        .run_command("schedules", params, |list: &SchedulesReply, out| {
             let mut table = Table::new(&[
-                ("ID", Side::Left),
-                ("WHEN", Side::Left),
-                ("CHANNEL", Side::Left),
-                ("KEY", Side::Left),
-                ("FROM", Side::Left),
-                ("MESSAGE", Side::Left),
+                ("ID", Align::Left),
+                ("WHEN", Align::Left),
+                ("CHANNEL", Align::Left),
+                ("KEY", Align::Left),
+                ("FROM", Align::Left),
+                ("MESSAGE", Align::Left),
             ]);
-            for one in &list.schedules {
+            for entry in &list.schedules {
                 let mut message = Vec::new();
-                push_title(one.headers.as_json(), &mut message);
-                push_payload(&one.data, Form::Raw, &mut message);
-                table.row([
-                    one.id.to_string(),
-                    in_words(&one.at),
-                    one.channel.clone(),
-                    one.key.clone().unwrap_or_else(|| "-".to_owned()),
-                    one.from.clone(),
+                push_title(entry.headers.as_json(), &mut message);
+                push_payload(&entry.data, OutputFormat::Raw, &mut message);
+                table.add_row([
+                    entry.id.to_string(),
+                    format_timestamp(&entry.at),
+                    entry.channel.clone(),
+                    entry.key.clone().unwrap_or_else(|| "-".to_owned()),
+                    entry.from.clone(),
                     String::from_utf8_lossy(&message).into_owned(),
                 ]);
             }
-            print(out, &table.render(out.style), "nothing is scheduled", list.truncated, &list.missing)
+            print_list(out, &table.render(out.style), "nothing is scheduled", list.truncated, &list.missing)
         })
         .await
 }
 
 async fn cancel(globals: &Globals, id: &str) -> Result<(), Failure> {
     // It may be the user's own: then no rights are needed.
-    let client = globals.connect(Lost::End).await?;
-    let _ = globals.become_operator(&client).await;
-    let said = format!("cancelled {}\n", shown(id));
-    globals.ask_on(client, "cancel", json!({ "schedule_id": id }), |_: &Value, out| out.text(&said)).await
+    let client = globals.connect(OnDisconnect::Exit).await?;
+    let _ = globals.login_as_operator(&client).await;
+    let confirmation = format!("cancelled {}\n", escape_text(id));
+    globals.run_command_on(client, "cancel", json!({ "schedule_id": id }), |_: &Value, out| out.text(&confirmation)).await
 }

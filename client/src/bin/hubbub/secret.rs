@@ -2,7 +2,7 @@
 //! So no secret is on a command line, which every user of the machine can read.
 
 use crate::exit::{Exit, Failure};
-use hubbub_shared::limits::MIN_PASSWORD;
+use hubbub_shared::limits::MIN_PASSWORD_BYTES;
 use rustix::io::Errno;
 use rustix::termios::{tcgetattr, tcsetattr, LocalModes, OptionalActions, SpecialCodeIndex, Termios};
 use std::io::{self, IsTerminal, Stdin, Write};
@@ -11,87 +11,87 @@ use std::io::{self, IsTerminal, Stdin, Write};
 const INTERRUPT: u8 = 3;
 
 /// Asks for something that may be seen.
-pub fn ask(what: &str) -> Result<String, Failure> {
-    read(what, false)
+pub fn read_text(label: &str) -> Result<String, Failure> {
+    read(label, false)
 }
 
 /// Asks for a secret.
-pub fn ask_secret(what: &str) -> Result<String, Failure> {
-    read(what, true)
+pub fn read_secret(label: &str) -> Result<String, Failure> {
+    read(label, true)
 }
 
 /// Asks for a new password: twice on a terminal, because it cannot be seen.
-pub fn ask_new(whose: &str) -> Result<String, Failure> {
-    let whose = if whose.is_empty() { String::new() } else { format!(" {whose}") };
-    let new = ask_secret(&format!("New password{whose} (at least {MIN_PASSWORD} characters)"))?;
-    if !io::stdin().is_terminal() || ask_secret("The same again")? == new {
-        return Ok(new);
+pub fn read_new_password(qualifier: &str) -> Result<String, Failure> {
+    let qualifier = if qualifier.is_empty() { String::new() } else { format!(" {qualifier}") };
+    let password = read_secret(&format!("New password{qualifier} (at least {MIN_PASSWORD_BYTES} characters)"))?;
+    if !io::stdin().is_terminal() || read_secret("The same again")? == password {
+        return Ok(password);
     }
-    Err(Failure::local("these were two different passwords; nothing was changed"))
+    Err(Failure::usage("these were two different passwords; nothing was changed"))
 }
 
-fn read(what: &str, is_secret: bool) -> Result<String, Failure> {
+fn read(label: &str, is_secret: bool) -> Result<String, Failure> {
     let stdin = io::stdin();
-    let cannot = |why: io::Error| Failure::local(format!("cannot read from standard input: {why}"));
-    let missing = || Failure::local(format!("standard input ended before this: {}", what.to_lowercase()));
+    let read_error = |error: io::Error| Failure::usage(format!("cannot read from standard input: {error}"));
+    let missing = || Failure::usage(format!("standard input ended before this: {}", label.to_lowercase()));
     let mut line = Vec::new();
     if stdin.is_terminal() {
-        let hidden = if is_secret { Some(Hidden::new(&stdin).map_err(cannot)?) } else { None };
-        eprint!("{what}: ");
+        let echo_guard = if is_secret { Some(EchoGuard::new(&stdin).map_err(read_error)?) } else { None };
+        eprint!("{label}: ");
         let _ = io::stderr().flush();
-        read_typed(&stdin, &mut line).map_err(cannot)?;
-        drop(hidden);
+        read_terminal_line(&stdin, &mut line).map_err(read_error)?;
+        drop(echo_guard);
     } else {
         let mut text = String::new();
-        stdin.read_line(&mut text).map_err(cannot)?;
+        stdin.read_line(&mut text).map_err(read_error)?;
         line = text.into_bytes();
     }
     if line.last() == Some(&INTERRUPT) {
         eprintln!();
-        return Err(Failure::quiet(Exit::Usage));
+        return Err(Failure::silent(Exit::Usage));
     }
     if line.is_empty() {
         return Err(missing());
     }
-    let line = String::from_utf8(line).map_err(|_| Failure::local("what was typed is not UTF-8"))?;
+    let line = String::from_utf8(line).map_err(|_| Failure::usage("what was typed is not UTF-8"))?;
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 /// Reads a line from a terminal, which hands over whole lines, and after Ctrl-C what there is.
-fn read_typed(stdin: &Stdin, line: &mut Vec<u8>) -> io::Result<()> {
-    let mut part = [0; 1024];
+fn read_terminal_line(stdin: &Stdin, line: &mut Vec<u8>) -> io::Result<()> {
+    let mut buffer = [0; 1024];
     while !matches!(line.last(), Some(b'\n' | &INTERRUPT)) {
-        match rustix::io::read(stdin, &mut part) {
+        match rustix::io::read(stdin, &mut buffer) {
             Ok(0) => break,
-            Ok(count) => line.extend_from_slice(&part[..count]),
+            Ok(count) => line.extend_from_slice(&buffer[..count]),
             Err(Errno::INTR) => {}
-            Err(why) => return Err(why.into()),
+            Err(error) => return Err(error.into()),
         }
     }
     Ok(())
 }
 
 /// A terminal that does not show what is typed, until this is dropped.
-struct Hidden<'a> {
+struct EchoGuard<'a> {
     stdin: &'a Stdin,
-    before: Termios,
+    original: Termios,
 }
 
-impl<'a> Hidden<'a> {
-    fn new(stdin: &'a Stdin) -> io::Result<Hidden<'a>> {
-        let before = tcgetattr(stdin)?;
-        let mut hidden = before.clone();
+impl<'a> EchoGuard<'a> {
+    fn new(stdin: &'a Stdin) -> io::Result<EchoGuard<'a>> {
+        let original = tcgetattr(stdin)?;
+        let mut modes = original.clone();
         // Ctrl-C ends the line and not the process, which would leave the terminal like this.
-        hidden.local_modes.remove(LocalModes::ECHO | LocalModes::ISIG);
-        hidden.local_modes.insert(LocalModes::ECHONL);
-        hidden.special_codes[SpecialCodeIndex::VEOL] = INTERRUPT;
-        tcsetattr(stdin, OptionalActions::Now, &hidden)?;
-        Ok(Hidden { stdin, before })
+        modes.local_modes.remove(LocalModes::ECHO | LocalModes::ISIG);
+        modes.local_modes.insert(LocalModes::ECHONL);
+        modes.special_codes[SpecialCodeIndex::VEOL] = INTERRUPT;
+        tcsetattr(stdin, OptionalActions::Now, &modes)?;
+        Ok(EchoGuard { stdin, original })
     }
 }
 
-impl Drop for Hidden<'_> {
+impl Drop for EchoGuard<'_> {
     fn drop(&mut self) {
-        let _ = tcsetattr(self.stdin, OptionalActions::Now, &self.before);
+        let _ = tcsetattr(self.stdin, OptionalActions::Now, &self.original);
     }
 }

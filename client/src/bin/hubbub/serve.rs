@@ -1,12 +1,12 @@
 //! `hubbub serve`: a shell command becomes a service. Requests beyond those that may run at once wait
 //! in the library's queue.
 
-use crate::connect::{Globals, Lost};
-use crate::exec::{self, status_in_words, Ended, Run};
+use crate::connect::{Globals, OnDisconnect};
+use crate::exec::{self, describe_status, ExecOutput, ShellCommand};
 use crate::exit::Failure;
-use crate::output::{aside, plain};
+use crate::output::{print_notice, raw_payload};
 use crate::show;
-use crate::units::some_number;
+use crate::units::parse_positive;
 use async_io::Timer;
 use async_signal::{Signal, Signals};
 use clap::Args;
@@ -14,7 +14,7 @@ use futures::future::{pending, select, Either};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use hubbub_client::{Error, IncomingRequest, Requests};
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::json;
 use hubbub_shared::encoding::lossy;
 use hubbub_shared::limits::{Limits, MAX_REQUEST_TIMEOUT};
@@ -24,7 +24,7 @@ use std::time::Duration;
 
 /// How long the answers that are under way may take after the first signal. A guess: a little less
 /// than what service managers grant.
-const GRACE: Duration = Duration::from_secs(8);
+const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(8);
 
 /// Offer a shell command as a service
 #[derive(Debug, Args)]
@@ -51,26 +51,26 @@ pub struct ServeArgs {
     #[arg(long, value_name = "TEXT", default_value = "")]
     about: String,
     /// How many commands may run at once [default: the number of processors]
-    #[arg(long, value_name = "N", value_parser = some_number::<NonZeroUsize>)]
+    #[arg(long, value_name = "N", value_parser = parse_positive::<NonZeroUsize>)]
     parallel: Option<NonZeroUsize>,
 }
 
 /// `hubbub serve`
 pub async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failure> {
     let mut signals = Signals::new([Signal::Int, Signal::Term])
-        .map_err(|e| Failure::local(format!("cannot listen to signals: {e}")))?
+        .map_err(|e| Failure::usage(format!("cannot listen to signals: {e}")))?
         .fuse();
     // --timeout is for the command; connecting keeps its default.
-    let connecting = Globals { timeout: None, ..globals.clone() };
-    let client = connecting.connect(Lost::Reconnect).await?;
+    let connect_globals = Globals { timeout: None, ..globals.clone() };
+    let client = connect_globals.connect(OnDisconnect::Reconnect).await?;
     let mut events = client.events().fuse();
     let mut requests = client.serve(&args.service, &args.about).await?;
-    aside(&format!("serving {} as {} on {}", args.service, client.name(), client.server().server));
+    print_notice(&format!("serving {} as {} on {}", args.service, client.name(), client.server_info().server));
 
     let processors = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
     let parallel = args.parallel.unwrap_or(processors).get();
     // Nobody waits longer than the hub lets requests wait.
-    let limit = globals.timeout.unwrap_or(MAX_REQUEST_TIMEOUT);
+    let timeout = globals.timeout.unwrap_or(MAX_REQUEST_TIMEOUT);
     let mut running = FuturesUnordered::new();
     loop {
         let next =
@@ -79,28 +79,28 @@ pub async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failure> {
             _ = signals.next() => break,
             () = running.select_next_some() => continue,
             event = events.select_next_some() => {
-                if let Some(words) = show::event_aside(&event) {
-                    aside(&words);
+                if let Some(text) = show::event_text(&event) {
+                    print_notice(&text);
                 }
                 continue;
             }
             request = next.fuse() => request,
         };
         let Some(request) = request else {
-            return Err(Failure::stream_ended(requests.refusal()));
+            return Err(Failure::stream_ended(requests.error()));
         };
-        running.push(answer(request, &args.exec, globals.json, limit));
+        running.push(handle_request(request, &args.exec, globals.json, timeout));
     }
     let finish = async {
         let unserved = unserve(requests).await;
         while running.next().await.is_some() {}
         unserved
     };
-    let impatient = select(signals.next(), Timer::after(GRACE));
+    let abort = select(signals.next(), Timer::after(SHUTDOWN_GRACE_PERIOD));
     futures::pin_mut!(finish);
-    match select(finish, impatient).await {
+    match select(finish, abort).await {
         Either::Left((unserved, _)) => unserved?,
-        Either::Right(_) => return Err(Failure::time_limit("ended with requests unanswered")),
+        Either::Right(_) => return Err(Failure::timeout("ended with requests unanswered")),
     }
     let _ = client.close().await;
     Ok(())
@@ -114,54 +114,54 @@ async fn unserve(requests: Requests) -> Result<(), Failure> {
     }
 }
 
-async fn answer(request: IncomingRequest, command: &str, json: bool, limit: Duration) {
-    let input = if json { json::compact(request.data.get()).into_owned() } else { plain(&request.data) };
-    let who = format!("{} for {}", request.service, shown(&request.from));
+async fn handle_request(request: IncomingRequest, command: &str, json: bool, timeout: Duration) {
+    let input = if json { json::compact(request.data.get()).into_owned() } else { raw_payload(&request.data) };
+    let label = format!("{} for {}", request.service, escape_text(&request.from));
     let env = vec![
         ("HUBBUB_SERVICE", request.service.clone()),
         ("HUBBUB_FROM", request.from.clone()),
         ("HUBBUB_REQUEST_ID", request.request_id.clone()),
         ("HUBBUB_DATA", input.clone()),
     ];
-    let capture = Some(Limits::default().max_frame);
-    let run = Run { command, env, input: input.into_bytes(), limit: Some(limit), capture };
-    let outcome = exec::run(run).await.map_err(|broken| broken.to_string());
-    let sent = match outcome.and_then(|ended| reading(ended, json)) {
-        Ok(Answer::Text(text)) => request.respond(text).await,
-        Ok(Answer::Json(value)) => request.respond(value).await,
-        Err(why) => {
-            aside(&format!("{who}: {why}"));
-            request.fail(&why).await
+    let capture_limit = Some(Limits::default().max_frame);
+    let shell_command = ShellCommand { command, env, input: input.into_bytes(), timeout: Some(timeout), capture_limit };
+    let outcome = exec::run(shell_command).await.map_err(|error| error.to_string());
+    let sent = match outcome.and_then(|output| to_response(output, json)) {
+        Ok(Response::Text(text)) => request.respond(text).await,
+        Ok(Response::Json(value)) => request.respond(value).await,
+        Err(reason) => {
+            print_notice(&format!("{label}: {reason}"));
+            request.fail(&reason).await
         }
     };
     match sent {
         // The caller may have given up, or the connection may be gone: neither is this service's end.
         Ok(()) | Err(Error::Disconnected { .. }) => {}
-        Err(e) => aside(&format!("{who}: {e}")),
+        Err(e) => print_notice(&format!("{label}: {e}")),
     }
 }
 
-enum Answer {
+enum Response {
     Text(String),
     Json(Box<RawValue>),
 }
 
 /// What a command's end means to the caller.
-fn reading(ended: Ended, json: bool) -> Result<Answer, String> {
-    if !ended.status.success() {
-        let status = status_in_words(ended.status);
-        return Err(ended.complaint.unwrap_or_else(|| format!("the command ended with {status}")));
+fn to_response(output: ExecOutput, json: bool) -> Result<Response, String> {
+    if !output.status.success() {
+        let status = describe_status(output.status);
+        return Err(output.last_error_line.unwrap_or_else(|| format!("the command ended with {status}")));
     }
-    let mut text = lossy::decode(&ended.stdout).into_owned();
+    let mut text = lossy::decode(&output.stdout).into_owned();
     if json {
         return serde_json::from_str(text.trim())
-            .map(Answer::Json)
+            .map(Response::Json)
             .map_err(|e| format!("the command's answer is not valid JSON: {e}"));
     }
     if text.ends_with('\n') {
         text.pop();
     }
-    Ok(Answer::Text(text))
+    Ok(Response::Text(text))
 }
 
 #[cfg(test)]
@@ -170,22 +170,22 @@ mod tests {
     use std::os::unix::process::ExitStatusExt;
     use std::process::ExitStatus;
 
-    fn read(code: i32, stdout: &[u8], complaint: Option<&str>, json: bool) -> Result<String, String> {
-        let complaint = complaint.map(str::to_owned);
-        let ended = Ended { status: ExitStatus::from_raw(code << 8), stdout: stdout.to_vec(), complaint };
-        reading(ended, json).map(|answer| match answer {
-            Answer::Text(text) => text,
-            Answer::Json(value) => value.get().to_owned(),
+    fn respond(code: i32, stdout: &[u8], last_error_line: Option<&str>, json: bool) -> Result<String, String> {
+        let last_error_line = last_error_line.map(str::to_owned);
+        let output = ExecOutput { status: ExitStatus::from_raw(code << 8), stdout: stdout.to_vec(), last_error_line };
+        to_response(output, json).map(|response| match response {
+            Response::Text(text) => text,
+            Response::Json(value) => value.get().to_owned(),
         })
     }
 
     #[test]
-    fn the_end_of_a_command_is_an_answer_or_an_error() {
-        assert_eq!(read(0, b"a\n\n", None, false).as_deref(), Ok("a\n"));
-        assert_eq!(read(0, b" {\"a\":1}\n", None, true).as_deref(), Ok("{\"a\":1}"));
-        assert_eq!(read(2, b"a", Some("no such file"), false), Err("no such file".into()));
-        assert_eq!(read(2, b"a", None, false), Err("the command ended with exit code 2".into()));
-        assert_eq!(read(0, b"T\xfcr", None, false).as_deref(), Ok("Tür"));
-        assert!(read(0, b"{", None, true).is_err_and(|e| e.contains("JSON")));
+    fn command_output_becomes_response_or_error() {
+        assert_eq!(respond(0, b"a\n\n", None, false).as_deref(), Ok("a\n"));
+        assert_eq!(respond(0, b" {\"a\":1}\n", None, true).as_deref(), Ok("{\"a\":1}"));
+        assert_eq!(respond(2, b"a", Some("no such file"), false), Err("no such file".into()));
+        assert_eq!(respond(2, b"a", None, false), Err("the command ended with exit code 2".into()));
+        assert_eq!(respond(0, b"T\xfcr", None, false).as_deref(), Ok("Tür"));
+        assert!(respond(0, b"{", None, true).is_err_and(|e| e.contains("JSON")));
     }
 }

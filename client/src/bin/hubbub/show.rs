@@ -1,54 +1,54 @@
 //! How messages, events and replies look to people. Pure: values in, lines out. What other clients
 //! wrote is escaped.
 
-use crate::output::{push_json, push_payload, Form};
+use crate::output::{push_json, push_payload, OutputFormat};
 use crate::style::Style;
-use crate::table::{lasted, Side, Table};
+use crate::table::{format_seconds, Align, Table};
 use crate::units;
 use hubbub_client::{Event, Gap, Message};
-use hubbub_shared::encoding::escape::{push_shown, shown};
+use hubbub_shared::encoding::escape::{push_escaped, escape_text};
 use hubbub_shared::encoding::json;
 use hubbub_shared::encoding::text::quoted_list;
 use hubbub_shared::notification::Attachment;
 use hubbub_shared::reply::{ClientInfo, PublishedReply, ServerInfo};
 
 /// `1 message`, `2 messages`.
-pub fn count(n: u64, what: &str) -> String {
-    format!("{n} {what}{}", if n == 1 { "" } else { "s" })
+pub fn pluralize(n: u64, noun: &str) -> String {
+    format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
 }
 
 /// The line after a publish.
-pub fn published(channel: &str, reply: &PublishedReply) -> String {
-    let receivers = count(reply.subscribers, "subscriber");
-    format!("published to {}, {receivers} (seq {})\n", shown(channel), reply.seq)
+pub fn publish_confirmation(channel: &str, reply: &PublishedReply) -> String {
+    let receivers = pluralize(reply.subscribers, "subscriber");
+    format!("published to {}, {receivers} (seq {})\n", escape_text(channel), reply.seq)
 }
 
 /// Appends the line of a channel's message.
-pub fn push_message(message: &Message, form: Form, style: Style, out: &mut Vec<u8>) {
-    match form {
-        Form::Raw => push_payload(&message.data, form, out),
-        Form::Json => {
+pub fn push_message(message: &Message, format: OutputFormat, style: Style, out: &mut Vec<u8>) {
+    match format {
+        OutputFormat::Raw => push_payload(&message.data, format, out),
+        OutputFormat::Json => {
             let mut object = Vec::new();
             json::push_message(&message.to_ref(), &mut object);
             push_json(&String::from_utf8_lossy(&object), out);
         }
-        Form::People => {
-            let channel = style.channel(&format!("[{}]", shown(&message.channel)));
-            let from = style.name(&format!("{}:", shown(&message.from)));
+        OutputFormat::Human => {
+            let channel = style.channel(&format!("[{}]", escape_text(&message.channel)));
+            let from = style.name(&format!("{}:", escape_text(&message.from)));
             out.extend_from_slice(format!("{channel} {from} ").as_bytes());
-            let shown = message.notification();
-            let (start, end) = style.priority(shown.priority);
+            let notification = message.notification();
+            let (start, end) = style.priority(notification.priority);
             out.extend_from_slice(start.as_bytes());
-            if let Some(title) = shown.title {
-                push_shown(&title, out);
+            if let Some(title) = notification.title {
+                push_escaped(&title, out);
                 out.extend_from_slice(b": ");
             }
             match binary_summary(message) {
                 Some(summary) => out.extend_from_slice(summary.as_bytes()),
-                None => push_payload(&message.data, form, out),
+                None => push_payload(&message.data, format, out),
             }
-            if let Some(file) = &shown.attachment {
-                push_shown(&attachment(file, message), out);
+            if let Some(file) = &notification.attachment {
+                push_escaped(&attachment(file, message), out);
             }
             out.extend_from_slice(end.as_bytes());
         }
@@ -58,7 +58,7 @@ pub fn push_message(message: &Message, form: Form, style: Style, out: &mut Vec<u
 
 /// Returns the text that follows a message's payload for its attached file: the name and the URL, each after a space.
 pub fn attachment(file: &Attachment, message: &Message) -> String {
-    match json::string(message.data.get()) {
+    match json::parse_string(message.data.get()) {
         // A file without a text has its name as the text.
         Some(text) if text == file.name => format!(" {}", file.url),
         _ => format!(" {} {}", file.name, file.url),
@@ -70,32 +70,32 @@ pub fn binary_summary(message: &Message) -> Option<String> {
     if !message.headers.is_base64() {
         return None;
     }
-    let digits = json::string(message.data.get())?.trim_end_matches('=').len();
-    Some(format!("(binary, {})", units::bytes(digits as u64 * 3 / 4)))
+    let digits = json::parse_string(message.data.get())?.trim_end_matches('=').len();
+    Some(format!("(binary, {})", units::format_bytes(digits as u64 * 3 / 4)))
 }
 
 /// An event as the text that follows `* ` or, for direct messages, stands alone. `None` for what
 /// need not be told.
 pub fn event(event: &Event, style: Style) -> Option<String> {
-    let star = |text: &str| Some(style.dim(&format!("* {}", shown(text))));
+    let status = |text: &str| Some(style.dim(&format!("* {}", escape_text(text))));
     match event {
         Event::Direct(direct) => {
             let mut payload = Vec::new();
-            push_payload(&direct.data, Form::People, &mut payload);
+            push_payload(&direct.data, OutputFormat::Human, &mut payload);
             let payload = String::from_utf8_lossy(&payload);
-            Some(format!("{} {payload}", style.name(&format!("<{}>", shown(&direct.from)))))
+            Some(format!("{} {payload}", style.name(&format!("<{}>", escape_text(&direct.from)))))
         }
-        Event::Notice(notice) => star(&notice.message),
-        Event::Refused(refusal) => Some(style.bad(&format!("error {}", shown(&refusal.to_string())))),
-        Event::Closing(closing) => star(&format!("closing: {}", closing.why)),
-        Event::Disconnected { why } => star(&format!("disconnected: {why}")),
-        Event::Reconnected { name, server, before, .. } if server == before => {
-            star(&format!("connected again to {server} as {name}"))
+        Event::Notice(notice) => status(&notice.message),
+        Event::Rejected(error) => Some(style.error(&format!("error {}", escape_text(&error.to_string())))),
+        Event::Closing(closing) => status(&format!("closing: {}", closing.error)),
+        Event::Disconnected { reason } => status(&format!("disconnected: {reason}")),
+        Event::Reconnected { name, server, previous_server, .. } if server == previous_server => {
+            status(&format!("connected again to {server} as {name}"))
         }
         Event::Reconnected { name, server, addr, .. } => {
-            star(&format!("connected to {server} at {addr} as {name}"))
+            status(&format!("connected to {server} at {addr} as {name}"))
         }
-        Event::Lost(n) => star(&format!("{} not shown", count(*n, "event"))),
+        Event::Lagged(n) => status(&format!("{} not shown", pluralize(*n, "event"))),
         // Told where the messages are missing: by the subscription.
         Event::Gap(_) => None,
         _ => None,
@@ -103,9 +103,9 @@ pub fn event(event: &Event, style: Style) -> Option<String> {
 }
 
 /// An event as what stands after `* ` on standard error.
-pub fn event_aside(event: &Event) -> Option<String> {
-    let words = self::event(event, Style::PLAIN)?;
-    Some(words.strip_prefix("* ").unwrap_or(&words).to_owned())
+pub fn event_text(event: &Event) -> Option<String> {
+    let text = self::event(event, Style::PLAIN)?;
+    Some(text.strip_prefix("* ").unwrap_or(&text).to_owned())
 }
 
 /// An event as the code and words of a notice, for readers of JSON.
@@ -113,21 +113,21 @@ pub fn event_as_notice(event: &Event) -> Option<(&str, String)> {
     let code = match event {
         Event::Notice(notice) => notice.code.as_str(),
         Event::Direct(_) => "direct",
-        Event::Refused(_) => "error",
+        Event::Rejected(_) => "error",
         Event::Closing(_) => "closing",
         Event::Disconnected { .. } => "disconnected",
         Event::Reconnected { .. } => "reconnected",
         _ => "lost",
     };
-    let words = event_aside(event)?;
+    let text = event_text(event)?;
     // The code is told beside the words.
-    let bare = words.strip_prefix(&format!("{code}: ")).map(str::to_owned);
-    Some((code, bare.unwrap_or(words)))
+    let bare = text.strip_prefix(&format!("{code}: ")).map(str::to_owned);
+    Some((code, bare.unwrap_or(text)))
 }
 
 /// A gap in words.
 pub fn gap(gap: &Gap) -> String {
-    let missed = count(gap.missed, "message");
+    let missed = pluralize(gap.missed, "message");
     match gap.channel.as_str() {
         ">" => format!("gap: {missed} missed"),
         channel => format!("gap: {missed} of {channel} missed"),
@@ -135,31 +135,31 @@ pub fn gap(gap: &Gap) -> String {
 }
 
 /// The servers from which there was no answer, if there are any.
-pub fn missing(servers: &[String]) -> Option<String> {
+pub fn missing_servers_warning(servers: &[String]) -> Option<String> {
     (!servers.is_empty()).then(|| format!("no answer from {}; the list is incomplete", servers.join(", ")))
 }
 
 /// A list of servers. The one that answers has a star.
 pub fn servers(servers: &[ServerInfo], style: Style) -> String {
     let mut table = Table::new(&[
-        ("NAME", Side::Left),
-        ("STATE", Side::Left),
-        ("CLIENTS", Side::Right),
-        ("CHANNELS", Side::Right),
-        ("LOAD", Side::Right),
-        ("UP", Side::Right),
-        ("PID", Side::Right),
-        ("ADDRESS", Side::Left),
-        ("PEER ADDRESS", Side::Left),
+        ("NAME", Align::Left),
+        ("STATE", Align::Left),
+        ("CLIENTS", Align::Right),
+        ("CHANNELS", Align::Right),
+        ("LOAD", Align::Right),
+        ("UP", Align::Right),
+        ("PID", Align::Right),
+        ("ADDRESS", Align::Left),
+        ("PEER ADDRESS", Align::Left),
     ]);
     for s in servers {
-        table.row([
+        table.add_row([
             format!("{}{}", s.name, if s.is_self { "*" } else { "" }),
             s.state.clone(),
             s.clients.to_string(),
             s.channels.to_string(),
             format!("{:.0}%", s.load * 100.0),
-            lasted(s.uptime_s),
+            format_seconds(s.uptime_s),
             s.pid.to_string(),
             s.client_addr.clone(),
             s.peer_addr.clone().unwrap_or_else(|| "-".to_owned()),
@@ -170,45 +170,45 @@ pub fn servers(servers: &[ServerInfo], style: Style) -> String {
 
 /// A list of clients.
 pub fn clients(clients: &[ClientInfo], style: Style) -> String {
-    let closed = clients.iter().any(|c| c.closed_at.is_some());
-    let row = |c: &ClientInfo| {
+    let any_closed = clients.iter().any(|c| c.closed_at.is_some());
+    let common_cells = |c: &ClientInfo| {
         let name = format!("{}@{}", c.name, c.server);
         let from =
             std::net::SocketAddr::new(c.ip.parse().unwrap_or(std::net::Ipv4Addr::UNSPECIFIED.into()), c.port);
-        (name, from.to_string(), c.encoding.clone(), lasted(c.duration_s))
+        (name, from.to_string(), c.encoding.clone(), format_seconds(c.duration_s))
     };
-    if closed {
+    if any_closed {
         let mut table = Table::new(&[
-            ("NAME", Side::Left),
-            ("FROM", Side::Left),
-            ("SPEAKS", Side::Left),
-            ("FOR", Side::Right),
-            ("IN", Side::Right),
-            ("OUT", Side::Right),
-            ("CLOSED", Side::Left),
+            ("NAME", Align::Left),
+            ("FROM", Align::Left),
+            ("SPEAKS", Align::Left),
+            ("FOR", Align::Right),
+            ("IN", Align::Right),
+            ("OUT", Align::Right),
+            ("CLOSED", Align::Left),
         ]);
         for c in clients {
-            let (name, from, encoding, duration) = row(c);
+            let (name, from, encoding, duration) = common_cells(c);
             let number = |n: Option<u64>| n.map(|n| n.to_string()).unwrap_or_default();
             let closed = match (&c.closed_at, &c.reason) {
                 (Some(at), Some(reason)) => format!("{at} {reason}"),
                 _ => "open".to_owned(),
             };
             let (sent, received) = (number(c.messages_in), number(c.messages_out));
-            table.row([name, from, encoding, duration, sent, received, closed]);
+            table.add_row([name, from, encoding, duration, sent, received, closed]);
         }
         return table.render(style);
     }
     let mut table = Table::new(&[
-        ("NAME", Side::Left),
-        ("FROM", Side::Left),
-        ("SPEAKS", Side::Left),
-        ("FOR", Side::Right),
-        ("CHANNELS", Side::Left),
+        ("NAME", Align::Left),
+        ("FROM", Align::Left),
+        ("SPEAKS", Align::Left),
+        ("FOR", Align::Right),
+        ("CHANNELS", Align::Left),
     ]);
     for c in clients {
-        let (name, from, encoding, duration) = row(c);
-        table.row([name, from, encoding, duration, quoted_list(&c.channels)]);
+        let (name, from, encoding, duration) = common_cells(c);
+        table.add_row([name, from, encoding, duration, quoted_list(&c.channels)]);
     }
     table.render(style)
 }
@@ -218,23 +218,23 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn message(form: Form) -> String {
+    fn render_message(format: OutputFormat) -> String {
         let message: Message = serde_json::from_value(json!({
             "channel": "ops", "from": "bob", "seq": 3, "origin": "a-1", "at": "T", "data": "x\u{1b}\ny",
             "via": "*", "headers": {"k": "v"},
         }))
         .expect("a message");
         let mut out = Vec::new();
-        push_message(&message, form, Style::PLAIN, &mut out);
+        push_message(&message, format, Style::PLAIN, &mut out);
         String::from_utf8(out).expect("UTF-8")
     }
 
     #[test]
-    fn a_message_in_its_three_forms() {
-        assert_eq!(message(Form::People), "[ops] bob: x\\x1b⏎y\n");
-        assert_eq!(message(Form::Raw), "x\u{1b}\ny\n");
+    fn message_renders_in_each_format() {
+        assert_eq!(render_message(OutputFormat::Human), "[ops] bob: x\\x1b⏎y\n");
+        assert_eq!(render_message(OutputFormat::Raw), "x\u{1b}\ny\n");
         assert_eq!(
-            message(Form::Json),
+            render_message(OutputFormat::Json),
             concat!(
                 r#"{"event":"message","channel":"ops","from":"bob","seq":3,"origin":"a-1","at":"T","#,
                 r#""data":"x\u001b\ny","via":"*","headers":{"k":"v"}}"#,
@@ -244,32 +244,32 @@ mod tests {
     }
 
     #[test]
-    fn a_binary_payload_is_summarized_only_for_people() {
+    fn binary_payload_is_summarized_only_in_human_format() {
         let message: Message = serde_json::from_value(json!({
             "channel": "cam", "from": "bob", "seq": 3, "origin": "a-1", "at": "T", "data": "/9j/4A==",
             "headers": {"encoding": "base64"},
         }))
         .expect("a message");
-        for (form, line) in [(Form::People, "[cam] bob: (binary, 4 B)\n"), (Form::Raw, "/9j/4A==\n")] {
+        for (format, line) in [(OutputFormat::Human, "[cam] bob: (binary, 4 B)\n"), (OutputFormat::Raw, "/9j/4A==\n")] {
             let mut out = Vec::new();
-            push_message(&message, form, Style::PLAIN, &mut out);
+            push_message(&message, format, Style::PLAIN, &mut out);
             assert_eq!(String::from_utf8_lossy(&out), line);
         }
     }
 
     #[test]
-    fn a_return_says_where_to_if_it_is_another_server() {
-        let back = |server: &str| {
+    fn reconnect_shows_address_when_server_changes() {
+        let reconnected = |server: &str| {
             let (name, addr) = ("bob".to_owned(), "10.0.0.2:7411".to_owned());
-            let event = Event::Reconnected { name, server: server.into(), addr, before: "alpha".into() };
+            let event = Event::Reconnected { name, server: server.into(), addr, previous_server: "alpha".into() };
             self::event(&event, Style::PLAIN).expect("it is told")
         };
-        assert_eq!(back("alpha"), "* connected again to alpha as bob");
-        assert_eq!(back("beta"), "* connected to beta at 10.0.0.2:7411 as bob");
+        assert_eq!(reconnected("alpha"), "* connected again to alpha as bob");
+        assert_eq!(reconnected("beta"), "* connected to beta at 10.0.0.2:7411 as bob");
     }
 
     #[test]
-    fn every_server_has_a_row_with_its_state_its_addresses_and_its_load() {
+    fn server_table_shows_state_addresses_and_load() {
         let row = |name: &str, state: &str, peer_addr: Option<&str>, load: f64| ServerInfo {
             id: String::new(),
             name: name.into(),
@@ -293,19 +293,19 @@ mod tests {
     }
 
     #[test]
-    fn who_did_not_answer_is_named() {
-        assert_eq!(missing(&[]), None);
+    fn warning_names_unresponsive_servers() {
+        assert_eq!(missing_servers_warning(&[]), None);
         assert_eq!(
-            missing(&["beta".into(), "gamma".into()]).as_deref(),
+            missing_servers_warning(&["beta".into(), "gamma".into()]).as_deref(),
             Some("no answer from beta, gamma; the list is incomplete")
         );
     }
 
     #[test]
-    fn gaps_are_told_in_one_line() {
-        let told =
+    fn gap_is_one_line() {
+        let describe =
             |channel: &str, missed| gap(&Gap { channel: channel.into(), origin: "a-1".into(), missed });
-        assert_eq!(told("ops", 1), "gap: 1 message of ops missed");
-        assert_eq!(told(">", 7), "gap: 7 messages missed");
+        assert_eq!(describe("ops", 1), "gap: 1 message of ops missed");
+        assert_eq!(describe(">", 7), "gap: 7 messages missed");
     }
 }

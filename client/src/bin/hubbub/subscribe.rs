@@ -1,20 +1,20 @@
 //! `hubbub sub`: prints the messages of channels as they arrive, or runs a command for each. The
 //! connection is kept up; what was missed meanwhile comes late, and what cannot be had any more is told on standard error.
 
-use crate::connect::{Globals, Lost};
-use crate::exec::{self, status_in_words, Run};
+use crate::connect::{Globals, OnDisconnect};
+use crate::exec::{self, describe_status, ShellCommand};
 use crate::exit::Failure;
-use crate::output::{aside, plain, Form, Output};
-use crate::resume::{self, Comes, Place};
+use crate::output::{print_notice, raw_payload, OutputFormat, Output};
+use crate::resume::{self, Continuity, Checkpoint};
 use crate::show;
-use crate::units::some_number;
+use crate::units::parse_positive;
 use async_io::Timer;
 use async_signal::{Signal, Signals};
 use clap::Args;
 use futures::future::{pending, Either};
 use futures::stream::{Fuse, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
-use hubbub_client::{Client, Delivery, Event, Events, Gap, Message, Since, Subscription, Terms};
+use hubbub_client::{Client, Delivery, Event, Events, Gap, Message, Since, Subscription, ConsumerConfig};
 use hubbub_shared::encoding::json;
 use hubbub_shared::encoding::text::quoted_list;
 use hubbub_shared::notification::DEFAULT_PRIORITY;
@@ -23,12 +23,12 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 /// The longest time limit to connect: the library's default.
-const MAX_CONNECT: Duration = Duration::from_secs(5);
+const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to ask for more time while a command runs. A third of what the hub gives.
-const WORKING: Duration = Duration::from_secs(10);
+const LEASE_RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// When a message is tried again after the first failure. Each time after that, it is four times as long. A guess: five
 /// attempts take twenty seconds.
-const RETRY: Duration = Duration::from_millis(200);
+const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Print messages as they arrive
 #[derive(Debug, Args)]
@@ -67,7 +67,7 @@ pub struct SubArgs {
     #[arg(long, conflicts_with = "json")]
     raw: bool,
     /// Exit after this many messages
-    #[arg(long, short = 'c', value_name = "N", value_parser = some_number::<NonZeroU64>)]
+    #[arg(long, short = 'c', value_name = "N", value_parser = parse_positive::<NonZeroU64>)]
     count: Option<NonZeroU64>,
     /// Join this group, in which each message goes to one member
     #[arg(long, short = 'g', value_name = "NAME")]
@@ -85,7 +85,7 @@ pub struct SubArgs {
     #[arg(long, requires = "exec", requires = "group")]
     no_ack: bool,
     /// How many commands may run at once; only 1 keeps the order of the messages
-    #[arg(long, value_name = "N", default_value = "1", requires = "exec", value_parser = some_number::<NonZeroUsize>)]
+    #[arg(long, value_name = "N", default_value = "1", requires = "exec", value_parser = parse_positive::<NonZeroUsize>)]
     parallel: NonZeroUsize,
 }
 
@@ -93,39 +93,39 @@ pub struct SubArgs {
 pub async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
     let deadline = globals.timeout.map(|limit| Instant::now() + limit);
     // Who listens for an hour does not want to wait for a connection as long.
-    let limit = globals.timeout.map(|limit| limit.min(MAX_CONNECT));
-    let mut place = args.resume.as_deref().map(Place::open).transpose()?;
-    let limited = Globals { timeout: limit, ..globals.clone() };
+    let connect_timeout = globals.timeout.map(|timeout| timeout.min(MAX_CONNECT_TIMEOUT));
+    let mut checkpoint = args.resume.as_deref().map(Checkpoint::open).transpose()?;
+    let connect_globals = Globals { timeout: connect_timeout, ..globals.clone() };
     // Somebody may read what is printed, but not what a command does not get.
-    let is_read = args.exec.is_none();
-    let client = limited.connect_with(Lost::Reconnect, |options| options.direct(is_read)).await?;
+    let accept_direct = args.exec.is_none();
+    let client = connect_globals.connect_with(OnDisconnect::Reconnect, |options| options.direct_messages(accept_direct)).await?;
     let events = client.events();
-    let since = match &mut place {
-        Some(place) => Some(resume(place, &client, &args).await?),
+    let since = match &mut checkpoint {
+        Some(checkpoint) => Some(start_position(checkpoint, &client, &args).await?),
         None => args.since,
     };
     let subscription = match (&args.group, since) {
         (Some(group), _) if args.exec.is_some() && !args.no_ack => {
-            let terms = Terms { in_flight: args.parallel.get(), ..Terms::default() };
-            client.subscribe_jobs(group, &args.channels, terms).await?
+            let config = ConsumerConfig { max_in_flight: args.parallel.get(), ..ConsumerConfig::default() };
+            client.subscribe_jobs(group, &args.channels, config).await?
         }
         (Some(group), _) => client.subscribe_group(group, &args.channels).await?,
         (None, Some(since)) => client.subscribe_since(&args.channels, since).await?,
         (None, None) => client.subscribe(&args.channels).await?,
     };
-    aside(&format!("subscribed to {} on {}", quoted_list(&args.channels), client.server().server));
-    let listener = Listener {
+    print_notice(&format!("subscribed to {} on {}", quoted_list(&args.channels), client.server_info().server));
+    let subscriber = Subscriber {
         subscription: subscription.fuse(),
         events: events.fuse(),
         deadline,
-        form: globals.form(args.raw),
-        limit: globals.timeout.unwrap_or_default(),
-        place,
-        held: None,
+        format: globals.output_format(args.raw),
+        timeout: globals.timeout.unwrap_or_default(),
+        checkpoint,
+        pending_message: None,
     };
     match &args.exec {
-        None => print(listener, args.count).await?,
-        Some(command) => execute(listener, &args, command, &client).await?,
+        None => print(subscriber, args.count).await?,
+        Some(command) => execute(subscriber, &args, command, &client).await?,
     }
     // A hub that still sends the past would answer only after that.
     if since.is_none() {
@@ -135,54 +135,54 @@ pub async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
 }
 
 /// Where to start: after what the last run handled, or else at `--since` or now.
-async fn resume(place: &mut Place, client: &Client, args: &SubArgs) -> Result<Since, Failure> {
-    if let Some(since) = place.since() {
+async fn start_position(checkpoint: &mut Checkpoint, client: &Client, args: &SubArgs) -> Result<Since, Failure> {
+    if let Some(since) = checkpoint.since() {
         return Ok(since);
     }
     let since = match args.since {
         Some(since) => since,
         // Only the hub knows where now is.
-        None => client.subscribe(&args.channels).await?.start().ok_or_else(resume::without_ids)?.into(),
+        None => client.subscribe(&args.channels).await?.start_cursor().ok_or_else(resume::unsupported_hub)?.into(),
     };
-    place.start(since);
+    checkpoint.start(since);
     Ok(since)
 }
 
 /// What comes from a subscription and its connection.
-struct Listener {
+struct Subscriber {
     subscription: Fuse<Subscription>,
     events: Fuse<Events>,
     deadline: Option<Instant>,
-    limit: Duration,
-    form: Form,
+    timeout: Duration,
+    format: OutputFormat,
     /// With `--resume`.
-    place: Option<Place>,
+    checkpoint: Option<Checkpoint>,
     /// A message that comes after what was said last.
-    held: Option<Message>,
+    pending_message: Option<Message>,
 }
 
 /// Something that a listener heard.
 // Nearly all are messages.
 #[allow(clippy::large_enum_variant)]
-enum Heard {
+enum Item {
     Message(Message),
     /// For the reader, in words and as JSON.
-    Aside(String, Option<Vec<u8>>),
+    Notice(String, Option<Vec<u8>>),
 }
 
-impl Listener {
+impl Subscriber {
     /// What is there already.
-    fn next_now(&mut self) -> Option<Result<Heard, Failure>> {
-        if self.is_over() {
-            return Some(Err(self.over()));
+    fn try_next(&mut self) -> Option<Result<Item, Failure>> {
+        if self.is_expired() {
+            return Some(Err(self.timeout_failure()));
         }
-        if let Some(message) = self.held.take() {
-            return Some(Ok(Heard::Message(message)));
+        if let Some(message) = self.pending_message.take() {
+            return Some(Ok(Item::Message(message)));
         }
         while let Some(delivery) = self.subscription.next().now_or_never() {
-            match self.heard(delivery) {
+            match self.handle_delivery(delivery) {
                 Ok(None) => {}
-                Ok(Some(heard)) => return Some(Ok(heard)),
+                Ok(Some(item)) => return Some(Ok(item)),
                 Err(failure) => return Some(Err(failure)),
             }
         }
@@ -190,15 +190,15 @@ impl Listener {
     }
 
     /// What comes next, until the deadline.
-    async fn next(&mut self) -> Result<Heard, Failure> {
+    async fn next(&mut self) -> Result<Item, Failure> {
         loop {
-            if self.is_over() {
-                return Err(self.over());
+            if self.is_expired() {
+                return Err(self.timeout_failure());
             }
-            if let Some(message) = self.held.take() {
-                return Ok(Heard::Message(message));
+            if let Some(message) = self.pending_message.take() {
+                return Ok(Item::Message(message));
             }
-            let save = match self.place.as_ref().and_then(Place::due) {
+            let save = match self.checkpoint.as_ref().and_then(Checkpoint::next_save) {
                 Some(due) => Either::Left(Timer::at(due)),
                 None => Either::Right(pending()),
             };
@@ -206,137 +206,137 @@ impl Listener {
                 Some(deadline) => Either::Left(Timer::at(deadline)),
                 None => Either::Right(pending()),
             };
-            let heard = futures::select_biased! {
-                delivery = self.subscription.next() => self.heard(delivery)?,
-                event = self.events.select_next_some() => told(&event),
+            let item = futures::select_biased! {
+                delivery = self.subscription.next() => self.handle_delivery(delivery)?,
+                event = self.events.select_next_some() => event_notice(&event),
                 _ = FutureExt::fuse(save) => {
                     self.save();
                     None
                 }
-                _ = FutureExt::fuse(deadline) => return Err(self.over()),
+                _ = FutureExt::fuse(deadline) => return Err(self.timeout_failure()),
             };
-            if let Some(heard) = heard {
-                return Ok(heard);
+            if let Some(item) = item {
+                return Ok(item);
             }
         }
     }
 
     /// The command for a message has ended.
-    fn handled(&mut self, number: Option<u64>) {
-        if let (Some(place), Some(number)) = (&mut self.place, number) {
-            place.done(number);
-            place.save();
+    fn complete(&mut self, ticket: Option<u64>) {
+        if let (Some(checkpoint), Some(ticket)) = (&mut self.checkpoint, ticket) {
+            checkpoint.complete(ticket);
+            checkpoint.save();
         }
     }
 
     fn save(&mut self) {
-        if let Some(place) = &mut self.place {
-            place.save();
+        if let Some(checkpoint) = &mut self.checkpoint {
+            checkpoint.save();
         }
     }
 
-    fn heard(&mut self, delivery: Option<Delivery>) -> Result<Option<Heard>, Failure> {
+    fn handle_delivery(&mut self, delivery: Option<Delivery>) -> Result<Option<Item>, Failure> {
         match delivery {
             Some(Delivery::Message(message)) => {
-                match self.place.as_mut().map_or(Comes::Next, |place| place.compare(&message)) {
-                    Comes::Next => Ok(Some(Heard::Message(message))),
-                    Comes::Again => Ok(None),
-                    Comes::After(gap) => {
-                        self.held = Some(message);
-                        Ok(Some(missed(&gap)))
+                match self.checkpoint.as_mut().map_or(Continuity::InOrder, |checkpoint| checkpoint.check_continuity(&message)) {
+                    Continuity::InOrder => Ok(Some(Item::Message(message))),
+                    Continuity::Duplicate => Ok(None),
+                    Continuity::AfterGap(gap) => {
+                        self.pending_message = Some(message);
+                        Ok(Some(gap_notice(&gap)))
                     }
                 }
             }
-            Some(Delivery::Gap(gap)) => Ok(Some(missed(&gap))),
+            Some(Delivery::Gap(gap)) => Ok(Some(gap_notice(&gap))),
             // The events tell why.
             Some(Delivery::Disconnected | Delivery::Reconnected) => Ok(None),
-            None => Err(Failure::stream_ended(self.subscription.get_ref().refusal())),
+            None => Err(Failure::stream_ended(self.subscription.get_ref().error())),
         }
     }
 
-    fn is_over(&self) -> bool {
+    fn is_expired(&self) -> bool {
         self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
     }
 
-    fn over(&self) -> Failure {
-        Failure::time_limit(format!("the time limit of {} is over", humantime::format_duration(self.limit)))
+    fn timeout_failure(&self) -> Failure {
+        Failure::timeout(format!("the time limit of {} is over", humantime::format_duration(self.timeout)))
     }
 }
 
-fn missed(gap: &Gap) -> Heard {
-    let words = show::gap(gap);
+fn gap_notice(gap: &Gap) -> Item {
+    let text = show::gap(gap);
     let mut object = Vec::new();
-    json::push_notice("gap", &words, &mut object);
-    Heard::Aside(words, Some(object))
+    json::push_notice("gap", &text, &mut object);
+    Item::Notice(text, Some(object))
 }
 
 /// An event, for the reader's information. As JSON it stands among the messages only if messages may
 /// be missing there.
-fn told(event: &Event) -> Option<Heard> {
+fn event_notice(event: &Event) -> Option<Item> {
     let mut object = None;
     if matches!(event, Event::Disconnected { .. } | Event::Reconnected { .. }) {
-        let (code, words) = show::event_as_notice(event)?;
-        json::push_notice(code, &words, object.insert(Vec::new()));
+        let (code, text) = show::event_as_notice(event)?;
+        json::push_notice(code, &text, object.insert(Vec::new()));
     }
-    Some(Heard::Aside(show::event_aside(event)?, object))
+    Some(Item::Notice(show::event_text(event)?, object))
 }
 
-async fn print(mut listener: Listener, count: Option<NonZeroU64>) -> Result<(), Failure> {
+async fn print(mut subscriber: Subscriber, count: Option<NonZeroU64>) -> Result<(), Failure> {
     let mut out = Output::new();
-    let ended = print_to(&mut out, &mut listener, count).await;
-    flush(&mut out, &mut listener)?;
-    ended
+    let result = print_to(&mut out, &mut subscriber, count).await;
+    flush(&mut out, &mut subscriber)?;
+    result
 }
 
 /// Hands everything on. Then it counts as printed.
-fn flush(out: &mut Output, listener: &mut Listener) -> Result<(), Failure> {
+fn flush(out: &mut Output, subscriber: &mut Subscriber) -> Result<(), Failure> {
     out.flush()?;
-    if let Some(place) = &mut listener.place {
-        place.all_done();
+    if let Some(checkpoint) = &mut subscriber.checkpoint {
+        checkpoint.complete_all();
     }
     Ok(())
 }
 
 async fn print_to(
     out: &mut Output,
-    listener: &mut Listener,
+    subscriber: &mut Subscriber,
     count: Option<NonZeroU64>,
 ) -> Result<(), Failure> {
-    let mut left = count.map_or(u64::MAX, NonZeroU64::get);
+    let mut remaining = count.map_or(u64::MAX, NonZeroU64::get);
     let mut line = Vec::new();
-    let mut is_due = false;
-    while left > 0 {
+    let mut is_save_due = false;
+    while remaining > 0 {
         // In a flood there is never nothing more.
-        if std::mem::take(&mut is_due) {
-            flush(out, listener)?;
-            listener.save();
+        if std::mem::take(&mut is_save_due) {
+            flush(out, subscriber)?;
+            subscriber.save();
         }
         // Lines are handed on when nothing more is there: many at once in a burst, each at once else.
-        let heard = match listener.next_now() {
-            Some(heard) => heard?,
+        let item = match subscriber.try_next() {
+            Some(item) => item?,
             None => {
-                flush(out, listener)?;
-                listener.next().await?
+                flush(out, subscriber)?;
+                subscriber.next().await?
             }
         };
-        match heard {
-            Heard::Message(message) => {
-                if let Some(place) = &mut listener.place {
-                    place.begin(&message);
-                    is_due = place.is_overdue();
+        match item {
+            Item::Message(message) => {
+                if let Some(checkpoint) = &mut subscriber.checkpoint {
+                    checkpoint.begin(&message);
+                    is_save_due = checkpoint.is_overdue();
                 }
                 line.clear();
-                show::push_message(&message, listener.form, out.style, &mut line);
+                show::push_message(&message, subscriber.format, out.style, &mut line);
                 out.bytes(&line)?;
-                left -= 1;
+                remaining -= 1;
             }
-            Heard::Aside(_, Some(mut object)) if listener.form == Form::Json => {
+            Item::Notice(_, Some(mut object)) if subscriber.format == OutputFormat::Json => {
                 object.push(b'\n');
                 out.bytes(&object)?;
             }
-            Heard::Aside(words, _) => {
+            Item::Notice(text, _) => {
                 out.flush()?;
-                aside(&words);
+                print_notice(&text);
             }
         }
     }
@@ -345,51 +345,51 @@ async fn print_to(
 
 /// Runs the command for each message, until the count, the deadline or a signal.
 async fn execute(
-    mut listener: Listener,
+    mut subscriber: Subscriber,
     args: &SubArgs,
     command: &str,
     client: &Client,
 ) -> Result<(), Failure> {
     let mut signals = Signals::new([Signal::Int, Signal::Term])
-        .map_err(|e| Failure::local(format!("cannot listen to signals: {e}")))?
+        .map_err(|e| Failure::usage(format!("cannot listen to signals: {e}")))?
         .fuse();
     let mut running = FuturesUnordered::new();
-    let mut left = args.count.map_or(u64::MAX, NonZeroU64::get);
+    let mut remaining = args.count.map_or(u64::MAX, NonZeroU64::get);
     loop {
-        if left == 0 && running.is_empty() {
+        if remaining == 0 && running.is_empty() {
             return Ok(());
         }
-        let heard = {
-            let next = if left > 0 && running.len() < args.parallel.get() {
-                Either::Left(listener.next().boxed_local())
+        let item = {
+            let next = if remaining > 0 && running.len() < args.parallel.get() {
+                Either::Left(subscriber.next().boxed_local())
             } else {
                 Either::Right(pending())
             };
             futures::select_biased! {
                 // The runs are dropped, and with each its process group.
                 _ = signals.next() => return Ok(()),
-                number = running.select_next_some() => Err(number),
-                heard = FutureExt::fuse(next) => Ok(heard),
+                ticket = running.select_next_some() => Err(ticket),
+                item = FutureExt::fuse(next) => Ok(item),
             }
         };
-        let heard = match heard {
-            Ok(heard) => heard,
-            Err(number) => {
-                listener.handled(number);
+        let item = match item {
+            Ok(item) => item,
+            Err(ticket) => {
+                subscriber.complete(ticket);
                 continue;
             }
         };
-        match heard {
-            Ok(Heard::Message(message)) => {
-                left -= 1;
-                let number = listener.place.as_mut().map(|place| place.begin(&message));
-                running.push(run_one(command, message, listener.form, client).map(move |()| number));
+        match item {
+            Ok(Item::Message(message)) => {
+                remaining -= 1;
+                let ticket = subscriber.checkpoint.as_mut().map(|checkpoint| checkpoint.begin(&message));
+                running.push(process_message(command, message, subscriber.format, client).map(move |()| ticket));
             }
-            Ok(Heard::Aside(words, _)) => aside(&words),
+            Ok(Item::Notice(text, _)) => print_notice(&text),
             Err(failure) => {
                 // What was begun is ended, whatever ended the listening.
-                while let Some(number) = running.next().await {
-                    listener.handled(number);
+                while let Some(ticket) = running.next().await {
+                    subscriber.complete(ticket);
                 }
                 return Err(failure);
             }
@@ -398,46 +398,46 @@ async fn execute(
 }
 
 /// Runs the command for a message, and acknowledges it if the group wants that.
-async fn run_one(command: &str, message: Message, form: Form, client: &Client) {
-    let what = format!("{} {}", message.channel, message.seq);
+async fn process_message(command: &str, message: Message, format: OutputFormat, client: &Client) {
+    let label = format!("{} {}", message.channel, message.seq);
     if message.delivery.is_none() {
-        run_command(command, message, form, &what).await;
+        run_command(command, message, format, &label).await;
         return;
     }
-    let mut running = pin!(run_command(command, message.clone(), form, &what).fuse());
-    let is_done = loop {
+    let mut running = pin!(run_command(command, message.clone(), format, &label).fuse());
+    let succeeded = loop {
         futures::select_biased! {
-            is_done = running => break is_done,
-            _ = FutureExt::fuse(Timer::after(WORKING)) => {
+            succeeded = running => break succeeded,
+            _ = FutureExt::fuse(Timer::after(LEASE_RENEWAL_INTERVAL)) => {
                 // If it comes too late, so does the answer below, which tells.
-                let _ = client.working(&message).await;
+                let _ = client.in_progress(&message).await;
             }
         }
     };
-    let answered = if is_done {
+    let result = if succeeded {
         client.ack(&message).await
     } else {
-        client.nack(&message, RETRY * 4u32.saturating_pow(message.attempt.clamp(1, 8) - 1)).await
+        client.nack(&message, INITIAL_RETRY_DELAY * 4u32.saturating_pow(message.attempt.clamp(1, 8) - 1)).await
     };
-    if let Err(why) = answered {
-        aside(&format!("{what}: the group will do it again: {why}"));
+    if let Err(error) = result {
+        print_notice(&format!("{label}: the group will do it again: {error}"));
     }
 }
 
 /// Returns whether the command succeeded.
-async fn run_command(command: &str, message: Message, form: Form, what: &str) -> bool {
-    let data = match form {
-        Form::Json => json::compact(message.data.get()).into_owned(),
-        _ => plain(&message.data),
+async fn run_command(command: &str, message: Message, format: OutputFormat, label: &str) -> bool {
+    let data = match format {
+        OutputFormat::Json => json::compact(message.data.get()).into_owned(),
+        _ => raw_payload(&message.data),
     };
-    let shown = message.notification();
-    let priority = shown.priority.unwrap_or(DEFAULT_PRIORITY);
+    let notification = message.notification();
+    let priority = notification.priority.unwrap_or(DEFAULT_PRIORITY);
     let optional = [
-        ("HUBBUB_TITLE", shown.title.map(String::from)),
-        ("HUBBUB_TAGS", Some(shown.tags.join(",")).filter(|tags| !tags.is_empty())),
-        ("HUBBUB_CLICK", shown.click.map(String::from)),
-        ("HUBBUB_ICON", shown.icon.map(String::from)),
-        ("HUBBUB_ATTACHMENT", shown.attachment.map(|file| file.url)),
+        ("HUBBUB_TITLE", notification.title.map(String::from)),
+        ("HUBBUB_TAGS", Some(notification.tags.join(",")).filter(|tags| !tags.is_empty())),
+        ("HUBBUB_CLICK", notification.click.map(String::from)),
+        ("HUBBUB_ICON", notification.icon.map(String::from)),
+        ("HUBBUB_ATTACHMENT", notification.attachment.map(|file| file.url)),
         ("HUBBUB_HEADERS", message.headers.as_json().map(str::to_owned)),
         ("HUBBUB_REPLY", message.reply),
         ("HUBBUB_VIA", message.via),
@@ -453,11 +453,11 @@ async fn run_command(command: &str, message: Message, form: Form, what: &str) ->
         ("HUBBUB_PRIORITY", priority.to_string()),
     ];
     env.extend(optional.into_iter().filter_map(|(key, value)| Some((key, value?))));
-    let run = Run { command, env, input: data.into_bytes(), limit: None, capture: None };
-    match exec::run(run).await {
-        Ok(ended) if ended.status.success() => return true,
-        Ok(ended) => aside(&format!("{what}: the command ended with {}", status_in_words(ended.status))),
-        Err(broken) => aside(&format!("{what}: {broken}")),
+    let shell_command = ShellCommand { command, env, input: data.into_bytes(), timeout: None, capture_limit: None };
+    match exec::run(shell_command).await {
+        Ok(output) if output.status.success() => return true,
+        Ok(output) => print_notice(&format!("{label}: the command ended with {}", describe_status(output.status))),
+        Err(error) => print_notice(&format!("{label}: {error}")),
     }
     false
 }

@@ -2,12 +2,12 @@
 //! other clients wrote cannot move the reader's cursor.
 
 use crate::style::Style;
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 use unicode_width::UnicodeWidthStr;
 
 /// On which side a column's cells are flush.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Side {
+pub enum Align {
     /// Texts.
     Left,
     /// Numbers.
@@ -16,20 +16,20 @@ pub enum Side {
 
 /// Rows under a header.
 pub struct Table {
-    columns: &'static [(&'static str, Side)],
+    columns: &'static [(&'static str, Align)],
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
     /// A table without rows.
-    pub fn new(columns: &'static [(&'static str, Side)]) -> Self {
+    pub fn new(columns: &'static [(&'static str, Align)]) -> Self {
         Table { columns, rows: Vec::new() }
     }
 
     /// Adds a row; it has one cell a column.
-    pub fn row<const N: usize>(&mut self, cells: [String; N]) {
+    pub fn add_row<const N: usize>(&mut self, cells: [String; N]) {
         debug_assert_eq!(N, self.columns.len());
-        self.rows.push(cells.iter().map(|cell| shown(cell)).collect());
+        self.rows.push(cells.iter().map(|cell| escape_text(cell)).collect());
     }
 
     /// The lines. A table without rows is empty, so that scripts see nothing where nothing is.
@@ -38,28 +38,28 @@ impl Table {
             return String::new();
         }
         let widths: Vec<usize> = (0..self.columns.len())
-            .map(|at| {
-                let cells = self.rows.iter().map(|row| row[at].width());
-                cells.max().unwrap_or(0).max(self.columns[at].0.len())
+            .map(|column| {
+                let cells = self.rows.iter().map(|row| row[column].width());
+                cells.max().unwrap_or(0).max(self.columns[column].0.len())
             })
             .collect();
         let header: Vec<String> = self.columns.iter().map(|(title, _)| (*title).to_owned()).collect();
-        let mut out = style.dim(&self.line(&header, &widths));
+        let mut out = style.dim(&self.format_row(&header, &widths));
         out.push('\n');
         for row in &self.rows {
-            out.push_str(&self.line(row, &widths));
+            out.push_str(&self.format_row(row, &widths));
             out.push('\n');
         }
         out
     }
 
-    fn line(&self, cells: &[String], widths: &[usize]) -> String {
+    fn format_row(&self, cells: &[String], widths: &[usize]) -> String {
         let mut line = String::new();
-        for ((cell, width), (_, side)) in cells.iter().zip(widths).zip(self.columns) {
+        for ((cell, width), (_, align)) in cells.iter().zip(widths).zip(self.columns) {
             let padding = " ".repeat(width - cell.width());
-            match side {
-                Side::Left => line.extend([cell, &padding, "  "]),
-                Side::Right => line.extend([&padding, cell, "  "]),
+            match align {
+                Align::Left => line.extend([cell, &padding, "  "]),
+                Align::Right => line.extend([&padding, cell, "  "]),
             }
         }
         line.truncate(line.trim_end().len());
@@ -68,13 +68,13 @@ impl Table {
 }
 
 /// `key: value` lines with the values under each other.
-pub fn facts<'a>(facts: impl IntoIterator<Item = (&'a str, String)>, style: Style) -> String {
-    let facts: Vec<(&str, String)> = facts.into_iter().collect();
-    let width = facts.iter().map(|(key, _)| key.len() + 1).max().unwrap_or(0);
+pub fn key_values<'a>(pairs: impl IntoIterator<Item = (&'a str, String)>, style: Style) -> String {
+    let pairs: Vec<(&str, String)> = pairs.into_iter().collect();
+    let width = pairs.iter().map(|(key, _)| key.len() + 1).max().unwrap_or(0);
     let mut out = String::new();
-    for (key, value) in facts {
+    for (key, value) in pairs {
         let key = format!("{:<width$}", format!("{key}:"));
-        let line = format!("{} {}", style.dim(&key), shown(&value));
+        let line = format!("{} {}", style.dim(&key), escape_text(&value));
         out.push_str(line.trim_end());
         out.push('\n');
     }
@@ -82,11 +82,11 @@ pub fn facts<'a>(facts: impl IntoIterator<Item = (&'a str, String)>, style: Styl
 }
 
 /// Seconds in the two largest units that matter: `4s`, `5m 2s`, `3days 4h`.
-pub fn lasted(seconds: f64) -> String {
+pub fn format_seconds(seconds: f64) -> String {
     // A length of time from outside: negative, endless or not a number becomes nothing.
     let whole = std::time::Duration::try_from_secs_f64(seconds.floor()).unwrap_or_default();
-    let words = humantime::format_duration(whole).to_string();
-    words.split(' ').take(2).collect::<Vec<_>>().join(" ")
+    let text = humantime::format_duration(whole).to_string();
+    text.split(' ').take(2).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]
@@ -95,17 +95,17 @@ mod tests {
 
     #[test]
     fn wide_characters_take_two_columns() {
-        let mut table = Table::new(&[("NAME", Side::Left), ("N", Side::Right)]);
-        table.row(["运维.告警".into(), "1".into()]);
+        let mut table = Table::new(&[("NAME", Align::Left), ("N", Align::Right)]);
+        table.add_row(["运维.告警".into(), "1".into()]);
         assert_eq!(table.render(Style::PLAIN), "NAME       N\n运维.告警  1\n");
     }
 
     #[test]
     fn columns_are_aligned_and_cells_escaped() {
-        let mut table = Table::new(&[("NAME", Side::Left), ("N", Side::Right), ("TOPIC", Side::Left)]);
+        let mut table = Table::new(&[("NAME", Align::Left), ("N", Align::Right), ("TOPIC", Align::Left)]);
         assert_eq!(table.render(Style::PLAIN), "");
-        table.row(["bob".into(), "7".into(), "a\x1b[2J".into()]);
-        table.row(["somebody".into(), "1234".into(), String::new()]);
+        table.add_row(["bob".into(), "7".into(), "a\x1b[2J".into()]);
+        table.add_row(["somebody".into(), "1234".into(), String::new()]);
         assert_eq!(
             table.render(Style::PLAIN),
             "NAME         N  TOPIC\nbob          7  a\\x1b[2J\nsomebody  1234\n"
@@ -113,17 +113,17 @@ mod tests {
     }
 
     #[test]
-    fn facts_stand_under_each_other() {
-        let lines = facts([("ip", "::1".into()), ("welcome", String::new())], Style::PLAIN);
+    fn key_values_are_aligned() {
+        let lines = key_values([("ip", "::1".into()), ("welcome", String::new())], Style::PLAIN);
         assert_eq!(lines, "ip:      ::1\nwelcome:\n");
     }
 
     #[test]
-    fn lengths_of_time_are_short() {
-        assert_eq!(lasted(0.4), "0s");
-        assert_eq!(lasted(302.9), "5m 2s");
-        assert_eq!(lasted(100_000.0), "1day 3h");
-        assert_eq!(lasted(f64::NAN), "0s");
-        assert_eq!(lasted(-1.0), "0s");
+    fn seconds_use_at_most_two_units() {
+        assert_eq!(format_seconds(0.4), "0s");
+        assert_eq!(format_seconds(302.9), "5m 2s");
+        assert_eq!(format_seconds(100_000.0), "1day 3h");
+        assert_eq!(format_seconds(f64::NAN), "0s");
+        assert_eq!(format_seconds(-1.0), "0s");
     }
 }

@@ -14,11 +14,11 @@ Placeholders in TEXT and in header values, with --template:
   {{Random MIN MAX}} MIN to MAX random letters and digits";
 
 /// The longest random text, so that a slip of the finger does not fill the memory. A guess.
-const MAX_RANDOM: usize = 1 << 20;
+const MAX_RANDOM_LENGTH: usize = 1 << 20;
 
 /// What the placeholders stand for.
 #[derive(Debug, Clone, Copy)]
-pub struct Scene {
+pub struct TemplateContext {
     /// Which message this is, from 1.
     pub count: u64,
     /// Now.
@@ -31,25 +31,25 @@ pub fn is_template(text: &str) -> bool {
 }
 
 /// Fills in the placeholders of a text.
-pub fn expand(text: &str, scene: &Scene) -> String {
+pub fn expand(text: &str, context: &TemplateContext) -> String {
     let mut out = String::with_capacity(text.len() + 16);
     let mut rest = text;
     while let Some(start) = rest.find("{{") {
-        let (before, from) = rest.split_at(start);
+        let (before, candidate) = rest.split_at(start);
         out.push_str(before);
-        let Some(length) = from.find("}}") else {
-            rest = from;
+        let Some(length) = candidate.find("}}") else {
+            rest = candidate;
             break;
         };
-        match value(&from[2..length], scene) {
+        match evaluate(&candidate[2..length], context) {
             Some(value) => {
                 out.push_str(&value);
-                rest = &from[length + 2..];
+                rest = &candidate[length + 2..];
             }
             None => {
                 // Not ours. Go on behind its first brace: `{{{Count}}` holds one all the same.
                 out.push('{');
-                rest = &from[1..];
+                rest = &candidate[1..];
             }
         }
     }
@@ -57,20 +57,20 @@ pub fn expand(text: &str, scene: &Scene) -> String {
     out
 }
 
-fn value(inside: &str, scene: &Scene) -> Option<String> {
-    let mut words = inside.split_ascii_whitespace();
+fn evaluate(placeholder: &str, context: &TemplateContext) -> Option<String> {
+    let mut words = placeholder.split_ascii_whitespace();
     let name = words.next()?;
-    let numbers: Vec<&str> = words.collect();
-    let value = match (name, numbers.as_slice()) {
-        ("Count", []) => scene.count.to_string(),
-        ("Time", []) => scene.now.with_timezone(&Local).format("%H:%M:%S").to_string(),
-        ("TimeStamp", []) => scene.now.to_rfc3339_opts(SecondsFormat::Millis, true),
-        ("Unix", []) => scene.now.timestamp().to_string(),
-        ("UnixNano", []) => scene.now.timestamp_nanos_opt()?.to_string(),
+    let args: Vec<&str> = words.collect();
+    let value = match (name, args.as_slice()) {
+        ("Count", []) => context.count.to_string(),
+        ("Time", []) => context.now.with_timezone(&Local).format("%H:%M:%S").to_string(),
+        ("TimeStamp", []) => context.now.to_rfc3339_opts(SecondsFormat::Millis, true),
+        ("Unix", []) => context.now.timestamp().to_string(),
+        ("UnixNano", []) => context.now.timestamp_nanos_opt()?.to_string(),
         ("ID", []) => uuid::Uuid::now_v7().to_string(),
         ("Random", [min, max]) => {
             let (min, max): (usize, usize) = (min.parse().ok()?, max.parse().ok()?);
-            if min > max || max > MAX_RANDOM {
+            if min > max || max > MAX_RANDOM_LENGTH {
                 return None;
             }
             let length = fastrand::usize(min..=max);
@@ -85,23 +85,23 @@ fn value(inside: &str, scene: &Scene) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn filled(text: &str) -> String {
+    fn expanded(text: &str) -> String {
         let now = DateTime::parse_from_rfc3339("2026-05-01T09:30:00.123456789Z").expect("a time");
-        expand(text, &Scene { count: 7, now: now.to_utc() })
+        expand(text, &TemplateContext { count: 7, now: now.to_utc() })
     }
 
     #[test]
-    fn known_placeholders_are_filled_in() {
-        assert_eq!(filled("{{Count}} of {{ Count }}!"), "7 of 7!");
-        assert_eq!(filled("{{TimeStamp}}"), "2026-05-01T09:30:00.123Z");
-        assert_eq!(filled("{{Unix}} {{UnixNano}}"), "1777627800 1777627800123456789");
-        assert_eq!(filled("{{Time}}").len(), "09:30:00".len());
-        assert_eq!(filled("{{ID}}").len(), 36);
-        assert_eq!(filled("{{Random 5 5}}").len(), 5);
+    fn known_placeholders_are_expanded() {
+        assert_eq!(expanded("{{Count}} of {{ Count }}!"), "7 of 7!");
+        assert_eq!(expanded("{{TimeStamp}}"), "2026-05-01T09:30:00.123Z");
+        assert_eq!(expanded("{{Unix}} {{UnixNano}}"), "1777627800 1777627800123456789");
+        assert_eq!(expanded("{{Time}}").len(), "09:30:00".len());
+        assert_eq!(expanded("{{ID}}").len(), 36);
+        assert_eq!(expanded("{{Random 5 5}}").len(), 5);
     }
 
     #[test]
-    fn everything_else_stays_as_it_was_typed() {
+    fn invalid_placeholders_are_left_unchanged() {
         for text in [
             "",
             "{{",
@@ -112,9 +112,9 @@ mod tests {
             "{{Random 1 99999999}}",
             "{{}}",
         ] {
-            assert_eq!(filled(text), text);
+            assert_eq!(expanded(text), text);
         }
-        assert_eq!(filled("{{{Count}}}"), "{7}");
-        assert_eq!(filled("{{grüße {{Count}}"), "{{grüße 7");
+        assert_eq!(expanded("{{{Count}}}"), "{7}");
+        assert_eq!(expanded("{{grüße {{Count}}"), "{{grüße 7");
     }
 }

@@ -1,7 +1,7 @@
 //! Channels as files: `hubbub history --export` writes their messages as JSON lines, and `hubbub import` reads them back.
 
 use crate::board::Progress;
-use crate::connect::{Globals, Lost};
+use crate::connect::{Globals, OnDisconnect};
 use crate::exit::{Exit, Failure};
 use crate::output::{push_json, Output};
 use crate::show;
@@ -9,7 +9,7 @@ use chrono::{DateTime, Utc};
 use clap::Args;
 use hubbub_client::reply::{HistoryReply, ImportReply};
 use hubbub_client::Client;
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::message_id::MessageId;
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -20,13 +20,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// How long a page or a part may take, unless `--timeout` says otherwise. The hub gives its disks ten seconds.
-const PATIENCE: Duration = Duration::from_secs(30);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes of the messages that are sent together, if the hub takes so many. A guess at some milliseconds of its disk.
-const PART: usize = 256 << 10;
+const MAX_BATCH_BYTES: usize = 256 << 10;
 
 async fn connect(globals: &Globals) -> Result<Client, Failure> {
-    let limit = globals.timeout.unwrap_or(PATIENCE);
-    globals.connect_with(Lost::End, |options| options.command_timeout(limit)).await
+    let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
+    globals.connect_with(OnDisconnect::Exit, |options| options.command_timeout(timeout)).await
 }
 
 /// Writes all messages of a channel that are kept, from the oldest on.
@@ -52,10 +52,10 @@ pub async fn export(globals: &Globals, channel: &str, since: Option<String>) -> 
         let time = |at: &str| DateTime::parse_from_rfc3339(at).ok().map(|at| at.timestamp_millis() as f64);
         let last = page.messages.last().and_then(|message| time(&message.at));
         first = first.or_else(|| page.messages.first().and_then(|message| time(&message.at)));
-        let part = first
+        let fraction = first
             .zip(last)
             .map(|(first, last)| (last - first) / (Utc::now().timestamp_millis() as f64 - first).max(1.0));
-        progress.tick(count, part);
+        progress.tick(count, fraction);
         match page.until {
             Some(until) => after = until.to_string(),
             None => break,
@@ -67,8 +67,8 @@ pub async fn export(globals: &Globals, channel: &str, since: Option<String>) -> 
     if missing.is_empty() {
         return Ok(());
     }
-    let names: Vec<String> = missing.iter().map(|name| shown(name)).collect();
-    Err(Failure::new(Exit::Refused, format!("no answer from {}; its messages are missing", names.join(", "))))
+    let names: Vec<String> = missing.iter().map(|name| escape_text(name)).collect();
+    Err(Failure::new(Exit::Rejected, format!("no answer from {}; its messages are missing", names.join(", "))))
 }
 
 /// Read messages back that were exported
@@ -90,58 +90,58 @@ pub struct ImportArgs {
 
 /// `hubbub import`
 pub async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> {
-    let cannot = |what: &str, error: std::io::Error| Failure::local(format!("cannot read {what}: {error}"));
+    let read_error = |source: &str, error: std::io::Error| Failure::usage(format!("cannot read {source}: {error}"));
     let args = ImportArgs { file: args.file.filter(|file| file.as_os_str() != "-") };
-    let name = args.file.as_ref().map_or("standard input".to_owned(), |path| shown(&path.to_string_lossy()));
+    let name = args.file.as_ref().map_or("standard input".to_owned(), |path| escape_text(&path.to_string_lossy()));
     let (mut input, length): (Box<dyn BufRead>, _) = match &args.file {
         None => (Box::new(stdin().lock()), None),
         Some(path) => {
-            let file = File::open(path).map_err(|error| cannot(&name, error))?;
-            let length = file.metadata().ok().map(|about| about.len()).filter(|length| *length > 0);
+            let file = File::open(path).map_err(|error| read_error(&name, error))?;
+            let length = file.metadata().ok().map(|metadata| metadata.len()).filter(|length| *length > 0);
             (Box::new(BufReader::new(file)), length)
         }
     };
     let client = connect(globals).await?;
-    globals.become_operator(&client).await?;
-    let most = PART.min(client.server().limits.max_frame / 2);
-    let mut importer = Importer { client, first: 1, part: Vec::new(), added: 0 };
+    globals.login_as_operator(&client).await?;
+    let max_batch_bytes = MAX_BATCH_BYTES.min(client.server_info().limits.max_frame / 2);
+    let mut importer = Importer { client, first_line: 1, batch: Vec::new(), added: 0 };
     let (mut progress, mut line) = (Progress::new(true), String::new());
-    let (mut number, mut count, mut read, mut bytes) = (0, 0, 0, 0);
+    let (mut line_number, mut count, mut bytes_read, mut batch_bytes) = (0, 0, 0, 0);
     loop {
         line.clear();
-        let length_read = input.read_line(&mut line).map_err(|error| cannot(&name, error))?;
-        let is_end = length_read == 0;
-        if bytes + line.len() > most || is_end {
-            importer.send(number).await?;
-            bytes = 0;
-            progress.tick(count, length.map(|length| read as f64 / length as f64));
+        let line_length = input.read_line(&mut line).map_err(|error| read_error(&name, error))?;
+        let is_eof = line_length == 0;
+        if batch_bytes + line.len() > max_batch_bytes || is_eof {
+            importer.send(line_number).await?;
+            batch_bytes = 0;
+            progress.tick(count, length.map(|length| bytes_read as f64 / length as f64));
         }
-        if is_end {
+        if is_eof {
             break;
         }
-        number += 1;
-        read += length_read;
+        line_number += 1;
+        bytes_read += line_length;
         if !line.trim().is_empty() {
             let message: Box<RawValue> = serde_json::from_str(line.trim())
-                .map_err(|error| Failure::local(format!("line {number} of {name} is not JSON: {error}")))?;
-            importer.part.push(message);
+                .map_err(|error| Failure::usage(format!("line {line_number} of {name} is not JSON: {error}")))?;
+            importer.batch.push(message);
             count += 1;
-            bytes += line.len();
+            batch_bytes += line.len();
         }
     }
     progress.clear();
     let mut out = Output::new();
-    let (added, others) = (importer.added, count - importer.added.min(count));
+    let (added, skipped) = (importer.added, count - importer.added.min(count));
     if globals.json {
         out.text(&format!("{}\n", json!({ "read": count, "added": added })))?;
     } else {
-        let others = match others {
+        let skipped = match skipped {
             0 => String::new(),
-            others => {
-                format!("; {others} were there already, or are older than what their channel remembers")
+            skipped => {
+                format!("; {skipped} were there already, or are older than what their channel remembers")
             }
         };
-        out.text(&format!("imported {}{others}\n", show::count(added, "message")))?;
+        out.text(&format!("imported {}{skipped}\n", show::pluralize(added, "message")))?;
     }
     out.flush()?;
     let _ = importer.client.close().await;
@@ -152,24 +152,24 @@ pub async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> 
 struct Importer {
     client: Client,
     /// The line on which the part begins.
-    first: u64,
-    part: Vec<Box<RawValue>>,
+    first_line: u64,
+    batch: Vec<Box<RawValue>>,
     added: u64,
 }
 
 impl Importer {
     /// Sends the part that ends with this line.
     async fn send(&mut self, last: u64) -> Result<(), Failure> {
-        let part = std::mem::take(&mut self.part);
-        let first = std::mem::replace(&mut self.first, last + 1);
-        if part.is_empty() {
+        let batch = std::mem::take(&mut self.batch);
+        let first = std::mem::replace(&mut self.first_line, last + 1);
+        if batch.is_empty() {
             return Ok(());
         }
         #[derive(serde::Serialize)]
         struct Messages {
             messages: Vec<Box<RawValue>>,
         }
-        let reply: Result<ImportReply, _> = self.client.command("import", Messages { messages: part }).await;
+        let reply: Result<ImportReply, _> = self.client.command("import", Messages { messages: batch }).await;
         let reply = reply.map_err(|error| {
             let Failure { exit, mut message } = Failure::from(error);
             if message.starts_with("too-large") {

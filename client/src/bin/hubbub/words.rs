@@ -13,46 +13,46 @@ pub fn free_text() -> impl TypedValueParser<Value = String> {
 
 /// Moves the options of a command that takes a text before its other words, with `--` between them. Such a command
 /// has a positional argument that allows hyphens. The words of all others stay as they are.
-pub fn sort(mut table: Command, words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
-    table.build();
-    let mut words = words.into_iter();
-    let mut sorted: Vec<OsString> = words.next().into_iter().collect();
-    let (mut command, mut text) = (&table, Vec::new());
-    while let Some(word) = words.next() {
-        let typed = word.to_string_lossy();
-        let is_end = typed == "--";
-        if let Some(takes_next) = option(command, &typed, !text.is_empty()).filter(|_| !is_end) {
-            sorted.push(word);
-            sorted.extend(words.by_ref().take(usize::from(takes_next)));
-        } else if std::ptr::eq(command, &table) {
-            let found = table.find_subcommand(&word);
-            sorted.push(word);
+pub fn reorder(mut root: Command, args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    root.build();
+    let mut args = args.into_iter();
+    let mut reordered: Vec<OsString> = args.next().into_iter().collect();
+    let (mut command, mut text) = (&root, Vec::new());
+    while let Some(arg) = args.next() {
+        let arg_text = arg.to_string_lossy();
+        let is_separator = arg_text == "--";
+        if let Some(takes_next) = classify_option(command, &arg_text, !text.is_empty()).filter(|_| !is_separator) {
+            reordered.push(arg);
+            reordered.extend(args.by_ref().take(usize::from(takes_next)));
+        } else if std::ptr::eq(command, &root) {
+            let found = root.find_subcommand(&arg);
+            reordered.push(arg);
             match found.filter(|found| found.get_positionals().any(Arg::is_allow_hyphen_values_set)) {
                 Some(found) => command = found,
-                None => return sorted.into_iter().chain(words).collect(),
+                None => return reordered.into_iter().chain(args).collect(),
             }
-        } else if is_end {
-            text.extend(words.by_ref());
+        } else if is_separator {
+            text.extend(args.by_ref());
         } else {
-            text.push(word);
+            text.push(arg);
         }
     }
     if !text.is_empty() {
-        sorted.push("--".into());
+        reordered.push("--".into());
     }
-    sorted.extend(text);
-    sorted
+    reordered.extend(text);
+    reordered
 }
 
 /// Whether a word is an option, and if so, whether the next word is its value. Every `--name` counts, so that a
 /// typo is an error; `-x` counts if there is such an option. White space before a `=` makes it text. After the first
 /// word of text, `-new` is text too, although there may be an option `-n`.
-fn option(command: &Command, word: &str, is_in_text: bool) -> Option<bool> {
+fn classify_option(command: &Command, word: &str, is_in_text: bool) -> Option<bool> {
     let (name, value) = word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));
     let dashed = name.strip_prefix('-').filter(|name| !name.contains(char::is_whitespace))?;
     if let Some(long) = dashed.strip_prefix('-') {
-        let is_it = |arg: &&Arg| arg.get_long() == Some(long);
-        let known = command.get_arguments().find(is_it);
+        let has_name = |arg: &&Arg| arg.get_long() == Some(long);
+        let known = command.get_arguments().find(has_name);
         let takes_next = value.is_none() && known.is_some_and(|arg| arg.get_action().takes_values());
         return long.starts_with(|c: char| c.is_ascii_alphabetic()).then_some(takes_next);
     }
@@ -79,22 +79,22 @@ mod tests {
     use super::*;
     use clap::ArgAction;
 
-    fn sorted(words: &str) -> String {
+    fn reordered(args: &str) -> String {
         let flag =
             |name: &'static str, short| Arg::new(name).long(name).short(short).action(ArgAction::SetTrue);
         let text = Arg::new("text").num_args(0..).allow_hyphen_values(true);
         let say = Command::new("say")
             .args([Arg::new("count").long("count").short('c'), flag("quiet", 'q')])
             .args([Arg::new("to"), text]);
-        let table = Command::new("hubbub")
+        let root = Command::new("hubbub")
             .args([Arg::new("name").long("name").short('n').global(true), flag("json", 'j').global(true)])
             .subcommands([say, Command::new("who").arg(Arg::new("channel"))]);
-        sort(table, words.split('|').map(OsString::from)).join("|".as_ref()).into_string().expect("UTF-8")
+        reorder(root, args.split('|').map(OsString::from)).join("|".as_ref()).into_string().expect("UTF-8")
     }
 
     #[test]
-    fn text_may_start_with_a_dash() {
-        for (typed, meant) in [
+    fn text_may_start_with_dash() {
+        for (input, expected) in [
             ("hubbub|say|bob|-5 degrees", "hubbub|say|--|bob|-5 degrees"),
             ("hubbub|say|bob|it|is|-5|--json", "hubbub|say|--json|--|bob|it|is|-5"),
             ("hubbub|say|bob|-> x|-|-- cut --|---", "hubbub|say|--|bob|-> x|-|-- cut --|---"),
@@ -102,27 +102,27 @@ mod tests {
             ("hubbub|say|bob|-new|item|-jello|-c3", "hubbub|say|-c3|--|bob|-new|item|-jello"),
             ("hubbub|say|bob|--|--json|-c|3", "hubbub|say|--|bob|--json|-c|3"),
         ] {
-            assert_eq!(sorted(typed), meant);
+            assert_eq!(reordered(input), expected);
         }
     }
 
     #[test]
     fn options_keep_their_values() {
-        for (typed, meant) in [
+        for (input, expected) in [
             ("hubbub|-n|eve|say|bob|hi|--count|3", "hubbub|-n|eve|say|--count|3|--|bob|hi"),
             ("hubbub|say|-c3|bob|hi|--count=3|-qc|4|-qj", "hubbub|say|-c3|--count=3|-qc|4|-qj|--|bob|hi"),
             ("hubbub|say|bob|hi|--jsn", "hubbub|say|--jsn|--|bob|hi"),
             ("hubbub|say|--help", "hubbub|say|--help"),
             ("hubbub|say|-h", "hubbub|say|-h"),
         ] {
-            assert_eq!(sorted(typed), meant);
+            assert_eq!(reordered(input), expected);
         }
     }
 
     #[test]
-    fn other_commands_are_left_alone() {
-        for words in ["hubbub", "hubbub|-j", "hubbub|who|-5|--json|x", "hubbub|--|say|-5", "hubbub|nope|-5"] {
-            assert_eq!(sorted(words), words);
+    fn commands_without_text_are_unchanged() {
+        for args in ["hubbub", "hubbub|-j", "hubbub|who|-5|--json|x", "hubbub|--|say|-5", "hubbub|nope|-5"] {
+            assert_eq!(reordered(args), args);
         }
     }
 }

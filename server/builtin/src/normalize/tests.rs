@@ -54,7 +54,7 @@ const PEOPLE: &[(&str, &str)] = &[
 ];
 
 #[rustfmt::skip] // a list, not a column
-const ORGANISATIONS: &[(&str, &str)] = &[
+const ORGANIZATIONS: &[(&str, &str)] = &[
     ("Acme, Inc.", "Acme Inc."), ("ACME INC", "Acme Inc."), ("Acme Corporation", "Acme Corp."),
     ("Ford Motor Company", "Ford Motor Co."), ("Coca-Cola Company, The", "The Coca-Cola Co."),
     ("tiffany & co", "Tiffany & Co."), ("Acme L.L.C.", "Acme LLC"),
@@ -82,33 +82,33 @@ const ORGANISATIONS: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn names_become_what_the_tables_say() {
+fn normalizes_example_names() {
     let people = PEOPLE.iter().map(|case| (case, Kind::Person));
-    let organisations = ORGANISATIONS.iter().map(|case| (case, Kind::Organisation));
-    let cases = people.chain(organisations).map(|((given, expected), kind)| {
-        let found = canonical(given, None);
-        (found != Some(((*expected).to_owned(), kind))).then(|| format!("{given:?} became {found:?}"))
+    let organizations = ORGANIZATIONS.iter().map(|case| (case, Kind::Organization));
+    let cases = people.chain(organizations).map(|((input, expected), kind)| {
+        let actual = canonicalize(input, None);
+        (actual != Some(((*expected).to_owned(), kind))).then(|| format!("{input:?} became {actual:?}"))
     });
-    let wrong: Vec<String> = cases.flatten().collect();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    let failures: Vec<String> = cases.flatten().collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]
-fn a_kind_that_is_given_decides() {
-    let name = |name, kind| canonical(name, Some(kind)).map(|(name, _)| name);
+fn explicit_kind_overrides_detection() {
+    let name = |name, kind| canonicalize(name, Some(kind)).map(|(name, _)| name);
     assert_eq!(name("MELISSA BANK", Kind::Person).as_deref(), Some("Melissa Bank"));
-    assert_eq!(name("Marks, Spencer", Kind::Organisation).as_deref(), Some("Marks, Spencer"));
-    assert_eq!(name("Smith Co", Kind::Organisation).as_deref(), Some("Smith Co."));
-    assert_eq!(name("mr. smith", Kind::Organisation).as_deref(), Some("Mr. Smith"));
+    assert_eq!(name("Marks, Spencer", Kind::Organization).as_deref(), Some("Marks, Spencer"));
+    assert_eq!(name("Smith Co", Kind::Organization).as_deref(), Some("Smith Co."));
+    assert_eq!(name("mr. smith", Kind::Organization).as_deref(), Some("Mr. Smith"));
 }
 
-fn ask(payload: Payload<'_>) -> Result<String, Code> {
-    answer(&Task::new(payload, &Limits::default())).map_err(|refusal| refusal.code)
+fn call(payload: Payload<'_>) -> Result<String, Code> {
+    handle(&Task::new(payload, &Limits::default())).map_err(|error| error.code)
 }
 
 #[test]
-fn a_text_is_answered_with_a_text_and_an_object_with_an_object() {
-    for (asked, answered) in [
+fn response_shape_matches_request_shape() {
+    for (request, response) in [
         (Payload::Text("  dr. JANE   o’neill "), r#""Jane O'Neill""#),
         (Payload::Json(r#""SMITH, John""#), r#""John Smith""#),
         (Payload::Json(r#""\u0022Acme\u0022, inc""#), r#""Acme Inc.""#),
@@ -129,61 +129,61 @@ fn a_text_is_answered_with_a_text_and_an_object_with_an_object() {
             r#"{"name":"FORD","normalized":"Ford","kind":"organisation"}"#,
         ),
     ] {
-        assert_eq!(ask(asked).as_deref(), Ok(answered), "{asked:?}");
+        assert_eq!(call(request).as_deref(), Ok(response), "{request:?}");
     }
 }
 
 #[test]
-fn what_is_no_name_is_refused() {
+fn invalid_requests_are_rejected() {
     for raw in ["7", "null", "[\"a\"]", "{}", r#"{"name":7}"#, r#"{"name":"a","name":"b"}"#, "true"] {
-        assert_eq!(ask(Payload::Json(raw)), Err(Code::BadArgument), "{raw}");
+        assert_eq!(call(Payload::Json(raw)), Err(Code::BadArgument), "{raw}");
     }
     for raw in [r#"{"name":"a","kind":"robot"}"#, r#"{"name":"a","kind":1}"#] {
-        assert_eq!(ask(Payload::Json(raw)), Err(Code::BadArgument), "{raw}");
+        assert_eq!(call(Payload::Json(raw)), Err(Code::BadArgument), "{raw}");
     }
     for blank in ["", "  ", "\u{200b}\u{ad}", " , ;", "\0"] {
-        assert_eq!(ask(Payload::Text(blank)), Err(Code::BadArgument), "{blank:?}");
+        assert_eq!(call(Payload::Text(blank)), Err(Code::BadArgument), "{blank:?}");
     }
-    assert!(ask(Payload::Text(&"ä".repeat(MAX_NAME_CHARS))).is_ok());
-    assert_eq!(ask(Payload::Text(&"ä".repeat(MAX_NAME_CHARS + 1))), Err(Code::TooLarge));
+    assert!(call(Payload::Text(&"ä".repeat(MAX_NAME_CHARS))).is_ok());
+    assert_eq!(call(Payload::Text(&"ä".repeat(MAX_NAME_CHARS + 1))), Err(Code::TooLarge));
     // One character that stands for eighteen.
-    assert_eq!(ask(Payload::Text(&"\u{fdfa}".repeat(900))), Err(Code::TooLarge));
+    assert_eq!(call(Payload::Text(&"\u{fdfa}".repeat(900))), Err(Code::TooLarge));
 }
 
-fn is_settled(name: &str, kind: Option<Kind>) -> Result<(), TestCaseError> {
-    if let Some(once) = canonical(name, kind) {
-        prop_assert!(!once.0.is_empty());
-        prop_assert_eq!(canonical(&once.0, kind), Some(once.clone()), "{:?} became {:?}", name, once);
+fn assert_idempotent(name: &str, kind: Option<Kind>) -> Result<(), TestCaseError> {
+    if let Some(normalized) = canonicalize(name, kind) {
+        prop_assert!(!normalized.0.is_empty());
+        prop_assert_eq!(canonicalize(&normalized.0, kind), Some(normalized.clone()), "{:?} became {:?}", name, normalized);
     }
     Ok(())
 }
 
 /// Bits that the rules look for.
 #[rustfmt::skip] // a list, not a column
-const BITS: &[&str] = &[
+const FRAGMENTS: &[&str] = &[
     "Dr.", "dr", "Mr.", "M.", "Sr.", "jr", "III", "Ph.D.", "ma", "MD", "h.c.", "med.", "von", "DE", "d'",
     "O'", "Mc", "y", "'t", "&", "C&A", "(UK)", "AB", "SA", "the", "L.L.BEAN", "University", "and", "Co.",
     "KG", "GmbH", "S.A.", "Ltd", "ООО", "株式会社", ",", "-", ".", "\"", "(", ")", "İ", "ı", "ß", "ẞ", "ŉ", "ǆ",
     "ﷺ", "1st",
 ];
 
-fn texts() -> impl Strategy<Value = String> {
-    let of =
-        |cases: &'static [(&str, &str)]| prop::sample::select(cases).prop_map(|(given, _)| given.to_owned());
-    let bit = prop_oneof![
-        of(PEOPLE),
-        of(ORGANISATIONS),
-        prop::sample::select(BITS).prop_map(str::to_owned),
+fn arbitrary_name() -> impl Strategy<Value = String> {
+    let input_from =
+        |cases: &'static [(&str, &str)]| prop::sample::select(cases).prop_map(|(input, _)| input.to_owned());
+    let fragment = prop_oneof![
+        input_from(PEOPLE),
+        input_from(ORGANIZATIONS),
+        prop::sample::select(FRAGMENTS).prop_map(str::to_owned),
         "[a-zA-Z]{1,3}\\.?",
         "\\PC{1,4}",
     ];
-    let bits = prop::collection::vec((bit, prop::sample::select(&["", " ", ", ", "-", "."][..])), 1..8);
+    let fragments = prop::collection::vec((fragment, prop::sample::select(&["", " ", ", ", "-", "."][..])), 1..8);
     prop_oneof![
         4 => any::<String>(),
-        8 => bits.prop_map(|bits| bits.into_iter().flat_map(|(bit, gap)| [bit, gap.to_owned()]).collect()),
+        8 => fragments.prop_map(|fragments| fragments.into_iter().flat_map(|(fragment, separator)| [fragment, separator.to_owned()]).collect()),
         // The longest names.
-        1 => (prop::sample::select(BITS), prop::sample::select(&["", " ", ", "][..]))
-            .prop_map(|(bit, gap)| format!("{bit}{gap}").chars().cycle().take(MAX_NAME_CHARS).collect()),
+        1 => (prop::sample::select(FRAGMENTS), prop::sample::select(&["", " ", ", "][..]))
+            .prop_map(|(fragment, separator)| format!("{fragment}{separator}").chars().cycle().take(MAX_NAME_CHARS).collect()),
     ]
 }
 
@@ -191,10 +191,10 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn the_canonical_form_of_a_canonical_form_is_itself(
-        name in texts(),
-        kind in prop_oneof![Just(None), Just(Some(Kind::Person)), Just(Some(Kind::Organisation))],
+    fn normalization_is_idempotent(
+        name in arbitrary_name(),
+        kind in prop_oneof![Just(None), Just(Some(Kind::Person)), Just(Some(Kind::Organization))],
     ) {
-        is_settled(&name, kind)?;
+        assert_idempotent(&name, kind)?;
     }
 }

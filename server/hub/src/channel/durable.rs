@@ -1,11 +1,11 @@
 //! Delivers committed messages. Subscribers get them in the order of the [`crate::tail::Tail`]. Groups get them at once, from
 //! the server that has accepted them.
 
-use super::{Channel, Dead, PUBLISHED};
-use crate::batch::Batch;
+use super::{Channel, ChannelRemoved, PUBLISH_COST};
+use crate::batch::TurnContext;
 use crate::fan_out::FanOut;
 use crate::matcher::{Matcher, PatternNode};
-use crate::message::{Publisher, Run};
+use crate::message::{Publisher, MessageBatch};
 use crate::remote;
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -21,35 +21,35 @@ impl Channel {
     /// Returns the number of receivers in groups and on other servers, and the number of the other subscriptions here.
     pub(crate) fn accept_committed(
         &self,
-        run: &Run<'_>,
+        batch: &MessageBatch<'_>,
         publisher: &Publisher<'_>,
         matcher: &Matcher,
-        batch: &mut Batch,
-    ) -> Result<(u64, u64), Dead> {
+        turn: &mut TurnContext,
+    ) -> Result<(u64, u64), ChannelRemoved> {
         let mut state = self.state.lock();
-        if state.dead {
-            return Err(Dead);
+        if state.is_removed {
+            return Err(ChannelRemoved);
         }
-        state.touched = true;
-        state.durable_seq = state.durable_seq.max(run.last_seq());
-        state.committed += run.items.len() as u64;
-        batch.worked(PUBLISHED);
+        state.recently_used = true;
+        state.durable_seq = state.durable_seq.max(batch.last_seq());
+        state.committed_count += batch.items.len() as u64;
+        turn.consume_budget(PUBLISH_COST);
 
-        let looked_up = state.refresh_matched(&self.name, matcher, batch);
-        let nodes: &[Arc<PatternNode>] = looked_up.as_deref().unwrap_or(&state.matched);
+        let uncached = state.refresh_matched(&self.name, matcher, turn);
+        let nodes: &[Arc<PatternNode>] = uncached.as_deref().unwrap_or(&state.matched);
         let exact = state.subscribers.as_deref();
-        let plain = exact.map_or(0, |subscribers| subscribers.plain())
-            + nodes.iter().map(|node| node.subscribers.read().plain()).sum::<usize>();
+        let ungrouped = exact.map_or(0, |subscribers| subscribers.ungrouped_count())
+            + nodes.iter().map(|node| node.subscribers.read().ungrouped_count()).sum::<usize>();
 
-        let mut fan_out = FanOut::new(run, publisher, None, batch);
-        fan_out.only_groups();
-        let served = fan_out.local(exact, nodes);
+        let mut fan_out = FanOut::new(batch, publisher, None, turn);
+        fan_out.restrict_to_groups();
+        let served = fan_out.deliver_local(exact, nodes);
         let receivers = fan_out.receivers;
 
-        let exact = state.remote.iter().flat_map(|shares| shares.iter());
-        let wild: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
-        let shares = exact.chain(wild.iter().flat_map(|shares| shares.iter()));
+        let exact = state.remote.iter().flat_map(|interests| interests.iter());
+        let wildcard: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
+        let interests = exact.chain(wildcard.iter().flat_map(|interests| interests.iter()));
         let is_served = |group: &str| served.as_ref().is_some_and(|served| served.contains(group));
-        Ok((receivers + remote::send(run, shares, is_served, batch), plain as u64))
+        Ok((receivers + remote::forward(batch, interests, is_served, turn), ungrouped as u64))
     }
 }

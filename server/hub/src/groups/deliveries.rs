@@ -1,21 +1,21 @@
 //! The jobs that members on this server hold, and the results that the dispatcher has yet to commit.
 
-use super::group::{Activity, ConsumerGroup, GroupId, Key};
-use crate::batch::Batch;
-use crate::client::{Client, Terms};
+use super::group::{Activity, ConsumerGroup, GroupId, GroupKey};
+use crate::batch::TurnContext;
+use crate::client::{Client, ConsumerConfig};
 use crate::time::seconds;
-use hubbub_shared::encoding::{MessageRef, Out};
+use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::names::quote;
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::refusal::ProtocolError;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The cost of delivering one job, in the batch's unit of work. A guess at five microseconds.
-const DELIVERY_WORK: usize = 1_280;
+const DELIVERY_COST: usize = 1_280;
 /// The cost of ending a delivery. A guess at a microsecond.
-const COMPLETION_WORK: usize = 256;
+const COMPLETION_COST: usize = 256;
 
 /// A job that this server has leased.
 #[derive(Clone)]
@@ -44,7 +44,7 @@ pub enum Disposition {
 }
 
 /// Replies to a member. It receives whether the lease was still valid, or the error of the commit.
-pub type OnCommit = Box<dyn FnOnce(Result<bool, Refusal>, &mut Batch) + Send + Sync>;
+pub type OnCommit = Box<dyn FnOnce(Result<bool, ProtocolError>, &mut TurnContext) + Send + Sync>;
 
 /// A finished delivery.
 pub struct Completion {
@@ -68,13 +68,13 @@ pub struct Capacity {
 struct Delivery {
     job: LeasedJob,
     client: Arc<Client>,
-    terms: Terms,
+    config: ConsumerConfig,
     deadline: Instant,
 }
 
 impl Delivery {
-    fn failed(&self, reason: &str, delay: Duration) -> Disposition {
-        if self.job.attempt >= self.terms.attempts {
+    fn failure_disposition(&self, reason: &str, delay: Duration) -> Disposition {
+        if self.job.attempt >= self.config.max_attempts {
             Disposition::DeadLetter(reason.to_owned())
         } else {
             Disposition::Retry(delay)
@@ -106,8 +106,8 @@ impl Deliveries {
     /// Returns how many jobs the members of a group can take.
     pub fn capacity(&self, group: &ConsumerGroup) -> Capacity {
         let (state, mut is_backpressured) = (self.state.lock(), false);
-        let jobs = group.capacity(|client, terms| {
-            let capacity = state.capacity(group.id, client, terms);
+        let jobs = group.capacity(|client, config| {
+            let capacity = state.capacity(group.id, client, config);
             is_backpressured |= capacity.is_backpressured;
             capacity.jobs
         });
@@ -115,11 +115,11 @@ impl Deliveries {
     }
 
     /// Sends a job to the next member of its group. Releases it if no member can take it.
-    pub fn deliver(&self, job: LeasedJob, message: &MessageRef<'_>, batch: &mut Batch) {
-        batch.worked(DELIVERY_WORK);
+    pub fn deliver(&self, job: LeasedJob, message: &MessageRef<'_>, turn: &mut TurnContext) {
+        turn.consume_budget(DELIVERY_COST);
         let mut state = self.state.lock();
         let (group, pattern) = (job.group.id, &job.group.key.0);
-        let member = job.group.next_member(|client, terms| state.capacity(group, client, terms).jobs > 0);
+        let member = job.group.next_member(|client, config| state.capacity(group, client, config).jobs > 0);
         let id = loop {
             let id = fastrand::u32(..);
             if !state.by_id.contains_key(&id) {
@@ -130,23 +130,23 @@ impl Deliveries {
         let member = member.filter(|(client, _)| {
             let event = MessageRef {
                 id: message.id.filter(|_| client.format().has_ids),
-                via: pattern.is_wild().then(|| pattern.as_str()),
+                via: pattern.has_wildcards().then(|| pattern.as_str()),
                 ..*message
             };
-            batch.write(client, 1, |out| {
-                client.push(&Out::Job(&event, &format!("{id:08x}"), job.attempt), out)
+            turn.write(client, 1, |out| {
+                client.encode(&Outgoing::Job(&event, &format!("{id:08x}"), job.attempt), out)
             })
         });
-        let Some((client, terms)) = member else {
+        let Some((client, config)) = member else {
             let completion = Completion { job, disposition: Disposition::Release, on_commit: None };
             return state.completions.push_back(completion);
         };
 
-        let deadline = batch.now.instant + terms.wait;
+        let deadline = turn.now.instant + config.ack_timeout;
         *state.in_flight.entry((group, client.key)).or_default() += 1;
         state.by_client.insert((client.key, id));
         state.by_deadline.insert((deadline, id));
-        state.by_id.insert(id, Delivery { job, client, terms, deadline });
+        state.by_id.insert(id, Delivery { job, client, config, deadline });
     }
 
     /// Ends a client's delivery successfully, or with `retry_after` as a failed attempt.
@@ -159,11 +159,11 @@ impl Deliveries {
         delivery: &str,
         retry_after: Option<Duration>,
         on_commit: OnCommit,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ProtocolError> {
         let mut state = self.state.lock();
         let id = state.find(client, delivery)?;
-        state.end(id, Some(on_commit), |delivery| {
-            retry_after.map_or(Disposition::Ack, |delay| delivery.failed("refused by its member", delay))
+        state.finish(id, Some(on_commit), |delivery| {
+            retry_after.map_or(Disposition::Ack, |delay| delivery.failure_disposition("refused by its member", delay))
         });
         self.activity.event.notify(1);
         Ok(())
@@ -173,51 +173,51 @@ impl Deliveries {
     ///
     /// # Errors
     /// `bad-argument` if the client has no such delivery.
-    pub fn extend(&self, client: &Client, delivery: &str, now: Instant) -> Result<(), Refusal> {
+    pub fn extend_deadline(&self, client: &Client, delivery: &str, now: Instant) -> Result<(), ProtocolError> {
         let state = &mut *self.state.lock();
         let id = state.find(client, delivery)?;
         if let Some(delivery) = state.by_id.get_mut(&id) {
             state.by_deadline.remove(&(delivery.deadline, id));
-            delivery.deadline = now + delivery.terms.wait;
+            delivery.deadline = now + delivery.config.ack_timeout;
             state.by_deadline.insert((delivery.deadline, id));
         }
         Ok(())
     }
 
     /// Returns whether a client has unanswered deliveries.
-    pub fn is_busy(&self, client: &Client) -> bool {
-        self.state.lock().of_client(client).next().is_some()
+    pub fn has_in_flight(&self, client: &Client) -> bool {
+        self.state.lock().ids_for_client(client).next().is_some()
     }
 
     /// Releases a client's jobs in the groups that `is_denied` selects.
-    pub fn requeue(&self, client: &Client, is_denied: impl Fn(&Key) -> bool, batch: &mut Batch) {
+    pub fn requeue(&self, client: &Client, is_denied: impl Fn(&GroupKey) -> bool, turn: &mut TurnContext) {
         let state = self.state.lock();
         let held: Vec<_> =
-            state.of_client(client).map(|id| (id, state.by_id[&id].job.group.clone())).collect();
+            state.ids_for_client(client).map(|id| (id, state.by_id[&id].job.group.clone())).collect();
         // Authorization takes other locks.
         drop(state);
         let denied = held.iter().filter(|(_, group)| is_denied(&group.key)).map(|(id, _)| *id);
-        self.end_all(denied.collect(), |_| Disposition::Release, batch);
+        self.finish_all(denied.collect(), |_| Disposition::Release, turn);
     }
 
     /// Fails the deliveries of a closed client.
-    pub(crate) fn client_closed(&self, client: &Client, batch: &mut Batch) {
-        let ids = self.state.lock().of_client(client).collect();
-        self.end_all(ids, |delivery| delivery.failed("its member has gone", Duration::ZERO), batch);
+    pub(crate) fn client_closed(&self, client: &Client, turn: &mut TurnContext) {
+        let ids = self.state.lock().ids_for_client(client).collect();
+        self.finish_all(ids, |delivery| delivery.failure_disposition("its member has gone", Duration::ZERO), turn);
     }
 
     /// Fails overdue deliveries until the batch is long. Returns the next deadline, or `None` if there are no deliveries.
-    pub fn expire(&self, batch: &mut Batch) -> Option<Instant> {
+    pub fn expire(&self, turn: &mut TurnContext) -> Option<Instant> {
         let mut state = self.state.lock();
         loop {
             let &(deadline, id) = state.by_deadline.first()?;
-            if deadline > batch.now.instant || batch.is_long() {
+            if deadline > turn.now.instant || turn.should_yield() {
                 return Some(deadline);
             }
-            batch.worked(COMPLETION_WORK);
-            state.end(id, None, |delivery| {
-                let reason = format!("not answered within {} s", seconds(delivery.terms.wait));
-                delivery.failed(&reason, Duration::ZERO)
+            turn.consume_budget(COMPLETION_COST);
+            state.finish(id, None, |delivery| {
+                let reason = format!("not answered within {} s", seconds(delivery.config.ack_timeout));
+                delivery.failure_disposition(&reason, Duration::ZERO)
             });
         }
     }
@@ -239,52 +239,52 @@ impl Deliveries {
         self.state.lock().completions.extend(completions);
     }
 
-    fn end_all(&self, ids: Vec<u32>, disposition: impl Fn(&Delivery) -> Disposition, batch: &mut Batch) {
+    fn finish_all(&self, ids: Vec<u32>, disposition: impl Fn(&Delivery) -> Disposition, turn: &mut TurnContext) {
         if ids.is_empty() {
             return;
         }
-        batch.worked(COMPLETION_WORK * ids.len());
+        turn.consume_budget(COMPLETION_COST * ids.len());
         let mut state = self.state.lock();
         for id in ids {
-            state.end(id, None, &disposition);
+            state.finish(id, None, &disposition);
         }
         self.activity.event.notify(1);
     }
 }
 
 /// Returns the refusal for a delivery that a client does not hold.
-pub fn unknown_delivery(delivery: &str) -> Refusal {
-    Refusal::bad_argument(format!(
+pub fn unknown_delivery(delivery: &str) -> ProtocolError {
+    ProtocolError::bad_argument(format!(
         "you have no delivery {}: it was answered, or its time was over and another member gets the message",
         quote(delivery)
     ))
 }
 
 impl State {
-    fn of_client(&self, client: &Client) -> impl Iterator<Item = u32> + '_ {
+    fn ids_for_client(&self, client: &Client) -> impl Iterator<Item = u32> + '_ {
         self.by_client.range((client.key, 0)..=(client.key, u32::MAX)).map(|(_, id)| *id)
     }
 
-    fn find(&self, client: &Client, delivery: &str) -> Result<u32, Refusal> {
+    fn find(&self, client: &Client, delivery: &str) -> Result<u32, ProtocolError> {
         let id = u32::from_str_radix(delivery, 16).ok();
         id.filter(|id| self.by_client.contains(&(client.key, *id))).ok_or_else(|| unknown_delivery(delivery))
     }
 
     /// A member whose outbox is filling takes no job. One without any delivery is exempt, so that its other subscriptions
     /// cannot starve it.
-    fn capacity(&self, group: GroupId, client: &Client, terms: &Terms) -> Capacity {
+    fn capacity(&self, group: GroupId, client: &Client, config: &ConsumerConfig) -> Capacity {
         let jobs =
-            terms.in_flight.saturating_sub(self.in_flight.get(&(group, client.key)).copied().unwrap_or(0));
+            config.max_in_flight.saturating_sub(self.in_flight.get(&(group, client.key)).copied().unwrap_or(0));
         if jobs == 0 || !client.outbox.is_open() {
             return Capacity::default();
         }
-        if client.outbox.is_filling() && self.of_client(client).next().is_some() {
+        if client.outbox.is_backlogged() && self.ids_for_client(client).next().is_some() {
             return Capacity { jobs: 0, is_backpressured: true };
         }
         Capacity { jobs, is_backpressured: false }
     }
 
-    fn end(
+    fn finish(
         &mut self,
         id: u32,
         on_commit: Option<OnCommit>,

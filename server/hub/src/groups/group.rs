@@ -1,6 +1,6 @@
 //! One consumer group with acknowledgement, and its members on this server.
 
-use crate::client::{Client, Terms};
+use crate::client::{Client, ConsumerConfig};
 use crate::principal::Principal;
 use event_listener::Event;
 use hubbub_shared::names::Pattern;
@@ -16,7 +16,7 @@ use std::time::Instant;
 pub type GroupId = i64;
 
 /// The pattern and the name of a group. They are unique together.
-pub type Key = (Pattern, Arc<str>);
+pub type GroupKey = (Pattern, Arc<str>);
 
 /// A group as the database defines it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -36,9 +36,9 @@ pub struct ConsumerGroup {
     /// Its id.
     pub id: GroupId,
     /// Its pattern and name.
-    pub key: Key,
+    pub key: GroupKey,
     /// When this server began to enqueue for it.
-    pub added: Instant,
+    pub added_at: Instant,
     pub(super) owner: Mutex<Option<Principal>>,
     members: Mutex<Members>,
     was_joined: AtomicBool,
@@ -47,7 +47,7 @@ pub struct ConsumerGroup {
 
 #[derive(Default)]
 struct Members {
-    by_key: IndexMap<u64, (Arc<Client>, Terms)>,
+    by_key: IndexMap<u64, (Arc<Client>, ConsumerConfig)>,
     /// The round-robin position.
     next: usize,
 }
@@ -57,15 +57,15 @@ struct Members {
 pub(super) struct Activity {
     pub event: Event,
     /// The groups that have new jobs.
-    pub filled: Mutex<BTreeSet<GroupId>>,
+    pub with_new_jobs: Mutex<BTreeSet<GroupId>>,
     /// The groups that have new members.
-    pub joined: Mutex<BTreeSet<GroupId>>,
+    pub with_new_members: Mutex<BTreeSet<GroupId>>,
 }
 
 impl ConsumerGroup {
-    pub(super) fn new(id: GroupId, key: Key, added: Instant, activity: Arc<Activity>) -> ConsumerGroup {
+    pub(super) fn new(id: GroupId, key: GroupKey, added_at: Instant, activity: Arc<Activity>) -> ConsumerGroup {
         let (owner, members, was_joined) = Default::default();
-        ConsumerGroup { id, key, added, owner, members, was_joined, activity }
+        ConsumerGroup { id, key, added_at, owner, members, was_joined, activity }
     }
 
     /// Returns the stored owner. Its account may have been deleted since.
@@ -95,10 +95,10 @@ impl ConsumerGroup {
     }
 
     /// Adds a member, or changes its terms.
-    pub(crate) fn join(&self, client: &Arc<Client>, terms: Terms) {
-        self.members.lock().by_key.insert(client.key, (client.clone(), terms));
+    pub(crate) fn join(&self, client: &Arc<Client>, config: ConsumerConfig) {
+        self.members.lock().by_key.insert(client.key, (client.clone(), config));
         self.was_joined.store(true, Ordering::Relaxed);
-        self.activity.joined.lock().insert(self.id);
+        self.activity.with_new_members.lock().insert(self.id);
         self.activity.event.notify(1);
     }
 
@@ -107,15 +107,15 @@ impl ConsumerGroup {
     }
 
     /// Sums `capacity` over the members.
-    pub(super) fn capacity(&self, mut capacity: impl FnMut(&Client, &Terms) -> usize) -> usize {
-        self.members.lock().by_key.values().map(|(client, terms)| capacity(client, terms)).sum()
+    pub(super) fn capacity(&self, mut capacity: impl FnMut(&Client, &ConsumerConfig) -> usize) -> usize {
+        self.members.lock().by_key.values().map(|(client, config)| capacity(client, config)).sum()
     }
 
     /// Returns the next member, round-robin, that `accepts` a job.
     pub(super) fn next_member(
         &self,
-        mut accepts: impl FnMut(&Client, &Terms) -> bool,
-    ) -> Option<(Arc<Client>, Terms)> {
+        mut accepts: impl FnMut(&Client, &ConsumerConfig) -> bool,
+    ) -> Option<(Arc<Client>, ConsumerConfig)> {
         let Members { by_key, next } = &mut *self.members.lock();
         let mut indexes = (0..by_key.len()).map(|n| (*next + n) % by_key.len());
         let index = indexes.find(|index| accepts(&by_key[*index].0, &by_key[*index].1))?;

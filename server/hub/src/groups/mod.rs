@@ -8,15 +8,15 @@ mod deliveries;
 pub(crate) mod group;
 
 pub use deliveries::{unknown_delivery, Capacity, Completion, Deliveries, Disposition, LeasedJob, OnCommit};
-pub use group::{ConsumerGroup, GroupDefinition, GroupId, Key};
+pub use group::{ConsumerGroup, GroupDefinition, GroupId, GroupKey};
 
-use crate::batch::Batch;
+use crate::batch::TurnContext;
 use crate::channel_manager::ChannelManager;
 use event_listener::EventListener;
 use group::Activity;
-use hubbub_shared::encoding::Out;
-use hubbub_shared::names::{client_str, Pattern};
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::encoding::Outgoing;
+use hubbub_shared::names::{validate_client_name, Pattern};
+use hubbub_shared::refusal::ProtocolError;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub struct Groups {
     pub deliveries: Deliveries,
     cache: RwLock<Cache>,
     /// Serializes changes. It is held while channels are locked, which `cache` never is.
-    changing: Mutex<()>,
+    update_lock: Mutex<()>,
     activity: Arc<Activity>,
 }
 
@@ -36,7 +36,7 @@ pub struct Groups {
 struct Cache {
     /// The database's version of the groups, if the cache equals it.
     version: Option<i64>,
-    by_key: BTreeMap<Key, Arc<ConsumerGroup>>,
+    by_key: BTreeMap<GroupKey, Arc<ConsumerGroup>>,
     by_id: HashMap<GroupId, Arc<ConsumerGroup>>,
 }
 
@@ -44,13 +44,13 @@ impl Default for Groups {
     fn default() -> Groups {
         let activity = Arc::<Activity>::default();
         let deliveries = Deliveries::new(activity.clone());
-        Groups { deliveries, cache: RwLock::default(), changing: Mutex::default(), activity }
+        Groups { deliveries, cache: RwLock::default(), update_lock: Mutex::default(), activity }
     }
 }
 
 impl Groups {
     /// Returns the group with this pattern and name.
-    pub fn find(&self, key: &Key) -> Option<Arc<ConsumerGroup>> {
+    pub fn find(&self, key: &GroupKey) -> Option<Arc<ConsumerGroup>> {
         self.cache.read().by_key.get(key).cloned()
     }
 
@@ -90,18 +90,18 @@ impl Groups {
         &self,
         definition: GroupDefinition,
         channels: &ChannelManager,
-        batch: &mut Batch,
-    ) -> Result<(), Refusal> {
-        let _changing = self.changing.lock();
+        turn: &mut TurnContext,
+    ) -> Result<(), ProtocolError> {
+        let _guard = self.update_lock.lock();
         self.cache.write().version = None;
-        self.insert(definition, channels, batch)
+        self.insert(definition, channels, turn)
     }
 
     /// Removes a deleted group ahead of the next [`Groups::reload`], and ends the subscriptions of its members.
-    pub fn remove(&self, group: &ConsumerGroup, channels: &ChannelManager, batch: &mut Batch) {
-        let _changing = self.changing.lock();
+    pub fn remove(&self, group: &ConsumerGroup, channels: &ChannelManager, turn: &mut TurnContext) {
+        let _guard = self.update_lock.lock();
         self.cache.write().version = None;
-        self.evict(group, channels, batch);
+        self.evict(group, channels, turn);
     }
 
     /// Replaces the cache with a snapshot of the database that was requested at `read_at`.
@@ -111,15 +111,15 @@ impl Groups {
         snapshot: Vec<GroupDefinition>,
         read_at: Instant,
         channels: &ChannelManager,
-        batch: &mut Batch,
+        turn: &mut TurnContext,
     ) {
-        let _changing = self.changing.lock();
+        let _guard = self.update_lock.lock();
         self.cache.write().version = None;
         let ids: BTreeSet<GroupId> = snapshot.iter().map(|group| group.id).collect();
         let mut is_exact = true;
         for group in self.all().iter().filter(|group| !ids.contains(&group.id)) {
-            if group.added < read_at {
-                self.evict(group, channels, batch);
+            if group.added_at < read_at {
+                self.evict(group, channels, turn);
             } else {
                 // It may be newer than the snapshot.
                 is_exact = false;
@@ -127,8 +127,8 @@ impl Groups {
         }
 
         for definition in snapshot {
-            if let Err(refusal) = self.insert(definition, channels, batch) {
-                log::debug!("cannot load a group yet: {refusal}");
+            if let Err(error) = self.insert(definition, channels, turn) {
+                log::debug!("cannot load a group yet: {error}");
                 is_exact = false;
             }
         }
@@ -136,21 +136,21 @@ impl Groups {
     }
 
     /// Reports that jobs were committed for these groups.
-    pub fn notify_filled(&self, groups: &[GroupId]) {
+    pub fn notify_new_jobs(&self, groups: &[GroupId]) {
         if !groups.is_empty() {
-            self.activity.filled.lock().extend(groups);
+            self.activity.with_new_jobs.lock().extend(groups);
             self.activity.event.notify(1);
         }
     }
 
-    /// Takes the groups that were passed to [`Groups::notify_filled`].
-    pub fn take_filled(&self) -> BTreeSet<GroupId> {
-        std::mem::take(&mut self.activity.filled.lock())
+    /// Takes the groups that were passed to [`Groups::notify_new_jobs`].
+    pub fn take_with_new_jobs(&self) -> BTreeSet<GroupId> {
+        std::mem::take(&mut self.activity.with_new_jobs.lock())
     }
 
     /// Takes the groups that have new members.
-    pub fn take_joined(&self) -> BTreeSet<GroupId> {
-        std::mem::take(&mut self.activity.joined.lock())
+    pub fn take_with_new_members(&self) -> BTreeSet<GroupId> {
+        std::mem::take(&mut self.activity.with_new_members.lock())
     }
 
     /// Listens for new jobs, members and completions. Only the dispatcher may call this.
@@ -162,29 +162,29 @@ impl Groups {
         &self,
         GroupDefinition { id, pattern, name, owner }: GroupDefinition,
         channels: &ChannelManager,
-        batch: &mut Batch,
-    ) -> Result<(), Refusal> {
-        let key: Key = (Pattern::parse(&pattern)?, client_str(&name)?.into());
+        turn: &mut TurnContext,
+    ) -> Result<(), ProtocolError> {
+        let key: GroupKey = (Pattern::parse(&pattern)?, validate_client_name(&name)?.into());
         match self.find(&key) {
-            Some(known) if known.id == id => {
-                *known.owner.lock() = owner;
+            Some(existing) if existing.id == id => {
+                *existing.owner.lock() = owner;
                 return Ok(());
             }
             Some(successor) if successor.id > id => return Ok(()),
-            Some(deleted) => self.evict(&deleted, channels, batch),
+            Some(deleted) => self.evict(&deleted, channels, turn),
             None => {}
         }
 
         let group = Arc::new(ConsumerGroup::new(id, key.clone(), Instant::now(), self.activity.clone()));
         *group.owner.lock() = owner;
-        channels.attach(&group, batch.now)?;
+        channels.attach_group(&group, turn.now)?;
         let mut cache = self.cache.write();
         cache.by_id.insert(id, group.clone());
         cache.by_key.insert(key, group);
         Ok(())
     }
 
-    fn evict(&self, group: &ConsumerGroup, channels: &ChannelManager, batch: &mut Batch) {
+    fn evict(&self, group: &ConsumerGroup, channels: &ChannelManager, turn: &mut TurnContext) {
         let mut cache = self.cache.write();
         if cache.by_id.remove(&group.id).is_none() {
             return;
@@ -195,8 +195,8 @@ impl Groups {
         let pattern = &group.key.0;
         for client in group.members() {
             channels.unsubscribe(&client, pattern);
-            batch.write(&client, 0, |out| client.push(&Out::Closed(pattern.as_str()), out));
+            turn.write(&client, 0, |out| client.encode(&Outgoing::SubscriptionRevoked(pattern.as_str()), out));
         }
-        channels.detach(group);
+        channels.detach_group(group);
     }
 }

@@ -1,5 +1,5 @@
 //! What the hub remembers of its channels. New messages go to one [`Log`] for all channels. The log drops its oldest
-//! part when it is full, and what a channel still wants of that part becomes the channel's own [`Past`].
+//! part when it is full, and what a channel still wants of that part becomes the channel's own [`RecordBuffer`].
 //!
 //! If there is a disk, somebody calls [`History::next_changed`] in the background, and saves what has changed. A channel's
 //! own past is dropped when the disk has it.
@@ -13,18 +13,18 @@ mod remembered;
 mod turns;
 
 pub use log::Log;
-pub use past::Past;
+pub use past::RecordBuffer;
 pub use record::Record;
-pub use remembered::Remembered;
-pub use turns::Turns;
+pub use remembered::HistoryIndex;
+pub use turns::EvictionQueue;
 
 use crate::channel::{Channel, Retention};
 use crate::clock::ClockMonitor;
 use crate::memory;
 use crate::time::Now;
-use hubbub_shared::limits::{Limits, MAX_DEAD_LETTER_BYTES, QUEUE_LIVES};
+use hubbub_shared::limits::{Limits, MAX_DEAD_LETTER_BYTES, CONSUMER_GROUP_TTL};
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::names::{is_dead, is_inbox, Pattern};
+use hubbub_shared::names::{is_dead_letter_channel, is_inbox, Pattern};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -34,11 +34,11 @@ use std::sync::{Arc, OnceLock};
 
 /// Listed channels that a publish looks at when the log is full: more than one, so that the list becomes shorter. A
 /// guess.
-const STEPS: usize = 8;
+const RECLAIM_STEPS: usize = 8;
 /// A channel with so few new messages is quiet: they are kept even if the log is as long as it may be. A guess.
-pub const FEW: u64 = 4;
+pub const QUIET_CHANNEL_MESSAGES: u64 = 4;
 /// Channels that get a second chance before their past is dropped. It bounds the time of one publish. A guess.
-const MAX_STEPS: usize = 64;
+const MAX_SECOND_CHANCES: usize = 64;
 
 /// Channels that [`History::unsaved_evictions`] examines. A guess at a tenth of a millisecond.
 const MAX_EXAMINED: usize = 1_000;
@@ -58,19 +58,19 @@ pub enum Since {
 
 impl Since {
     /// Whether it includes a message.
-    pub fn covers(self, seq: u64, place: u64, at_ms: i64) -> bool {
+    pub fn includes(self, seq: u64, hlc: u64, at_ms: i64) -> bool {
         match self {
             Since::Start => true,
             Since::AfterSeq(after) => seq > after,
             Since::Time(from) => at_ms >= from,
-            Since::AfterId(id) => place > id.place,
+            Since::AfterId(id) => hlc > id.hlc,
         }
     }
 }
 
 /// How much of each channel is remembered.
 #[derive(Debug, Clone, Copy)]
-pub struct Keep {
+pub struct HistoryLimits {
     /// Messages per channel.
     pub messages: usize,
     /// Bytes per channel.
@@ -82,24 +82,24 @@ pub struct History {
     /// The newest messages.
     pub log: Mutex<Log>,
     /// The limits of each channel.
-    pub keep: Keep,
+    pub limits: HistoryLimits,
     /// Pauses expiry after the wall clock has jumped.
     pub(crate) clock: Mutex<ClockMonitor>,
-    max_bytes: isize,
+    max_spilled_bytes: isize,
     /// Channels with a past of their own, which is dropped when there is too much.
-    with_past: Mutex<Turns>,
-    past_bytes: AtomicIsize,
+    spilled_channels: Mutex<EvictionQueue>,
+    spilled_bytes: AtomicIsize,
     /// The place of the newest message.
-    last_place: AtomicU64,
+    last_hlc: AtomicU64,
     /// The number of this server in the ids of messages.
     server: AtomicU32,
     /// Which channels are durable by their names.
     rules: OnceLock<Vec<(Pattern, Retention)>>,
     /// Whether somebody saves what has changed.
-    is_saved: AtomicBool,
+    is_persistent: AtomicBool,
     /// Whether whoever does that waits for the next change, and how to call it.
-    is_awaited: AtomicBool,
-    call: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    is_writer_waiting: AtomicBool,
+    callback: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// Channels that changed, besides those that the log lists.
     changed: Mutex<VecDeque<Arc<Channel>>>,
     /// Those of them that were evicted with unsaved messages, with the `seq` and the place of the last one.
@@ -110,20 +110,20 @@ impl History {
     /// An empty history.
     pub fn new(limits: &Limits) -> History {
         // A quarter is for what channels keep themselves.
-        let past_bytes = limits.history_total_bytes / 4;
+        let spill_budget = limits.history_total_bytes / 4;
         History {
-            log: Mutex::new(Log::new(limits.history_total_bytes - past_bytes)),
-            keep: Keep { messages: limits.history_messages, bytes: limits.history_bytes },
+            log: Mutex::new(Log::new(limits.history_total_bytes - spill_budget)),
+            limits: HistoryLimits { messages: limits.history_messages, bytes: limits.history_bytes },
             clock: Mutex::new(ClockMonitor::new(Now::read())),
-            max_bytes: isize::try_from(past_bytes).unwrap_or(isize::MAX),
-            with_past: Mutex::new(Turns::new(|channel| &channel.past_turn)),
-            past_bytes: AtomicIsize::new(0),
-            last_place: AtomicU64::new(0),
+            max_spilled_bytes: isize::try_from(spill_budget).unwrap_or(isize::MAX),
+            spilled_channels: Mutex::new(EvictionQueue::new(|channel| &channel.spill_ticket)),
+            spilled_bytes: AtomicIsize::new(0),
+            last_hlc: AtomicU64::new(0),
             server: AtomicU32::new(fastrand::u32(1..=u32::from(u16::MAX))),
             rules: OnceLock::new(),
-            is_saved: AtomicBool::new(false),
-            is_awaited: AtomicBool::new(false),
-            call: OnceLock::new(),
+            is_persistent: AtomicBool::new(false),
+            is_writer_waiting: AtomicBool::new(false),
+            callback: OnceLock::new(),
             changed: Mutex::default(),
             evicted: Mutex::default(),
         }
@@ -135,10 +135,10 @@ impl History {
     }
 
     /// Goes on after the last run of this server. From now on, somebody saves what has changed.
-    pub fn resume(&self, server: u16, last_place: u64) {
+    pub fn resume(&self, server: u16, last_hlc: u64) {
         self.server.store(u32::from(server), Ordering::Relaxed);
-        self.last_place.fetch_max(last_place, Ordering::Relaxed);
-        self.is_saved.store(true, Ordering::Relaxed);
+        self.last_hlc.fetch_max(last_hlc, Ordering::Relaxed);
+        self.is_persistent.store(true, Ordering::Relaxed);
     }
 
     /// Returns the retention of a channel that has no stored one: that of the first matching rule, or the default.
@@ -152,117 +152,117 @@ impl History {
     /// Returns the retention of a channel that no rule covers. Only dead letters have one, and only with a database.
     pub fn default_retention(&self, channel: &str) -> Option<Retention> {
         let retention =
-            Retention { seconds: Some(QUEUE_LIVES.as_secs()), bytes: Some(MAX_DEAD_LETTER_BYTES) };
-        (is_dead(channel) && self.is_saved()).then_some(retention)
+            Retention { seconds: Some(CONSUMER_GROUP_TTL.as_secs()), bytes: Some(MAX_DEAD_LETTER_BYTES) };
+        (is_dead_letter_channel(channel) && self.is_persistent()).then_some(retention)
     }
 
     /// The ids of the next messages: the first one. The others follow it.
     #[inline]
     pub fn next_id(&self, at_ms: i64, messages: usize) -> MessageId {
-        let earliest = MessageId::place_at(at_ms);
-        let mut last = self.last_place.load(Ordering::Relaxed);
+        let earliest = MessageId::hlc_at(at_ms);
+        let mut last = self.last_hlc.load(Ordering::Relaxed);
         loop {
-            let place = earliest.max(last + 1);
-            let newest = place + messages as u64 - 1;
-            match self.last_place.compare_exchange_weak(last, newest, Ordering::Relaxed, Ordering::Relaxed) {
-                Ok(_) => return self.id(place),
-                Err(now) => last = now,
+            let hlc = earliest.max(last + 1);
+            let newest = hlc + messages as u64 - 1;
+            match self.last_hlc.compare_exchange_weak(last, newest, Ordering::Relaxed, Ordering::Relaxed) {
+                Ok(_) => return self.id(hlc),
+                Err(current) => last = current,
             }
         }
     }
 
     /// Advances the id clock to a place that another server or the database has used. Returns the greatest place seen before.
     #[inline]
-    pub fn observe(&self, place: u64) -> u64 {
-        self.last_place.fetch_max(place, Ordering::Relaxed)
+    pub fn observe(&self, hlc: u64) -> u64 {
+        self.last_hlc.fetch_max(hlc, Ordering::Relaxed)
     }
 
     /// Reads the id clock, in milliseconds since the Unix epoch. No id seen here is later.
     pub fn clock_ms(&self, now_ms: i64) -> i64 {
-        now_ms.max(self.id(self.last_place.load(Ordering::Relaxed)).unix_ms())
+        now_ms.max(self.id(self.last_hlc.load(Ordering::Relaxed)).unix_ms())
     }
 
     /// The id of a message of this server.
-    pub fn id(&self, place: u64) -> MessageId {
-        MessageId { place, server: self.server.load(Ordering::Relaxed) as u16 }
+    pub fn id(&self, hlc: u64) -> MessageId {
+        MessageId { hlc, server: self.server.load(Ordering::Relaxed) as u16 }
     }
 
     /// Memory used, in bytes.
     pub fn memory(&self) -> u64 {
-        self.log.lock().memory() as u64 + self.past_bytes.load(Ordering::Relaxed).max(0) as u64
+        self.log.lock().memory() as u64 + self.spilled_bytes.load(Ordering::Relaxed).max(0) as u64
     }
 
     /// Shortens a full log, by a little at a time. Call it after each publish that found it full.
     #[cold]
-    pub fn make_room(&self) {
-        for _ in 0..STEPS {
-            let Some(channel) = self.log.lock().make_room() else { break };
-            self.keep_past(&channel, false);
+    pub fn reclaim(&self) {
+        for _ in 0..RECLAIM_STEPS {
+            let Some(channel) = self.log.lock().reclaim() else { break };
+            self.spill(&channel, false);
         }
-        if memory::is_short() {
-            self.log.lock().shorten();
+        if memory::is_low() {
+            self.log.lock().shrink();
         }
     }
 
     /// A channel was taken from a list of the log: keeps what it still wants, or lists it again.
-    fn keep_past(&self, channel: &Arc<Channel>, is_saving: bool) {
-        let grew = channel.leave_log(self, is_saving);
-        if let Some(grew) = grew {
-            self.note_past(channel, grew);
-            if !is_saving && self.is_saved.load(Ordering::Relaxed) {
-                self.note_changed(channel);
+    fn spill(&self, channel: &Arc<Channel>, is_saving: bool) {
+        let delta = channel.spill_from_log(self, is_saving);
+        if let Some(delta) = delta {
+            self.record_spill(channel, delta);
+            if !is_saving && self.is_persistent.load(Ordering::Relaxed) {
+                self.mark_changed(channel);
             }
         }
     }
 
     /// Counts by how much a channel's own past has grown, and makes room if that is too much.
-    pub fn note_past(&self, channel: &Arc<Channel>, grew: isize) {
-        let total = self.past_bytes.fetch_add(grew, Ordering::Relaxed) + grew;
-        self.with_past.lock().set(channel, channel.has_past());
-        if grew > 0 && (total > self.max_bytes || memory::is_short()) {
-            self.drop_past();
+    pub fn record_spill(&self, channel: &Arc<Channel>, delta: isize) {
+        let total = self.spilled_bytes.fetch_add(delta, Ordering::Relaxed) + delta;
+        self.spilled_channels.lock().set(channel, channel.has_spilled());
+        if delta > 0 && (total > self.max_spilled_bytes || memory::is_low()) {
+            self.evict_spilled();
         }
     }
 
     /// Drops the past of channels, at least one: of those that have more than others, so that quiet ones keep theirs.
     /// Channels that somebody created come last.
-    fn drop_past(&self) {
-        for step in 1..=2 * MAX_STEPS {
+    fn evict_spilled(&self) {
+        for step in 1..=2 * MAX_SECOND_CHANCES {
             let (channel, count) = {
-                let mut with_past = self.with_past.lock();
-                let Some(channel) = with_past.take_first() else { return };
-                (channel, with_past.len() + 1)
+                let mut spilled_channels = self.spilled_channels.lock();
+                let Some(channel) = spilled_channels.pop_front() else { return };
+                (channel, spilled_channels.len() + 1)
             };
-            let average = self.past_bytes.load(Ordering::Relaxed).max(0) as usize / count;
-            let more_than = if step >= MAX_STEPS { 0 } else { average };
-            match channel.forget_past(more_than) {
+            let average = self.spilled_bytes.load(Ordering::Relaxed).max(0) as usize / count;
+            let threshold = if step >= MAX_SECOND_CHANCES { 0 } else { average };
+            match channel.drop_spilled(threshold) {
                 Some(freed) => {
-                    let left = self.past_bytes.fetch_sub(freed as isize, Ordering::Relaxed) - freed as isize;
-                    if left <= self.max_bytes && !memory::is_short() {
+                    let remaining = self.spilled_bytes.fetch_sub(freed as isize, Ordering::Relaxed) - freed as isize;
+                    if remaining <= self.max_spilled_bytes && !memory::is_low() {
                         return;
                     }
                 }
-                None => self.with_past.lock().set(&channel, true),
+                None => self.spilled_channels.lock().set(&channel, true),
             }
         }
     }
 
     /// A channel has changed, and should be saved.
-    pub fn note_changed(&self, channel: &Arc<Channel>) {
-        let is_saved = self.is_saved.load(Ordering::Relaxed) && !is_inbox(&channel.name);
-        if is_saved && !channel.is_queued.swap(true, Ordering::AcqRel) {
+    pub fn mark_changed(&self, channel: &Arc<Channel>) {
+        let should_save = self.is_persistent.load(Ordering::Relaxed) && !is_inbox(&channel.name);
+        if should_save && !channel.is_dirty.swap(true, Ordering::AcqRel) {
             self.changed.lock().push_back(channel.clone());
-            self.call_saver();
+            self.notify_writer();
         }
     }
 
     /// Queues an evicted channel for the saver, and remembers what it has lost until [`History::eviction_saved`].
-    pub(crate) fn note_evicted(&self, channel: &Arc<Channel>) {
+    pub(crate) fn record_eviction(&self, channel: &Arc<Channel>) {
         let unsaved = channel.unsaved();
-        if let Some(place) = unsaved.dropped_until.filter(|_| self.is_saved()) {
-            self.evicted.lock().insert(channel.name.clone(), (unsaved.last_seq, place));
+        if let Some(hlc) = unsaved.dropped_until.filter(|_| self.is_persistent()) {
+            self.evicted.lock().insert(channel.name.clone(), (unsaved.last_seq, hlc));
         }
-        self.note_changed(channel);
+        self.mark_changed(channel);
     }
 
     /// Forgets the loss of an evicted channel whose last message had this `seq`, because the database has recorded it.
@@ -278,41 +278,41 @@ impl History {
     /// `prefix` is the pattern up to its first wildcard. If too many channels begin with it, the result is only an upper bound.
     pub fn unsaved_evictions(&self, pattern: &Pattern, prefix: &str) -> Option<u64> {
         let evicted = self.evicted.lock();
-        let end = if pattern.is_wild() { Bound::Unbounded } else { Bound::Included(prefix) };
+        let end = if pattern.has_wildcards() { Bound::Unbounded } else { Bound::Included(prefix) };
         let candidates = evicted.range::<str, _>((Bound::Included(prefix), end));
         let mut candidates = candidates.take_while(|(name, _)| name.starts_with(prefix));
         let matching = candidates.by_ref().take(MAX_EXAMINED).filter(|(name, _)| pattern.matches(name));
-        let place = matching.map(|(_, (_, place))| *place).max();
-        candidates.next().map(|_| self.last_place.load(Ordering::Relaxed)).or(place)
+        let hlc = matching.map(|(_, (_, hlc))| *hlc).max();
+        candidates.next().map(|_| self.last_hlc.load(Ordering::Relaxed)).or(hlc)
     }
 
-    /// Sets what is called at the first change after [`History::await_change`].
-    pub fn on_change(&self, call: Box<dyn Fn() + Send + Sync>) {
-        let _ = self.call.set(call);
+    /// Sets what is called at the first change after [`History::request_notification`].
+    pub fn on_change(&self, callback: Box<dyn Fn() + Send + Sync>) {
+        let _ = self.callback.set(callback);
     }
 
     /// Whoever saves the channels waits for the next change. Returns whether there is something already.
-    pub fn await_change(&self) -> bool {
-        self.is_awaited.store(true, Ordering::SeqCst);
-        self.changed() > 0
+    pub fn request_notification(&self) -> bool {
+        self.is_writer_waiting.store(true, Ordering::SeqCst);
+        self.changed_count() > 0
     }
 
     /// Calls whoever saves the channels, if it waits.
     #[inline]
-    pub fn call_saver(&self) {
-        if self.is_awaited.load(Ordering::Relaxed) && self.is_awaited.swap(false, Ordering::AcqRel) {
-            self.call.get().into_iter().for_each(|call| call());
+    pub fn notify_writer(&self) {
+        if self.is_writer_waiting.load(Ordering::Relaxed) && self.is_writer_waiting.swap(false, Ordering::AcqRel) {
+            self.callback.get().into_iter().for_each(|callback| callback());
         }
     }
 
     /// Whether there is a database, which may know channels that are not in memory.
-    pub fn is_saved(&self) -> bool {
-        self.is_saved.load(Ordering::Relaxed)
+    pub fn is_persistent(&self) -> bool {
+        self.is_persistent.load(Ordering::Relaxed)
     }
 
     /// How many channels wait to be saved, at most.
-    pub fn changed(&self) -> usize {
-        self.changed.lock().len() + self.log.lock().listed()
+    pub fn changed_count(&self) -> usize {
+        self.changed.lock().len() + self.log.lock().registered_count()
     }
 
     /// The next channel to save. Its new messages are in [`Channel::unsaved`].
@@ -321,19 +321,19 @@ impl History {
         let channel = match queued {
             Some(channel) => channel,
             None => {
-                let listed = self.log.lock().take_listed()?;
-                self.keep_past(&listed, true);
-                listed
+                let channel = self.log.lock().check_out()?;
+                self.spill(&channel, true);
+                channel
             }
         };
-        channel.is_queued.store(false, Ordering::Release);
+        channel.is_dirty.store(false, Ordering::Release);
         Some(channel)
     }
 
     /// The disk has a channel's messages up to this number.
-    pub fn saved(&self, channel: &Arc<Channel>, seq: u64) {
-        let grew = channel.saved(seq);
-        self.note_past(channel, grew);
+    pub fn mark_saved(&self, channel: &Arc<Channel>, seq: u64) {
+        let delta = channel.mark_saved(seq);
+        self.record_spill(channel, delta);
     }
 }
 

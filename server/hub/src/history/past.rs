@@ -1,51 +1,51 @@
 //! Messages of one channel, one after the other: copied out of the log for a reply or for the disk, or kept for the
 //! channel because the log goes on without them.
 
-use super::record::{self, New, Record, Stored};
-use crate::buffers::Shared;
+use super::record::{self, RecordParts, Record, RawRecord};
+use crate::buffers::SharedSlice;
 use crate::message::Item;
 use hubbub_shared::message_id::MessageId;
 
 /// Consecutive messages of one channel.
 #[derive(Debug, Clone, Default)]
-pub struct Past {
+pub struct RecordBuffer {
     bytes: Vec<u8>,
     count: usize,
     /// The number of the last message.
     last_seq: u64,
     /// Payloads that are kept by reference, the oldest first.
-    shared: Vec<Shared>,
+    shared: Vec<SharedSlice>,
     /// Bytes of all texts.
-    texts: usize,
+    content_len: usize,
     /// A place up to which requested messages are lost: they are beyond the limits of the channel, or were dropped unsaved.
-    pub evicted_place: Option<u64>,
+    pub evicted_hlc: Option<u64>,
 }
 
-impl Past {
+impl RecordBuffer {
     /// Packs a run of messages.
-    pub fn pack(from: &str, items: &[Item<'_>], first: MessageId, at_ms: i64) -> Past {
-        let mut past = Past { count: items.len(), last_seq: items.len() as u64, ..Past::default() };
+    pub fn pack(from: &str, items: &[Item<'_>], first: MessageId, at_ms: i64) -> RecordBuffer {
+        let mut buffer = RecordBuffer { count: items.len(), last_seq: items.len() as u64, ..RecordBuffer::default() };
         for (n, item) in items.iter().enumerate() {
-            let new = New::of(first.after(n).place, at_ms, from, item, false);
-            past.texts += new.texts();
-            new.append_to(&mut past.bytes);
+            let parts = RecordParts::new(first.after(n).hlc, at_ms, from, item, false);
+            buffer.content_len += parts.content_len();
+            parts.append_to(&mut buffer.bytes);
         }
-        past
+        buffer
     }
 
     /// Copies records that end with the message with this number. They are given the newest first.
-    pub(super) fn new(newest_first: &[Stored<'_>], last_seq: u64) -> Past {
+    pub(super) fn new(newest_first: &[RawRecord<'_>], last_seq: u64) -> RecordBuffer {
         let length = newest_first.iter().map(|record| record.bytes.len()).sum();
-        let mut past = Past { bytes: Vec::with_capacity(length), ..Past::default() };
-        past.append(newest_first, last_seq);
-        past
+        let mut buffer = RecordBuffer { bytes: Vec::with_capacity(length), ..RecordBuffer::default() };
+        buffer.append(newest_first, last_seq);
+        buffer
     }
 
     /// Adds records that follow, given the newest first.
-    pub(super) fn append(&mut self, newest_first: &[Stored<'_>], last_seq: u64) {
+    pub(super) fn append(&mut self, newest_first: &[RawRecord<'_>], last_seq: u64) {
         for record in newest_first.iter().rev() {
             self.bytes.extend_from_slice(record.bytes);
-            self.texts += record.texts();
+            self.content_len += record.content_len();
             self.shared.extend(record.shared.cloned());
         }
         self.count += newest_first.len();
@@ -54,19 +54,19 @@ impl Past {
 
     /// Drops the oldest messages beyond the limits.
     pub(super) fn trim(&mut self, max_messages: usize, max_bytes: usize) {
-        let (mut cut, mut dropped, mut dropped_shared, mut texts) = (0, 0, 0, self.texts);
-        for record in self.stored() {
-            if self.count - dropped <= max_messages && texts <= max_bytes {
+        let (mut dropped_bytes, mut dropped, mut dropped_shared, mut content_len) = (0, 0, 0, self.content_len);
+        for record in self.raw_records() {
+            if self.count - dropped <= max_messages && content_len <= max_bytes {
                 break;
             }
-            cut += record.bytes.len();
+            dropped_bytes += record.bytes.len();
             dropped += 1;
             dropped_shared += usize::from(record.shared.is_some());
-            texts -= record.texts();
+            content_len -= record.content_len();
         }
-        self.bytes.drain(..cut);
+        self.bytes.drain(..dropped_bytes);
         self.shared.drain(..dropped_shared);
-        (self.count, self.texts) = (self.count - dropped, texts);
+        (self.count, self.content_len) = (self.count - dropped, content_len);
     }
 
     /// Drops the messages up to this number.
@@ -99,20 +99,20 @@ impl Past {
         self.bytes.capacity() + self.shared.iter().map(|shared| shared.pinned).sum::<usize>()
     }
 
-    pub(super) fn stored(&self) -> impl Iterator<Item = Stored<'_>> {
+    pub(super) fn raw_records(&self) -> impl Iterator<Item = RawRecord<'_>> {
         let (mut rest, mut shared) = (self.bytes.as_slice(), self.shared.iter());
         std::iter::from_fn(move || {
             let length = (!rest.is_empty()).then(|| record::length(rest))?;
             let bytes;
             (bytes, rest) = rest.split_at(length);
             let shared = if record::is_shared(bytes) { shared.next() } else { None };
-            Some(Stored { bytes, shared })
+            Some(RawRecord { bytes, shared })
         })
     }
 
     /// The messages with their numbers, the oldest first.
     pub fn iter(&self) -> impl Iterator<Item = (u64, Record<'_>)> {
-        let all = (self.first_seq()..).zip(self.stored());
-        all.filter(|(_, stored)| !stored.is_missing()).map(|(seq, stored)| (seq, stored.read()))
+        let numbered = (self.first_seq()..).zip(self.raw_records());
+        numbered.filter(|(_, record)| !record.is_placeholder()).map(|(seq, record)| (seq, record.decode()))
     }
 }

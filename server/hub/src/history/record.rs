@@ -1,7 +1,7 @@
 //! One stored message as bytes: a header and the texts. The log and [`Past`](super::Past) use the same bytes, so that a
 //! record moves from one to the other with one copy.
 
-use crate::buffers::Shared;
+use crate::buffers::SharedSlice;
 use crate::message::Item;
 use hubbub_shared::encoding::Payload;
 
@@ -9,7 +9,7 @@ use hubbub_shared::encoding::Payload;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Record<'a> {
     /// Its place among the messages of this server ([`hubbub_shared::message_id`]).
-    pub place: u64,
+    pub hlc: u64,
     /// Milliseconds since 1970.
     pub at_ms: i64,
     /// The publisher's name.
@@ -20,7 +20,7 @@ pub struct Record<'a> {
 
 impl Record<'_> {
     /// Returns the bytes that count towards [`Keep::bytes`](super::Keep::bytes): publisher, payload, headers and reply channel.
-    pub fn bytes(&self) -> usize {
+    pub fn content_len(&self) -> usize {
         let optional = [self.item.headers, self.item.reply.as_deref()];
         self.from.len()
             + self.item.payload.len()
@@ -30,33 +30,33 @@ impl Record<'_> {
 
 /// A record as it is stored. A large payload may be kept by reference instead.
 #[derive(Debug, Clone, Copy)]
-pub struct Stored<'a> {
+pub struct RawRecord<'a> {
     pub bytes: &'a [u8],
-    pub shared: Option<&'a Shared>,
+    pub shared: Option<&'a SharedSlice>,
 }
 
-const PLACE: usize = 0;
-const AT: usize = 8;
-const LENGTHS: usize = 16;
-const FLAGS: usize = 32;
-const HEADER: usize = 33;
+const HLC_OFFSET: usize = 0;
+const TIMESTAMP_OFFSET: usize = 8;
+const LENGTHS_OFFSET: usize = 16;
+const FLAGS_OFFSET: usize = 32;
+const HEADER_LEN: usize = 33;
 
 const IS_JSON: u8 = 1;
 const IS_SHARED: u8 = 2;
 /// The message was too long. It counts, but cannot be read.
-const IS_MISSING: u8 = 4;
+const IS_PLACEHOLDER: u8 = 4;
 const IS_BYTES: u8 = 8;
 
 /// The parts of a record, before they are stored.
-pub struct New<'a> {
-    header: [u8; HEADER],
+pub struct RecordParts<'a> {
+    header: [u8; HEADER_LEN],
     parts: [&'a [u8]; 4],
 }
 
-impl<'a> New<'a> {
+impl<'a> RecordParts<'a> {
     /// A record. `is_shared` says that the payload is kept by reference.
     #[inline]
-    pub fn of(place: u64, at_ms: i64, from: &'a str, item: &'a Item<'_>, is_shared: bool) -> New<'a> {
+    pub fn new(hlc: u64, at_ms: i64, from: &'a str, item: &'a Item<'_>, is_shared: bool) -> RecordParts<'a> {
         let (payload, kind) = match item.payload {
             Payload::Text(text) => (text.as_bytes(), 0),
             Payload::Json(raw) => (raw.as_bytes(), IS_JSON),
@@ -69,33 +69,33 @@ impl<'a> New<'a> {
             item.reply.as_deref().unwrap_or_default().as_bytes(),
         ];
         // A message is far shorter than 4 GiB.
-        let lengths = parts.iter().rev().fold(0u128, |all, part| all << 32 | part.len() as u128);
-        let mut header = [0; HEADER];
-        header[PLACE..AT].copy_from_slice(&place.to_le_bytes());
-        header[AT..LENGTHS].copy_from_slice(&at_ms.to_le_bytes());
-        header[LENGTHS..FLAGS].copy_from_slice(&lengths.to_le_bytes());
-        header[FLAGS] = kind | if is_shared { IS_SHARED } else { 0 };
-        New { header, parts }
+        let lengths = parts.iter().rev().fold(0u128, |packed, part| packed << 32 | part.len() as u128);
+        let mut header = [0; HEADER_LEN];
+        header[HLC_OFFSET..TIMESTAMP_OFFSET].copy_from_slice(&hlc.to_le_bytes());
+        header[TIMESTAMP_OFFSET..LENGTHS_OFFSET].copy_from_slice(&at_ms.to_le_bytes());
+        header[LENGTHS_OFFSET..FLAGS_OFFSET].copy_from_slice(&lengths.to_le_bytes());
+        header[FLAGS_OFFSET] = kind | if is_shared { IS_SHARED } else { 0 };
+        RecordParts { header, parts }
     }
 
     /// Stands for a message that is too long to be remembered.
-    pub fn missing(place: u64, at_ms: i64) -> New<'static> {
+    pub fn placeholder(hlc: u64, at_ms: i64) -> RecordParts<'static> {
         let item = Item::new(Payload::Text(""));
-        let mut new = New::of(place, at_ms, "", &item, false);
-        new.header[FLAGS] = IS_MISSING;
-        New { header: new.header, parts: [&[]; 4] }
+        let mut record = RecordParts::new(hlc, at_ms, "", &item, false);
+        record.header[FLAGS_OFFSET] = IS_PLACEHOLDER;
+        RecordParts { header: record.header, parts: [&[]; 4] }
     }
 
     /// The bytes of its texts.
     #[inline]
-    pub fn texts(&self) -> usize {
+    pub fn content_len(&self) -> usize {
         self.parts.iter().map(|part| part.len()).sum()
     }
 
     /// Its length in bytes.
     #[inline]
     pub fn len(&self) -> usize {
-        HEADER + self.texts()
+        HEADER_LEN + self.content_len()
     }
 
     /// Appends it.
@@ -113,67 +113,67 @@ impl<'a> New<'a> {
 /// How much of the bytes the first record takes.
 #[inline]
 pub fn length(bytes: &[u8]) -> usize {
-    HEADER + lengths(bytes).iter().map(|length| *length as usize).sum::<usize>()
+    HEADER_LEN + lengths(bytes).iter().map(|length| *length as usize).sum::<usize>()
 }
 
 /// Whether the payload of the first record is kept by reference.
 #[inline]
 pub fn is_shared(bytes: &[u8]) -> bool {
-    bytes[FLAGS] & IS_SHARED != 0
+    bytes[FLAGS_OFFSET] & IS_SHARED != 0
 }
 
 fn lengths(bytes: &[u8]) -> [u32; 4] {
-    let all = u128::from_le_bytes(*bytes[LENGTHS..].first_chunk().expect("a record starts with a header"));
-    [0, 32, 64, 96].map(|shift| (all >> shift) as u32)
+    let packed = u128::from_le_bytes(*bytes[LENGTHS_OFFSET..].first_chunk().expect("a record starts with a header"));
+    [0, 32, 64, 96].map(|shift| (packed >> shift) as u32)
 }
 
-impl<'a> Stored<'a> {
+impl<'a> RawRecord<'a> {
     /// Its place among the messages of this server.
     #[inline]
-    pub fn place(self) -> u64 {
-        u64::from_le_bytes(*self.bytes[PLACE..].first_chunk().expect("a record starts with a header"))
+    pub fn hlc(self) -> u64 {
+        u64::from_le_bytes(*self.bytes[HLC_OFFSET..].first_chunk().expect("a record starts with a header"))
     }
 
     /// When it was accepted, in milliseconds since the Unix epoch.
     #[inline]
     pub fn at_ms(self) -> i64 {
-        i64::from_le_bytes(*self.bytes[AT..].first_chunk().expect("a record starts with a header"))
+        i64::from_le_bytes(*self.bytes[TIMESTAMP_OFFSET..].first_chunk().expect("a record starts with a header"))
     }
 
     /// Whether the message was too long to be remembered.
-    pub fn is_missing(self) -> bool {
-        self.bytes[FLAGS] & IS_MISSING != 0
+    pub fn is_placeholder(self) -> bool {
+        self.bytes[FLAGS_OFFSET] & IS_PLACEHOLDER != 0
     }
 
     /// The bytes of its texts. They count towards the limits of a channel.
     #[inline]
-    pub fn texts(self) -> usize {
-        self.bytes.len() - HEADER + self.shared.map_or(0, |shared| shared.bytes.len())
+    pub fn content_len(self) -> usize {
+        self.bytes.len() - HEADER_LEN + self.shared.map_or(0, |shared| shared.bytes.len())
     }
 
     /// The message.
-    pub fn read(self) -> Record<'a> {
-        let mut rest = &self.bytes[HEADER..];
+    pub fn decode(self) -> Record<'a> {
+        let mut rest = &self.bytes[HEADER_LEN..];
         let [from, payload, headers, reply] = lengths(self.bytes).map(|length| {
             let part;
             (part, rest) = rest.split_at(length as usize);
             part
         });
         let payload = self.shared.map_or(payload, |shared| &shared.bytes);
-        let [from, headers, reply] = [from, headers, reply].map(text);
+        let [from, headers, reply] = [from, headers, reply].map(as_str);
         let item = Item {
-            payload: match self.bytes[FLAGS] & (IS_JSON | IS_BYTES) {
-                0 => Payload::Text(text(payload)),
-                IS_JSON => Payload::Json(text(payload)),
+            payload: match self.bytes[FLAGS_OFFSET] & (IS_JSON | IS_BYTES) {
+                0 => Payload::Text(as_str(payload)),
+                IS_JSON => Payload::Json(as_str(payload)),
                 _ => Payload::Bytes(payload),
             },
             headers: Some(headers).filter(|text| !text.is_empty()),
             reply: Some(reply).filter(|text| !text.is_empty()).map(Into::into),
         };
-        Record { place: self.place(), at_ms: self.at_ms(), from, item }
+        Record { hlc: self.hlc(), at_ms: self.at_ms(), from, item }
     }
 }
 
-fn text(part: &[u8]) -> &str {
+fn as_str(part: &[u8]) -> &str {
     std::str::from_utf8(part).expect("records are made of valid UTF-8")
 }

@@ -8,42 +8,42 @@ use std::sync::Arc;
 
 /// Channels in the order in which they are examined when room is needed. One to which something was published since
 /// then gets a second chance (the CLOCK algorithm).
-pub struct Turns {
-    by_turn: BTreeMap<u64, Arc<Channel>>,
-    last_turn: u64,
+pub struct EvictionQueue {
+    by_ticket: BTreeMap<u64, Arc<Channel>>,
+    last_ticket: u64,
     /// Where a channel has its turn.
-    turn_of: fn(&Channel) -> &AtomicU64,
+    ticket_of: fn(&Channel) -> &AtomicU64,
 }
 
-impl Turns {
+impl EvictionQueue {
     /// No channels.
-    pub fn new(turn_of: fn(&Channel) -> &AtomicU64) -> Turns {
-        Turns { by_turn: BTreeMap::new(), last_turn: 0, turn_of }
+    pub fn new(ticket_of: fn(&Channel) -> &AtomicU64) -> EvictionQueue {
+        EvictionQueue { by_ticket: BTreeMap::new(), last_ticket: 0, ticket_of }
     }
 
     /// Puts a channel at the end, or takes it out.
-    pub fn set(&mut self, channel: &Arc<Channel>, belongs: bool) {
-        let turn = (self.turn_of)(channel);
-        let old = turn.load(Ordering::Relaxed);
-        if belongs && old == 0 {
-            self.last_turn += 1;
-            turn.store(self.last_turn, Ordering::Relaxed);
-            self.by_turn.insert(self.last_turn, channel.clone());
-        } else if !belongs && old != 0 {
-            turn.store(0, Ordering::Relaxed);
-            self.by_turn.remove(&old);
+    pub fn set(&mut self, channel: &Arc<Channel>, is_member: bool) {
+        let ticket = (self.ticket_of)(channel);
+        let old = ticket.load(Ordering::Relaxed);
+        if is_member && old == 0 {
+            self.last_ticket += 1;
+            ticket.store(self.last_ticket, Ordering::Relaxed);
+            self.by_ticket.insert(self.last_ticket, channel.clone());
+        } else if !is_member && old != 0 {
+            ticket.store(0, Ordering::Relaxed);
+            self.by_ticket.remove(&old);
         }
     }
 
     /// How many there are.
     pub fn len(&self) -> usize {
-        self.by_turn.len()
+        self.by_ticket.len()
     }
 
     /// Takes the channel that is next.
-    pub fn take_first(&mut self) -> Option<Arc<Channel>> {
-        let (_, channel) = self.by_turn.pop_first()?;
-        (self.turn_of)(&channel).store(0, Ordering::Relaxed);
+    pub fn pop_front(&mut self) -> Option<Arc<Channel>> {
+        let (_, channel) = self.by_ticket.pop_first()?;
+        (self.ticket_of)(&channel).store(0, Ordering::Relaxed);
         Some(channel)
     }
 }

@@ -8,13 +8,13 @@ mod rate;
 mod tenant;
 mod window;
 
-pub use provisional::{Provisional, Registration};
-pub use rate::{Allowance, RateLimiter};
+pub use provisional::{ProvisionalConnections, Registration};
+pub use rate::{TenantLimits, RateLimiter};
 pub use tenant::{network, Tenant, Tier};
 pub use window::WindowQuota;
 
-use hubbub_shared::limits::{Limits, MAX_GROUPS, MAX_STREAM_FILTERS};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::limits::{Limits, MAX_GROUPS_PER_CHANNEL, MAX_STREAM_FILTERS};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use parking_lot::Mutex;
 use std::collections::hash_map::{Entry, HashMap, RandomState};
 use std::hash::{BuildHasher, Hash};
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// One in this many of `--max-clients` is reserved for admins and logins in progress. A guess.
-const RESERVED_SOCKETS: usize = 32;
+const RESERVED_SOCKETS_DIVISOR: usize = 32;
 
 /// A resource that the clients of one server share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -44,7 +44,7 @@ pub enum Resource {
 /// The ledger of one server.
 pub struct Quotas {
     limits: Limits,
-    allowance: Allowance,
+    tenant_limits: TenantLimits,
     hasher: RandomState,
     ledger: Mutex<Ledger>,
     rates: Mutex<HashMap<u64, Arc<RateLimiter>>>,
@@ -52,14 +52,14 @@ pub struct Quotas {
 
 impl Quotas {
     /// Creates an empty ledger.
-    pub fn new(limits: Limits, allowance: Allowance) -> Arc<Quotas> {
+    pub fn new(limits: Limits, tenant_limits: TenantLimits) -> Arc<Quotas> {
         let (hasher, ledger, rates) = Default::default();
-        Arc::new(Quotas { limits, allowance, hasher, ledger, rates })
+        Arc::new(Quotas { limits, tenant_limits, hasher, ledger, rates })
     }
 
     /// Returns the handle through which `tenant` is charged.
-    pub fn of(self: &Arc<Self>, tenant: Tenant, now: Instant) -> Quota {
-        let has_rate = self.allowance.messages > 0 || self.allowance.bytes > 0;
+    pub fn for_tenant(self: &Arc<Self>, tenant: Tenant, now: Instant) -> Quota {
+        let has_rate = self.tenant_limits.messages > 0 || self.tenant_limits.bytes > 0;
         let rate = (has_rate && tenant != Tenant::default()).then(|| {
             let mut rates = self.rates.lock();
             if rates.len() == rates.capacity() {
@@ -68,7 +68,7 @@ impl Quotas {
                 let live = rates.len();
                 rates.reserve(live);
             }
-            rates.entry(tenant.id).or_insert_with(|| RateLimiter::new(self.allowance, now).into()).clone()
+            rates.entry(tenant.id).or_insert_with(|| RateLimiter::new(self.tenant_limits, now).into()).clone()
         });
         Quota { tenant, rate, quotas: self.clone() }
     }
@@ -80,23 +80,23 @@ impl Quotas {
         }
         let item = Some(self.hasher.hash_one(item));
         Charge { quotas: self.clone(), tenant: tenant.id, resource, amount: 1, item }
-            .enter(&mut self.ledger.lock())
+            .apply(&mut self.ledger.lock())
     }
 
-    fn check(&self, tenant: Tenant, resource: Resource, wanted: usize, used: usize) -> Result<(), Refusal> {
+    fn check(&self, tenant: Tenant, resource: Resource, requested: usize, used: usize) -> Result<(), ProtocolError> {
         let Limits { max_clients, max_channels, max_memory, .. } = self.limits;
-        let connections = self.allowance.connections as usize;
-        let sockets = max_clients - max_clients.div_ceil(RESERVED_SOCKETS).min(max_clients / 2);
-        let fits = |capacity| tenant.may_hold(wanted, used, capacity);
-        let (is_allowed, what) = match resource {
-            Resource::Connections => (wanted <= connections, "connections"),
+        let connections = self.tenant_limits.connections as usize;
+        let sockets = max_clients - max_clients.div_ceil(RESERVED_SOCKETS_DIVISOR).min(max_clients / 2);
+        let fits = |capacity| tenant.may_hold(requested, used, capacity);
+        let (is_allowed, description) = match resource {
+            Resource::Connections => (requested <= connections, "connections"),
             // An explicit limit replaces the fair share, so that one account can run a whole fleet.
             Resource::Sockets if connections > 0 && tenant.is_limited() => {
-                (used < tenant.reachable(sockets) && wanted <= connections + sockets / 4, "connections")
+                (used < tenant.usable_capacity(sockets) && requested <= connections + sockets / 4, "connections")
             }
             Resource::Sockets => (fits(sockets), "connections"),
             Resource::Channels => (fits(max_channels), "channels"),
-            Resource::Groups(_) => (fits(MAX_GROUPS), "groups on this channel"),
+            Resource::Groups(_) => (fits(MAX_GROUPS_PER_CHANNEL), "groups on this channel"),
             Resource::Filters => (fits(MAX_STREAM_FILTERS), "stream filters"),
             Resource::Memory => {
                 (fits(max_memory / 2), "memory for subscriptions, services, requests and input")
@@ -105,13 +105,13 @@ impl Quotas {
         if is_allowed {
             return Ok(());
         }
-        Err(exceeded(what))
+        Err(exceeded(description))
     }
 }
 
 /// The `too-many` error for an exhausted quota of `what`.
-pub fn exceeded(what: &str) -> Refusal {
-    Refusal::new(Code::TooMany, format!("your quota of {what} is used up; release some, or ask an admin"))
+pub fn exceeded(description: &str) -> ProtocolError {
+    ProtocolError::new(Code::TooMany, format!("your quota of {description} is used up; release some, or ask an admin"))
 }
 
 /// One tenant's handle to the ledger.
@@ -126,24 +126,24 @@ pub struct Quota {
 
 impl Quota {
     /// Leases `amount` units of a resource. Fails with `too-many` if that exceeds the quota.
-    pub fn acquire(&self, resource: Resource, amount: usize) -> Result<Lease, Refusal> {
+    pub fn acquire(&self, resource: Resource, amount: usize) -> Result<Lease, ProtocolError> {
         self.charge(resource, amount, None)
     }
 
     /// Leases one item that counts once however often it is leased. Fails with `too-many` if that exceeds the quota.
-    pub fn acquire_shared(&self, resource: Resource, item: impl Hash) -> Result<Lease, Refusal> {
+    pub fn acquire_shared(&self, resource: Resource, item: impl Hash) -> Result<Lease, ProtocolError> {
         self.charge(resource, 1, Some(self.quotas.hasher.hash_one(item)))
     }
 
     /// Leases one of the groups of a pattern. Fails with `too-many` if that exceeds the quota.
-    pub fn acquire_group(&self, pattern: &str, group: &str) -> Result<Lease, Refusal> {
+    pub fn acquire_group(&self, pattern: &str, group: &str) -> Result<Lease, ProtocolError> {
         self.acquire_shared(Resource::Groups(self.quotas.hasher.hash_one(pattern)), group)
     }
 
-    fn charge(&self, resource: Resource, amount: usize, item: Option<u64>) -> Result<Lease, Refusal> {
+    fn charge(&self, resource: Resource, amount: usize, item: Option<u64>) -> Result<Lease, ProtocolError> {
         let (quotas, tenant) = (&self.quotas, self.tenant);
         let is_counted = match resource {
-            Resource::Connections => quotas.allowance.connections > 0 && tenant != Tenant::default(),
+            Resource::Connections => quotas.tenant_limits.connections > 0 && tenant != Tenant::default(),
             Resource::Sockets | Resource::Filters => true,
             Resource::Channels | Resource::Groups(_) | Resource::Memory => tenant.is_limited(),
         };
@@ -159,7 +159,7 @@ impl Quota {
             let used = if has_item(total) { 0 } else { ledger.get((total, resource, None)) };
             quotas.check(tenant, resource, ledger.get((own, resource, None)) + amount, used)?;
         }
-        Ok(Charge { quotas: quotas.clone(), tenant: tenant.id, resource, amount, item }.enter(&mut ledger))
+        Ok(Charge { quotas: quotas.clone(), tenant: tenant.id, resource, amount, item }.apply(&mut ledger))
     }
 }
 
@@ -204,7 +204,7 @@ struct Charge {
 }
 
 impl Charge {
-    fn enter(self, ledger: &mut Ledger) -> Lease {
+    fn apply(self, ledger: &mut Ledger) -> Lease {
         for holder in [Some(self.tenant), None] {
             if self.item.is_none() || ledger.add((holder, self.resource, self.item), 1) == 1 {
                 ledger.add((holder, self.resource, None), self.amount);
@@ -226,26 +226,26 @@ impl Drop for Charge {
 }
 
 /// A tenant (`None`: all of them), a resource, and a shared item whose references are counted (`None`: the amount).
-type Key = (Option<u64>, Resource, Option<u64>);
+type LedgerKey = (Option<u64>, Resource, Option<u64>);
 
 #[derive(Default)]
-struct Ledger(HashMap<Key, usize, foldhash::fast::RandomState>);
+struct Ledger(HashMap<LedgerKey, usize, foldhash::fast::RandomState>);
 
 impl Ledger {
-    fn get(&self, key: Key) -> usize {
+    fn get(&self, key: LedgerKey) -> usize {
         self.0.get(&key).copied().unwrap_or_default()
     }
 
-    fn add(&mut self, key: Key, amount: usize) -> usize {
+    fn add(&mut self, key: LedgerKey, amount: usize) -> usize {
         *self.0.entry(key).and_modify(|count| *count += amount).or_insert(amount)
     }
 
-    fn subtract(&mut self, key: Key, amount: usize) -> usize {
+    fn subtract(&mut self, key: LedgerKey, amount: usize) -> usize {
         let Entry::Occupied(mut entry) = self.0.entry(key) else { return 0 };
         *entry.get_mut() -= amount;
         match *entry.get() {
             0 => entry.remove(),
-            left => left,
+            remaining => remaining,
         }
     }
 }
@@ -255,16 +255,16 @@ mod tests {
     use super::*;
 
     fn quotas() -> Arc<Quotas> {
-        Quotas::new(Limits { max_channels: 64, ..Limits::default() }, Allowance::default())
+        Quotas::new(Limits { max_channels: 64, ..Limits::default() }, TenantLimits::default())
     }
 
     fn exhaust(quotas: &Arc<Quotas>, id: u64, tier: Tier) -> Vec<Lease> {
-        let quota = quotas.of(Tenant { id, tier }, Instant::now());
+        let quota = quotas.for_tenant(Tenant { id, tier }, Instant::now());
         (0..100).map_while(|n| quota.acquire_shared(Resource::Channels, (id, n)).ok()).collect()
     }
 
     #[test]
-    fn each_tenant_leaves_room_for_the_next() {
+    fn each_tenant_leaves_capacity_for_others() {
         let quotas = quotas();
         let held = [1, 2, 3].map(|id| exhaust(&quotas, id, Tier::Account));
         assert_eq!(held.each_ref().map(Vec::len), [32, 16, 8]);
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn many_addresses_leave_room_for_accounts() {
+    fn anonymous_tenants_leave_capacity_for_accounts() {
         let quotas = quotas();
         let held: Vec<_> = (1..100).flat_map(|id| exhaust(&quotas, id, Tier::Anonymous)).collect();
         assert_eq!((held.len(), exhaust(&quotas, 100, Tier::Account).len()), (48, 8));

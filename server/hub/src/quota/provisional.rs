@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 /// The provisional connections of one server.
-pub struct Provisional<T> {
+pub struct ProvisionalConnections<T> {
     state: Arc<Mutex<State<T>>>,
     /// Notified when a connection is registered.
     pub added: Event,
@@ -23,7 +23,7 @@ struct State<T> {
     ranking: BTreeSet<(usize, Reverse<u64>, IpAddr)>,
 }
 
-/// An entry of [`Provisional`], removed on drop.
+/// An entry of [`ProvisionalConnections`], removed on drop.
 pub struct Registration {
     /// When the connection became provisional.
     pub since: Instant,
@@ -36,24 +36,24 @@ impl Drop for Registration {
     }
 }
 
-impl<T> Default for Provisional<T> {
+impl<T> Default for ProvisionalConnections<T> {
     fn default() -> Self {
         let state = State { last_id: 0, by_network: HashMap::new(), ranking: BTreeSet::new() };
-        Provisional { state: Arc::new(Mutex::new(state)), added: Event::new() }
+        ProvisionalConnections { state: Arc::new(Mutex::new(state)), added: Event::new() }
     }
 }
 
-impl<T: Send + Sync + 'static> Provisional<T> {
+impl<T: Send + Sync + 'static> ProvisionalConnections<T> {
     /// Registers a connection from `network`.
     pub fn register(&self, connection: &Arc<T>, network: IpAddr, since: Instant) -> Registration {
         let mut state = self.state.lock();
         state.last_id += 1;
         let (id, shared) = (state.last_id, self.state.clone());
-        state.update(network, |all| all.insert(id, Arc::downgrade(connection)));
+        state.update(network, |connections| connections.insert(id, Arc::downgrade(connection)));
         self.added.notify(1);
         Registration {
             since,
-            remove: Box::new(move || drop(shared.lock().update(network, |all| all.remove(&id)))),
+            remove: Box::new(move || drop(shared.lock().update(network, |connections| connections.remove(&id)))),
         }
     }
 
@@ -69,22 +69,22 @@ impl<T: Send + Sync + 'static> Provisional<T> {
     }
 
     /// Returns all registered connections.
-    pub fn all(&self) -> Vec<Arc<T>> {
+    pub fn connections(&self) -> Vec<Arc<T>> {
         self.state.lock().by_network.values().flat_map(BTreeMap::values).filter_map(Weak::upgrade).collect()
     }
 }
 
 impl<T> State<T> {
     fn update<R>(&mut self, network: IpAddr, change: impl FnOnce(&mut BTreeMap<u64, Weak<T>>) -> R) -> R {
-        let rank = |all: &BTreeMap<u64, Weak<T>>| Some((all.len(), Reverse(*all.keys().next()?), network));
-        let mut all = self.by_network.remove(&network).unwrap_or_default();
-        if let Some(old) = rank(&all) {
+        let rank = |connections: &BTreeMap<u64, Weak<T>>| Some((connections.len(), Reverse(*connections.keys().next()?), network));
+        let mut connections = self.by_network.remove(&network).unwrap_or_default();
+        if let Some(old) = rank(&connections) {
             self.ranking.remove(&old);
         }
-        let result = change(&mut all);
-        if let Some(new) = rank(&all) {
+        let result = change(&mut connections);
+        if let Some(new) = rank(&connections) {
             self.ranking.insert(new);
-            self.by_network.insert(network, all);
+            self.by_network.insert(network, connections);
         }
         result
     }
@@ -95,8 +95,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_displaces_itself_first() {
-        let (registry, now) = (Provisional::default(), Instant::now());
+    fn largest_network_is_evicted_first() {
+        let (registry, now) = (ProvisionalConnections::default(), Instant::now());
         let connections = [10_u8, 20, 21, 22, 30].map(Arc::new);
         let register = |n: &Arc<u8>| registry.register(n, [10, 0, 0, **n / 10].into(), now);
         let mut entries: Vec<_> = connections.iter().map(register).collect();

@@ -31,7 +31,7 @@ impl Tenant {
     }
 
     /// The part of `capacity` that tenants of this tier can reach together.
-    pub fn reachable(self, capacity: usize) -> usize {
+    pub fn usable_capacity(self, capacity: usize) -> usize {
         match self.tier {
             Tier::Anonymous => capacity - capacity / 4,
             Tier::Account | Tier::Unlimited => capacity,
@@ -42,9 +42,9 @@ impl Tenant {
     ///
     /// A tenant may hold half of the capacity, and no more than is still free (the dynamic threshold of Choudhury and
     /// Hahne, 1998). This leaves room for newcomers without knowing the number of tenants.
-    pub fn may_hold(self, wanted: usize, used: usize, capacity: usize) -> bool {
-        let capacity = self.reachable(capacity);
-        !self.is_limited() || wanted <= capacity.div_ceil(2).min(capacity.saturating_sub(used))
+    pub fn may_hold(self, requested: usize, used: usize, capacity: usize) -> bool {
+        let capacity = self.usable_capacity(capacity);
+        !self.is_limited() || requested <= capacity.div_ceil(2).min(capacity.saturating_sub(used))
     }
 
     /// Parses the [`Display`](fmt::Display) form, which is stored with what it is charged for.

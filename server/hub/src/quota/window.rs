@@ -20,8 +20,8 @@ impl WindowQuota {
 
     /// Consumes `amount` units for `account`. Returns false, and consumes nothing, if that would exceed the limit.
     pub fn consume(&self, account: &str, amount: u64, now: Instant) -> bool {
-        let mut all = self.used.lock();
-        let (start, used) = all.entry(account.to_owned()).or_insert((now, 0));
+        let mut accounts = self.used.lock();
+        let (start, used) = accounts.entry(account.to_owned()).or_insert((now, 0));
         if now - *start >= self.window {
             (*start, *used) = (now, 0);
         }
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_account_gets_the_limit_once_per_window() {
+    fn limit_applies_per_account_and_window() {
         let (window, start) = (Duration::from_secs(60), Instant::now());
         let quota = WindowQuota::new(10, window);
         assert_eq!(

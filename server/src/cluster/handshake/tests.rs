@@ -25,20 +25,20 @@ impl Server {
         Server { me, keys: KeyRing::new(cluster, &secrets), is_local: false }
     }
 
-    fn ours(&self) -> Ours<'_> {
-        Ours { keys: &self.keys, me: &self.me, is_local: self.is_local, tls: None }
+    fn config(&self) -> HandshakeConfig<'_> {
+        HandshakeConfig { keys: &self.keys, me: &self.me, is_local: self.is_local, tls: None }
     }
 
-    fn call(&self, to: &Server) -> (Dialing<'_>, Vec<u8>) {
-        Dialing::new(self.ours(), to.me.id).expect("the system has random bytes")
+    fn initiate(&self, to: &Server) -> (Initiator<'_>, Vec<u8>) {
+        Initiator::new(self.config(), to.me.id).expect("the system has random bytes")
     }
 
     /// Its answer to a first message, unless it refuses.
-    fn hear(&self, hello: Vec<u8>) -> Result<(Accepting, Vec<u8>), Failure> {
-        let mut answer = Vec::new();
-        let accepting = Accepting::new(self.ours(), &message(hello)?, |_| Ok(()), &mut answer);
-        assert!(answer.is_empty() || !matches!(accepting, Err(Failure::Unproven)), "strangers get no answer");
-        Ok((accepting?, answer))
+    fn respond(&self, hello: Vec<u8>) -> Result<(Responder, Vec<u8>), HandshakeError> {
+        let mut response = Vec::new();
+        let responder = Responder::new(self.config(), &unframe(hello)?, |_| Ok(()), &mut response);
+        assert!(response.is_empty() || !matches!(responder, Err(HandshakeError::Unauthenticated)), "strangers get no answer");
+        Ok((responder?, response))
     }
 }
 
@@ -47,289 +47,289 @@ fn pair() -> (Server, Server) {
 }
 
 /// The only handshake message in `bytes`. If it is incomplete, the shell would wait until the timeout.
-fn message(mut bytes: Vec<u8>) -> Result<Vec<u8>, Failure> {
+fn unframe(mut bytes: Vec<u8>) -> Result<Vec<u8>, HandshakeError> {
     take_message(&mut bytes)?.ok_or_else(|| io::Error::from(io::ErrorKind::TimedOut).into())
 }
 
 /// A whole handshake. `touch` sees each message on the way.
-fn meet(a: &Server, b: &Server, mut touch: impl FnMut(u8, &mut Vec<u8>)) -> Result<(Met, Met), Failure> {
-    let (dialing, mut hello) = a.call(b);
-    touch(1, &mut hello);
-    let (accepting, mut answer) = b.hear(hello)?;
-    touch(2, &mut answer);
-    let (at_a, mut proof) = dialing.finish(&message(answer)?)?;
-    touch(3, &mut proof);
-    Ok((at_a, accepting.finish(&message(proof)?)?))
+fn handshake(a: &Server, b: &Server, mut tamper: impl FnMut(u8, &mut Vec<u8>)) -> Result<(Session, Session), HandshakeError> {
+    let (initiator, mut hello) = a.initiate(b);
+    tamper(1, &mut hello);
+    let (responder, mut response) = b.respond(hello)?;
+    tamper(2, &mut response);
+    let (session_a, mut proof) = initiator.finish(&unframe(response)?)?;
+    tamper(3, &mut proof);
+    Ok((session_a, responder.finish(&unframe(proof)?)?))
 }
 
 /// The sealing half of one end and the opening half of the other.
-fn ends() -> (Seal, Open) {
+fn record_pair() -> (Encryptor, Decryptor) {
     let (a, b) = pair();
-    let (at_a, at_b) = meet(&a, &b, |_, _| ()).expect("they meet");
-    (at_a.seal, at_b.open)
+    let (session_a, session_b) = handshake(&a, &b, |_, _| ()).expect("they meet");
+    (session_a.encryptor, session_b.decryptor)
 }
 
 /// Sends a word each way.
-fn talk(mut a: Met, mut b: Met) {
-    for (seal, open) in [(&mut a.seal, &mut b.open), (&mut b.seal, &mut a.open)] {
-        let (mut wire, mut plain) = (Vec::new(), Vec::new());
-        seal.seal(&[b"hel", b"lo"], &mut wire);
-        open.open(&mut wire, &mut plain).expect("both ends have the keys");
-        assert_eq!(plain, b"hello");
+fn assert_round_trip(mut a: Session, mut b: Session) {
+    for (encryptor, decryptor) in [(&mut a.encryptor, &mut b.decryptor), (&mut b.encryptor, &mut a.decryptor)] {
+        let (mut wire, mut plaintext) = (Vec::new(), Vec::new());
+        encryptor.encrypt(&[b"hel", b"lo"], &mut wire);
+        decryptor.decrypt(&mut wire, &mut plaintext).expect("both ends have the keys");
+        assert_eq!(plaintext, b"hello");
     }
 }
 
-fn refusal<T>(result: Result<T, Failure>) -> (Code, String) {
+fn expect_rejection<T>(result: Result<T, HandshakeError>) -> (RejectCode, String) {
     match result {
-        Err(Failure::Refused(code, message)) => (code, message),
+        Err(HandshakeError::Rejected(code, message)) => (code, message),
         Err(other) => panic!("not refused: {other}"),
         Ok(_) => panic!("not refused"),
     }
 }
 
 #[test]
-fn two_servers_with_one_secret_meet_and_talk() {
+fn handshake_succeeds_with_shared_secret() {
     let (a, b) = pair();
-    let (at_a, at_b) = meet(&a, &b, |_, _| ()).expect("they meet");
-    assert_eq!((&at_a.peer, &at_b.peer), (&b.me, &a.me));
-    talk(at_a, at_b);
+    let (session_a, session_b) = handshake(&a, &b, |_, _| ()).expect("they meet");
+    assert_eq!((&session_a.peer, &session_b.peer), (&b.me, &a.me));
+    assert_round_trip(session_a, session_b);
 }
 
 #[test]
-fn a_link_is_plain_only_if_both_ends_are_on_this_machine() {
+fn link_is_plaintext_only_if_both_ends_are_local() {
     for (a_is_local, b_is_local) in [(true, true), (true, false), (false, true), (false, false)] {
         let (mut a, mut b) = pair();
         (a.is_local, b.is_local) = (a_is_local, b_is_local);
-        let (at_a, at_b) = meet(&a, &b, |_, _| ()).expect("they meet");
-        let is_plain = a_is_local && b_is_local;
-        assert_eq!((at_a.is_plain, at_b.is_plain), (is_plain, is_plain));
+        let (session_a, session_b) = handshake(&a, &b, |_, _| ()).expect("they meet");
+        let is_plaintext = a_is_local && b_is_local;
+        assert_eq!((session_a.is_plaintext, session_b.is_plaintext), (is_plaintext, is_plaintext));
     }
 }
 
 #[test]
-fn servers_meet_while_the_secret_is_being_changed() {
+fn handshake_succeeds_during_secret_rotation() {
     let step = |secrets: &[&str]| Server::new("a", 1, "dev", secrets);
     let steps = [step(&["old"]), step(&["old", "new"]), step(&["new", "old"]), step(&["new"])];
     for pair in steps.windows(2) {
         for (a, b) in [(&pair[0], &pair[1]), (&pair[1], &pair[0])] {
-            let (at_a, at_b) = meet(a, b, |_, _| ()).expect("each knows the other's secret");
-            talk(at_a, at_b);
+            let (session_a, session_b) = handshake(a, b, |_, _| ()).expect("each knows the other's secret");
+            assert_round_trip(session_a, session_b);
         }
     }
-    assert!(matches!(meet(&steps[0], &steps[3], |_, _| ()), Err(Failure::Unproven)));
+    assert!(matches!(handshake(&steps[0], &steps[3], |_, _| ()), Err(HandshakeError::Unauthenticated)));
 }
 
 #[test]
-fn a_stranger_gets_no_answer() {
+fn unauthenticated_peer_gets_no_response() {
     let (a, b) = pair();
-    for stranger in [Server::new("a", 1, "dev", &["guess"]), Server::new("a", 1, "prod", &["secret"])] {
-        assert!(matches!(b.hear(stranger.call(&b).1), Err(Failure::Unproven)));
+    for outsider in [Server::new("a", 1, "dev", &["guess"]), Server::new("a", 1, "prod", &["secret"])] {
+        assert!(matches!(b.respond(outsider.initiate(&b).1), Err(HandshakeError::Unauthenticated)));
     }
-    assert!(matches!(b.hear(b"GET / HTTP/1.1\r\n\r\n".to_vec()), Err(Failure::TooLong(0x4745))));
-    assert!(matches!(b.hear(vec![0; 2]), Err(Failure::Unproven)));
-    let (_, mut hello) = a.call(&b);
+    assert!(matches!(b.respond(b"GET / HTTP/1.1\r\n\r\n".to_vec()), Err(HandshakeError::TooLong(0x4745))));
+    assert!(matches!(b.respond(vec![0; 2]), Err(HandshakeError::Unauthenticated)));
+    let (_, mut hello) = a.initiate(&b);
     hello.pop();
-    assert!(matches!(b.hear(hello), Err(Failure::Lost(_))), "it waits for the rest");
+    assert!(matches!(b.respond(hello), Err(HandshakeError::Io(_))), "it waits for the rest");
 }
 
 #[test]
-fn a_replayed_first_message_leads_nowhere() {
+fn replayed_hello_cannot_complete_handshake() {
     let (a, b) = pair();
-    let (dialing, hello) = a.call(&b);
-    let (first, answer) = b.hear(hello.clone()).expect("it is ours");
-    let (again, _) = b.hear(hello).expect("it looks like ours");
-    let (_, proof) = dialing.finish(&message(answer).expect("whole")).expect("they meet");
-    let proof = message(proof).expect("whole");
-    assert!(matches!(again.finish(&proof), Err(Failure::Unproven)));
+    let (initiator, hello) = a.initiate(&b);
+    let (first, response) = b.respond(hello.clone()).expect("it is ours");
+    let (replayed, _) = b.respond(hello).expect("it looks like ours");
+    let (_, proof) = initiator.finish(&unframe(response).expect("whole")).expect("they meet");
+    let proof = unframe(proof).expect("whole");
+    assert!(matches!(replayed.finish(&proof), Err(HandshakeError::Unauthenticated)));
     first.finish(&proof).expect("they meet");
 }
 
 #[test]
-fn only_the_answer_to_this_handshake_counts() {
+fn reflected_and_stale_responses_are_rejected() {
     let (a, b) = pair();
-    let (dialing, hello) = a.call(&b);
-    assert!(matches!(dialing.finish(&message(hello.clone()).expect("whole")), Err(Failure::Unproven)));
-    let (_, answer) = b.hear(hello).expect("it is ours");
-    let (later, _) = a.call(&b);
-    assert!(matches!(later.finish(&message(answer).expect("whole")), Err(Failure::Unproven)));
+    let (initiator, hello) = a.initiate(&b);
+    assert!(matches!(initiator.finish(&unframe(hello.clone()).expect("whole")), Err(HandshakeError::Unauthenticated)));
+    let (_, response) = b.respond(hello).expect("it is ours");
+    let (second, _) = a.initiate(&b);
+    assert!(matches!(second.finish(&unframe(response).expect("whole")), Err(HandshakeError::Unauthenticated)));
 }
 
 #[test]
-fn a_server_that_is_refused_is_told_why() {
+fn rejection_reason_reaches_both_ends() {
     let (a, b) = pair();
-    let taken = (Code::NameTaken, "another server is called a".to_owned());
-    let another = (Code::NotMe, format!("this is b, run {}", b.me.id));
-    for (to, rule, why) in [(&b, Err(taken.clone()), taken), (&a, Ok(()), another)] {
-        let ((dialing, hello), mut answer) = (a.call(to), Vec::new());
-        let hello = message(hello).expect("whole");
-        let accepting = Accepting::new(b.ours(), &hello, |_| rule, &mut answer);
-        assert_eq!(refusal(accepting), why, "for the log");
-        assert_eq!(refusal(dialing.finish(&message(answer).expect("whole"))), why);
+    let name_taken = (RejectCode::NameTaken, "another server is called a".to_owned());
+    let wrong_run_id = (RejectCode::WrongRunId, format!("this is b, run {}", b.me.id));
+    for (to, verdict, expected) in [(&b, Err(name_taken.clone()), name_taken), (&a, Ok(()), wrong_run_id)] {
+        let ((initiator, hello), mut response) = (a.initiate(to), Vec::new());
+        let hello = unframe(hello).expect("whole");
+        let responder = Responder::new(b.config(), &hello, |_| verdict, &mut response);
+        assert_eq!(expect_rejection(responder), expected, "for the log");
+        assert_eq!(expect_rejection(initiator.finish(&unframe(response).expect("whole"))), expected);
     }
 }
 
 #[test]
-fn invalid_names_and_versions_are_refused() {
+fn invalid_names_and_versions_are_rejected() {
     for (name, version) in
         [("two words", "1"), ("", "1"), ("a", ""), ("a", "1\u{1b}[2J"), ("a", &*"1".repeat(33))]
     {
         let (mut a, b) = pair();
         (a.me.name, a.me.version) = (name.to_owned(), version.to_owned());
-        assert_eq!(refusal(meet(&a, &b, |_, _| ())).0, Code::BadMember, "{name:?} {version:?}");
+        assert_eq!(expect_rejection(handshake(&a, &b, |_, _| ())).0, RejectCode::BadMember, "{name:?} {version:?}");
         assert_eq!(
-            refusal(meet(&b, &a, |_, _| ())).0,
-            Code::BadMember,
+            expect_rejection(handshake(&b, &a, |_, _| ())).0,
+            RejectCode::BadMember,
             "{name:?} {version:?}, as the acceptor"
         );
     }
 }
 
 #[test]
-fn servers_with_overlapping_versions_meet() {
+fn protocol_version_ranges_must_overlap() {
     let (a, b) = pair();
     for (range, code) in [
         ([1, 9], None),
         ([0, 3], None),
-        ([4, 5], Some(Code::OtherVersion)),
-        ([1, 2], Some(Code::OtherVersion)),
+        ([4, 5], Some(RejectCode::VersionMismatch)),
+        ([1, 2], Some(RejectCode::VersionMismatch)),
     ] {
-        let hello = Hello { protocol: range, ..Hello::new(a.ours(), b.me.id) };
-        assert_eq!(hello.check(&b.me).map_err(|(code, _)| code).err(), code, "{range:?}");
+        let hello = Hello { protocol: range, ..Hello::new(a.config(), b.me.id) };
+        assert_eq!(hello.validate(&b.me).map_err(|(code, _)| code).err(), code, "{range:?}");
     }
 }
 
 #[test]
-fn additions_of_later_versions_are_ignored() {
+fn unknown_fields_and_codes_are_tolerated() {
     let (a, b) = pair();
-    let mut hello = serde_json::to_value(Hello::new(a.ours(), b.me.id)).expect("JSON");
+    let mut hello = serde_json::to_value(Hello::new(a.config(), b.me.id)).expect("JSON");
     hello["mood"] = "fine".into();
     serde_json::from_value::<Hello>(hello).expect("what it knows is there");
-    let code: Code = serde_json::from_str("\"full-moon\"").expect("a reason that is not known yet");
-    assert_eq!(code, Code::Unknown);
+    let code: RejectCode = serde_json::from_str("\"full-moon\"").expect("a reason that is not known yet");
+    assert_eq!(code, RejectCode::Unknown);
 }
 
 #[test]
-fn the_largest_member_fits_into_a_message() {
+fn largest_member_fits_into_message() {
     let (mut a, b) = pair();
     (a.me.name, a.me.version) = ("n".repeat(32), "v".repeat(32));
     a.me.client_addr = "[1111:2222:3333:4444:5555:6666:7777:8888]:65535".parse().expect("an address");
-    let (_, hello) = a.call(&b);
+    let (_, hello) = a.initiate(&b);
     assert!(hello.len() < 1024, "{}", hello.len());
-    b.hear(hello).expect("it is ours");
+    b.respond(hello).expect("it is ours");
 }
 
 #[test]
 fn pieces_are_packed_into_few_records() {
-    let (mut seal, mut open) = ends();
+    let (mut encryptor, mut decryptor) = record_pair();
     let pieces = [vec![1; 40_000], vec![], vec![2; 40_000], vec![3; 120_000]];
-    let (mut wire, mut plain) = (Vec::new(), Vec::new());
-    seal.seal(&pieces.each_ref().map(Vec::as_slice), &mut wire);
-    assert_eq!(wire.len(), 200_000 + 4 * (HEAD + TAG));
-    open.open(&mut wire, &mut plain).expect("untouched");
-    assert_eq!((plain, wire.len()), (pieces.concat(), 0));
-    seal.seal(&[&[0; MAX_PLAIN]], &mut wire);
-    assert_eq!(wire.len(), HEAD + MAX_PLAIN + TAG, "nothing follows a full record");
-    seal.seal(&[&[]], &mut wire);
-    assert_eq!(wire.len(), HEAD + MAX_PLAIN + TAG, "no plaintext makes no record");
+    let (mut wire, mut plaintext) = (Vec::new(), Vec::new());
+    encryptor.encrypt(&pieces.each_ref().map(Vec::as_slice), &mut wire);
+    assert_eq!(wire.len(), 200_000 + 4 * (PREFIX_LEN + TAG_LEN));
+    decryptor.decrypt(&mut wire, &mut plaintext).expect("untouched");
+    assert_eq!((plaintext, wire.len()), (pieces.concat(), 0));
+    encryptor.encrypt(&[&[0; MAX_PLAINTEXT]], &mut wire);
+    assert_eq!(wire.len(), PREFIX_LEN + MAX_PLAINTEXT + TAG_LEN, "nothing follows a full record");
+    encryptor.encrypt(&[&[]], &mut wire);
+    assert_eq!(wire.len(), PREFIX_LEN + MAX_PLAINTEXT + TAG_LEN, "no plaintext makes no record");
 }
 
 /// Each message in its own record, and the end that opens them.
-fn sealed(messages: &[Vec<u8>]) -> (Vec<Vec<u8>>, Open) {
-    let (mut seal, open) = ends();
+fn encrypt_each(messages: &[Vec<u8>]) -> (Vec<Vec<u8>>, Decryptor) {
+    let (mut encryptor, decryptor) = record_pair();
     let record = |message: &Vec<u8>| {
         let mut out = Vec::new();
-        seal.seal(&[message], &mut out);
+        encryptor.encrypt(&[message], &mut out);
         out
     };
-    (messages.iter().map(record).collect(), open)
+    (messages.iter().map(record).collect(), decryptor)
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn any_pieces_give_the_same_bytes(
+    fn decryption_is_independent_of_chunking(
         messages in vec(vec(any::<u8>(), 0..300), 1..12),
-        cuts in vec(1usize..400, 1..40),
+        chunk_sizes in vec(1usize..400, 1..40),
     ) {
         let (a, b) = pair();
-        let (dialing, hello) = a.call(&b);
-        let (accepting, answer) = b.hear(hello).expect("it is ours");
-        let (met, mut wire) = dialing.finish(&message(answer).expect("whole")).expect("they meet");
-        let mut seal = met.seal;
-        messages.iter().for_each(|message| seal.seal(&[message], &mut wire));
+        let (initiator, hello) = a.initiate(&b);
+        let (responder, response) = b.respond(hello).expect("it is ours");
+        let (session, mut wire) = initiator.finish(&unframe(response).expect("whole")).expect("they meet");
+        let mut encryptor = session.encryptor;
+        messages.iter().for_each(|message| encryptor.encrypt(&[message], &mut wire));
 
         // The records follow the last handshake message directly.
-        let (mut waiting, mut open) = (Some(accepting), None);
-        let (mut received, mut plain, mut rest) = (Vec::new(), Vec::new(), &wire[..]);
-        for cut in cuts.iter().cycle() {
-            let (now, later) = rest.split_at((*cut).min(rest.len()));
-            received.extend_from_slice(now);
-            rest = later;
+        let (mut waiting, mut decryptor) = (Some(responder), None);
+        let (mut received, mut plaintext, mut rest) = (Vec::new(), Vec::new(), &wire[..]);
+        for size in chunk_sizes.iter().cycle() {
+            let (chunk, tail) = rest.split_at((*size).min(rest.len()));
+            received.extend_from_slice(chunk);
+            rest = tail;
             if waiting.is_some() {
                 let Some(proof) = take_message(&mut received).expect("untouched") else { continue };
-                open = waiting.take().map(|end| end.finish(&proof).expect("they meet").open);
+                decryptor = waiting.take().map(|end| end.finish(&proof).expect("they meet").decryptor);
             }
-            open.as_mut().expect("they have met").open(&mut received, &mut plain).expect("untouched");
+            decryptor.as_mut().expect("they have met").decrypt(&mut received, &mut plaintext).expect("untouched");
             if rest.is_empty() { break }
         }
-        prop_assert_eq!((plain, received.len()), (messages.concat(), 0));
+        prop_assert_eq!((plaintext, received.len()), (messages.concat(), 0));
     }
 
     #[test]
-    fn a_flipped_bit_ends_the_handshake(which in 1u8..=3, at in any::<prop::sample::Index>(), bit in 0u8..8) {
+    fn bit_flip_fails_handshake(target in 1u8..=3, at in any::<prop::sample::Index>(), bit in 0u8..8) {
         let (mut a, mut b) = pair();
         // The link would be plain, but outsiders can neither force that nor join it.
         (a.is_local, b.is_local) = (true, true);
-        let met = meet(&a, &b, |message, bytes| {
-            if message == which {
+        let result = handshake(&a, &b, |message, bytes| {
+            if message == target {
                 let at = at.index(bytes.len());
                 bytes[at] ^= 1 << bit;
             }
         });
         // A greater length waits for bytes that never arrive.
-        prop_assert!(matches!(met, Err(Failure::Unproven | Failure::TooLong(_) | Failure::Lost(_))), "{met:?}");
+        prop_assert!(matches!(result, Err(HandshakeError::Unauthenticated | HandshakeError::TooLong(_) | HandshakeError::Io(_))), "{result:?}");
     }
 
     #[test]
-    fn any_bytes_at_all_get_no_answer(bytes in vec(any::<u8>(), 0..600), framed: bool) {
+    fn arbitrary_bytes_are_rejected(bytes in vec(any::<u8>(), 0..600), framed: bool) {
         let (a, b) = pair();
         let framed = if framed { [&(bytes.len() as u16).to_be_bytes()[..], &bytes].concat() } else { bytes };
-        prop_assert!(b.hear(framed.clone()).is_err());
-        let (dialing, _) = a.call(&b);
-        prop_assert!(message(framed).and_then(|answer| dialing.finish(&answer)).is_err());
+        prop_assert!(b.respond(framed.clone()).is_err());
+        let (initiator, _) = a.initiate(&b);
+        prop_assert!(unframe(framed).and_then(|response| initiator.finish(&response)).is_err());
     }
 
     #[test]
-    fn a_flipped_bit_in_a_record_is_detected(
+    fn bit_flip_in_record_is_detected(
         messages in vec(vec(any::<u8>(), 1..100), 1..6),
         at in any::<prop::sample::Index>(),
         bit in 0u8..8,
     ) {
-        let (records, mut open) = sealed(&messages);
-        let (mut wire, mut plain) = (records.concat(), Vec::new());
+        let (records, mut decryptor) = encrypt_each(&messages);
+        let (mut wire, mut plaintext) = (records.concat(), Vec::new());
         let at = at.index(wire.len());
         wire[at] ^= 1 << bit;
         // Either an error, or a greater length that waits for bytes that never arrive.
-        prop_assert!(open.open(&mut wire, &mut plain).is_err() || !wire.is_empty());
-        prop_assert!(messages.concat().starts_with(&plain) && plain.len() < messages.concat().len());
+        prop_assert!(decryptor.decrypt(&mut wire, &mut plaintext).is_err() || !wire.is_empty());
+        prop_assert!(messages.concat().starts_with(&plaintext) && plaintext.len() < messages.concat().len());
     }
 
     #[test]
-    fn a_dropped_repeated_or_moved_record_is_an_error(
+    fn dropped_repeated_or_reordered_record_is_detected(
         messages in vec(vec(any::<u8>(), 1..100), 2..6),
         at in any::<prop::sample::Index>(),
-        how in 0..3,
+        attack in 0..3,
     ) {
-        let (mut records, mut open) = sealed(&messages);
+        let (mut records, mut decryptor) = encrypt_each(&messages);
         let at = at.index(records.len() - 1); // not the last: a link that ends early is not a forgery
-        match how {
+        match attack {
             0 => drop(records.remove(at)),
             1 => records.insert(at, records[at].clone()),
             _ => records.swap(at, at + 1),
         }
-        let mut plain = Vec::new();
-        prop_assert!(matches!(open.open(&mut records.concat(), &mut plain), Err(Failure::Forged(_))));
-        prop_assert!(messages.concat().starts_with(&plain));
+        let mut plaintext = Vec::new();
+        prop_assert!(matches!(decryptor.decrypt(&mut records.concat(), &mut plaintext), Err(HandshakeError::BadRecord(_))));
+        prop_assert!(messages.concat().starts_with(&plaintext));
     }
 }

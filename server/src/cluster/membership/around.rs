@@ -5,100 +5,100 @@ use super::*;
 
 impl Membership {
     /// Calls foca and carries out its requests.
-    pub(super) fn swim<R>(
+    pub(super) fn with_foca<R>(
         &mut self,
         now: Now,
-        call: impl FnOnce(&mut Swim, &mut Given) -> Result<R, foca::Error>,
+        call: impl FnOnce(&mut Swim, &mut BufferedRuntime) -> Result<R, foca::Error>,
     ) -> Result<R, foca::Error> {
-        let result = call(&mut self.foca, &mut self.given);
-        for (to, data) in std::mem::take(&mut self.given.sends) {
+        let result = call(&mut self.foca, &mut self.runtime);
+        for (to, data) in std::mem::take(&mut self.runtime.packets) {
             self.transmit(now, to, &data);
         }
-        for (timer, after) in std::mem::take(&mut self.given.timers) {
-            self.token = timers::token(&timer).unwrap_or(self.token);
+        for (timer, after) in std::mem::take(&mut self.runtime.timers) {
+            self.timer_token = timers::token(&timer).unwrap_or(self.timer_token);
             match timer {
                 Timer::ChangeSuspectToDown { member_id, incarnation, .. } => {
                     self.begin_suspicion(now, member_id, incarnation, after);
                 }
-                timer => self.timers.add(now.instant + after, Wake::Foca(timer)),
+                timer => self.timers.add(now.instant + after, TimerKind::Foca(timer)),
             }
         }
-        let (mut fed, mut news) = (false, false);
-        for notice in std::mem::take(&mut self.given.notices) {
+        let (mut received_feed, mut has_new_member) = (false, false);
+        for notice in std::mem::take(&mut self.runtime.notices) {
             match notice {
-                Notice::Up(id) => news |= self.is_up(now, &id),
-                Notice::Down(id) => self.is_down(now, id.addr, id.left),
-                Notice::Renamed(new) => news |= self.is_renamed(now, &new),
+                Notice::Up(id) => has_new_member |= self.on_member_up(now, &id),
+                Notice::Down(id) => self.on_member_down(now, id.addr, id.left),
+                Notice::Renamed(new) => has_new_member |= self.on_member_renamed(now, &new),
                 Notice::Rejoined(id) => {
                     self.me = id.member;
                     self.effects.push_back(Effect::Event(Event::Rejoined((*self.me).clone())));
-                    self.ask_soon(now);
+                    self.schedule_member_request(now);
                 }
                 Notice::ProbeFailed => {
                     self.probe_failed = true;
-                    self.timers.health.worse();
+                    self.timers.health.degrade();
                 }
-                Notice::Fed => fed = true,
+                Notice::FeedReceived => received_feed = true,
             }
         }
-        if fed && news {
-            self.ask_soon(now);
+        if received_feed && has_new_member {
+            self.schedule_member_request(now);
         }
         self.retune();
-        if news && self.load.at > 0 {
-            self.want_load(now); // new members do not know it yet
+        if has_new_member && self.load.seq > 0 {
+            self.schedule_load_broadcast(now); // new members do not know it yet
         }
         result
     }
 
-    fn is_up(&mut self, now: Now, id: &Identity) -> bool {
-        self.loads.lock().admit(id.member.id);
-        let event = self.roster.up(id, now.instant);
-        let news = event.is_some();
+    fn on_member_up(&mut self, now: Now, id: &Identity) -> bool {
+        self.loads.lock().add_member(id.member.id);
+        let event = self.roster.mark_up(id, now.instant);
+        let is_new = event.is_some();
         self.effects.extend(event.map(Effect::Event));
-        news
+        is_new
     }
 
-    fn is_down(&mut self, now: Now, addr: SocketAddr, said_so: bool) {
-        let Some(run) = self.roster.at(addr).map(|entry| entry.member.id) else { return };
-        let left = said_so || self.loads.lock().get(run).draining;
-        let (event, forgotten) = self.roster.down(addr, left, now.instant);
+    fn on_member_down(&mut self, now: Now, addr: SocketAddr, announced_leave: bool) {
+        let Some(run_id) = self.roster.live_at(addr).map(|entry| entry.member.id) else { return };
+        let left = announced_leave || self.loads.lock().get(run_id).draining;
+        let (event, evicted) = self.roster.mark_down(addr, left, now.instant);
         self.effects.extend(event.map(Effect::Event));
-        forgotten.into_iter().for_each(|run| self.forget(run));
+        evicted.into_iter().for_each(|run_id| self.prune_load(run_id));
     }
 
     /// Another identity uses an address: a new run, or the same one in a new generation.
-    fn is_renamed(&mut self, now: Now, new: &Identity) -> bool {
-        if self.roster.at(new.addr).is_some_and(|entry| entry.member.id != new.member.id) {
-            self.is_down(now, new.addr, false);
+    fn on_member_renamed(&mut self, now: Now, new: &Identity) -> bool {
+        if self.roster.live_at(new.addr).is_some_and(|entry| entry.member.id != new.member.id) {
+            self.on_member_down(now, new.addr, false);
         }
-        self.foca.iter_members().any(|m| m.id() == new) && self.is_up(now, new)
+        self.foca.iter_members().any(|m| m.id() == new) && self.on_member_up(now, new)
     }
 
-    fn forget(&mut self, run: Uuid) {
-        if !self.roster.has(run) {
-            self.loads.lock().forget(run);
+    fn prune_load(&mut self, run_id: Uuid) {
+        if !self.roster.contains(run_id) {
+            self.loads.lock().remove_member(run_id);
         }
     }
 
     fn retune(&mut self) {
         let members = self.foca.num_members();
-        if members == self.tuned_for || self.departed {
+        if members == self.tuned_member_count || self.has_left {
             return;
         }
-        self.tuned_for = members;
+        self.tuned_member_count = members;
         tune(&mut self.config, members);
         // Fails only if a period changes, and none does.
         let _ = self.foca.set_config(self.config.clone());
     }
 
     /// Whether we may exchange packets with an address. Without a secret, only loopback is allowed.
-    pub(super) fn may_talk_to(&self, addr: SocketAddr) -> bool {
-        self.keys.is_secret() || addr.ip().to_canonical().is_loopback()
+    pub(super) fn is_allowed_addr(&self, addr: SocketAddr) -> bool {
+        self.keys.has_secret() || addr.ip().to_canonical().is_loopback()
     }
 
     fn transmit(&mut self, now: Now, to: SocketAddr, data: &[u8]) {
-        if to == self.me.peer_addr || !self.may_talk_to(to) {
+        if to == self.me.peer_addr || !self.is_allowed_addr(to) {
             return;
         }
         // Without random bytes for the nonce, skip this packet. The system may have some for the next one.
@@ -107,16 +107,16 @@ impl Membership {
         // Uses the wall clock, so that a machine that was asleep does not appear to have a wrong clock.
         let seconds = now.unix_ms.saturating_sub(self.started_ms) / 1000;
         let seconds = u32::try_from(seconds.max(0)).unwrap_or(u32::MAX);
-        let head = PacketHead { run: self.me.id, seconds, sequence: self.sequence };
-        let packet = self.keys.seal_packet(nonce, head, data);
+        let header = PacketHeader { run_id: self.me.id, seconds, sequence: self.sequence };
+        let packet = self.keys.seal_packet(nonce, header, data);
         self.traffic.packets_out += 1;
         self.traffic.bytes_out += packet.len() as u64;
         self.effects.push_back(Effect::Send { to, packet });
     }
 
     fn nonce(&mut self) -> Option<[u8; 24]> {
-        if !self.system_nonces {
-            return Some(self.chance.random());
+        if !self.use_os_nonces {
+            return Some(self.rng.random());
         }
         let mut nonce = [0; 24];
         getrandom::fill(&mut nonce).ok()?;
@@ -130,98 +130,98 @@ impl Membership {
         now: Now,
         member_id: Identity,
         incarnation: foca::Incarnation,
-        wait: Duration,
+        timeout: Duration,
     ) {
         let addr = member_id.addr;
-        let timer = Timer::ChangeSuspectToDown { member_id, incarnation, token: self.token };
-        self.timers.add(now.instant + self.timers.health.stretch(wait), Wake::Foca(timer));
-        if self.nudged.insert(addr) {
-            self.nudge(now, addr);
+        let timer = Timer::ChangeSuspectToDown { member_id, incarnation, token: self.timer_token };
+        self.timers.add(now.instant + self.timers.health.scale(timeout), TimerKind::Foca(timer));
+        if self.pinged_suspects.insert(addr) {
+            self.ping_suspect(now, addr);
         }
     }
 
     /// Notifies a suspected member and asks for an answer, until it refutes the suspicion or is down.
-    pub(super) fn nudge(&mut self, now: Now, addr: SocketAddr) {
-        let suspected =
+    pub(super) fn ping_suspect(&mut self, now: Now, addr: SocketAddr) {
+        let is_suspect =
             |m: &&foca::Member<Identity>| m.id().addr == addr && m.state() == foca::State::Suspect;
-        let Some(suspect) = self.foca.iter_members().find(suspected).cloned() else {
-            self.nudged.remove(&addr);
+        let Some(suspect) = self.foca.iter_members().find(is_suspect).cloned() else {
+            self.pinged_suspects.remove(&addr);
             return;
         };
         let header = foca::Header {
             src: self.foca.identity().clone(),
-            src_incarnation: self.given.incarnation,
+            src_incarnation: self.runtime.incarnation,
             dst: suspect.id().clone(),
             message: foca::Message::Ping(0),
         };
-        let mut data = Vec::with_capacity(LEAST_PACKET);
-        let written = self.codec.encode_header(&header, &mut data).and_then(|()| {
+        let mut data = Vec::with_capacity(MIN_PACKET_LIMIT);
+        let encoded = self.codec.encode_header(&header, &mut data).and_then(|()| {
             data.put_u16(1);
             self.codec.encode_member(&suspect, &mut data)
         });
-        if written.is_ok() {
+        if encoded.is_ok() {
             self.transmit(now, addr, &data);
         }
-        self.timers.add(now.instant + NUDGE_PERIOD, Wake::Nudge(addr));
+        self.timers.add(now.instant + SUSPECT_PING_PERIOD, TimerKind::PingSuspect(addr));
     }
 
     /// Searches for servers: while alone, any that we know of; otherwise, now and then, a missing seed.
-    pub(super) fn seek(&mut self, now: Now) {
-        while let Some(run) = self.roster.forget(now.instant) {
-            self.forget(run);
+    pub(super) fn contact_seeds(&mut self, now: Now) {
+        while let Some(run_id) = self.roster.pop_expired(now.instant) {
+            self.prune_load(run_id);
         }
         if self.timers.len() > 2 * MAX_MEMBERS {
-            self.drop_idle_timers();
+            self.drop_obsolete_timers();
         }
-        self.searches = self.searches.wrapping_add(1);
-        let alone = self.foca.num_members() == 0;
-        let seeds = match alone {
-            true => SEEDS_AT_ONCE,
-            false => usize::from(self.searches.is_multiple_of(SEEK_SEEDS_EVERY)),
+        self.seed_rounds = self.seed_rounds.wrapping_add(1);
+        let is_isolated = self.foca.num_members() == 0;
+        let max_seeds = match is_isolated {
+            true => MAX_SEEDS_PER_ROUND,
+            false => usize::from(self.seed_rounds.is_multiple_of(SEED_RETRY_ROUNDS)),
         };
-        let mut asked = Vec::with_capacity(SEEDS_AT_ONCE + 2);
+        let mut targets = Vec::with_capacity(MAX_SEEDS_PER_ROUND + 2);
         for _ in 0..self.seeds.len() {
             self.seeds.rotate_left(1);
-            let missing = self.seeds.back().filter(|seed| self.roster.at(**seed).is_none());
-            asked.extend(missing.copied().filter(|_| asked.len() < seeds));
+            let missing = self.seeds.back().filter(|seed| self.roster.live_at(**seed).is_none());
+            targets.extend(missing.copied().filter(|_| targets.len() < max_seeds));
         }
-        if alone {
-            let lost: Vec<_> = self.foca.iter_membership_state().map(|m| m.id().addr).collect();
-            if !lost.is_empty() {
-                asked.extend((0..2).map(|_| lost[self.chance.random_range(0..lost.len())]));
+        if is_isolated {
+            let former_members: Vec<_> = self.foca.iter_membership_state().map(|m| m.id().addr).collect();
+            if !former_members.is_empty() {
+                targets.extend((0..2).map(|_| former_members[self.rng.random_range(0..former_members.len())]));
             }
         }
-        for addr in asked {
-            let _ = self.swim(now, |foca, given| foca.announce(Identity::unknown_at(addr), given));
+        for addr in targets {
+            let _ = self.with_foca(now, |foca, runtime| foca.announce(Identity::placeholder(addr), runtime));
         }
     }
 
-    fn ask_soon(&mut self, now: Now) {
-        if !self.asks {
-            self.asks = true;
-            self.timers.add(now.instant + ASK_FOR_MORE, Wake::Ask);
+    fn schedule_member_request(&mut self, now: Now) {
+        if !self.member_request_scheduled {
+            self.member_request_scheduled = true;
+            self.timers.add(now.instant + MEMBER_REQUEST_DELAY, TimerKind::RequestMembers);
         }
     }
 
     /// Asks a random member for its member list. While alone, searches instead.
-    pub(super) fn ask(&mut self, now: Now) {
-        self.asks = false;
+    pub(super) fn request_members(&mut self, now: Now) {
+        self.member_request_scheduled = false;
         let members = self.foca.num_members();
         if members == 0 {
-            return self.seek(now);
+            return self.contact_seeds(now);
         }
-        let chosen = self.chance.random_range(0..members);
-        let Some(member) = self.foca.iter_members().nth(chosen).map(|m| m.id().clone()) else { return };
-        let _ = self.swim(now, |foca, given| foca.announce(member, given));
+        let index = self.rng.random_range(0..members);
+        let Some(member) = self.foca.iter_members().nth(index).map(|m| m.id().clone()) else { return };
+        let _ = self.with_foca(now, |foca, runtime| foca.announce(member, runtime));
     }
 
     /// Drops the timers that would remove an identity that has already been replaced at its address.
-    fn drop_idle_timers(&mut self) {
+    fn drop_obsolete_timers(&mut self) {
         let key = |id: &Identity| (id.addr, id.member.id, id.member.generation);
         let down = self.foca.iter_membership_state().filter(|m| m.state() == foca::State::Down);
         let down: BTreeSet<_> = down.map(|m| key(m.id())).collect();
-        self.timers.retain(|wake| match wake {
-            Wake::Foca(Timer::RemoveDown(id)) => down.contains(&key(id)),
+        self.timers.retain(|kind| match kind {
+            TimerKind::Foca(Timer::RemoveDown(id)) => down.contains(&key(id)),
             _ => true,
         });
     }

@@ -29,35 +29,35 @@ pub(super) struct Identity {
 
 impl Identity {
     pub(super) fn new(mut member: Member) -> Identity {
-        member.peer_addr = plain(member.peer_addr);
-        member.client_addr = plain(member.client_addr);
+        member.peer_addr = canonical_addr(member.peer_addr);
+        member.client_addr = canonical_addr(member.client_addr);
         Identity { addr: member.peer_addr, member: Arc::new(member), left: false }
     }
 
     /// An unknown member at an address, to ask it something.
-    pub(super) fn unknown_at(addr: SocketAddr) -> Identity {
-        Self::key(Uuid::nil(), 0, plain(addr))
+    pub(super) fn placeholder(addr: SocketAddr) -> Identity {
+        Self::from_key(Uuid::nil(), 0, canonical_addr(addr))
     }
 
-    fn key(id: Uuid, generation: u16, addr: SocketAddr) -> Identity {
+    fn from_key(id: Uuid, generation: u16, addr: SocketAddr) -> Identity {
         let (name, version) = (String::new(), String::new());
         let member = Member { id, generation, name, pid: 0, client_addr: addr, peer_addr: addr, version };
         Identity { member: Arc::new(member), addr, left: false }
     }
 
-    fn order(&self) -> (Uuid, u16) {
+    fn precedence(&self) -> (Uuid, u16) {
         (self.member.id, self.member.generation)
     }
 }
 
 /// Removes the parts of an address that are valid on one machine only.
-fn plain(addr: SocketAddr) -> SocketAddr {
+fn canonical_addr(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(addr.ip().to_canonical(), addr.port())
 }
 
 impl PartialEq for Identity {
     fn eq(&self, other: &Self) -> bool {
-        self.addr == other.addr && self.order() == other.order()
+        self.addr == other.addr && self.precedence() == other.precedence()
     }
 }
 
@@ -76,21 +76,21 @@ impl foca::Identity for Identity {
     }
 
     fn win_addr_conflict(&self, adversary: &Self) -> bool {
-        self.order() > adversary.order()
+        self.precedence() > adversary.precedence()
     }
 }
 
 /// Why a packet is invalid, or why a member does not fit into one.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct Bad(&'static str);
+pub(super) struct CodecError(&'static str);
 
 /// Encodes and decodes. See the module's documentation.
 pub(super) struct Codec {
     /// Our own address. Packets for an unknown member here are for us.
-    pub(super) me: SocketAddr,
+    pub(super) local_addr: SocketAddr,
     /// Our own run.
-    pub(super) run: Uuid,
+    pub(super) run_id: Uuid,
     /// Whether to reject members on other machines.
     pub(super) loopback_only: bool,
     /// Whether we are leaving, so that news of our end says that we left.
@@ -99,12 +99,12 @@ pub(super) struct Codec {
 
 const V6_PEER: u8 = 1;
 const V6_CLIENT: u8 = 2;
-const ONE_IP: u8 = 4;
-const LEFT: u8 = 3;
+const SAME_IP: u8 = 4;
+const STATE_LEFT: u8 = 3;
 
-fn need(buf: &impl Buf, bytes: usize) -> Result<(), Bad> {
+fn ensure_remaining(buf: &impl Buf, bytes: usize) -> Result<(), CodecError> {
     if buf.remaining() < bytes {
-        return Err(Bad("unexpected end"));
+        return Err(CodecError("unexpected end"));
     }
     Ok(())
 }
@@ -116,8 +116,8 @@ fn put_ip(buf: &mut impl BufMut, ip: IpAddr) {
     }
 }
 
-fn get_ip(buf: &mut impl Buf, v6: bool) -> Result<IpAddr, Bad> {
-    need(buf, if v6 { 16 } else { 4 })?;
+fn get_ip(buf: &mut impl Buf, v6: bool) -> Result<IpAddr, CodecError> {
+    ensure_remaining(buf, if v6 { 16 } else { 4 })?;
     let ip = if v6 {
         Ipv6Addr::from_bits(buf.get_u128()).into()
     } else {
@@ -126,50 +126,50 @@ fn get_ip(buf: &mut impl Buf, v6: bool) -> Result<IpAddr, Bad> {
     Ok(IpAddr::to_canonical(&ip))
 }
 
-fn get_port(buf: &mut impl Buf) -> Result<u16, Bad> {
-    need(buf, 2)?;
+fn get_port(buf: &mut impl Buf) -> Result<u16, CodecError> {
+    ensure_remaining(buf, 2)?;
     Ok(buf.get_u16())
 }
 
-fn get_text(buf: &mut impl Buf, most: usize) -> Result<String, Bad> {
-    need(buf, 1)?;
+fn get_text(buf: &mut impl Buf, max_length: usize) -> Result<String, CodecError> {
+    ensure_remaining(buf, 1)?;
     let length = usize::from(buf.get_u8());
-    if length > most {
-        return Err(Bad("a string is too long"));
+    if length > max_length {
+        return Err(CodecError("a string is too long"));
     }
-    need(buf, length)?;
+    ensure_remaining(buf, length)?;
     let mut text = vec![0; length];
     buf.copy_to_slice(&mut text);
-    String::from_utf8(text).map_err(|_| Bad("a string is not UTF-8"))
+    String::from_utf8(text).map_err(|_| CodecError("a string is not UTF-8"))
 }
 
 impl Codec {
     /// The longest full member without its strings, and the longest key.
-    const FULL: usize = 1 + 16 + 2 + 4 + 2 * 18 + 2;
-    const KEY: usize = 1 + 16 + 2 + 18;
+    const MAX_FULL_LEN: usize = 1 + 16 + 2 + 4 + 2 * 18 + 2;
+    const MAX_KEY_LEN: usize = 1 + 16 + 2 + 18;
 
-    fn put_full(&self, id: &Identity, buf: &mut impl BufMut) -> Result<(), Bad> {
+    fn put_full(&self, id: &Identity, buf: &mut impl BufMut) -> Result<(), CodecError> {
         let m = &*id.member;
         let version = m.version.get(..m.version.len().min(MAX_VERSION_BYTES)).unwrap_or_default();
         if m.name.len() > MAX_NAME_BYTES {
-            return Err(Bad("a name is too long"));
+            return Err(CodecError("a name is too long"));
         }
-        if buf.remaining_mut() < Self::FULL + m.name.len() + version.len() {
-            return Err(Bad("the packet is full"));
+        if buf.remaining_mut() < Self::MAX_FULL_LEN + m.name.len() + version.len() {
+            return Err(CodecError("the packet is full"));
         }
-        let one_ip = m.client_addr.ip() == m.peer_addr.ip();
+        let same_ip = m.client_addr.ip() == m.peer_addr.ip();
         let flag = |on: bool, flag: u8| if on { flag } else { 0 };
         buf.put_u8(
             flag(m.peer_addr.is_ipv6(), V6_PEER)
                 | flag(m.client_addr.is_ipv6(), V6_CLIENT)
-                | flag(one_ip, ONE_IP),
+                | flag(same_ip, SAME_IP),
         );
         buf.put_slice(m.id.as_bytes());
         buf.put_u16(m.generation);
         buf.put_u32(m.pid);
         put_ip(buf, m.peer_addr.ip());
         buf.put_u16(m.peer_addr.port());
-        if !one_ip {
+        if !same_ip {
             put_ip(buf, m.client_addr.ip());
         }
         buf.put_u16(m.client_addr.port());
@@ -180,28 +180,28 @@ impl Codec {
         Ok(())
     }
 
-    fn get_full(&self, buf: &mut impl Buf) -> Result<Identity, Bad> {
-        need(buf, 1 + 16 + 2 + 4)?;
+    fn get_full(&self, buf: &mut impl Buf) -> Result<Identity, CodecError> {
+        ensure_remaining(buf, 1 + 16 + 2 + 4)?;
         let flags = buf.get_u8();
         let (id, generation, pid) = (Uuid::from_u128(buf.get_u128()), buf.get_u16(), buf.get_u32());
         let peer_ip = get_ip(buf, flags & V6_PEER != 0)?;
         let peer_addr = SocketAddr::new(peer_ip, get_port(buf)?);
-        let client_ip = if flags & ONE_IP != 0 { peer_ip } else { get_ip(buf, flags & V6_CLIENT != 0)? };
+        let client_ip = if flags & SAME_IP != 0 { peer_ip } else { get_ip(buf, flags & V6_CLIENT != 0)? };
         let client_addr = SocketAddr::new(client_ip, get_port(buf)?);
         let (name, version) = (get_text(buf, MAX_NAME_BYTES)?, get_text(buf, MAX_VERSION_BYTES)?);
-        self.check(peer_addr)?;
+        self.check_addr(peer_addr)?;
         if id.is_nil() || ClientName::parse(&name).is_err() {
-            return Err(Bad("a server's name or id is invalid"));
+            return Err(CodecError("a server's name or id is invalid"));
         }
         if !version.bytes().all(|b| b.is_ascii_graphic()) {
-            return Err(Bad("a version is not printable"));
+            return Err(CodecError("a version is not printable"));
         }
         Ok(Identity::new(Member { id, generation, name, pid, client_addr, peer_addr, version }))
     }
 
-    fn put_key(id: &Identity, buf: &mut impl BufMut) -> Result<(), Bad> {
-        if buf.remaining_mut() < Self::KEY {
-            return Err(Bad("the packet is full"));
+    fn put_key(id: &Identity, buf: &mut impl BufMut) -> Result<(), CodecError> {
+        if buf.remaining_mut() < Self::MAX_KEY_LEN {
+            return Err(CodecError("the packet is full"));
         }
         buf.put_slice(id.member.id.as_bytes());
         if !id.member.id.is_nil() {
@@ -213,41 +213,41 @@ impl Codec {
         Ok(())
     }
 
-    fn get_key(&self, buf: &mut impl Buf) -> Result<Identity, Bad> {
-        need(buf, 16)?;
+    fn get_key(&self, buf: &mut impl Buf) -> Result<Identity, CodecError> {
+        ensure_remaining(buf, 16)?;
         let id = Uuid::from_u128(buf.get_u128());
         if id.is_nil() {
-            return Ok(Identity::unknown_at(self.me));
+            return Ok(Identity::placeholder(self.local_addr));
         }
-        need(buf, 3)?;
+        ensure_remaining(buf, 3)?;
         let (generation, v6) = (buf.get_u16(), buf.get_u8() != 0);
         let addr = SocketAddr::new(get_ip(buf, v6)?, get_port(buf)?);
-        self.check(addr)?;
-        Ok(Identity::key(id, generation, addr))
+        self.check_addr(addr)?;
+        Ok(Identity::from_key(id, generation, addr))
     }
 
-    fn check(&self, addr: SocketAddr) -> Result<(), Bad> {
+    fn check_addr(&self, addr: SocketAddr) -> Result<(), CodecError> {
         if addr.port() == 0 || addr.ip().is_unspecified() || addr.ip().is_multicast() {
-            return Err(Bad("an address is not that of a single server"));
+            return Err(CodecError("an address is not that of a single server"));
         }
         if self.loopback_only && !addr.ip().is_loopback() {
-            return Err(Bad("a member is not on this machine"));
+            return Err(CodecError("a member is not on this machine"));
         }
         Ok(())
     }
 }
 
 impl foca::Codec<Identity> for Codec {
-    type Error = Bad;
+    type Error = CodecError;
 
-    fn encode_header(&mut self, header: &Header<Identity>, mut buf: impl BufMut) -> Result<(), Bad> {
+    fn encode_header(&mut self, header: &Header<Identity>, mut buf: impl BufMut) -> Result<(), CodecError> {
         self.put_full(&header.src, &mut buf)?;
-        if buf.remaining_mut() < 2 + 2 * Self::KEY + 2 {
-            return Err(Bad("the packet is full"));
+        if buf.remaining_mut() < 2 + 2 * Self::MAX_KEY_LEN + 2 {
+            return Err(CodecError("the packet is full"));
         }
         buf.put_u16(header.src_incarnation);
         Self::put_key(&header.dst, &mut buf)?;
-        let (kind, third, number) = match &header.message {
+        let (kind, third_party, number) = match &header.message {
             Message::Ping(number) => (0, None, *number),
             Message::Ack(number) => (1, None, *number),
             Message::PingReq { target, probe_number } => (2, Some(target), *probe_number),
@@ -262,61 +262,61 @@ impl foca::Codec<Identity> for Codec {
         };
         buf.put_u8(kind);
         buf.put_u8(number);
-        third.map_or(Ok(()), |id| Self::put_key(id, &mut buf))
+        third_party.map_or(Ok(()), |id| Self::put_key(id, &mut buf))
     }
 
-    fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<Identity>, Bad> {
+    fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<Identity>, CodecError> {
         let src = self.get_full(&mut buf)?;
-        need(&buf, 2)?;
+        ensure_remaining(&buf, 2)?;
         let src_incarnation = buf.get_u16();
         let dst = self.get_key(&mut buf)?;
-        need(&buf, 2)?;
+        ensure_remaining(&buf, 2)?;
         let (kind, probe_number) = (buf.get_u8(), buf.get_u8());
-        let mut third = || self.get_key(&mut buf);
+        let mut third_party = || self.get_key(&mut buf);
         let message = match kind {
             0 => Message::Ping(probe_number),
             1 => Message::Ack(probe_number),
-            2 => Message::PingReq { target: third()?, probe_number },
-            3 => Message::IndirectPing { origin: third()?, probe_number },
-            4 => Message::IndirectAck { target: third()?, probe_number },
-            5 => Message::ForwardedAck { origin: third()?, probe_number },
+            2 => Message::PingReq { target: third_party()?, probe_number },
+            3 => Message::IndirectPing { origin: third_party()?, probe_number },
+            4 => Message::IndirectAck { target: third_party()?, probe_number },
+            5 => Message::ForwardedAck { origin: third_party()?, probe_number },
             6 => Message::Announce,
             7 => Message::Feed,
             8 => Message::Gossip,
             9 => Message::Broadcast,
             10 => Message::TurnUndead,
-            _ => return Err(Bad("unknown kind of message")),
+            _ => return Err(CodecError("unknown kind of message")),
         };
         Ok(Header { src, src_incarnation, dst, message })
     }
 
-    fn encode_member(&mut self, member: &foca::Member<Identity>, mut buf: impl BufMut) -> Result<(), Bad> {
+    fn encode_member(&mut self, member: &foca::Member<Identity>, mut buf: impl BufMut) -> Result<(), CodecError> {
         let id = member.id();
         if buf.remaining_mut() < 3 {
-            return Err(Bad("the packet is full"));
+            return Err(CodecError("the packet is full"));
         }
-        let we_leave = || id.member.id == self.run && self.leaving.load(Ordering::Relaxed);
+        let is_own_leave = || id.member.id == self.run_id && self.leaving.load(Ordering::Relaxed);
         buf.put_u8(match member.state() {
             State::Alive => 0,
             State::Suspect => 1,
-            State::Down if id.left || we_leave() => LEFT,
+            State::Down if id.left || is_own_leave() => STATE_LEFT,
             State::Down => 2,
         });
         buf.put_u16(member.incarnation());
         self.put_full(id, &mut buf)
     }
 
-    fn decode_member(&mut self, mut buf: impl Buf) -> Result<foca::Member<Identity>, Bad> {
-        need(&buf, 3)?;
+    fn decode_member(&mut self, mut buf: impl Buf) -> Result<foca::Member<Identity>, CodecError> {
+        ensure_remaining(&buf, 3)?;
         let (kind, incarnation) = (buf.get_u8(), buf.get_u16());
         let state = match kind {
             0 => State::Alive,
             1 => State::Suspect,
-            2 | LEFT => State::Down,
-            _ => return Err(Bad("unknown state of a member")),
+            2 | STATE_LEFT => State::Down,
+            _ => return Err(CodecError("unknown state of a member")),
         };
         let mut id = self.get_full(&mut buf)?;
-        id.left = kind == LEFT;
+        id.left = kind == STATE_LEFT;
         Ok(foca::Member::new(id, incarnation, state))
     }
 }
@@ -328,8 +328,8 @@ mod tests {
     use proptest::prelude::*;
 
     fn codec() -> Codec {
-        let me = SocketAddr::from(([10, 0, 0, 1], 7001));
-        Codec { me, run: Uuid::from_u128(1), loopback_only: false, leaving: Arc::default() }
+        let local_addr = SocketAddr::from(([10, 0, 0, 1], 7001));
+        Codec { local_addr, run_id: Uuid::from_u128(1), loopback_only: false, leaving: Arc::default() }
     }
 
     fn member(name: &str, peer: &str, client: &str) -> Identity {
@@ -351,21 +351,21 @@ mod tests {
             let mut id = member("web-1", peer, client);
             id.left = true;
             let mut bytes = Vec::new();
-            let told = foca::Member::new(id.clone(), 9, State::Down);
-            codec().encode_member(&told, &mut bytes).expect("there is room");
-            let read = codec().decode_member(&bytes[..]).expect("valid");
-            assert_eq!((read.incarnation(), read.state(), read.id().left), (9, State::Down, true));
-            assert_eq!(*read.id().member, *id.member);
-            for cut in 0..bytes.len() {
-                assert!(codec().decode_member(&bytes[..cut]).is_err());
-                let mut small = Vec::new().limit(cut);
-                assert!(codec().encode_member(&told, &mut small).is_err());
+            let update = foca::Member::new(id.clone(), 9, State::Down);
+            codec().encode_member(&update, &mut bytes).expect("there is room");
+            let decoded = codec().decode_member(&bytes[..]).expect("valid");
+            assert_eq!((decoded.incarnation(), decoded.state(), decoded.id().left), (9, State::Down, true));
+            assert_eq!(*decoded.id().member, *id.member);
+            for length in 0..bytes.len() {
+                assert!(codec().decode_member(&bytes[..length]).is_err());
+                let mut small = Vec::new().limit(length);
+                assert!(codec().encode_member(&update, &mut small).is_err());
             }
         }
     }
 
     #[test]
-    fn invalid_members_are_refused() {
+    fn invalid_members_are_rejected() {
         for (name, peer) in [
             ("no blanks", "10.0.0.2:1"),
             ("", "10.0.0.2:1"),
@@ -375,8 +375,8 @@ mod tests {
             ("web", "[::]:1"),
         ] {
             let mut bytes = Vec::new();
-            let told = foca::Member::alive(member(name, peer, "10.0.0.2:7000"));
-            codec().encode_member(&told, &mut bytes).expect("there is room");
+            let update = foca::Member::alive(member(name, peer, "10.0.0.2:7000"));
+            codec().encode_member(&update, &mut bytes).expect("there is room");
             assert!(codec().decode_member(&bytes[..]).is_err(), "{name} {peer}");
         }
         let long = foca::Member::alive(member(&"x".repeat(33), "10.0.0.2:1", "10.0.0.2:7000"));
@@ -385,7 +385,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_break_the_decoder(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             let _ = codec().decode_header(&bytes[..]);
             let _ = codec().decode_member(&bytes[..]);
         }

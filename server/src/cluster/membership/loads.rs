@@ -10,46 +10,46 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 /// The most loads kept for unknown runs: a load may arrive before the news of its member.
-const STRANGERS: usize = 64;
-const BYTES: usize = 16 + 4 * 4 + 8 + 2 + 4 + 1;
+const MAX_PENDING: usize = 64;
+const ENCODED_LEN: usize = 16 + 4 * 4 + 8 + 2 + 4 + 1;
 /// The longest encoded load. Later versions may append fields, which this one ignores.
-const MOST_BYTES: usize = 128;
+const MAX_ENCODED_LEN: usize = 128;
 
 #[derive(Default)]
-pub(super) struct Loads {
-    of: BTreeMap<Uuid, Load>,
+pub(super) struct LoadTable {
+    members: BTreeMap<Uuid, Load>,
     /// Those whose run is not a known member.
-    strangers: BTreeMap<Uuid, Load>,
+    pending: BTreeMap<Uuid, Load>,
 }
 
-impl Loads {
-    pub(super) fn get(&self, run: Uuid) -> Load {
-        self.of.get(&run).copied().unwrap_or_default()
+impl LoadTable {
+    pub(super) fn get(&self, run_id: Uuid) -> Load {
+        self.members.get(&run_id).copied().unwrap_or_default()
     }
 
     /// A run became a member.
-    pub(super) fn admit(&mut self, run: Uuid) {
-        let load = self.strangers.remove(&run).unwrap_or_default();
-        self.of.entry(run).or_insert(load);
+    pub(super) fn add_member(&mut self, run_id: Uuid) {
+        let load = self.pending.remove(&run_id).unwrap_or_default();
+        self.members.entry(run_id).or_insert(load);
     }
 
     /// A run is no longer remembered.
-    pub(super) fn forget(&mut self, run: Uuid) {
-        self.of.remove(&run);
+    pub(super) fn remove_member(&mut self, run_id: Uuid) {
+        self.members.remove(&run_id);
     }
 
-    fn is_news(&mut self, run: Uuid, load: Load) -> bool {
-        let room = self.of.len() + STRANGERS;
-        let known = self.of.get_mut(&run);
-        let known = known.or_else(|| self.strangers.get_mut(&run));
-        match known {
-            Some(known) if known.at >= load.at => return false,
-            Some(known) => *known = load,
+    fn update(&mut self, run_id: Uuid, load: Load) -> bool {
+        let capacity = self.members.len() + MAX_PENDING;
+        let current = self.members.get_mut(&run_id);
+        let current = current.or_else(|| self.pending.get_mut(&run_id));
+        match current {
+            Some(current) if current.seq >= load.seq => return false,
+            Some(current) => *current = load,
             None => {
-                if self.strangers.len() >= room {
-                    self.strangers.clear();
+                if self.pending.len() >= capacity {
+                    self.pending.clear();
                 }
-                self.strangers.insert(run, load);
+                self.pending.insert(run_id, load);
             }
         }
         true
@@ -57,9 +57,9 @@ impl Loads {
 }
 
 /// The key of a broadcast: a newer load of the run replaces the older one.
-pub(super) struct Run(Uuid);
+pub(super) struct LoadKey(Uuid);
 
-impl Invalidates for Run {
+impl Invalidates for LoadKey {
     fn invalidates(&self, other: &Self) -> bool {
         self.0 == other.0
     }
@@ -67,25 +67,25 @@ impl Invalidates for Run {
 
 #[derive(Debug, thiserror::Error)]
 #[error("invalid load")]
-pub(super) struct BadLoad;
+pub(super) struct InvalidLoad;
 
 /// foca's handle to the loads. Shared, because foca gives no access to its handler.
-pub(super) struct Handler(pub(super) Arc<Mutex<Loads>>);
+pub(super) struct LoadHandler(pub(super) Arc<Mutex<LoadTable>>);
 
-impl<T> BroadcastHandler<T> for Handler {
-    type Key = Run;
-    type Error = BadLoad;
+impl<T> BroadcastHandler<T> for LoadHandler {
+    type Key = LoadKey;
+    type Error = InvalidLoad;
 
-    fn receive_item(&mut self, data: &[u8], _sender: Option<&T>) -> Result<Option<Run>, BadLoad> {
-        let (run, load) = decode(data).ok_or(BadLoad)?;
-        Ok(self.0.lock().is_news(run, load).then_some(Run(run)))
+    fn receive_item(&mut self, data: &[u8], _sender: Option<&T>) -> Result<Option<LoadKey>, InvalidLoad> {
+        let (run_id, load) = decode(data).ok_or(InvalidLoad)?;
+        Ok(self.0.lock().update(run_id, load).then_some(LoadKey(run_id)))
     }
 }
 
-pub(super) fn encode(run: Uuid, load: &Load) -> Vec<u8> {
-    let mut out = Vec::with_capacity(BYTES);
-    out.put_slice(run.as_bytes());
-    for number in [load.at, load.clients, load.max_clients, load.channels] {
+pub(super) fn encode(run_id: Uuid, load: &Load) -> Vec<u8> {
+    let mut out = Vec::with_capacity(ENCODED_LEN);
+    out.put_slice(run_id.as_bytes());
+    for number in [load.seq, load.clients, load.max_clients, load.channels] {
         out.put_u32(number);
     }
     out.put_u64(load.queued);
@@ -96,15 +96,15 @@ pub(super) fn encode(run: Uuid, load: &Load) -> Vec<u8> {
 }
 
 fn decode(mut data: &[u8]) -> Option<(Uuid, Load)> {
-    if !(BYTES..=MOST_BYTES).contains(&data.len()) {
+    if !(ENCODED_LEN..=MAX_ENCODED_LEN).contains(&data.len()) {
         return None;
     }
-    let run = Uuid::from_u128(data.get_u128());
-    let (at, clients, max_clients, channels) =
+    let run_id = Uuid::from_u128(data.get_u128());
+    let (seq, clients, max_clients, channels) =
         (data.get_u32(), data.get_u32(), data.get_u32(), data.get_u32());
     let (queued, cpu, uptime_s, draining) =
         (data.get_u64(), data.get_u16(), data.get_u32(), data.get_u8() != 0);
-    Some((run, Load { at, clients, max_clients, channels, queued, cpu, uptime_s, draining }))
+    Some((run_id, Load { seq, clients, max_clients, channels, queued, cpu, uptime_s, draining }))
 }
 
 #[cfg(test)]
@@ -112,25 +112,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_latest_load_counts_and_unknown_runs_are_bounded() {
-        let mut loads = Loads::default();
-        let run = Uuid::from_u128(7);
-        assert!(loads.is_news(run, Load { at: 2, clients: 5, ..Load::default() }));
-        assert!(!loads.is_news(run, Load { at: 1, ..Load::default() }));
-        assert_eq!(loads.get(run), Load::default(), "not a member yet");
-        loads.admit(run);
-        assert_eq!(loads.get(run).clients, 5);
+    fn latest_report_wins_and_pending_reports_are_bounded() {
+        let mut loads = LoadTable::default();
+        let run_id = Uuid::from_u128(7);
+        assert!(loads.update(run_id, Load { seq: 2, clients: 5, ..Load::default() }));
+        assert!(!loads.update(run_id, Load { seq: 1, ..Load::default() }));
+        assert_eq!(loads.get(run_id), Load::default(), "not a member yet");
+        loads.add_member(run_id);
+        assert_eq!(loads.get(run_id).clients, 5);
         for n in 0..10_000 {
-            assert!(loads.is_news(Uuid::from_u128(1000 + n), Load { at: 1, ..Load::default() }));
-            assert!(loads.strangers.len() <= 1 + STRANGERS);
+            assert!(loads.update(Uuid::from_u128(1000 + n), Load { seq: 1, ..Load::default() }));
+            assert!(loads.pending.len() <= 1 + MAX_PENDING);
         }
-        assert_eq!(loads.get(run).clients, 5);
+        assert_eq!(loads.get(run_id).clients, 5);
     }
 
     #[test]
     fn loads_round_trip() {
         let load = Load {
-            at: 1,
+            seq: 1,
             clients: 2,
             max_clients: 3,
             channels: 4,
@@ -142,6 +142,6 @@ mod tests {
         let bytes = encode(Uuid::from_u128(9), &load);
         assert_eq!(decode(&bytes), Some((Uuid::from_u128(9), load)));
         assert_eq!(decode(&bytes[1..]), None);
-        assert_eq!(decode(&[0; MOST_BYTES + 1]), None);
+        assert_eq!(decode(&[0; MAX_ENCODED_LEN + 1]), None);
     }
 }

@@ -1,9 +1,9 @@
 //! Cluster membership: the SWIM protocol (from foca) as a state machine without clock, randomness or sockets.
 //! Owns what we know about the other servers, and the packets between us; never sends or waits itself.
-//! [`super::node`] calls it: [`Membership::receive`] for each packet, [`Membership::on_time`] at
+//! [`super::node`] calls it: [`Membership::handle_packet`] for each packet, [`Membership::handle_timeout`] at
 //! [`Membership::deadline`], and after each call [`Membership::poll`] until it returns `None`.
 //!
-//! After the process was suspended, read the socket before calling `on_time`. In any case, the first call
+//! After the process was suspended, read the socket before calling `handle_timeout`. In any case, the first call
 //! notices the pause and moves all timers (see `timers`).
 //!
 //! Four things are added to foca. We tell a suspected server at once and every half second, with a `Ping`
@@ -18,13 +18,13 @@ mod roster;
 mod timers;
 mod types;
 
-use super::sealed::{started_ms, KeyRing, PacketHead, Refused, Replays, PACKET_HEAD, SEALING};
+use super::sealed::{started_ms, KeyRing, PacketHeader, PacketError, ReplayFilter, PACKET_HEADER_LEN, SEAL_OVERHEAD};
 use super::{Load, Member};
 use bytes::{Buf, BufMut};
 use codec::{Codec, Identity};
 use foca::{BroadcastHandler as _, Codec as _, Config, Foca, PeriodicParams, Timer, TimerToken};
 use hubbub_hub::Now;
-use loads::{Handler, Loads};
+use loads::{LoadHandler, LoadTable};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -35,73 +35,73 @@ use std::num::{NonZeroU8, NonZeroUsize};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use timers::{Given, Notice, Timers, Wake};
+use timers::{BufferedRuntime, Notice, Timers, TimerKind};
 use uuid::Uuid;
 
-pub use types::{Effect, Event, Known, Settings, State, Traffic};
+pub use types::{Effect, Event, MemberRef, Settings, State, Traffic};
 
 /// The most members kept, including those that have gone: four times what gossip is tuned for.
 pub const MAX_MEMBERS: usize = 4096;
 /// The most seed addresses kept: more than anybody configures.
 const MAX_SEEDS: usize = 64;
 /// Seeds asked at a time.
-const SEEDS_AT_ONCE: usize = 4;
+const MAX_SEEDS_PER_ROUND: usize = 4;
 /// The smallest allowed packet limit: every IPv4 host accepts packets of this size.
-const LEAST_PACKET: usize = 576;
+const MIN_PACKET_LIMIT: usize = 576;
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
 const PROBE_RTT: Duration = Duration::from_millis(400);
-const SEEK_PERIOD: Duration = Duration::from_secs(2);
+const SEED_PERIOD: Duration = Duration::from_secs(2);
 /// While we have members, only every fifth search asks a missing seed.
-const SEEK_SEEDS_EVERY: u32 = 5;
-const NUDGE_PERIOD: Duration = Duration::from_millis(500);
+const SEED_RETRY_ROUNDS: u32 = 5;
+const SUSPECT_PING_PERIOD: Duration = Duration::from_millis(500);
 /// If a member list contained news, ask for more after this pause.
-const ASK_FOR_MORE: Duration = Duration::from_millis(100);
+const MEMBER_REQUEST_DELAY: Duration = Duration::from_millis(100);
 /// The shortest time between reports of our own load, per member. It grows with the cluster, so that all
 /// loads together cost each server the same few packets a second.
 const LOAD_PERIOD_PER_MEMBER: Duration = Duration::from_millis(100);
-const LEAST_LOAD_PERIOD: Duration = Duration::from_secs(1);
+const MIN_LOAD_PERIOD: Duration = Duration::from_secs(1);
 /// Members that we tell directly that we leave. They tell the others.
-const FAREWELLS: u8 = 64;
+const LEAVE_FANOUT: u8 = 64;
 
-type Swim = Foca<Identity, Codec, StdRng, Handler>;
+type Swim = Foca<Identity, Codec, StdRng, LoadHandler>;
 
 /// One server's view of the membership. See the module's documentation.
 pub struct Membership {
     foca: Swim,
     /// A codec like foca's, for the packets that we write and check ourselves.
     codec: Codec,
-    given: Given,
+    runtime: BufferedRuntime,
     config: Config,
-    tuned_for: usize,
-    token: TimerToken,
+    tuned_member_count: usize,
+    timer_token: TimerToken,
     timers: Timers,
     roster: Roster,
-    loads: Arc<Mutex<Loads>>,
+    loads: Arc<Mutex<LoadTable>>,
     leaving: Arc<AtomicBool>,
-    departed: bool,
+    has_left: bool,
     /// Whether a request for more members is scheduled.
-    asks: bool,
+    member_request_scheduled: bool,
     me: Arc<Member>,
     started_ms: i64,
     load: Load,
-    load_spread: Option<Instant>,
-    load_waits: bool,
+    last_load_broadcast: Option<Instant>,
+    load_broadcast_scheduled: bool,
     seeds: VecDeque<SocketAddr>,
-    searches: u32,
+    seed_rounds: u32,
     /// Suspected members that we keep notifying.
-    nudged: BTreeSet<SocketAddr>,
+    pinged_suspects: BTreeSet<SocketAddr>,
     probe_failed: bool,
-    chance: StdRng,
-    system_nonces: bool,
+    rng: StdRng,
+    use_os_nonces: bool,
     keys: KeyRing,
-    replays: Replays,
+    replay_filter: ReplayFilter,
     sequence: u64,
     max_packet: usize,
     effects: VecDeque<Effect>,
     traffic: Traffic,
 }
 
-fn config(max_data: usize) -> Config {
+fn foca_config(max_data: usize) -> Config {
     let every = |ms, members| {
         let num_members = NonZeroUsize::new(members).expect("the cluster is not empty");
         Some(PeriodicParams { frequency: Duration::from_millis(ms), num_members })
@@ -109,7 +109,7 @@ fn config(max_data: usize) -> Config {
     Config {
         probe_period: PROBE_PERIOD,
         probe_rtt: PROBE_RTT,
-        remove_down_after: Some(roster::REMEMBERED),
+        remove_down_after: Some(roster::DEPARTED_RETENTION),
         max_packet_size: NonZeroUsize::new(max_data).unwrap_or(NonZeroUsize::MAX),
         notify_down_members: true,
         periodic_announce: every(10_000, 1),
@@ -121,10 +121,10 @@ fn config(max_data: usize) -> Config {
 
 /// Adapts to the size of the cluster: the rounds that news takes to reach everyone grow with its logarithm.
 fn tune(config: &mut Config, members: usize) {
-    let digits = ((members + 1) as f64).log10();
-    let transmissions = 2 + 4 * digits.ceil() as u8; // 6 for 5 members, 14 for 100, 18 for 4,096
+    let log_size = ((members + 1) as f64).log10();
+    let transmissions = 2 + 4 * log_size.ceil() as u8; // 6 for 5 members, 14 for 100, 18 for 4,096
     config.max_transmissions = NonZeroU8::new(transmissions).unwrap_or(NonZeroU8::MIN);
-    config.suspect_to_down_after = (PROBE_PERIOD * 3).mul_f64(digits.max(1.0));
+    config.suspect_to_down_after = (PROBE_PERIOD * 3).mul_f64(log_size.max(1.0));
 }
 
 impl Membership {
@@ -133,52 +133,52 @@ impl Membership {
         let Settings { seed, keys, max_packet } = settings;
         let identity = Identity::new(me);
         let me = identity.member.clone();
-        let max_packet = max_packet.clamp(LEAST_PACKET, 65_507);
-        let mut config = config(max_packet - SEALING - PACKET_HEAD);
+        let max_packet = max_packet.clamp(MIN_PACKET_LIMIT, 65_507);
+        let mut config = foca_config(max_packet - SEAL_OVERHEAD - PACKET_HEADER_LEN);
         tune(&mut config, 1);
         // Half of the run's uuid is random.
         let entropy = seed.unwrap_or_else(|| (me.id.as_u128() ^ (me.id.as_u128() >> 64)) as u64);
-        let mut chance = StdRng::seed_from_u64(entropy);
-        let loads = Arc::new(Mutex::new(Loads::default()));
-        loads.lock().admit(me.id);
+        let mut rng = StdRng::seed_from_u64(entropy);
+        let loads = Arc::new(Mutex::new(LoadTable::default()));
+        loads.lock().add_member(me.id);
         let leaving = Arc::new(AtomicBool::new(false));
         let codec = || Codec {
-            me: identity.addr,
-            run: me.id,
-            loopback_only: !keys.is_secret(),
+            local_addr: identity.addr,
+            run_id: me.id,
+            loopback_only: !keys.has_secret(),
             leaving: leaving.clone(),
         };
-        let rng = StdRng::seed_from_u64(chance.random());
-        let handler = Handler(loads.clone());
-        let foca = Foca::with_custom_broadcast(identity.clone(), config.clone(), rng, codec(), handler);
+        let foca_rng = StdRng::seed_from_u64(rng.random());
+        let handler = LoadHandler(loads.clone());
+        let foca = Foca::with_custom_broadcast(identity.clone(), config.clone(), foca_rng, codec(), handler);
         let mut timers = Timers::default();
-        timers.add(now.instant + SEEK_PERIOD, Wake::Seek);
+        timers.add(now.instant + SEED_PERIOD, TimerKind::ContactSeeds);
         Membership {
             codec: codec(),
             foca,
-            given: Given::default(),
+            runtime: BufferedRuntime::default(),
             config,
-            tuned_for: 0,
-            token: 0,
+            tuned_member_count: 0,
+            timer_token: 0,
             timers,
             roster: Roster::default(),
             loads,
             leaving,
-            departed: false,
-            asks: false,
+            has_left: false,
+            member_request_scheduled: false,
             started_ms: started_ms(me.id).unwrap_or(now.unix_ms),
             me,
             load: Load::default(),
-            load_spread: None,
-            load_waits: false,
+            last_load_broadcast: None,
+            load_broadcast_scheduled: false,
             seeds: VecDeque::new(),
-            searches: 0,
-            nudged: BTreeSet::new(),
+            seed_rounds: 0,
+            pinged_suspects: BTreeSet::new(),
             probe_failed: false,
-            chance,
-            system_nonces: seed.is_none(),
+            rng,
+            use_os_nonces: seed.is_none(),
             keys,
-            replays: Replays::default(),
+            replay_filter: ReplayFilter::default(),
             sequence: 0,
             max_packet,
             effects: VecDeque::new(),
@@ -188,143 +188,143 @@ impl Membership {
 
     /// Asks a possible server for its members, and repeats that until the server is known.
     pub fn announce(&mut self, now: Now, seed: SocketAddr) {
-        let seed = Identity::unknown_at(seed);
-        if self.departed || seed.addr == self.me.peer_addr {
+        let seed = Identity::placeholder(seed);
+        if self.has_left || seed.addr == self.me.peer_addr {
             return;
         }
         if !self.seeds.contains(&seed.addr) && self.seeds.len() < MAX_SEEDS {
             self.seeds.push_back(seed.addr);
         }
-        self.timers.wake_up(now.instant);
-        let _ = self.swim(now, |foca, given| foca.announce(seed, given));
+        self.timers.compensate_for_lag(now.instant);
+        let _ = self.with_foca(now, |foca, runtime| foca.announce(seed, runtime));
     }
 
     /// Adds members from a source that already knew them, without sending anything.
-    pub fn introduce(&mut self, now: Now, members: impl IntoIterator<Item = Member>) {
+    pub fn add_members(&mut self, now: Now, members: impl IntoIterator<Item = Member>) {
         let members = members.into_iter().map(|member| foca::Member::alive(Identity::new(member)));
-        let _ = self.swim(now, |foca, given| foca.apply_many(members.take(MAX_MEMBERS), false, given));
+        let _ = self.with_foca(now, |foca, runtime| foca.apply_many(members.take(MAX_MEMBERS), false, runtime));
     }
 
     /// Handles a packet.
-    pub fn receive(&mut self, now: Now, from: SocketAddr, packet: &[u8]) -> Result<(), Refused> {
+    pub fn handle_packet(&mut self, now: Now, from: SocketAddr, packet: &[u8]) -> Result<(), PacketError> {
         self.traffic.packets_in += 1;
         self.traffic.bytes_in += packet.len() as u64;
-        let taken = self.take(now, from, packet);
-        self.traffic.refused += u64::from(taken.is_err());
-        taken
+        let result = self.process_packet(now, from, packet);
+        self.traffic.packets_rejected += u64::from(result.is_err());
+        result
     }
 
-    fn take(&mut self, now: Now, from: SocketAddr, packet: &[u8]) -> Result<(), Refused> {
-        if self.departed {
-            return Err(Refused::Left);
+    fn process_packet(&mut self, now: Now, from: SocketAddr, packet: &[u8]) -> Result<(), PacketError> {
+        if self.has_left {
+            return Err(PacketError::Left);
         }
-        if !self.may_talk_to(from) {
-            return Err(Refused::NotLoopback);
+        if !self.is_allowed_addr(from) {
+            return Err(PacketError::NotLoopback);
         }
         if packet.len() > self.max_packet {
-            return Err(Refused::TooLong);
+            return Err(PacketError::TooLong);
         }
-        let (head, data) = self.keys.open_packet(packet)?;
-        if head.run == self.me.id {
-            return Err(Refused::Ourselves);
+        let (header, data) = self.keys.open_packet(packet)?;
+        if header.run_id == self.me.id {
+            return Err(PacketError::FromSelf);
         }
-        self.replays.admit(head, now.unix_ms)?;
-        self.timers.wake_up(now.instant);
-        if self.foca.iter_membership_state().len() >= MAX_MEMBERS && self.tells_of_strangers(&data) {
-            return Err(Refused::Full);
+        self.replay_filter.admit(header, now.unix_ms)?;
+        self.timers.compensate_for_lag(now.instant);
+        if self.foca.iter_membership_state().len() >= MAX_MEMBERS && self.mentions_unknown_members(&data) {
+            return Err(PacketError::TooManyMembers);
         }
-        match self.swim(now, |foca, given| foca.handle_data(&data, given)) {
-            Err(foca::Error::DataFromOurselves) => Err(Refused::Ourselves),
-            Err(_) => Err(Refused::Malformed),
+        match self.with_foca(now, |foca, runtime| foca.handle_data(&data, runtime)) {
+            Err(foca::Error::DataFromOurselves) => Err(PacketError::FromSelf),
+            Err(_) => Err(PacketError::Malformed),
             Ok(()) => Ok(()),
         }
     }
 
     /// Whether a packet names members that we do not know. False for an invalid packet.
-    fn tells_of_strangers(&mut self, mut data: &[u8]) -> bool {
+    fn mentions_unknown_members(&mut self, mut data: &[u8]) -> bool {
         let known: BTreeSet<_> = self.foca.iter_membership_state().map(|m| m.id().addr).collect();
         let Ok(header) = self.codec.decode_header(&mut data) else { return false };
-        let news = if data.len() < 2 { 0 } else { data.get_u16() };
-        let told = (0..news).map_while(|_| self.codec.decode_member(&mut data).ok());
-        let strange = |id: &Identity| id.addr != self.me.peer_addr && !known.contains(&id.addr);
-        let told: Vec<_> = told.collect();
-        strange(&header.src) || told.iter().any(|member| strange(member.id()))
+        let update_count = if data.len() < 2 { 0 } else { data.get_u16() };
+        let updates = (0..update_count).map_while(|_| self.codec.decode_member(&mut data).ok());
+        let is_unknown = |id: &Identity| id.addr != self.me.peer_addr && !known.contains(&id.addr);
+        let updates: Vec<_> = updates.collect();
+        is_unknown(&header.src) || updates.iter().any(|member| is_unknown(member.id()))
     }
 
     /// Handles expired timers.
-    pub fn on_time(&mut self, now: Now) {
-        self.timers.wake_up(now.instant);
-        while let Some(wake) = self.timers.pop(now.instant) {
-            match wake {
-                Wake::Foca(timer) => self.foca_timer(now, timer),
-                Wake::Nudge(addr) => self.nudge(now, addr),
-                Wake::Ask => self.ask(now),
-                Wake::Seek => {
-                    self.seek(now);
-                    self.timers.add(now.instant + SEEK_PERIOD, Wake::Seek);
+    pub fn handle_timeout(&mut self, now: Now) {
+        self.timers.compensate_for_lag(now.instant);
+        while let Some(kind) = self.timers.pop(now.instant) {
+            match kind {
+                TimerKind::Foca(timer) => self.handle_foca_timer(now, timer),
+                TimerKind::PingSuspect(addr) => self.ping_suspect(now, addr),
+                TimerKind::RequestMembers => self.request_members(now),
+                TimerKind::ContactSeeds => {
+                    self.contact_seeds(now);
+                    self.timers.add(now.instant + SEED_PERIOD, TimerKind::ContactSeeds);
                 }
-                Wake::Load => self.spread_load(now),
+                TimerKind::BroadcastLoad => self.broadcast_load(now),
             }
         }
     }
 
-    fn foca_timer(&mut self, now: Now, timer: Timer<Identity>) {
+    fn handle_foca_timer(&mut self, now: Now, timer: Timer<Identity>) {
         // foca would tell a member that has refuted the suspicion that it is down.
         if let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = &timer {
-            let same = |m: &foca::Member<_>| m.id() == member_id && m.incarnation() == *incarnation;
-            if !self.foca.iter_members().any(same) {
+            let is_unrefuted = |m: &foca::Member<_>| m.id() == member_id && m.incarnation() == *incarnation;
+            if !self.foca.iter_members().any(is_unrefuted) {
                 return;
             }
         }
-        let probes = matches!(&timer, Timer::ProbeRandomMember(token) if *token == self.token);
+        let is_probe = matches!(&timer, Timer::ProbeRandomMember(token) if *token == self.timer_token);
         self.probe_failed = false;
         // foca reports timers that came too late as errors and recovers by itself.
-        let _ = self.swim(now, |foca, given| foca.handle_timer(timer, given));
-        if probes && !self.probe_failed {
-            self.timers.health.better();
+        let _ = self.with_foca(now, |foca, runtime| foca.handle_timer(timer, runtime));
+        if is_probe && !self.probe_failed {
+            self.timers.health.improve();
         }
     }
 
-    /// When to call [`Membership::on_time`].
+    /// When to call [`Membership::handle_timeout`].
     pub fn deadline(&self) -> Option<Instant> {
-        self.timers.next()
+        self.timers.next_deadline()
     }
 
     /// Sets our own load. Gossips it now, or soon if that just happened. Numbers the report (`at`).
     pub fn set_load(&mut self, now: Now, load: Load) {
-        if self.departed {
+        if self.has_left {
             return;
         }
         let urgent = load.draining && !self.load.draining;
-        self.load = Load { at: self.load.at, ..load };
+        self.load = Load { seq: self.load.seq, ..load };
         if urgent {
-            self.load_spread = None;
+            self.last_load_broadcast = None;
         }
-        self.want_load(now);
+        self.schedule_load_broadcast(now);
     }
 
-    fn want_load(&mut self, now: Now) {
+    fn schedule_load_broadcast(&mut self, now: Now) {
         let members = u32::try_from(self.foca.num_members()).unwrap_or(u32::MAX);
-        let period = LOAD_PERIOD_PER_MEMBER.saturating_mul(members).max(LEAST_LOAD_PERIOD);
-        match self.load_spread.map(|at| at + period).filter(|due| *due > now.instant) {
-            None => self.spread_load(now),
-            Some(_) if self.load_waits => {}
+        let period = LOAD_PERIOD_PER_MEMBER.saturating_mul(members).max(MIN_LOAD_PERIOD);
+        match self.last_load_broadcast.map(|at| at + period).filter(|due| *due > now.instant) {
+            None => self.broadcast_load(now),
+            Some(_) if self.load_broadcast_scheduled => {}
             Some(due) => {
-                self.load_waits = true;
-                self.timers.add(due, Wake::Load);
+                self.load_broadcast_scheduled = true;
+                self.timers.add(due, TimerKind::BroadcastLoad);
             }
         }
     }
 
-    fn spread_load(&mut self, now: Now) {
-        self.load_waits = false;
-        self.load_spread = Some(now.instant);
-        self.load.at += 1;
+    fn broadcast_load(&mut self, now: Now) {
+        self.load_broadcast_scheduled = false;
+        self.last_load_broadcast = Some(now.instant);
+        self.load.seq += 1;
         let bytes = loads::encode(self.me.id, &self.load);
         if self.foca.num_members() == 0 {
-            let _ = Handler(self.loads.clone()).receive_item(&bytes, None::<&Identity>);
+            let _ = LoadHandler(self.loads.clone()).receive_item(&bytes, None::<&Identity>);
             // Nobody received it, so the first member that joins gets it at once.
-            self.load_spread = None;
+            self.last_load_broadcast = None;
         } else {
             let _ = self.foca.add_broadcast(&bytes);
         }
@@ -336,47 +336,47 @@ impl Membership {
         if self.load.draining {
             return;
         }
-        self.timers.wake_up(now.instant);
-        let Some((identity, incarnation, state)) = self.active(id) else { return };
-        if state == foca::State::Suspect && self.nudged.contains(&identity.addr) {
+        self.timers.compensate_for_lag(now.instant);
+        let Some((identity, incarnation, state)) = self.find_live(id) else { return };
+        if state == foca::State::Suspect && self.pinged_suspects.contains(&identity.addr) {
             return; // already suspected
         }
         let suspect = foca::Member::new(identity.clone(), incarnation, foca::State::Suspect);
-        let _ = self.swim(now, |foca, given| foca.apply_many([suspect].into_iter(), true, given));
-        let wait = self.config.suspect_to_down_after;
-        self.begin_suspicion(now, identity, incarnation, wait);
+        let _ = self.with_foca(now, |foca, runtime| foca.apply_many([suspect].into_iter(), true, runtime));
+        let timeout = self.config.suspect_to_down_after;
+        self.begin_suspicion(now, identity, incarnation, timeout);
     }
 
     /// The process of a run is certainly dead: its machine refuses connections.
-    pub fn gone(&mut self, now: Now, id: Uuid) {
-        self.timers.wake_up(now.instant);
-        let Some((identity, incarnation, _)) = self.active(id) else { return };
+    pub fn mark_dead(&mut self, now: Now, id: Uuid) {
+        self.timers.compensate_for_lag(now.instant);
+        let Some((identity, incarnation, _)) = self.find_live(id) else { return };
         let down = foca::Member::new(identity, incarnation, foca::State::Down);
-        let _ = self.swim(now, |foca, given| foca.apply_many([down].into_iter(), true, given));
+        let _ = self.with_foca(now, |foca, runtime| foca.apply_many([down].into_iter(), true, runtime));
     }
 
-    fn active(&self, id: Uuid) -> Option<(Identity, foca::Incarnation, foca::State)> {
-        let wanted = |m: &&foca::Member<Identity>| !self.departed && m.id().member.id == id;
-        let member = self.foca.iter_members().find(wanted)?;
+    fn find_live(&self, id: Uuid) -> Option<(Identity, foca::Incarnation, foca::State)> {
+        let is_match = |m: &&foca::Member<Identity>| !self.has_left && m.id().member.id == id;
+        let member = self.foca.iter_members().find(is_match)?;
         Some((member.id().clone(), member.incarnation(), member.state()))
     }
 
     /// Tells the others that we leave. Afterwards nothing is sent or accepted.
     pub fn leave(&mut self, now: Now) {
-        if self.departed {
+        if self.has_left {
             return;
         }
         self.leaving.store(true, Ordering::Relaxed);
         self.load.draining = true;
-        self.spread_load(now);
+        self.broadcast_load(now);
         // The farewells all go out here, and the news must last until the final one.
         self.config.num_indirect_probes =
-            NonZeroUsize::from(NonZeroU8::new(FAREWELLS).unwrap_or(NonZeroU8::MAX));
-        self.config.max_transmissions = NonZeroU8::new(FAREWELLS).unwrap_or(NonZeroU8::MAX);
+            NonZeroUsize::from(NonZeroU8::new(LEAVE_FANOUT).unwrap_or(NonZeroU8::MAX));
+        self.config.max_transmissions = NonZeroU8::new(LEAVE_FANOUT).unwrap_or(NonZeroU8::MAX);
         let config = self.config.clone();
         let _ = self.foca.set_config(config);
-        let _ = self.swim(now, |foca, given| foca.leave_cluster(given));
-        self.departed = true;
+        let _ = self.with_foca(now, |foca, runtime| foca.leave_cluster(runtime));
+        self.has_left = true;
         self.timers.clear();
     }
 
@@ -386,9 +386,9 @@ impl Membership {
     }
 
     /// The other known runs, including those that went within the last hour.
-    pub fn members(&self) -> impl Iterator<Item = Known<'_>> {
-        let suspected = |m: &&foca::Member<Identity>| m.state() == foca::State::Suspect;
-        let suspects: BTreeSet<_> = self.foca.iter_members().filter(suspected).map(|m| m.id().addr).collect();
+    pub fn members(&self) -> impl Iterator<Item = MemberRef<'_>> {
+        let is_suspect = |m: &&foca::Member<Identity>| m.state() == foca::State::Suspect;
+        let suspects: BTreeSet<_> = self.foca.iter_members().filter(is_suspect).map(|m| m.id().addr).collect();
         self.roster.iter().map(move |entry| {
             let load = self.loads.lock().get(entry.member.id);
             let state = match entry.state {
@@ -396,7 +396,7 @@ impl Membership {
                 State::Down if load.draining => State::Left,
                 state => state,
             };
-            Known { member: &entry.member, state, load }
+            MemberRef { member: &entry.member, state, load }
         })
     }
 
@@ -406,7 +406,7 @@ impl Membership {
     }
 
     /// The number of other live members, including suspected ones.
-    pub fn alive(&self) -> usize {
+    pub fn live_count(&self) -> usize {
         self.foca.num_members()
     }
 

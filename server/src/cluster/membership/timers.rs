@@ -9,87 +9,87 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 /// A call this late shows that our machine is overloaded.
-const LATE: Duration = Duration::from_millis(100);
+const OVERLOAD_LAG: Duration = Duration::from_millis(100);
 /// A call this late shows that our process was suspended while the others ran.
-const PAUSE: Duration = Duration::from_millis(500);
+const SUSPEND_LAG: Duration = Duration::from_millis(500);
 /// After a pause: time to read the packets that arrived meanwhile before judging anybody.
-const GRACE: Duration = Duration::from_millis(250);
+const RESUME_GRACE: Duration = Duration::from_millis(250);
 /// Lateness lowers our health at most once in this time.
-const BETWEEN_LATES: Duration = Duration::from_secs(1);
+const MIN_PENALTY_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time between two shifts, so that a process that is always late still reaches conclusions.
-const BETWEEN_SHIFTS: Duration = Duration::from_secs(2);
+const MIN_SHIFT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What to do when a timer expires.
 #[derive(Debug)]
-pub(super) enum Wake {
+pub(super) enum TimerKind {
     /// Pass it to foca.
     Foca(Timer<Identity>),
     /// Notify a suspected member, so that it can refute the suspicion.
-    Nudge(SocketAddr),
+    PingSuspect(SocketAddr),
     /// Ask a member for more members.
-    Ask,
+    RequestMembers,
     /// Search for servers that are unknown or lost.
-    Seek,
+    ContactSeeds,
     /// Gossip our own load.
-    Load,
+    BroadcastLoad,
 }
 
-struct Due {
-    at: Instant,
-    number: u64,
-    wake: Wake,
+struct TimerEntry {
+    deadline: Instant,
+    seq: u64,
+    kind: TimerKind,
 }
 
-impl Ord for Due {
+impl Ord for TimerEntry {
     /// foca relies on its own order for timers that expire together; all others are first in, first out.
     fn cmp(&self, other: &Self) -> Ordering {
-        let kinds = match (&self.wake, &other.wake) {
-            (Wake::Foca(a), Wake::Foca(b)) => a.cmp(b),
-            (Wake::Foca(_), _) => Ordering::Less,
-            (_, Wake::Foca(_)) => Ordering::Greater,
+        let by_kind = match (&self.kind, &other.kind) {
+            (TimerKind::Foca(a), TimerKind::Foca(b)) => a.cmp(b),
+            (TimerKind::Foca(_), _) => Ordering::Less,
+            (_, TimerKind::Foca(_)) => Ordering::Greater,
             _ => Ordering::Equal,
         };
-        self.at.cmp(&other.at).then(kinds).then(self.number.cmp(&other.number))
+        self.deadline.cmp(&other.deadline).then(by_kind).then(self.seq.cmp(&other.seq))
     }
 }
 
-impl PartialOrd for Due {
+impl PartialOrd for TimerEntry {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Due {
+impl PartialEq for TimerEntry {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Due {}
+impl Eq for TimerEntry {}
 
 /// The timers and our own health.
 #[derive(Default)]
 pub(super) struct Timers {
-    heap: BinaryHeap<Reverse<Due>>,
-    number: u64,
-    shifted: Option<Instant>,
-    late: Option<Instant>,
-    pub(super) health: Health,
+    heap: BinaryHeap<Reverse<TimerEntry>>,
+    seq: u64,
+    last_shift: Option<Instant>,
+    last_penalty: Option<Instant>,
+    pub(super) health: LocalHealth,
 }
 
 impl Timers {
-    pub(super) fn add(&mut self, at: Instant, wake: Wake) {
-        self.number += 1;
-        self.heap.push(Reverse(Due { at, number: self.number, wake }));
+    pub(super) fn add(&mut self, deadline: Instant, kind: TimerKind) {
+        self.seq += 1;
+        self.heap.push(Reverse(TimerEntry { deadline, seq: self.seq, kind }));
     }
 
-    pub(super) fn next(&self) -> Option<Instant> {
-        self.heap.peek().map(|Reverse(due)| due.at)
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.heap.peek().map(|Reverse(entry)| entry.deadline)
     }
 
-    pub(super) fn pop(&mut self, now: Instant) -> Option<Wake> {
-        self.next().filter(|at| *at <= now)?;
-        self.heap.pop().map(|Reverse(due)| due.wake)
+    pub(super) fn pop(&mut self, now: Instant) -> Option<TimerKind> {
+        self.next_deadline().filter(|deadline| *deadline <= now)?;
+        self.heap.pop().map(|Reverse(entry)| entry.kind)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -100,47 +100,47 @@ impl Timers {
         self.heap.clear();
     }
 
-    pub(super) fn retain(&mut self, mut keep: impl FnMut(&Wake) -> bool) {
-        self.heap.retain(|Reverse(due)| keep(&due.wake));
+    pub(super) fn retain(&mut self, mut predicate: impl FnMut(&TimerKind) -> bool) {
+        self.heap.retain(|Reverse(entry)| predicate(&entry.kind));
     }
 
     /// Call this first, with the current time. If the call is far too late, moves all timers by the pause
     /// plus a grace period: for us no time has passed, and packets that arrived meanwhile have to be read
     /// before the others are judged.
-    pub(super) fn wake_up(&mut self, now: Instant) {
-        let late = self.next().map(|at| now.saturating_duration_since(at)).unwrap_or_default();
-        let long_ago = |at: Option<Instant>, time| at.is_none_or(|at| now >= at + time);
-        if late >= LATE && long_ago(self.late, BETWEEN_LATES) {
-            self.late = Some(now);
-            self.health.worse();
+    pub(super) fn compensate_for_lag(&mut self, now: Instant) {
+        let lag = self.next_deadline().map(|at| now.saturating_duration_since(at)).unwrap_or_default();
+        let has_elapsed = |at: Option<Instant>, interval| at.is_none_or(|at| now >= at + interval);
+        if lag >= OVERLOAD_LAG && has_elapsed(self.last_penalty, MIN_PENALTY_INTERVAL) {
+            self.last_penalty = Some(now);
+            self.health.degrade();
         }
-        if late >= PAUSE && long_ago(self.shifted, BETWEEN_SHIFTS) {
-            self.shifted = Some(now);
-            let mut all = std::mem::take(&mut self.heap).into_vec();
-            all.iter_mut().for_each(|Reverse(due)| due.at += late + GRACE);
-            self.heap = all.into();
+        if lag >= SUSPEND_LAG && has_elapsed(self.last_shift, MIN_SHIFT_INTERVAL) {
+            self.last_shift = Some(now);
+            let mut entries = std::mem::take(&mut self.heap).into_vec();
+            entries.iter_mut().for_each(|Reverse(entry)| entry.deadline += lag + RESUME_GRACE);
+            self.heap = entries.into();
         }
     }
 }
 
 /// Our own health, from 0 (healthy) to 8. The worse it is, the longer we wait before we declare others dead.
 #[derive(Default)]
-pub(super) struct Health(u8);
+pub(super) struct LocalHealth(u8);
 
-impl Health {
+impl LocalHealth {
     const WORST: u8 = 8;
 
-    pub(super) fn worse(&mut self) {
+    pub(super) fn degrade(&mut self) {
         self.0 = (self.0 + 1).min(Self::WORST);
     }
 
-    pub(super) fn better(&mut self) {
+    pub(super) fn improve(&mut self) {
         self.0 = self.0.saturating_sub(1);
     }
 
     /// Makes a wait up to five times as long.
-    pub(super) fn stretch(&self, wait: Duration) -> Duration {
-        wait + wait * u32::from(self.0) / 2
+    pub(super) fn scale(&self, timeout: Duration) -> Duration {
+        timeout + timeout * u32::from(self.0) / 2
     }
 }
 
@@ -152,20 +152,20 @@ pub(super) enum Notice {
     Rejoined(Identity),
     ProbeFailed,
     /// A member list arrived.
-    Fed,
+    FeedReceived,
 }
 
 /// Collects foca's requests during one call.
 #[derive(Default)]
-pub(super) struct Given {
-    pub(super) sends: Vec<(SocketAddr, Vec<u8>)>,
+pub(super) struct BufferedRuntime {
+    pub(super) packets: Vec<(SocketAddr, Vec<u8>)>,
     pub(super) timers: Vec<(Timer<Identity>, Duration)>,
     pub(super) notices: Vec<Notice>,
     /// Our own incarnation, from the last message; foca has no getter for it.
     pub(super) incarnation: Incarnation,
 }
 
-impl foca::Runtime<Identity> for Given {
+impl foca::Runtime<Identity> for BufferedRuntime {
     fn notify(&mut self, notification: Notification<'_, Identity>) {
         self.notices.push(match notification {
             Notification::MemberUp(id) => Notice::Up(id.clone()),
@@ -176,14 +176,14 @@ impl foca::Runtime<Identity> for Given {
                 Notice::Rejoined(id.clone())
             }
             Notification::ProbeFailed(..) => Notice::ProbeFailed,
-            Notification::DataReceived(header) if header.message == Message::Feed => Notice::Fed,
+            Notification::DataReceived(header) if header.message == Message::Feed => Notice::FeedReceived,
             Notification::DataSent(header) => return self.incarnation = header.src_incarnation,
             _ => return,
         });
     }
 
     fn send_to(&mut self, to: Identity, data: &[u8]) {
-        self.sends.push((to.addr, data.to_vec()));
+        self.packets.push((to.addr, data.to_vec()));
     }
 
     fn submit_after(&mut self, timer: Timer<Identity>, after: Duration) {
@@ -208,53 +208,53 @@ pub(super) fn token(timer: &Timer<Identity>) -> Option<TimerToken> {
 mod tests {
     use super::*;
 
-    fn kinds(timers: &mut Timers, now: Instant) -> Vec<String> {
+    fn drain_expired(timers: &mut Timers, now: Instant) -> Vec<String> {
         let name =
-            |wake| format!("{wake:?}").chars().take_while(|c| c.is_alphanumeric() || *c == '(').collect();
+            |kind| format!("{kind:?}").chars().take_while(|c| c.is_alphanumeric() || *c == '(').collect();
         std::iter::from_fn(|| timers.pop(now)).map(name).collect()
     }
 
     #[test]
-    fn timers_that_expire_together_keep_focas_order() {
+    fn simultaneous_timers_fire_in_foca_order() {
         let (mut timers, now) = (Timers::default(), Instant::now());
-        let probed_id = Identity::unknown_at(SocketAddr::from(([127, 0, 0, 1], 1)));
-        timers.add(now, Wake::Seek);
-        timers.add(now, Wake::Foca(Timer::PeriodicGossip(1)));
-        timers.add(now, Wake::Foca(Timer::ProbeRandomMember(1)));
-        timers.add(now, Wake::Load);
-        timers.add(now, Wake::Foca(Timer::SendIndirectProbe { probed_id, token: 1 }));
-        timers.add(now + GRACE, Wake::Ask);
+        let probed_id = Identity::placeholder(SocketAddr::from(([127, 0, 0, 1], 1)));
+        timers.add(now, TimerKind::ContactSeeds);
+        timers.add(now, TimerKind::Foca(Timer::PeriodicGossip(1)));
+        timers.add(now, TimerKind::Foca(Timer::ProbeRandomMember(1)));
+        timers.add(now, TimerKind::BroadcastLoad);
+        timers.add(now, TimerKind::Foca(Timer::SendIndirectProbe { probed_id, token: 1 }));
+        timers.add(now + RESUME_GRACE, TimerKind::RequestMembers);
         let foca_first = ["Foca(SendIndirectProbe", "Foca(ProbeRandomMember(1", "Foca(PeriodicGossip(1"];
-        assert_eq!(kinds(&mut timers, now), [&foca_first[..], &["Seek", "Load"]].concat());
-        assert_eq!(timers.next(), Some(now + GRACE));
+        assert_eq!(drain_expired(&mut timers, now), [&foca_first[..], &["Seek", "Load"]].concat());
+        assert_eq!(timers.next_deadline(), Some(now + RESUME_GRACE));
     }
 
     #[test]
-    fn after_a_pause_all_timers_move_and_nothing_is_due() {
-        let (mut timers, begin) = (Timers::default(), Instant::now());
-        timers.add(begin, Wake::Seek);
-        timers.add(begin + Duration::from_secs(3), Wake::Load);
-        let woken = begin + Duration::from_secs(60);
-        timers.wake_up(woken);
-        assert!(timers.pop(woken).is_none());
-        assert!(timers.pop(woken + GRACE).is_some());
-        assert_eq!(timers.next(), Some(woken + GRACE + Duration::from_secs(3)));
+    fn suspension_postpones_all_timers() {
+        let (mut timers, start) = (Timers::default(), Instant::now());
+        timers.add(start, TimerKind::ContactSeeds);
+        timers.add(start + Duration::from_secs(3), TimerKind::BroadcastLoad);
+        let resumed = start + Duration::from_secs(60);
+        timers.compensate_for_lag(resumed);
+        assert!(timers.pop(resumed).is_none());
+        assert!(timers.pop(resumed + RESUME_GRACE).is_some());
+        assert_eq!(timers.next_deadline(), Some(resumed + RESUME_GRACE + Duration::from_secs(3)));
         assert_eq!(timers.health.0, 1);
     }
 
     #[test]
-    fn a_process_that_is_always_late_still_reaches_conclusions() {
-        let (mut timers, mut now, mut done) = (Timers::default(), Instant::now(), 0);
-        timers.add(now, Wake::Seek);
+    fn timers_fire_despite_constant_lag() {
+        let (mut timers, mut now, mut fired) = (Timers::default(), Instant::now(), 0);
+        timers.add(now, TimerKind::ContactSeeds);
         for _ in 0..30 {
             now += Duration::from_secs(1);
-            timers.wake_up(now);
+            timers.compensate_for_lag(now);
             if timers.pop(now).is_some() {
-                done += 1;
-                timers.add(now, Wake::Seek);
+                fired += 1;
+                timers.add(now, TimerKind::ContactSeeds);
             }
         }
-        assert!(done >= 10, "{done}");
-        assert_eq!(timers.health.stretch(Duration::from_secs(1)), Duration::from_secs(5));
+        assert!(fired >= 10, "{fired}");
+        assert_eq!(timers.health.scale(Duration::from_secs(1)), Duration::from_secs(5));
     }
 }

@@ -60,7 +60,7 @@ pub enum State {
 
 impl State {
     /// Whether it counts as alive. A suspect does.
-    pub fn is_there(self) -> bool {
+    pub fn is_live(self) -> bool {
         matches!(self, State::Alive | State::Suspect)
     }
 
@@ -77,7 +77,7 @@ impl State {
 
 /// A known member.
 #[derive(Debug, Clone, Copy)]
-pub struct Known<'a> {
+pub struct MemberRef<'a> {
     /// The member.
     pub member: &'a Member,
     /// Its state.
@@ -98,5 +98,5 @@ pub struct Traffic {
     /// Bytes sent, without UDP and IP headers.
     pub bytes_out: u64,
     /// Packets refused.
-    pub refused: u64,
+    pub packets_rejected: u64,
 }

@@ -1,4 +1,4 @@
-//! Several servers, each with its [`Settlement`], on a simulated network that delays, resets, partitions, and
+//! Several servers, each with its [`LinkArbiter`], on a simulated network that delays, resets, partitions, and
 //! sometimes connects one way only, while servers restart. Each seed replays the same history. After the
 //! trouble ends, every pair of servers must agree on one link.
 
@@ -7,23 +7,23 @@ use fastrand::Rng;
 use std::collections::BTreeSet;
 
 /// How long the trouble lasts, when the servers must have settled, and how long they must stay so, in ms.
-const CHAOS: u64 = 20_000;
-const SETTLED: u64 = CHAOS + 10_000;
-const END: u64 = SETTLED + 10_000;
+const FAULTS_END_MS: u64 = 20_000;
+const CONVERGED_BY_MS: u64 = FAULTS_END_MS + 10_000;
+const END_MS: u64 = CONVERGED_BY_MS + 10_000;
 /// The longest dial, and the longest time until an end notices a dead link.
 const DIAL_MS: u64 = 3_000;
 const HEARTBEAT_MS: u64 = 2_000;
 
 #[derive(Debug, Clone)]
 enum Event {
-    Wake { server: usize, run: Uuid },
-    Known { server: usize, run: Uuid, is_there: bool },
+    Timeout { server: usize, run_id: Uuid },
+    MembershipChange { server: usize, run_id: Uuid, is_live: bool },
     Syn { link: usize },
-    DialEnds { link: usize, failure: Failure },
-    Shaken { link: usize, end: usize },
+    DialFailed { link: usize, error: DialError },
+    HandshakeDone { link: usize, end: usize },
     Adopted { link: usize, end: usize },
     Lost { link: usize, end: usize },
-    Trouble,
+    InjectFault,
 }
 
 /// A TCP connection: the dialer is end 0.
@@ -32,16 +32,16 @@ struct Link {
     is_open: [bool; 2],
     is_broken: bool,
     /// When the last bytes arrive at each end, to keep them in order.
-    arrives: [u64; 2],
+    last_arrival: [u64; 2],
 }
 
 struct Server {
     member: Member,
-    settlement: Settlement,
-    used: BTreeMap<Uuid, u64>,
+    arbiter: LinkArbiter,
+    active: BTreeMap<Uuid, u64>,
     dialing: BTreeSet<Uuid>,
-    told: BTreeSet<(Uuid, &'static str)>,
-    wakes_at: Option<u64>,
+    reported: BTreeSet<(Uuid, &'static str)>,
+    timeout_at: Option<u64>,
 }
 
 struct World {
@@ -51,10 +51,10 @@ struct World {
     events: BTreeMap<(u64, u64), Event>,
     counter: u64,
     servers: Vec<Server>,
-    runs: BTreeMap<Uuid, usize>,
+    server_by_run_id: BTreeMap<Uuid, usize>,
     links: Vec<Link>,
     /// Pairs that are partitioned now, and pairs of which one can never dial the other.
-    split: BTreeSet<(usize, usize)>,
+    partitions: BTreeSet<(usize, usize)>,
     one_way: BTreeSet<(usize, usize)>,
     trace: Vec<(u64, usize, Action)>,
 }
@@ -68,15 +68,15 @@ impl World {
             events: BTreeMap::new(),
             counter: 0,
             servers: Vec::new(),
-            runs: BTreeMap::new(),
+            server_by_run_id: BTreeMap::new(),
             links: Vec::new(),
-            split: BTreeSet::new(),
+            partitions: BTreeSet::new(),
             one_way: BTreeSet::new(),
             trace: Vec::new(),
         };
         for server in 0..count {
-            let member = world.run_of(server);
-            world.runs.insert(member.id, server);
+            let member = world.new_member(server);
+            world.server_by_run_id.insert(member.id, server);
             world.servers.push(Server::new(member));
             for other in 0..server {
                 match world.rng.u8(..6) {
@@ -86,12 +86,12 @@ impl World {
                 };
             }
         }
-        (0..count).for_each(|server| world.meet(server));
-        world.after(0, 1_000, Event::Trouble);
+        (0..count).for_each(|server| world.introduce(server));
+        world.schedule_within(0, 1_000, Event::InjectFault);
         world
     }
 
-    fn run_of(&mut self, server: usize) -> Member {
+    fn new_member(&mut self, server: usize) -> Member {
         let id = Uuid::from_u128((u128::from(self.now) << 80) | (self.rng.u128(..) >> 60));
         Member {
             id,
@@ -105,55 +105,55 @@ impl World {
     }
 
     /// A new server and the running ones learn of each other.
-    fn meet(&mut self, server: usize) {
-        let run = self.servers[server].member.id;
+    fn introduce(&mut self, server: usize) {
+        let run_id = self.servers[server].member.id;
         for other in (0..self.servers.len()).filter(|other| *other != server) {
-            let there = self.servers[other].member.id;
-            self.after(0, 1_000, Event::Known { server, run: there, is_there: true });
-            self.after(0, 1_000, Event::Known { server: other, run, is_there: true });
+            let other_run_id = self.servers[other].member.id;
+            self.schedule_within(0, 1_000, Event::MembershipChange { server, run_id: other_run_id, is_live: true });
+            self.schedule_within(0, 1_000, Event::MembershipChange { server: other, run_id, is_live: true });
         }
     }
 
-    fn at(&mut self, time: u64, event: Event) {
+    fn schedule_at(&mut self, time: u64, event: Event) {
         self.counter += 1;
         self.events.insert((time, self.counter), event);
     }
 
-    fn after(&mut self, least: u64, most: u64, event: Event) {
-        let time = self.now + self.rng.u64(least..=most);
-        self.at(time, event);
+    fn schedule_within(&mut self, min_ms: u64, max_ms: u64, event: Event) {
+        let time = self.now + self.rng.u64(min_ms..=max_ms);
+        self.schedule_at(time, event);
     }
 
     /// Sends an event over a link. It arrives after those sent before.
     fn send(&mut self, link: usize, end: usize, event: Event) {
-        let time = (self.now + self.rng.u64(1..=100)).max(self.links[link].arrives[end] + 1);
-        self.links[link].arrives[end] = time;
-        self.at(time, event);
+        let time = (self.now + self.rng.u64(1..=100)).max(self.links[link].last_arrival[end] + 1);
+        self.links[link].last_arrival[end] = time;
+        self.schedule_at(time, event);
     }
 
-    fn is_calm(&self) -> bool {
-        self.now >= CHAOS
+    fn faults_ended(&self) -> bool {
+        self.now >= FAULTS_END_MS
     }
 
-    fn is_split(&self, a: usize, b: usize) -> bool {
-        self.split.contains(&(a.min(b), a.max(b)))
+    fn is_partitioned(&self, a: usize, b: usize) -> bool {
+        self.partitions.contains(&(a.min(b), a.max(b)))
     }
 
-    fn is_running(&self, (server, run): (usize, Uuid)) -> bool {
-        self.servers[server].member.id == run
+    fn is_running(&self, (server, run_id): (usize, Uuid)) -> bool {
+        self.servers[server].member.id == run_id
     }
 
     /// Breaks the connection. Each end notices at its own time.
-    fn cut(&mut self, link: usize) {
+    fn break_link(&mut self, link: usize) {
         self.links[link].is_broken = true;
         for end in 0..2 {
-            self.after(0, HEARTBEAT_MS, Event::Lost { link, end });
+            self.schedule_within(0, HEARTBEAT_MS, Event::Lost { link, end });
         }
     }
 
-    fn trouble(&mut self) {
-        if self.is_calm() {
-            self.split.clear();
+    fn inject_fault(&mut self) {
+        if self.faults_ended() {
+            self.partitions.clear();
             return;
         }
         let count = self.servers.len();
@@ -161,51 +161,51 @@ impl World {
         match self.rng.u8(..8) {
             0 => self.restart(a),
             1 | 2 if a != b => {
-                if !self.split.remove(&(a.min(b), a.max(b))) {
-                    self.split.insert((a.min(b), a.max(b)));
+                if !self.partitions.remove(&(a.min(b), a.max(b))) {
+                    self.partitions.insert((a.min(b), a.max(b)));
                     let between = |l: &Link| !l.is_broken && l.ends.iter().all(|(s, _)| *s == a || *s == b);
                     let dead: Vec<_> = (0..self.links.len()).filter(|l| between(&self.links[*l])).collect();
-                    dead.into_iter().for_each(|link| self.cut(link));
+                    dead.into_iter().for_each(|link| self.break_link(link));
                 }
             }
             _ => {
                 let live: Vec<_> = (0..self.links.len()).filter(|l| !self.links[*l].is_broken).collect();
                 if let Some(link) = self.rng.choice(live) {
-                    self.cut(link);
+                    self.break_link(link);
                 }
             }
         }
         let time = self.now + self.rng.u64(1..1_500);
-        self.at(time.min(CHAOS), Event::Trouble);
+        self.schedule_at(time.min(FAULTS_END_MS), Event::InjectFault);
     }
 
     fn restart(&mut self, server: usize) {
-        let member = self.run_of(server);
+        let member = self.new_member(server);
         let old = std::mem::replace(&mut self.servers[server], Server::new(member)).member.id;
-        self.runs.insert(self.servers[server].member.id, server);
+        self.server_by_run_id.insert(self.servers[server].member.id, server);
         let live: Vec<_> = (0..self.links.len()).filter(|l| !self.links[*l].is_broken).collect();
         for link in live {
             if self.links[link].ends.contains(&(server, old)) {
-                self.cut(link);
+                self.break_link(link);
             }
         }
         for other in (0..self.servers.len()).filter(|other| *other != server) {
-            self.after(0, 3_000, Event::Known { server: other, run: old, is_there: false });
+            self.schedule_within(0, 3_000, Event::MembershipChange { server: other, run_id: old, is_live: false });
         }
-        self.meet(server);
+        self.introduce(server);
     }
 
     fn dial(&mut self, server: usize, peer: Uuid) {
-        let to = self.runs[&peer];
+        let to = self.server_by_run_id[&peer];
         let link = self.links.len();
         let ends = [(server, self.servers[server].member.id), (to, peer)];
-        self.links.push(Link { ends, is_open: [false; 2], is_broken: false, arrives: [0; 2] });
-        let conflict = Failure::TurnedAway(Code::NameTaken, "taken".to_owned());
+        self.links.push(Link { ends, is_open: [false; 2], is_broken: false, last_arrival: [0; 2] });
+        let conflict = DialError::Rejected(RejectCode::NameTaken, "taken".to_owned());
         match self.rng.u8(..20) {
-            0 if !self.is_calm() => {
-                self.after(1, DIAL_MS, Event::DialEnds { link, failure: Failure::Unreachable })
+            0 if !self.faults_ended() => {
+                self.schedule_within(1, DIAL_MS, Event::DialFailed { link, error: DialError::Unreachable })
             }
-            1 if !self.is_calm() => self.after(1, 200, Event::DialEnds { link, failure: conflict }),
+            1 if !self.faults_ended() => self.schedule_within(1, 200, Event::DialFailed { link, error: conflict }),
             _ => self.send(link, 1, Event::Syn { link }),
         }
     }
@@ -213,142 +213,142 @@ impl World {
     fn handle(&mut self, event: Event) {
         let now = self.start + Duration::from_millis(self.now);
         let server = match event {
-            Event::Wake { server, run } => {
-                if !self.is_running((server, run)) || self.servers[server].wakes_at != Some(self.now) {
+            Event::Timeout { server, run_id } => {
+                if !self.is_running((server, run_id)) || self.servers[server].timeout_at != Some(self.now) {
                     return;
                 }
-                self.servers[server].wakes_at = None;
-                let chance = self.rng.f64();
-                self.servers[server].settlement.on_time(now, chance);
+                self.servers[server].timeout_at = None;
+                let jitter = self.rng.f64();
+                self.servers[server].arbiter.handle_timeout(now, jitter);
                 server
             }
-            Event::Known { server, run, is_there } => {
-                let of = &self.servers[self.runs[&run]].member;
-                let (is_current, of) = (of.id == run, of.clone());
-                let settlement = &mut self.servers[server].settlement;
-                match (is_there, is_current) {
-                    (true, true) => settlement.wanted(now, &of),
+            Event::MembershipChange { server, run_id, is_live } => {
+                let member = &self.servers[self.server_by_run_id[&run_id]].member;
+                let (is_current, member) = (member.id == run_id, member.clone());
+                let arbiter = &mut self.servers[server].arbiter;
+                match (is_live, is_current) {
+                    (true, true) => arbiter.add_peer(now, &member),
                     (true, false) => (),
-                    (false, _) => settlement.unwanted(now, run),
+                    (false, _) => arbiter.remove_peer(now, run_id),
                 }
                 server
             }
             Event::Syn { link } => {
-                let [(a, _), there] = self.links[link].ends;
-                if self.is_split(a, there.0) || self.one_way.contains(&(a, there.0)) {
-                    self.after(DIAL_MS, DIAL_MS, Event::DialEnds { link, failure: Failure::Unreachable });
-                } else if !self.is_running(there) {
-                    let other = Failure::TurnedAway(Code::NotMe, "another".to_owned());
-                    let failure = if self.rng.bool() { Failure::ConnectionRefused } else { other };
-                    self.send(link, 0, Event::DialEnds { link, failure });
+                let [(a, _), remote] = self.links[link].ends;
+                if self.is_partitioned(a, remote.0) || self.one_way.contains(&(a, remote.0)) {
+                    self.schedule_within(DIAL_MS, DIAL_MS, Event::DialFailed { link, error: DialError::Unreachable });
+                } else if !self.is_running(remote) {
+                    let wrong_run_id = DialError::Rejected(RejectCode::WrongRunId, "another".to_owned());
+                    let error = if self.rng.bool() { DialError::ConnectionRefused } else { wrong_run_id };
+                    self.send(link, 0, Event::DialFailed { link, error });
                 } else {
-                    self.send(link, 0, Event::Shaken { link, end: 0 });
+                    self.send(link, 0, Event::HandshakeDone { link, end: 0 });
                 }
                 return;
             }
-            Event::DialEnds { link, failure } => {
-                let [here, (_, peer)] = self.links[link].ends;
-                if !self.is_running(here) {
+            Event::DialFailed { link, error } => {
+                let [local, (_, peer)] = self.links[link].ends;
+                if !self.is_running(local) {
                     return;
                 }
-                assert!(self.servers[here.0].dialing.remove(&peer));
-                self.servers[here.0].settlement.dial_failed(now, peer, failure);
-                here.0
+                assert!(self.servers[local.0].dialing.remove(&peer));
+                self.servers[local.0].arbiter.on_dial_failed(now, peer, error);
+                local.0
             }
-            Event::Shaken { link, end } => {
-                let (here, (there, peer)) = (self.links[link].ends[end], self.links[link].ends[1 - end]);
-                if !self.is_running(here) {
+            Event::HandshakeDone { link, end } => {
+                let (local, (remote, peer)) = (self.links[link].ends[end], self.links[link].ends[1 - end]);
+                if !self.is_running(local) {
                     return;
                 }
                 if self.links[link].is_broken {
                     if end == 0 {
-                        let failure = Failure::Unreachable;
-                        self.after(0, HEARTBEAT_MS, Event::DialEnds { link, failure });
+                        let error = DialError::Unreachable;
+                        self.schedule_within(0, HEARTBEAT_MS, Event::DialFailed { link, error });
                     }
                     return;
                 }
                 self.links[link].is_open[end] = true;
                 if end == 0 {
-                    assert!(self.servers[here.0].dialing.remove(&peer));
-                    self.send(link, 1, Event::Shaken { link, end: 1 });
-                } else if self.is_running((there, peer)) {
-                    let of = self.servers[there].member.clone();
-                    self.servers[here.0].settlement.wanted(now, &of);
+                    assert!(self.servers[local.0].dialing.remove(&peer));
+                    self.send(link, 1, Event::HandshakeDone { link, end: 1 });
+                } else if self.is_running((remote, peer)) {
+                    let member = self.servers[remote].member.clone();
+                    self.servers[local.0].arbiter.add_peer(now, &member);
                 }
-                self.servers[here.0].settlement.handshaken(now, link as u64, peer, end == 0);
-                here.0
+                self.servers[local.0].arbiter.on_handshake(now, link as u64, peer, end == 0);
+                local.0
             }
             Event::Adopted { link, end } => {
                 if self.links[link].is_broken || !self.links[link].is_open[end] {
                     return;
                 }
                 let server = self.links[link].ends[end].0;
-                self.servers[server].settlement.adopted(now, link as u64);
+                self.servers[server].arbiter.on_adopted(now, link as u64);
                 server
             }
             Event::Lost { link, end } => {
-                let here = self.links[link].ends[end];
-                if !std::mem::take(&mut self.links[link].is_open[end]) || !self.is_running(here) {
+                let local = self.links[link].ends[end];
+                if !std::mem::take(&mut self.links[link].is_open[end]) || !self.is_running(local) {
                     return;
                 }
-                self.servers[here.0].settlement.lost(now, link as u64);
-                here.0
+                self.servers[local.0].arbiter.on_link_lost(now, link as u64);
+                local.0
             }
-            Event::Trouble => return self.trouble(),
+            Event::InjectFault => return self.inject_fault(),
         };
-        self.obey(server);
+        self.apply_actions(server);
     }
 
     /// Carries out a settlement's actions and checks that they are consistent.
-    fn obey(&mut self, server: usize) {
-        let run = self.servers[server].member.id;
-        while let Some(action) = self.servers[server].settlement.poll() {
+    fn apply_actions(&mut self, server: usize) {
+        let run_id = self.servers[server].member.id;
+        while let Some(action) = self.servers[server].arbiter.poll() {
             self.trace.push((self.now, server, action.clone()));
-            let this = &mut self.servers[server];
+            let state = &mut self.servers[server];
             match action {
                 Action::Dial { peer, .. } => {
-                    assert!(this.dialing.insert(peer), "two dials to {peer}");
+                    assert!(state.dialing.insert(peer), "two dials to {peer}");
                     self.dial(server, peer);
                 }
                 Action::Adopt { link } => {
                     let link = link as usize;
-                    let end = usize::from(self.links[link].ends[1] == (server, run));
-                    assert!(run < self.links[link].ends[1 - end].1, "the higher id adopted a link");
+                    let end = usize::from(self.links[link].ends[1] == (server, run_id));
+                    assert!(run_id < self.links[link].ends[1 - end].1, "the higher id adopted a link");
                     self.send(link, 1 - end, Event::Adopted { link, end: 1 - end });
                 }
-                Action::Use { link, peer } => {
-                    assert_eq!(this.used.insert(peer, link), None, "two links in use with {peer}");
-                    this.told.retain(|(of, _)| *of != peer);
-                    let of = &self.links[link as usize];
-                    let end = usize::from(of.ends[1] == (server, run));
-                    assert!(of.is_open[end] && of.ends[1 - end].1 == peer, "unknown link");
+                Action::Activate { link, peer } => {
+                    assert_eq!(state.active.insert(peer, link), None, "two links in use with {peer}");
+                    state.reported.retain(|(id, _)| *id != peer);
+                    let connection = &self.links[link as usize];
+                    let end = usize::from(connection.ends[1] == (server, run_id));
+                    assert!(connection.is_open[end] && connection.ends[1 - end].1 == peer, "unknown link");
                 }
                 Action::Close { link, .. } => {
-                    assert!(this.used.values().all(|used| *used != link), "closed a link in use");
+                    assert!(state.active.values().all(|active| *active != link), "closed a link in use");
                     let link = link as usize;
-                    let end = usize::from(self.links[link].ends[1] == (server, run));
+                    let end = usize::from(self.links[link].ends[1] == (server, run_id));
                     self.links[link].is_open[end] = false;
                     if !self.links[link].is_broken {
                         self.send(link, 1 - end, Event::Lost { link, end: 1 - end });
                     }
                 }
-                Action::Lost { peer } => assert!(this.used.remove(&peer).is_some(), "no link was in use"),
-                Action::Gone { peer } => assert!(this.told.insert((peer, "gone")), "reported twice"),
-                Action::Suspect { peer } => assert!(this.told.insert((peer, "suspect")), "reported twice"),
+                Action::Lost { peer } => assert!(state.active.remove(&peer).is_some(), "no link was in use"),
+                Action::Dead { peer } => assert!(state.reported.insert((peer, "gone")), "reported twice"),
+                Action::Suspect { peer } => assert!(state.reported.insert((peer, "suspect")), "reported twice"),
                 Action::Conflict { .. } => (),
             }
         }
-        let deadline = self.servers[server].settlement.deadline();
+        let deadline = self.servers[server].arbiter.deadline();
         let deadline = deadline.map(|d| d.saturating_duration_since(self.start));
         // Timers may fire late, but never early.
-        let wake = deadline.map(|d| self.now.max(d.as_nanos().div_ceil(1_000_000) as u64));
-        if wake.is_some() && wake != self.servers[server].wakes_at {
-            self.at(wake.unwrap_or_default(), Event::Wake { server, run });
+        let timeout = deadline.map(|d| self.now.max(d.as_nanos().div_ceil(1_000_000) as u64));
+        if timeout.is_some() && timeout != self.servers[server].timeout_at {
+            self.schedule_at(timeout.unwrap_or_default(), Event::Timeout { server, run_id });
         }
-        self.servers[server].wakes_at = wake;
+        self.servers[server].timeout_at = timeout;
     }
 
-    fn play(&mut self, until: u64) {
+    fn run_until(&mut self, until: u64) {
         while let Some(next) = self.events.first_entry().filter(|next| next.key().0 <= until) {
             self.now = next.key().0;
             let event = next.remove();
@@ -357,17 +357,17 @@ impl World {
     }
 
     /// The link of each pair of servers. Panics if a pair has none.
-    fn settled(&self) -> Vec<u64> {
+    fn active_links(&self) -> Vec<u64> {
         let mut links = Vec::new();
         for a in &self.servers {
             for b in self.servers.iter().filter(|b| b.member.id > a.member.id) {
-                let (here, there) = (a.used.get(&b.member.id), b.used.get(&a.member.id));
-                assert_eq!(here, there, "{} and {} use two links", a.member.name, b.member.name);
+                let (link_a, link_b) = (a.active.get(&b.member.id), b.active.get(&a.member.id));
+                assert_eq!(link_a, link_b, "{} and {} use two links", a.member.name, b.member.name);
                 links.push(
-                    *here.unwrap_or_else(|| panic!("{} and {}: no link", a.member.name, b.member.name)),
+                    *link_a.unwrap_or_else(|| panic!("{} and {}: no link", a.member.name, b.member.name)),
                 );
             }
-            assert_eq!(a.used.len(), self.servers.len() - 1, "a link to a dead run");
+            assert_eq!(a.active.len(), self.servers.len() - 1, "a link to a dead run");
         }
         links
     }
@@ -376,20 +376,20 @@ impl World {
 impl Server {
     fn new(member: Member) -> Self {
         Server {
-            settlement: Settlement::new(member.id),
+            arbiter: LinkArbiter::new(member.id),
             member,
-            used: BTreeMap::new(),
+            active: BTreeMap::new(),
             dialing: BTreeSet::new(),
-            told: BTreeSet::new(),
-            wakes_at: None,
+            reported: BTreeSet::new(),
+            timeout_at: None,
         }
     }
 }
 
 /// Prints the failed history's seed on a panic.
-struct Seed(u64, usize);
+struct SeedGuard(u64, usize);
 
-impl Drop for Seed {
+impl Drop for SeedGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("failed history: seed {}, {} servers", self.0, self.1);
@@ -397,30 +397,30 @@ impl Drop for Seed {
     }
 }
 
-fn history(seed: u64, count: usize) -> Vec<(u64, usize, Action)> {
-    let _seed = Seed(seed, count);
+fn simulate(seed: u64, count: usize) -> Vec<(u64, usize, Action)> {
+    let _seed = SeedGuard(seed, count);
     let mut world = World::new(seed, count);
-    world.play(SETTLED);
-    let links = world.settled();
-    world.play(END);
-    assert_eq!(world.settled(), links, "links changed after the network recovered");
+    world.run_until(CONVERGED_BY_MS);
+    let links = world.active_links();
+    world.run_until(END_MS);
+    assert_eq!(world.active_links(), links, "links changed after the network recovered");
     world.trace
 }
 
-fn histories(seeds: std::ops::Range<u64>, count: usize) {
+fn simulate_seeds(seeds: std::ops::Range<u64>, count: usize) {
     for seed in seeds {
-        let trace = history(seed, count);
-        let _seed = Seed(seed, count);
-        assert!(trace == history(seed, count), "the same seed gave another history");
+        let trace = simulate(seed, count);
+        let _seed = SeedGuard(seed, count);
+        assert!(trace == simulate(seed, count), "the same seed gave another history");
     }
 }
 
 #[test]
-fn two_servers_settle_on_one_link() {
-    histories(0..1_000, 2);
+fn two_servers_converge_on_one_link() {
+    simulate_seeds(0..1_000, 2);
 }
 
 #[test]
-fn five_servers_settle_on_one_link_per_pair() {
-    histories(0..1_000, 5);
+fn five_servers_converge_on_one_link_per_pair() {
+    simulate_seeds(0..1_000, 5);
 }

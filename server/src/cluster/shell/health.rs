@@ -1,49 +1,49 @@
 //! Heartbeats: once a second, sends one to all linked servers, reports this server's load, and closes dead
-//! links. Started by [`Shell`].
+//! links. Started by [`Driver`].
 
-use super::{seen, Shell};
+use super::{member_statuses, Driver};
 use crate::cluster::Load;
 use crate::rt;
-use hubbub_hub::{Batch, Now};
+use hubbub_hub::{TurnContext, Now};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How often to send heartbeats and report the load.
-const HEARTBEAT: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// A link that has been silent for this long counts as dead. Five heartbeats.
-const SILENT: Duration = Duration::from_secs(5);
+const LINK_TIMEOUT: Duration = Duration::from_secs(5);
 /// If a heartbeat is this late, our own process was suspended and the peers were not silent.
-const PAUSED: Duration = Duration::from_millis(2_500);
+const SUSPEND_THRESHOLD: Duration = Duration::from_millis(2_500);
 
 /// Runs for ever.
-pub(super) async fn send_heartbeats(shell: Arc<Shell>) {
-    let (mut last, mut cpu) = (Instant::now(), cpu_time());
+pub(super) async fn send_heartbeats(driver: Arc<Driver>) {
+    let (mut last_tick, mut last_cpu) = (Instant::now(), cpu_time());
     loop {
-        rt::sleep(HEARTBEAT).await;
+        rt::sleep(HEARTBEAT_INTERVAL).await;
         let now = Now::read();
-        let elapsed = now.instant.saturating_duration_since(last);
-        let used = cpu_time();
-        let per_mille = (used.saturating_sub(cpu)).as_secs_f64() / elapsed.as_secs_f64().max(1e-3) * 1e3;
-        (last, cpu) = (now.instant, used);
-        let now_ms = shell.clock_ms();
-        for peer in shell.servers.peers.all() {
-            if elapsed > PAUSED {
-                peer.heard_ms.store(now_ms, Ordering::Relaxed);
-            } else if now_ms.saturating_sub(peer.heard_ms.load(Ordering::Relaxed)) > SILENT.as_millis() as u64
+        let elapsed = now.instant.saturating_duration_since(last_tick);
+        let total_cpu = cpu_time();
+        let cpu_per_mille = (total_cpu.saturating_sub(last_cpu)).as_secs_f64() / elapsed.as_secs_f64().max(1e-3) * 1e3;
+        (last_tick, last_cpu) = (now.instant, total_cpu);
+        let now_ms = driver.clock_ms();
+        for peer in driver.servers.peers.all() {
+            if elapsed > SUSPEND_THRESHOLD {
+                peer.last_received_ms.store(now_ms, Ordering::Relaxed);
+            } else if now_ms.saturating_sub(peer.last_received_ms.load(Ordering::Relaxed)) > LINK_TIMEOUT.as_millis() as u64
             {
-                log::warn!(server = &*peer.name; "no heartbeat for {} s; replacing the link", SILENT.as_secs());
-                peer.end();
+                log::warn!(server = &*peer.name; "no heartbeat for {} s; replacing the link", LINK_TIMEOUT.as_secs());
+                peer.close();
             }
         }
-        let mut batch = Batch::new(now);
-        shell.servers.peers.send_heartbeat(&shell.writer.hub, shell.servers.clock_us(now), &mut batch);
-        shell.writer.finish(batch).await;
-        let load = load(&shell, per_mille as u16, now);
-        shell.servers.set_load(load);
-        shell.with_node(|node, now| {
+        let mut turn = TurnContext::new(now);
+        driver.servers.peers.send_heartbeat(&driver.writer.hub, driver.servers.clock_us(now), &mut turn);
+        driver.writer.finish_turn(turn).await;
+        let load = measure_load(&driver, cpu_per_mille as u16, now);
+        driver.servers.set_load(load);
+        driver.with_node(|node, now| {
             node.set_load(now, load);
-            shell.servers.see(seen(node, now));
+            driver.servers.set_members(member_statuses(node, now));
         });
     }
 }
@@ -57,11 +57,11 @@ fn cpu_time() -> Duration {
     Duration::from_millis(10 * ticks)
 }
 
-pub(super) fn load(shell: &Shell, cpu: u16, now: Now) -> Load {
-    let (hub, servers) = (&shell.hub, &shell.servers);
+pub(super) fn measure_load(driver: &Driver, cpu: u16, now: Now) -> Load {
+    let (hub, servers) = (&driver.hub, &driver.servers);
     let clients = hub.clients.all();
     Load {
-        at: 0, // set when it is gossiped
+        seq: 0, // set when it is gossiped
         clients: clients.len() as u32,
         max_clients: u32::try_from(hub.limits.max_clients).unwrap_or(u32::MAX),
         channels: hub.channels.count() as u32,

@@ -1,7 +1,7 @@
-//! The background tasks of the cluster: accepting links, receiving packets, and timers. Started by [`Shell`],
+//! The background tasks of the cluster: accepting links, receiving packets, and timers. Started by [`Driver`],
 //! and decides nothing.
 
-use super::{Shell, MAX_PACKET};
+use super::{Driver, MAX_PACKET};
 use crate::cluster::link;
 use crate::rt::{self, Acceptor};
 use crate::supervisor::isolate_task;
@@ -14,13 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Packets handled in one turn before other tasks run. A guess.
-const PACKETS_A_TURN: usize = 64;
+const PACKETS_PER_TURN: usize = 64;
 /// The most handshakes in progress on accepted connections: fewer than the file descriptors reserved from
 /// clients, more than a cluster has servers that start at once. A guess. Beyond it, the oldest makes room: a server
 /// of the cluster needs only two round trips, and strangers who keep connections open must not keep it out.
 const MAX_HANDSHAKES: usize = 48;
 
-pub(super) async fn accept(shell: Arc<Shell>, acceptor: Acceptor) {
+pub(super) async fn accept_links(driver: Arc<Driver>, acceptor: Acceptor) {
     // Dropping one ends its handshake.
     let mut handshakes: VecDeque<oneshot::Sender<()>> = VecDeque::new();
     loop {
@@ -32,17 +32,17 @@ pub(super) async fn accept(shell: Arc<Shell>, acceptor: Acceptor) {
                 if handshakes.len() >= MAX_HANDSHAKES {
                     handshakes.pop_front();
                 }
-                let (handshake, displaced) = oneshot::channel();
+                let (handshake, aborted) = oneshot::channel();
                 handshakes.push_back(handshake);
-                let shell = shell.clone();
+                let driver = driver.clone();
                 rt::spawn(async move {
-                    let proven =
-                        match select(displaced, isolate_task(link::accept(&shell, socket, addr))).await {
+                    let authenticated =
+                        match select(aborted, isolate_task(link::accept(&driver, socket, addr))).await {
                             Either::Left(_) => None,
-                            Either::Right((proven, _)) => proven,
+                            Either::Right((authenticated, _)) => authenticated,
                         };
-                    if let Some((met, socket, rest)) = proven {
-                        link::run(shell, socket, met, rest, false).await;
+                    if let Some((session, socket, early_data)) = authenticated {
+                        link::run(driver, socket, session, early_data, false).await;
                     }
                 });
             }
@@ -54,29 +54,29 @@ pub(super) async fn accept(shell: Arc<Shell>, acceptor: Acceptor) {
     }
 }
 
-pub(super) async fn receive(shell: Arc<Shell>) {
+pub(super) async fn receive_gossip(driver: Arc<Driver>) {
     let mut packet = vec![0; MAX_PACKET + 1];
     loop {
-        let received = shell.udp.recv_from(&mut packet).await;
-        take(&shell, &packet, received);
+        let received = driver.udp.recv_from(&mut packet).await;
+        handle_datagram(&driver, &packet, received);
         // Waiting for a packet gives nobody a turn while there are some.
-        for _ in 0..PACKETS_A_TURN {
-            match shell.udp.get_ref().recv_from(&mut packet) {
+        for _ in 0..PACKETS_PER_TURN {
+            match driver.udp.get_ref().recv_from(&mut packet) {
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => break,
-                received => take(&shell, &packet, received),
+                received => handle_datagram(&driver, &packet, received),
             }
         }
         rt::yield_now().await;
     }
 }
 
-fn take(shell: &Arc<Shell>, packet: &[u8], received: io::Result<(usize, SocketAddr)>) {
+fn handle_datagram(driver: &Arc<Driver>, packet: &[u8], received: io::Result<(usize, SocketAddr)>) {
     match received {
         Ok((length, from)) => {
             let packet = &packet[..length];
-            shell.with_node(|node, now| {
-                if let Err(why) = node.receive(now, from, packet) {
-                    shell.refused(from, &why, now);
+            driver.with_node(|node, now| {
+                if let Err(error) = node.handle_packet(now, from, packet) {
+                    driver.log_rejected_packet(from, &error, now);
                 }
             });
         }
@@ -85,15 +85,15 @@ fn take(shell: &Arc<Shell>, packet: &[u8], received: io::Result<(usize, SocketAd
     }
 }
 
-pub(super) async fn keep_time(shell: Arc<Shell>) {
+pub(super) async fn run_timers(driver: Arc<Driver>) {
     loop {
-        let sooner = shell.sooner.listen();
-        let deadline = shell.node.lock().deadline();
+        let deadline_changed = driver.deadline_changed.listen();
+        let deadline = driver.node.lock().deadline();
         match deadline {
-            None => sooner.await,
+            None => deadline_changed.await,
             Some(deadline) => {
-                if rt::before(deadline, sooner).await.is_none() {
-                    shell.with_node(|node, now| node.on_time(now, fastrand::f64()));
+                if rt::timeout_at(deadline, deadline_changed).await.is_none() {
+                    driver.with_node(|node, now| node.handle_timeout(now, fastrand::f64()));
                 }
             }
         }

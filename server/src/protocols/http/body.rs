@@ -1,6 +1,6 @@
 //! Reads the body of a request, whole or in parts, within the client's memory quota.
 
-use super::problem::Problem;
+use super::problem::HttpError;
 use super::transport::Activity;
 use crate::net::connection::lease_input;
 use crate::rt;
@@ -28,7 +28,7 @@ pub struct Body {
     lease: Lease,
     is_started: bool,
     is_received: bool,
-    frames: usize,
+    frames_read: usize,
 }
 
 impl Body {
@@ -42,7 +42,7 @@ impl Body {
             activity: activity.clone(),
             buffer: Bytes::new(),
             lease: Lease::default(),
-            frames: 0,
+            frames_read: 0,
         }
     }
 
@@ -53,38 +53,38 @@ impl Body {
 
     /// Returns how many more bytes it is known to have: all of them, unless it is chunked and still arriving.
     pub fn known_length(&self) -> usize {
-        let announced = usize::try_from(self.incoming.size_hint().lower()).unwrap_or(usize::MAX);
-        self.buffer.len().saturating_add(announced)
+        let declared = usize::try_from(self.incoming.size_hint().lower()).unwrap_or(usize::MAX);
+        self.buffer.len().saturating_add(declared)
     }
 
     /// Returns all of it, without taking it. Fails with 413 if it has more than `max` bytes.
-    pub async fn peek_all(&mut self, max: usize) -> Result<Bytes, Problem> {
+    pub async fn peek_all(&mut self, max: usize) -> Result<Bytes, HttpError> {
         check_length(self.known_length(), max)?;
         let bytes = self.peek(max + 1).await?;
         check_length(bytes.len(), max).map(|()| bytes)
     }
 
     /// Reads a body that nobody has begun to read, if it has at most `max` bytes.
-    pub async fn skip(&mut self, max: usize) {
+    pub async fn discard_if_unread(&mut self, max: usize) {
         if !self.is_started {
             let _ = self.peek_all(max).await;
         }
     }
 
     /// Returns the next `length` bytes, or fewer at its end, without taking them.
-    pub async fn peek(&mut self, length: usize) -> Result<Bytes, Problem> {
+    pub async fn peek(&mut self, length: usize) -> Result<Bytes, HttpError> {
         self.fill(length).await?;
         Ok(self.buffer.slice(..length.min(self.buffer.len())))
     }
 
     /// Takes the next `length` bytes, or fewer at its end.
-    pub async fn take(&mut self, length: usize) -> Result<Bytes, Problem> {
+    pub async fn read(&mut self, length: usize) -> Result<Bytes, HttpError> {
         self.fill(length).await?;
         Ok(self.buffer.split_to(length.min(self.buffer.len())))
     }
 
     /// Reads until the buffer has `length` bytes, or the body ends.
-    async fn fill(&mut self, length: usize) -> Result<(), Problem> {
+    async fn fill(&mut self, length: usize) -> Result<(), HttpError> {
         if self.is_received || self.buffer.len() >= length {
             return Ok(());
         }
@@ -107,9 +107,9 @@ impl Body {
             }
             buffer.extend_from_slice(&data);
             self.activity.lock().last_progress = Instant::now();
-            self.frames += 1;
-            if self.frames.is_multiple_of(FRAMES_PER_TURN) {
-                rt::turn_of_long_work().await;
+            self.frames_read += 1;
+            if self.frames_read.is_multiple_of(FRAMES_PER_TURN) {
+                rt::acquire_time_slice().await;
             }
         }
         self.buffer = buffer.into();
@@ -117,27 +117,27 @@ impl Body {
     }
 
     /// Returns the data of the next frame. It is empty for trailers, and at the end.
-    async fn next_frame(&mut self) -> Result<Bytes, Problem> {
+    async fn next_frame(&mut self) -> Result<Bytes, HttpError> {
         let frame = self.incoming.frame().await.transpose();
         let frame =
-            frame.map_err(|_| Problem::new(40000, "the body is incomplete, or its chunks are malformed"))?;
+            frame.map_err(|_| HttpError::new(40000, "the body is incomplete, or its chunks are malformed"))?;
         self.is_received = frame.is_none() || self.incoming.is_end_stream();
         Ok(frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default())
     }
 }
 
 /// Fails with 413 if a body of `length` bytes exceeds `max`.
-pub fn check_length(length: usize, max: usize) -> Result<(), Problem> {
+pub fn check_length(length: usize, max: usize) -> Result<(), HttpError> {
     if length > max {
-        return Err(Problem::new(41301, format!("a body may have at most {max} bytes")));
+        return Err(HttpError::new(41301, format!("a body may have at most {max} bytes")));
     }
     Ok(())
 }
 
 /// Charges a buffer to a client. Fails with 429 if its quota is used up, or the server is short of memory.
-pub fn lease_buffer(client: &Client, bytes: usize) -> Result<Lease, Problem> {
+pub fn lease_buffer(client: &Client, bytes: usize) -> Result<Lease, HttpError> {
     if !memory::may_hold(bytes) {
-        return Err(memory::refusal().into());
+        return Err(memory::exhausted_error().into());
     }
     Ok(lease_input(client, bytes)?)
 }

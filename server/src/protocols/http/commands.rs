@@ -1,15 +1,15 @@
 //! The hub's commands as requests: `GET /v1/history?channel=ops`, or `POST /v1/history` with their arguments as a JSON
 //! object. The table of commands says what there is.
 
-use super::problem::Problem;
+use super::problem::HttpError;
 use super::request::Request;
-use hubbub_shared::command::{Command, Kind, Spoken, Value, Verb, MAX_ARGS, VERBS};
+use hubbub_shared::command::{Command, ArgKind, Encodings, Value, CommandSpec, MAX_ARGS, COMMANDS};
 use hubbub_shared::encoding::{json, lossy};
 use hubbub_shared::Op;
 use std::borrow::Cow;
 
 /// What these change or begin ends with the connection, so they need one that stays.
-const OF_A_CONNECTION: [Op; 14] = [
+const CONNECTION_SCOPED_OPS: [Op; 14] = [
     Op::Hello,
     Op::Name,
     Op::Whoami,
@@ -27,7 +27,7 @@ const OF_A_CONNECTION: [Op; 14] = [
 ];
 
 /// These change nothing, so that a request without a body may ask for them.
-const QUESTIONS: &[Op] = &[
+const READ_ONLY_OPS: &[Op] = &[
     Op::Help,
     Op::Ip,
     Op::Whois,
@@ -50,26 +50,26 @@ const QUESTIONS: &[Op] = &[
 ];
 
 /// The commands that can be requested.
-pub fn offered() -> impl Iterator<Item = &'static Verb> {
-    VERBS.iter().filter(|verb| verb.spoken != Spoken::TextOnly && !OF_A_CONNECTION.contains(&verb.op))
+pub fn supported_commands() -> impl Iterator<Item = &'static CommandSpec> {
+    COMMANDS.iter().filter(|spec| spec.encodings != Encodings::TextOnly && !CONNECTION_SCOPED_OPS.contains(&spec.op))
 }
 
 /// Whether a command may be a GET request.
-pub fn is_question(verb: &Verb) -> bool {
-    QUESTIONS.contains(&verb.op)
+pub fn is_read_only(spec: &CommandSpec) -> bool {
+    READ_ONLY_OPS.contains(&spec.op)
 }
 
 /// The command at `/v1/NAME`.
-pub fn find(name: &str) -> Result<&'static Verb, Problem> {
-    if let Some(verb) = offered().find(|verb| verb.name == name) {
-        return Ok(verb);
+pub fn find(name: &str) -> Result<&'static CommandSpec, HttpError> {
+    if let Some(spec) = supported_commands().find(|spec| spec.name == name) {
+        return Ok(spec);
     }
-    Err(match VERBS.iter().find(|verb| verb.name == name && verb.spoken != Spoken::TextOnly) {
-        Some(_) => Problem::new(
+    Err(match COMMANDS.iter().find(|spec| spec.name == name && spec.encodings != Encodings::TextOnly) {
+        Some(_) => HttpError::new(
             40000,
             format!("{name} needs a connection that stays: use the WebSocket /v1/connect"),
         ),
-        None => Problem::new(40401, format!("there is no /v1/{name}; /openapi.json lists all")),
+        None => HttpError::new(40401, format!("there is no /v1/{name}; /openapi.json lists all")),
     })
 }
 
@@ -77,65 +77,65 @@ pub fn find(name: &str) -> Result<&'static Verb, Problem> {
 #[allow(clippy::large_enum_variant)] // one lives on the stack per request; a box would cost an allocation
 pub enum Arguments<'a> {
     /// From the query, in the order of the verb's arguments.
-    Words([Option<Cow<'a, str>>; MAX_ARGS]),
+    Query([Option<Cow<'a, str>>; MAX_ARGS]),
     /// A whole JSON command.
     Json(String),
 }
 
 impl<'a> Arguments<'a> {
     /// Reads them.
-    pub fn read(verb: &'static Verb, request: &Request<'a>, body: &[u8]) -> Result<Arguments<'a>, Problem> {
-        if !matches!(request.method, "GET" | "POST" | "PUT") || request.method == "GET" && !is_question(verb)
+    pub fn parse(spec: &'static CommandSpec, request: &Request<'a>, body: &[u8]) -> Result<Arguments<'a>, HttpError> {
+        if !matches!(request.method, "GET" | "POST" | "PUT") || request.method == "GET" && !is_read_only(spec)
         {
-            return Err(Problem::new(40500, format!("send a POST request to /v1/{}", verb.name)));
+            return Err(HttpError::new(40500, format!("send a POST request to /v1/{}", spec.name)));
         }
         if body.trim_ascii().is_empty() {
-            let mut words: [Option<Cow<'a, str>>; MAX_ARGS] = Default::default();
-            for (name, value) in request.pairs().filter(|(name, _)| name != "auth") {
-                let at = verb.args.iter().position(|arg| arg.name == name).ok_or_else(|| {
-                    let names: Vec<_> = verb.args.iter().map(|arg| arg.name).collect();
+            let mut query_values: [Option<Cow<'a, str>>; MAX_ARGS] = Default::default();
+            for (name, value) in request.query_pairs().filter(|(name, _)| name != "auth") {
+                let index = spec.args.iter().position(|arg| arg.name == name).ok_or_else(|| {
+                    let names: Vec<_> = spec.args.iter().map(|arg| arg.name).collect();
                     let message =
-                        format!("{} has no argument {name:?}; it takes {}", verb.name, names.join(", "));
-                    Problem::new(40000, message)
+                        format!("{} has no argument {name:?}; it takes {}", spec.name, names.join(", "));
+                    HttpError::new(40000, message)
                 })?;
-                words[at] = Some(value);
+                query_values[index] = Some(value);
             }
             // A question with something to set would change it.
-            if request.method == "GET" && matches!(verb.op, Op::Topic | Op::Welcome) && words[1].is_some() {
-                return Err(Problem::new(40500, format!("send a POST request to change the {}", verb.name)));
+            if request.method == "GET" && matches!(spec.op, Op::Topic | Op::Welcome) && query_values[1].is_some() {
+                return Err(HttpError::new(40500, format!("send a POST request to change the {}", spec.name)));
             }
-            return Ok(Arguments::Words(words));
+            return Ok(Arguments::Query(query_values));
         }
-        let body = if verb.args.iter().any(|arg| arg.kind == Kind::Data) {
+        let body = if spec.args.iter().any(|arg| arg.kind == ArgKind::Data) {
             lossy::decode(body)
         } else {
-            std::str::from_utf8(body).map_err(|_| Problem::new(40011, "the body is not UTF-8"))?.into()
+            std::str::from_utf8(body).map_err(|_| HttpError::new(40011, "the body is not UTF-8"))?.into()
         };
         let Some(rest) = body.trim().strip_prefix('{') else {
-            return Err(Problem::new(40024, "the body must be a JSON object with the arguments"));
+            return Err(HttpError::new(40024, "the body must be a JSON object with the arguments"));
         };
         let comma = if rest.trim_start().starts_with('}') { "" } else { "," };
-        Ok(Arguments::Json(format!(r#"{{"op":"{}"{comma}{rest}"#, verb.name)))
+        Ok(Arguments::Json(format!(r#"{{"op":"{}"{comma}{rest}"#, spec.name)))
     }
 
     /// The command, without an id: the reply is the response.
-    pub fn command(&self, verb: &'static Verb) -> Result<Command<'_>, Problem> {
+    pub fn to_command(&self, spec: &'static CommandSpec) -> Result<Command<'_>, HttpError> {
         match self {
             Arguments::Json(text) => {
-                let command = json::parse(text).map_err(|misread| Problem::from(misread.refusal))?;
+                let command = json::parse(text).map_err(|failure| HttpError::from(failure.error))?;
                 Ok(Command { id: None, ..command })
             }
-            Arguments::Words(words) => {
+            Arguments::Query(query_values) => {
                 let mut values = [None; MAX_ARGS];
-                for (value, word) in values.iter_mut().zip(words) {
-                    *value = word.as_deref().map(Value::Text);
+                for (value, query_value) in values.iter_mut().zip(query_values) {
+                    *value = query_value.as_deref().map(Value::Text);
                 }
                 let missing =
-                    verb.args.iter().zip(&values).find(|(arg, value)| arg.required && value.is_none());
+                    spec.args.iter().zip(&values).find(|(arg, value)| arg.required && value.is_none());
                 if let Some((arg, _)) = missing {
-                    return Err(Problem::new(40000, format!("{} needs {}", verb.name, arg.name)));
+                    return Err(HttpError::new(40000, format!("{} needs {}", spec.name, arg.name)));
                 }
-                Ok(Command { verb, id: None, values })
+                Ok(Command { spec, id: None, values })
             }
         }
     }

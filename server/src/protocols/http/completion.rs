@@ -1,11 +1,11 @@
 //! Responses whose body is streamed but finite: polls and downloads. The connection's next request waits for their end.
 
-use super::problem::Problem;
+use super::problem::HttpError;
 use super::session::Session;
-use crate::net::connection::{answered, Input, Protocol};
+use crate::net::connection::{wait_until, Input, Protocol};
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
-use hubbub_hub::{Batch, Flow, Stream};
+use hubbub_hub::{TurnContext, FlowControl, Stream};
 use std::net::Shutdown;
 
 /// The work that a handler leaves for the time in which hyper sends the body.
@@ -22,10 +22,10 @@ impl Session {
     /// Starts a protocol that writes the body to the pipe. The returned future is ready once all of that is sent.
     pub async fn begin_poll(
         &mut self,
-        start: impl FnOnce(&mut Session, &mut Batch) -> Result<Box<dyn Protocol>, Problem>,
-    ) -> Result<BoxFuture<'static, ()>, Problem> {
+        start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
+    ) -> Result<BoxFuture<'static, ()>, HttpError> {
         let (sender, sent) = oneshot::channel();
-        self.completion = Some(Completion::Poll(self.start_protocol(Flow::Bounded, start).await?, sender));
+        self.completion = Some(Completion::Poll(self.start_protocol(FlowControl::Bounded, start).await?, sender));
         Ok(Box::pin(async {
             if sent.await.is_err() {
                 // The hub has closed the client, so the body ends with the pipe.
@@ -54,7 +54,7 @@ impl Session {
                 }
                 let _ = sent.send(());
                 self.client.end_stream();
-                self.pipe.set_flow(Flow::Unbounded);
+                self.pipe.set_flow(FlowControl::Unbounded);
             }
             Completion::Download(dropped) => drop(dropped.await),
         }
@@ -62,10 +62,10 @@ impl Session {
     }
 
     /// Runs a protocol without input. Fails if the hub closes the client before its end.
-    async fn run_to_end(&mut self, protocol: &mut dyn Protocol) -> Result<(), Problem> {
+    async fn run_to_end(&mut self, protocol: &mut dyn Protocol) -> Result<(), HttpError> {
         while !protocol.is_finished() {
-            answered(&self.client, || !protocol.is_blocked()).await;
-            self.in_batch(|_, batch| Ok(protocol.on_data(batch, Input::Lent(&[])))).await?;
+            wait_until(&self.client, || !protocol.is_blocked()).await;
+            self.run_turn(|_, turn| Ok(protocol.on_data(turn, Input::Borrowed(&[])))).await?;
         }
         Ok(())
     }

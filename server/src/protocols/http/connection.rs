@@ -2,13 +2,13 @@
 
 use super::request::MAX_HEAD;
 use super::response::{Response, REPLIES};
-use super::session::{Session, Site, Successor};
-use super::transport::{Activity, Link, Transport};
-use crate::net::connection::{Input, Protocol, Served, CLOSED_BY_CLIENT};
-use crate::net::writer::{Receiver, Writer};
+use super::session::{Session, HttpContext, Successor};
+use super::transport::{Activity, SharedSocket, Transport};
+use crate::net::connection::{Input, Protocol, TakeoverOutcome, CLOSED_BY_CLIENT};
+use crate::net::writer::{Recipient, Writer};
 use crate::{rt, supervisor};
 use futures::future::{BoxFuture, FutureExt};
-use hubbub_hub::{Batch, Client, Pipe, Stream};
+use hubbub_hub::{TurnContext, Client, Pipe, Stream};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use parking_lot::Mutex;
@@ -26,24 +26,24 @@ const MAX_BUFFER: usize = 2 * MAX_HEAD;
 const PIPELINE_BATCH: usize = 32;
 
 /// A client that speaks HTTP. It only passes the connection to hyper.
-pub struct Http {
-    site: Arc<Site>,
+pub struct HttpConnection {
+    shared: Arc<HttpContext>,
     client: Arc<Client>,
     /// `None` once hyper has the connection.
     pipe: Option<Arc<Pipe>>,
 }
 
-impl Http {
+impl HttpConnection {
     /// Redirects a client's output, which from now on consists of the bodies of responses.
-    pub fn new(site: &Arc<Site>, client: &Arc<Client>) -> Http {
+    pub fn new(shared: &Arc<HttpContext>, client: &Arc<Client>) -> HttpConnection {
         let pipe = client.redirect();
         client.set_format(&REPLIES);
-        Http { site: site.clone(), client: client.clone(), pipe: Some(pipe) }
+        HttpConnection { shared: shared.clone(), client: client.clone(), pipe: Some(pipe) }
     }
 }
 
-impl Protocol for Http {
-    fn on_data(&mut self, _: &mut Batch, _: Input<'_>) -> usize {
+impl Protocol for HttpConnection {
+    fn on_data(&mut self, _: &mut TurnContext, _: Input<'_>) -> usize {
         0
     }
 
@@ -55,13 +55,13 @@ impl Protocol for Http {
         &mut self,
         writer: &Arc<Writer>,
         unread: &mut Vec<u8>,
-    ) -> Option<BoxFuture<'static, Served>> {
+    ) -> Option<BoxFuture<'static, TakeoverOutcome>> {
         let (pipe, client) = (self.pipe.take()?, &self.client);
         let transport =
             Transport::new(writer.hub.clone(), client.clone(), pipe.clone(), std::mem::take(unread));
-        let link = transport.link.clone();
-        let (activity, successor) = (link.activity.clone(), Arc::default());
-        let session = Session::new(&self.site, writer, client, &pipe, &activity, &successor);
+        let socket = transport.socket.clone();
+        let (activity, successor) = (socket.activity.clone(), Arc::default());
+        let session = Session::new(&self.shared, writer, client, &pipe, &activity, &successor);
         let next_completion = Arc::<Mutex<_>>::default();
         let service = Service {
             session: Arc::new(futures::lock::Mutex::new(session)),
@@ -83,14 +83,14 @@ impl Protocol for Http {
         let driver = Box::new(Driver {
             http,
             result: None,
-            link,
+            socket,
             writer,
             client,
             pipe,
             activity,
             next_completion,
             completion: None,
-            alarm: rt::Alarm::default(),
+            timer: rt::LazyTimer::default(),
             closed_at: None,
         });
         Some(driver.serve(successor).boxed())
@@ -113,22 +113,22 @@ impl hyper::service::Service<hyper::Request<Incoming>> for Service {
     fn call(&self, request: hyper::Request<Incoming>) -> Self::Future {
         let mut activity = self.activity.lock();
         (activity.awaits_head, activity.last_progress) = (false, Instant::now());
-        let earlier = activity.requests_since_read;
+        let pipeline_index = activity.requests_since_read;
         activity.requests_since_read += 1;
 
         let (session, slot) = (self.session.clone(), self.completion.clone());
         Box::pin(async move {
-            let is_batched = !earlier.is_multiple_of(PIPELINE_BATCH);
-            if earlier > 0 {
+            let is_batched = !pipeline_index.is_multiple_of(PIPELINE_BATCH);
+            if pipeline_index > 0 {
                 // One read may contain a thousand requests.
-                rt::turn_of_long_work().await;
+                rt::acquire_time_slice().await;
             }
             let mut session = session.lock_owned().await;
             session.is_batched = is_batched;
             let response = session.handle(request).await;
             if let Some(completion) = session.completion.take() {
                 *slot.lock() = Some(Box::pin(async move { session.complete_response(completion).await }));
-            } else if earlier == 0 && session.count_request() {
+            } else if pipeline_index == 0 && session.count_request() {
                 // Respond after all ready connections are handled. Otherwise their next requests would interrupt that, at
                 // the cost of a context switch each.
                 rt::yield_now().await;
@@ -143,7 +143,7 @@ struct Driver {
     http: http1::Connection<Transport, Service>,
     /// How `http` has ended, while its last responses are being sent.
     result: Option<hyper::Result<()>>,
-    link: Arc<Link>,
+    socket: Arc<SharedSocket>,
     writer: Arc<Writer>,
     client: Arc<Client>,
     pipe: Arc<Pipe>,
@@ -151,16 +151,16 @@ struct Driver {
     /// The rest of the response that has just begun, and that of the one being sent.
     next_completion: Arc<Mutex<Option<BoxFuture<'static, ()>>>>,
     completion: Option<BoxFuture<'static, ()>>,
-    alarm: rt::Alarm,
+    timer: rt::LazyTimer,
     /// When the hub was found to have closed the client. Reading slowly earns it no more time after that.
     closed_at: Option<Instant>,
 }
 
 impl Driver {
     /// Answers requests until the connection ends, or until a handler puts another protocol into `successor`.
-    async fn serve(mut self: Box<Self>, successor: Arc<Mutex<Option<Successor>>>) -> Served {
-        let ended = poll_fn(|context| {
-            self.client.task.register(context.waker());
+    async fn serve(mut self: Box<Self>, successor: Arc<Mutex<Option<Successor>>>) -> TakeoverOutcome {
+        let outcome = poll_fn(|context| {
+            self.client.waker.register(context.waker());
             if !self.client.outbox.is_open() {
                 Pin::new(&mut self.http).graceful_shutdown();
             }
@@ -169,9 +169,9 @@ impl Driver {
                 polled => polled.map(Some),
             }
         });
-        let (ended, successor) = (ended.await, successor.lock().take());
+        let (outcome, successor) = (outcome.await, successor.lock().take());
 
-        match (ended, successor) {
+        match (outcome, successor) {
             (None, Some(Successor::Body(protocol))) => {
                 // hyper reads nothing while it sends a response, so the protocol notices when the client leaves.
                 rt::spawn(async move {
@@ -181,31 +181,31 @@ impl Driver {
                     self.close(result.unwrap_or(Err("internal error")));
                     // The protocol may be waiting for the pipe to drain.
                     self.client.outbox.fail();
-                    self.client.task.wake();
+                    self.client.waker.wake();
                 });
-                Served::Switched(protocol, Vec::new())
+                TakeoverOutcome::Switched(protocol, Vec::new())
             }
             (Some(Ok(())), Some(Successor::Upgrade(protocol))) => {
                 let Driver { http, pipe, .. } = *self;
                 let http1::Parts { read_buf, io, .. } = http.into_parts();
                 pipe.detach();
-                Served::Switched(protocol, [read_buf, io.unread].concat())
+                TakeoverOutcome::Switched(protocol, [read_buf, io.unread].concat())
             }
-            (ended, _) => Served::Ended(self.close(ended.unwrap_or(Ok(())))),
+            (outcome, _) => TakeoverOutcome::Closed(self.close(outcome.unwrap_or(Ok(())))),
         }
     }
 
     /// Polls the connection to its end. The error is the reason for the list of closed clients.
-    fn poll(&mut self, context: &mut Context<'_>, may_idle_out: bool) -> Poll<Result<(), &'static str>> {
+    fn poll(&mut self, context: &mut Context<'_>, enforce_idle_timeout: bool) -> Poll<Result<(), &'static str>> {
         if self.result.is_none() {
             match self.http.poll_unpin(context) {
                 Poll::Ready(result) => self.result = Some(result),
                 Poll::Pending => self.poll_completion(context),
             }
         }
-        let is_drained = self.link.poll_drain(context).map_err(|_| "connection reset")?.is_ready();
+        let is_drained = self.socket.poll_drain(context).map_err(|_| "connection reset")?.is_ready();
         let Some(result) = self.result.take_if(|_| is_drained) else {
-            return self.poll_timeout(context, may_idle_out);
+            return self.poll_timeout(context, enforce_idle_timeout);
         };
         Poll::Ready(match (result, self.activity.lock().failure) {
             (_, Some(failure)) => Err(failure),
@@ -227,7 +227,7 @@ impl Driver {
     fn poll_timeout(
         &mut self,
         context: &mut Context<'_>,
-        may_idle_out: bool,
+        enforce_idle_timeout: bool,
     ) -> Poll<Result<(), &'static str>> {
         let limits = &self.writer.hub.limits;
         loop {
@@ -237,12 +237,12 @@ impl Driver {
             }
             let timeout_s = if is_write_blocked { limits.stall_timeout_s } else { limits.idle_timeout_s };
             let deadline =
-                (is_write_blocked || may_idle_out).then(|| last_progress + Duration::from_secs(timeout_s));
-            ready!(self.alarm.poll(deadline, context));
+                (is_write_blocked || enforce_idle_timeout).then(|| last_progress + Duration::from_secs(timeout_s));
+            ready!(self.timer.poll(deadline, context));
 
             if is_write_blocked {
                 self.client
-                    .stalled(&self.writer, format!("nothing was read of what was sent for {timeout_s} s"));
+                    .on_stalled(&self.writer, format!("nothing was read of what was sent for {timeout_s} s"));
                 return Poll::Ready(Err("connection timed out"));
             }
             if !self.client.is_waiting() && self.client.outbox.queued() == 0 {
@@ -256,8 +256,8 @@ impl Driver {
     /// Shuts the socket down, and returns the reason.
     fn close(&self, result: Result<(), &'static str>) -> &'static str {
         self.pipe.shutdown(Shutdown::Both);
-        if let Some(socket) = self.client.stream() {
-            socket.shutdown(if result.is_ok() { Shutdown::Write } else { Shutdown::Both });
+        if let Some(stream) = self.client.stream() {
+            stream.shutdown(if result.is_ok() { Shutdown::Write } else { Shutdown::Both });
         }
         result.err().unwrap_or(CLOSED_BY_CLIENT)
     }

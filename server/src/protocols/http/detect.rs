@@ -2,42 +2,42 @@
 //! as commands: any web page can make a browser send a request to a hub on the same machine, and the lines of its body
 //! would run.
 
-use super::{Http, Site};
-use crate::net::connection::{Detected, Input, Protocol};
+use super::{HttpConnection, HttpContext};
+use crate::net::connection::{Detection, Input, Protocol};
 use crate::operations::Server;
-use hubbub_hub::{Batch, Client, Farewell};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_hub::{TurnContext, Client, CloseReason};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use std::sync::Arc;
 
 /// A client that sent an HTTP request to a port of an older system.
-struct Refused {
+struct RejectedRequest {
     server: Arc<Server>,
     client: Arc<Client>,
 }
 
 /// Checks whether a connection starts with an HTTP request.
-pub fn detect(site: &Arc<Site>, client: &Arc<Client>, bytes: &[u8]) -> Detected {
-    is_http(bytes, || Box::new(Http::new(site, client)))
+pub fn detect(shared: &Arc<HttpContext>, client: &Arc<Client>, bytes: &[u8]) -> Detection {
+    detect_with(bytes, || Box::new(HttpConnection::new(shared, client)))
 }
 
 /// The same for a port where it is not answered.
-pub fn refuse(server: &Arc<Server>, client: &Arc<Client>, bytes: &[u8]) -> Detected {
-    is_http(bytes, || Box::new(Refused { server: server.clone(), client: client.clone() }))
+pub fn detect_and_reject(server: &Arc<Server>, client: &Arc<Client>, bytes: &[u8]) -> Detection {
+    detect_with(bytes, || Box::new(RejectedRequest { server: server.clone(), client: client.clone() }))
 }
 
-fn is_http(bytes: &[u8], start: impl FnOnce() -> Box<dyn Protocol>) -> Detected {
-    match first_line(bytes) {
-        FirstLine::Other => Detected::No,
-        FirstLine::Incomplete => Detected::Incomplete,
-        FirstLine::Http => Detected::Yes(start()),
+fn detect_with(bytes: &[u8], start: impl FnOnce() -> Box<dyn Protocol>) -> Detection {
+    match classify_first_line(bytes) {
+        FirstLine::Other => Detection::No,
+        FirstLine::Incomplete => Detection::Incomplete,
+        FirstLine::Http => Detection::Yes(start()),
     }
 }
 
-impl Protocol for Refused {
-    fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
-        self.client.set_last_words(answer(input.unread()));
-        let refusal = Refusal::new(Code::BadCommand, "it sent an HTTP request to a port of an older system");
-        self.server.hub.close(&self.client, Farewell::Sent(refusal), batch);
+impl Protocol for RejectedRequest {
+    fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
+        self.client.set_close_frame(rejection_response(input.unread()));
+        let error = ProtocolError::new(Code::BadCommand, "it sent an HTTP request to a port of an older system");
+        self.server.hub.close(&self.client, CloseReason::Error(error), turn);
         input.unread().len()
     }
 
@@ -65,12 +65,12 @@ const MAX_REQUEST_LINE: usize = 16 << 10;
 
 /// Classifies the first bytes of a connection. A request line has the form `METHOD TARGET HTTP/VERSION`. No command
 /// of the hub looks like that, because no name starts with a slash.
-fn first_line(bytes: &[u8]) -> FirstLine {
+fn classify_first_line(bytes: &[u8]) -> FirstLine {
     let bytes = bytes.trim_ascii_start();
     let end = memchr::memchr(b'\n', bytes);
     let line = bytes[..end.unwrap_or(bytes.len())].trim_ascii_end();
     let (method, target) = match memchr::memchr(b' ', line) {
-        Some(at) => (&line[..at], line[at..].trim_ascii_start()),
+        Some(space) => (&line[..space], line[space..].trim_ascii_start()),
         None => (line, [].as_slice()),
     };
     let may_be_target = target.is_empty() || target.starts_with(b"/") || target.starts_with(b"*");
@@ -92,7 +92,7 @@ fn first_line(bytes: &[u8]) -> FirstLine {
 }
 
 /// The complete HTTP response to a request that starts with these bytes.
-fn answer(request: &[u8]) -> Box<[u8]> {
+fn rejection_response(request: &[u8]) -> Box<[u8]> {
     let text =
         "This port of a Hubbub hub is for an older system. Send HTTP requests to the hub's client port.\n";
     // A response to HEAD has no body, only its length.
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn request_lines_are_known_by_their_form() {
+    fn request_lines_are_detected() {
         for line in [
             "GET / HTTP/1.1\r\n",
             "POST /?x=1 HTTP/1.0\n",
@@ -119,23 +119,23 @@ mod tests {
             "\r\nGET / HTTP/1.1\r\n",
             "GET  /  HTTP/1.1 \r\n",
         ] {
-            assert_eq!(first_line(line.as_bytes()), FirstLine::Http, "{line:?}");
+            assert_eq!(classify_first_line(line.as_bytes()), FirstLine::Http, "{line:?}");
             // Nothing is decided before the end of the line, however it is split.
             let end = line.trim_start().find('\n').unwrap_or_default() + line.len() - line.trim_start().len();
-            for cut in 0..end {
-                let judged = first_line(&line.as_bytes()[..cut]);
-                assert!(judged == FirstLine::Incomplete, "{line:?} {cut} {judged:?}");
+            for split in 0..end {
+                let actual = classify_first_line(&line.as_bytes()[..split]);
+                assert!(actual == FirstLine::Incomplete, "{line:?} {split} {actual:?}");
             }
         }
     }
 
     #[test]
-    fn a_method_may_start_like_json() {
-        assert_eq!(first_line(b"{x / HTTP/1.1\r\n"), FirstLine::Http);
+    fn method_may_start_with_brace() {
+        assert_eq!(classify_first_line(b"{x / HTTP/1.1\r\n"), FirstLine::Http);
     }
 
     #[test]
-    fn commands_are_not_taken_for_requests() {
+    fn commands_are_not_detected_as_http() {
         for line in [
             "publish ops GET / HTTP/1.1\n",
             "publish ops HTTP/1.1\n",
@@ -146,7 +146,7 @@ mod tests {
             "{\"op\":\"ping\"}",
             "\0\0\0\u{2}{}",
         ] {
-            assert_eq!(first_line(line.as_bytes()), FirstLine::Other, "{line:?}");
+            assert_eq!(classify_first_line(line.as_bytes()), FirstLine::Other, "{line:?}");
         }
     }
 }

@@ -2,18 +2,18 @@
 //! [`crate::engine::attachments`] stores them.
 
 use super::body::{self, Body};
-use super::problem::Problem;
+use super::problem::HttpError;
 use super::request::Request;
 use super::response::{self, Response, ResponseExt};
 use super::session::Session;
-use crate::access::unguessable;
-use crate::engine::attachments::{Attachments, Stored, CHUNK, MAX_UPLOAD_MS};
-use crate::net::connection::answered;
+use crate::access::random_secret;
+use crate::engine::attachments::{Attachments, StoredAttachment, CHUNK_BYTES, MAX_UPLOAD_MS};
+use crate::net::connection::wait_until;
 use crate::rt;
 use hubbub_hub::Now;
-use hubbub_shared::access::{Kind, Right};
-use hubbub_shared::limits::MAX_FILE;
-use hubbub_shared::names::is_hubs_own;
+use hubbub_shared::access::{SubjectKind, Permission};
+use hubbub_shared::limits::MAX_ATTACHMENT_BYTES;
+use hubbub_shared::names::is_system_channel;
 use hubbub_shared::notification::Attachment;
 use hyper::{header, StatusCode};
 use percent_encoding::{utf8_percent_encode, NON_ALPHANUMERIC};
@@ -24,13 +24,13 @@ use std::time::{Duration, Instant};
 
 /// The response to an upload.
 #[derive(serde::Serialize, schemars::JsonSchema)]
-pub struct Uploaded {
+pub struct UploadResponse {
     /// The stored file. To attach it to a message, put this object as JSON in the header `attachment`.
     pub attachment: Attachment,
 }
 
 /// The bytes of a file name that are stored for downloads: what file systems allow.
-const MAX_FILENAME: usize = 255;
+const MAX_FILENAME_BYTES: usize = 255;
 const UNKNOWN_TYPE: &str = "application/octet-stream";
 
 /// A file that a client is about to send.
@@ -38,7 +38,7 @@ pub struct NewFile<'a> {
     /// The file name that the client gave. It may be empty.
     pub name: &'a str,
     /// Whether it is for a channel, whose deletion deletes it, or for a person.
-    pub kind: Kind,
+    pub kind: SubjectKind,
     /// The name of that channel or person.
     pub subject: &'a str,
     /// The size of the message that accompanies it, for the rate limit.
@@ -47,11 +47,11 @@ pub struct NewFile<'a> {
 
 impl Session {
     /// Checks that the caller may store a file for a channel or a person.
-    pub(super) fn authorize_file(&self, kind: Kind, name: &str) -> Result<(), Problem> {
-        self.caller.may(Right::Write, kind, name, &self.site.server.access)?;
+    pub(super) fn authorize_file(&self, kind: SubjectKind, name: &str) -> Result<(), HttpError> {
+        self.caller.authorize(Permission::Write, kind, name, &self.shared.server.access)?;
         // Replying to an inbox needs no write permission, so it must not store anything.
-        if is_hubs_own(name) {
-            return Err(Problem::new(40301, "files cannot be sent to inboxes; publish to a channel"));
+        if is_system_channel(name) {
+            return Err(HttpError::new(40301, "files cannot be sent to inboxes; publish to a channel"));
         }
         Ok(())
     }
@@ -66,42 +66,42 @@ impl Session {
         file: NewFile<'_>,
         request: &Request<'_>,
         body: &mut Body,
-    ) -> Result<Attachment, Problem> {
+    ) -> Result<Attachment, HttpError> {
         let NewFile { name, kind, subject, message_bytes } = file;
-        let (site, tenant) = (self.site.clone(), self.client.tenant());
+        let (shared, tenant) = (self.shared.clone(), self.client.tenant());
         self.authorize_file(kind, subject)?;
-        site.server.engine()?;
-        let files = site.files.as_ref().ok_or_else(|| Problem::new(40014, "this server takes no files"))?;
-        let (max, mut paid) = (MAX_FILE.max(site.server.hub.limits.max_frame), body.known_length());
-        body::check_length(paid, max)?;
-        if paid > files.budget {
-            return Err(Problem::new(41301, format!("this server has {} bytes for files", files.budget)));
+        shared.server.engine()?;
+        let files = shared.files.as_ref().ok_or_else(|| HttpError::new(40014, "this server takes no files"))?;
+        let (max, mut charged) = (MAX_ATTACHMENT_BYTES.max(shared.server.hub.limits.max_frame), body.known_length());
+        body::check_length(charged, max)?;
+        if charged > files.budget {
+            return Err(HttpError::new(41301, format!("this server has {} bytes for files", files.budget)));
         }
-        self.caller.spend(1, || name.len() + paid + message_bytes, Now::read())?;
-        self.wait_for(files.check_quota(tenant, paid)).await?;
+        self.caller.charge_rate_limit(1, || name.len() + charged + message_bytes, Now::read())?;
+        self.wait_for(files.check_quota(tenant, charged)).await?;
 
-        let start = body.peek(CHUNK).await?;
-        let (media_type, extension) = rt::unblock(move || sniff(&start)).await;
-        let stored_name = format!("{}.{extension}", unguessable()?);
-        let url = format!("{}/file/{stored_name}", self.url(request));
+        let first_chunk = body.peek(CHUNK_BYTES).await?;
+        let (media_type, extension) = rt::unblock(move || sniff(&first_chunk)).await;
+        let stored_name = format!("{}.{extension}", random_secret()?);
+        let url = format!("{}/file/{stored_name}", self.base_url(request));
         let filename = (!name.is_empty()).then(|| {
-            name[name.ceil_char_boundary(name.len().saturating_sub(MAX_FILENAME))..]
+            name[name.ceil_char_boundary(name.len().saturating_sub(MAX_FILENAME_BYTES))..]
                 .replace(char::is_control, "")
         });
-        let channel = (kind == Kind::Channel).then(|| subject.to_owned());
+        let channel = (kind == SubjectKind::Channel).then(|| subject.to_owned());
         let mut upload = self.wait_for(files.begin(stored_name, filename, channel, tenant)).await?;
 
         let mut size = 0;
         let expires_ms = loop {
             // A sender that trickles would hold its share of the incomplete uploads for ever.
             let deadline = Instant::now() + Duration::from_millis(MAX_UPLOAD_MS.unsigned_abs());
-            let chunk = rt::before(deadline, body.take(CHUNK)).await;
+            let chunk = rt::timeout_at(deadline, body.read(CHUNK_BYTES)).await;
             let chunk =
-                chunk.ok_or_else(|| Problem::new(40000, "the upload has stalled; send it again"))??;
+                chunk.ok_or_else(|| HttpError::new(40000, "the upload has stalled; send it again"))??;
             size += chunk.len();
             body::check_length(size, max)?;
-            if size > paid {
-                self.throttle(size - std::mem::replace(&mut paid, size)).await?;
+            if size > charged {
+                self.throttle(size - std::mem::replace(&mut charged, size)).await?;
             }
             self.require_open()?;
             self.caller.refresh();
@@ -122,17 +122,17 @@ impl Session {
 
     /// Deletes a file whose message was refused.
     pub(super) fn discard_file(&self, file: &Attachment) {
-        if let Some((files, (_, name))) = self.site.files.as_ref().zip(file.url.rsplit_once('/')) {
+        if let Some((files, (_, name))) = self.shared.files.as_ref().zip(file.url.rsplit_once('/')) {
             files.discard(name.to_owned());
         }
     }
 
     /// Waits until the rate limit admits more bytes of a chunked upload. Refusing them would make a large file fail every time.
-    async fn throttle(&self, bytes: usize) -> Result<(), Problem> {
-        while let Err(refusal) = self.caller.spend(0, || bytes, Now::read()) {
-            let wait = Duration::from_millis(refusal.retry_ms.unwrap_or_default().max(1));
-            let closed = answered(&self.client, || false);
-            self.wait_for(rt::before(Instant::now() + wait, closed)).await;
+    async fn throttle(&self, bytes: usize) -> Result<(), HttpError> {
+        while let Err(error) = self.caller.charge_rate_limit(0, || bytes, Now::read()) {
+            let wait = Duration::from_millis(error.retry_ms.unwrap_or_default().max(1));
+            let closed = wait_until(&self.client, || false);
+            self.wait_for(rt::timeout_at(Instant::now() + wait, closed)).await;
             self.require_open()?;
         }
         Ok(())
@@ -140,14 +140,14 @@ impl Session {
 }
 
 /// Detects the media type and the file extension of a file from its first chunk.
-fn sniff(start: &[u8]) -> (&'static str, &'static str) {
+fn sniff(first_chunk: &[u8]) -> (&'static str, &'static str) {
     // The chunk may end within a character.
     let is_text = || {
-        std::str::from_utf8(start)
+        std::str::from_utf8(first_chunk)
             .err()
-            .is_none_or(|error| error.error_len().is_none() && start.len() == CHUNK)
+            .is_none_or(|error| error.error_len().is_none() && first_chunk.len() == CHUNK_BYTES)
     };
-    match infer::get(start) {
+    match infer::get(first_chunk) {
         Some(kind) => (kind.mime_type(), kind.extension()),
         None if is_text() => ("text/plain", "txt"),
         None => (UNKNOWN_TYPE, "bin"),
@@ -163,22 +163,22 @@ fn sniff(start: &[u8]) -> (&'static str, &'static str) {
 pub fn download(
     attachments: Arc<Attachments>,
     name: &str,
-    file: Stored,
+    file: StoredAttachment,
     request: &Request<'_>,
     session: &mut Session,
-) -> Result<Response, Problem> {
-    let Stored { id, size, filename } = file;
+) -> Result<Response, HttpError> {
+    let StoredAttachment { id, size, filename } = file;
     // The content of a URL never changes, so `If-Range` always holds.
-    let part = request.header("range").and_then(|range| byte_range(range, size));
-    if part.as_ref().is_some_and(Range::is_empty) {
-        let problem =
-            Problem::new(41600, format!("the range is outside of the file, which has {size} bytes"));
-        return Ok(response::problem(&problem).with_value(header::CONTENT_RANGE, format!("bytes */{size}")));
+    let requested_range = request.header("range").and_then(|range| parse_byte_range(range, size));
+    if requested_range.as_ref().is_some_and(Range::is_empty) {
+        let error =
+            HttpError::new(41600, format!("the range is outside of the file, which has {size} bytes"));
+        return Ok(response::error(&error).with_header_value(header::CONTENT_RANGE, format!("bytes */{size}")));
     }
 
-    let Range { start, end } = part.clone().unwrap_or(0..size);
+    let Range { start, end } = requested_range.clone().unwrap_or(0..size);
     let client = session.client.clone();
-    let guards = (body::lease_buffer(&client, CHUNK.min(size))?, session.begin_download());
+    let guards = (body::lease_buffer(&client, CHUNK_BYTES.min(size))?, session.begin_download());
     let chunks = futures::stream::try_unfold(start, move |offset| {
         let _owned = &guards;
         let (attachments, client) = (attachments.clone(), client.clone());
@@ -198,40 +198,40 @@ pub fn download(
 
     let media_type = media_type(name);
     let mut response = response::stream(media_type, chunks)
-        .with_value(header::CONTENT_LENGTH, end - start)
-        .with(header::ACCEPT_RANGES, "bytes")
-        .with_value(header::ETAG, format!("\"{name}\""))
-        .with(header::CACHE_CONTROL, "private, max-age=604800, immutable")
+        .with_header_value(header::CONTENT_LENGTH, end - start)
+        .with_header(header::ACCEPT_RANGES, "bytes")
+        .with_header_value(header::ETAG, format!("\"{name}\""))
+        .with_header(header::CACHE_CONTROL, "private, max-age=604800, immutable")
         // An upload may be a page, which must not run as one of the hub's.
-        .with(header::CONTENT_SECURITY_POLICY, "default-src 'none'; sandbox");
+        .with_header(header::CONTENT_SECURITY_POLICY, "default-src 'none'; sandbox");
     if let Some(filename) = filename {
-        response = response.with_value(header::CONTENT_DISPOSITION, disposition(&filename, media_type));
+        response = response.with_header_value(header::CONTENT_DISPOSITION, content_disposition(&filename, media_type));
     }
-    if part.is_some() {
+    if requested_range.is_some() {
         let range = format!("bytes {start}-{}/{size}", end - 1);
-        response = response.with_status(StatusCode::PARTIAL_CONTENT).with_value(header::CONTENT_RANGE, range);
+        response = response.with_status(StatusCode::PARTIAL_CONTENT).with_header_value(header::CONTENT_RANGE, range);
     }
     Ok(response)
 }
 
 /// Parses a single range (RFC 9110, section 14.1.2). It is empty if it is unsatisfiable, and `None` if it is to be ignored.
-fn byte_range(header: &str, size: usize) -> Option<Range<usize>> {
-    let number = |digits: &str| {
+fn parse_byte_range(header: &str, size: usize) -> Option<Range<usize>> {
+    let parse_number = |digits: &str| {
         let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
         is_number.then(|| digits.parse().unwrap_or(usize::MAX))
     };
     match header.strip_prefix("bytes=")?.split_once('-')? {
-        ("", length) => Some(size.saturating_sub(number(length)?)..size),
-        (first, "") => Some(number(first)?..size),
+        ("", length) => Some(size.saturating_sub(parse_number(length)?)..size),
+        (first, "") => Some(parse_number(first)?..size),
         (first, last) => {
-            let (first, last) = (number(first)?, number(last)?);
+            let (first, last) = (parse_number(first)?, parse_number(last)?);
             (first <= last).then(|| first..size.min(last.saturating_add(1)))
         }
     }
 }
 
 /// Returns the header `Content-Disposition` (RFC 6266), with an ASCII name for clients that read no other.
-fn disposition(filename: &str, media_type: &str) -> String {
+fn content_disposition(filename: &str, media_type: &str) -> String {
     let kind = if media_type == UNKNOWN_TYPE { "attachment" } else { "inline" };
     let ascii = filename.replace(|c: char| !c.is_ascii() || matches!(c, '"' | '\\' | '/' | '%'), "_");
     if ascii == filename {
@@ -245,11 +245,11 @@ fn disposition(filename: &str, media_type: &str) -> String {
 
 fn media_type(name: &str) -> &'static str {
     let extension = name.rsplit('.').next().unwrap_or_default();
-    KINDS.iter().find(|(known, _)| *known == extension).map_or(UNKNOWN_TYPE, |(_, kind)| kind)
+    INLINE_MEDIA_TYPES.iter().find(|(candidate, _)| *candidate == extension).map_or(UNKNOWN_TYPE, |(_, media_type)| media_type)
 }
 
 /// What browsers show. They offer to save everything else.
-const KINDS: [(&str, &str); 10] = [
+const INLINE_MEDIA_TYPES: [(&str, &str); 10] = [
     ("txt", "text/plain; charset=utf-8"),
     ("png", "image/png"),
     ("jpg", "image/jpeg"),

@@ -32,9 +32,9 @@ const DATABASE_TIMEOUT: Duration = Duration::from_secs(2);
 type Label = [(&'static str, &'static str); 1];
 
 /// A metric: its name, whether it is a counter, its help, and its value.
-type Row = (&'static str, bool, &'static str, fn(&StatsReply) -> f64);
+type StatsMetric = (&'static str, bool, &'static str, fn(&StatsReply) -> f64);
 
-const ROWS: &[Row] = &[
+const STATS_METRICS: &[StatsMetric] = &[
     ("uptime_seconds", false, "Seconds since the server started.", |s| s.uptime_s),
     ("clients", false, "Clients connected now.", |s| s.clients as f64),
     ("connections", true, "Connections accepted.", |s| s.clients_total as f64),
@@ -71,7 +71,7 @@ impl Metrics {
     /// Returns all metrics. The query of the database is charged to the tenant with this id.
     pub async fn scrape(&self, server: &Server, stats: &StatsReply, tenant: u64) -> String {
         let mut registry = Registry::with_prefix("hubbub");
-        for (name, is_counter, help, value) in ROWS {
+        for (name, is_counter, help, value) in STATS_METRICS {
             // The registry appends the full stop.
             let help = help.trim_end_matches('.');
             if *is_counter {
@@ -85,7 +85,7 @@ impl Metrics {
         let version = gauges("version", [(env!("CARGO_PKG_VERSION"), 1)]);
         registry.register("build_info", "The version, as a label", version);
         let help = "From reading what clients sent until all that it led to was written";
-        registry.register("delivery_seconds", help, server.hub.counters.delivery.0.clone());
+        registry.register("delivery_seconds", help, server.hub.counters.delivery_latency.0.clone());
         registry.register("logins", "Logins by method and result", audit::LOGINS.clone());
         self.register_protocols(server.hub.clone(), registry.sub_registry_with_prefix("protocol")).await;
         register_store(server, tenant, &mut registry).await;
@@ -98,24 +98,24 @@ impl Metrics {
     async fn register_protocols(&self, hub: Arc<Hub>, registry: &mut Registry) {
         let count = move || {
             // In this order, so that no client counts twice.
-            let (mut all, mut open) = (hub.counters.closed.lock().clone(), BTreeMap::new());
+            let (mut traffic, mut connected) = (hub.counters.closed_traffic.lock().clone(), BTreeMap::new());
             for client in hub.clients.all() {
                 let name = client.format().name;
-                all.entry(name)
+                traffic.entry(name)
                     .or_default()
                     .add(client.messages_in.load(Ordering::Relaxed), client.outbox.messages());
-                *open.entry(name).or_default() += 1;
+                *connected.entry(name).or_default() += 1;
             }
-            (all, open)
+            (traffic, connected)
         };
-        let (all, open) = rt::unblock(count).await;
-        registry.register("clients", "Clients connected now", gauges("protocol", open));
+        let (traffic, connected) = rt::unblock(count).await;
+        registry.register("clients", "Clients connected now", gauges("protocol", connected));
 
         let mut totals = self.totals.lock();
-        for (name, now) in all {
+        for (name, current) in traffic {
             let total = totals.entry(name).or_default();
-            total.messages_in = total.messages_in.max(now.messages_in);
-            total.messages_out = total.messages_out.max(now.messages_out);
+            total.messages_in = total.messages_in.max(current.messages_in);
+            total.messages_out = total.messages_out.max(current.messages_out);
         }
         let [received, sent] = [(); 2].map(|()| Family::<Label, Counter>::default());
         for (name, total) in totals.iter() {
@@ -130,7 +130,7 @@ impl Metrics {
 async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
     let Some(store) = &server.store else { return };
     let (counters, in_flight) = (&server.hub.counters, server.hub.groups.deliveries.leases().len());
-    registry.register("store_commit_seconds", "The duration of transactions", counters.commits.0.clone());
+    registry.register("store_commit_seconds", "The duration of transactions", counters.commit_latency.0.clone());
     let failures = ConstCounter::new(counters.failed_commits.get());
     registry.register("store_commit_failures", "Transactions that have failed", failures);
     let queued = ConstGauge::new(store.queued_bytes() as i64);
@@ -141,11 +141,11 @@ async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
     registry.register("queue_jobs_in_flight", "Jobs that clients of this server work on now", in_flight);
 
     let depths = store.query(tenant, |sql| {
-        let depth = |(kind, names)| Ok((kind, queue::depth(sql, names, MAX_COUNTED_JOBS)? as i64));
+        let depth = |(kind, pattern)| Ok((kind, queue::depth(sql, pattern, MAX_COUNTED_JOBS)? as i64));
         QUEUES.into_iter().map(depth).collect::<Result<Vec<_>, _>>()
     });
     // Without the database, the series are absent.
-    let depths = rt::before(Instant::now() + DATABASE_TIMEOUT, depths).await.and_then(Result::ok);
+    let depths = rt::timeout_at(Instant::now() + DATABASE_TIMEOUT, depths).await.and_then(Result::ok);
     let help = "Entries in the durable queues of all servers now, up to 100,000 of each kind";
     registry.register("queue_jobs", help, gauges("kind", depths.unwrap_or_default()));
 }

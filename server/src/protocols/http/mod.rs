@@ -24,9 +24,9 @@ mod session;
 mod transport;
 mod web;
 
-pub use connection::Http;
-pub use detect::{detect, refuse};
-pub use session::Site;
+pub use connection::HttpConnection;
+pub use detect::{detect, detect_and_reject};
+pub use session::HttpContext;
 
 use hubbub_hub::Format;
 

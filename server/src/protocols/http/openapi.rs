@@ -1,15 +1,15 @@
 //! The OpenAPI 3.1 document. Requests come from the table of commands, and response schemas from the types that are serialized,
 //! whose doc comments become the descriptions.
 
-use super::commands::{is_question, offered};
-use super::files::Uploaded;
+use super::commands::{is_read_only, supported_commands};
+use super::files::UploadResponse;
 use super::ntfy::account::{Account, Authorized, Health, Stats, Version};
 use super::ntfy::message::JsonEvent;
-use super::ntfy::stream::{self, KINDS};
+use super::ntfy::stream::{self, STREAM_KINDS};
 use super::problem::ErrorBody;
 use super::response::JSON;
 use crate::rt;
-use hubbub_shared::command::{Arg, Kind, Verb};
+use hubbub_shared::command::{Arg, ArgKind, CommandSpec};
 use hubbub_shared::{reply, Op};
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
@@ -30,13 +30,13 @@ fn generate() -> Value {
         .for_serialize()
         .with(|settings| settings.definitions_path = "/components/schemas".into());
     let mut api = Builder { schemas: settings.into_generator(), paths: json!({}) };
-    for verb in offered() {
-        api.add_command(verb);
+    for spec in supported_commands() {
+        api.add_command(spec);
     }
     api.add_server_info();
     api.add_publishing();
     api.add_files();
-    for kind in &KINDS {
+    for kind in &STREAM_KINDS {
         api.add_stream(kind);
     }
 
@@ -68,7 +68,7 @@ impl Builder {
         self.schemas.subschema_for::<T>().into()
     }
 
-    fn either<A: JsonSchema, B: JsonSchema>(&mut self) -> Value {
+    fn any_of<A: JsonSchema, B: JsonSchema>(&mut self) -> Value {
         json!({"anyOf": [self.schema::<A>(), self.schema::<B>()]})
     }
 
@@ -92,31 +92,31 @@ impl Builder {
         self.add(route, id, summary, responses)
     }
 
-    fn add_command(&mut self, verb: &'static Verb) {
-        let (name, reply) = (verb.name, self.reply(verb.op));
+    fn add_command(&mut self, spec: &'static CommandSpec) {
+        let (name, reply) = (spec.name, self.reply_schema(spec.op));
         let properties: Map<_, _> =
-            verb.args.iter().map(|arg| (arg.name.to_owned(), argument(arg))).collect();
-        let required: Vec<_> = verb.args.iter().filter(|arg| arg.required).map(|arg| arg.name).collect();
+            spec.args.iter().map(|arg| (arg.name.to_owned(), argument_schema(arg))).collect();
+        let required: Vec<_> = spec.args.iter().filter(|arg| arg.required).map(|arg| arg.name).collect();
         let object = json!({"type": "object", "properties": properties, "required": required});
-        self.add(&format!("POST /v1/{name}"), name, verb.about, success(reply.clone()))["requestBody"] =
+        self.add(&format!("POST /v1/{name}"), name, spec.about, success(reply.clone()))["requestBody"] =
             json!({"required": !required.is_empty(), "content": {JSON: {"schema": object}}});
 
-        if is_question(verb) {
+        if is_read_only(spec) {
             // ntfy has the same address.
-            let reply = if verb.op == Op::Stats { self.schema::<Stats>() } else { reply };
+            let reply = if spec.op == Op::Stats { self.schema::<Stats>() } else { reply };
             let parameter = |arg: &Arg| json!({"name": arg.name, "in": "query", "required": arg.required, "schema": {"type": "string"}});
-            self.add(&format!("GET /v1/{name}"), &format!("{name}_get"), verb.about, success(reply))
-                ["parameters"] = verb.args.iter().map(parameter).collect();
+            self.add(&format!("GET /v1/{name}"), &format!("{name}_get"), spec.about, success(reply))
+                ["parameters"] = spec.args.iter().map(parameter).collect();
         }
     }
 
     /// Returns the schema of a command's reply.
-    fn reply(&mut self, op: Op) -> Value {
+    fn reply_schema(&mut self, op: Op) -> Value {
         match op {
-            Op::Access => self.either::<reply::AccessReply, reply::DecisionReply>(),
+            Op::Access => self.any_of::<reply::AccessReply, reply::DecisionReply>(),
             Op::Channels => self.schema::<reply::ChannelsReply>(),
             Op::Clients | Op::Who => self.schema::<reply::ClientsReply>(),
-            Op::Group => self.either::<reply::RetryReply, reply::Done>(),
+            Op::Group => self.any_of::<reply::RetryReply, reply::Done>(),
             Op::Groups => self.schema::<reply::GroupsReply>(),
             Op::Help => self.schema::<reply::HelpReply>(),
             Op::History => self.schema::<reply::HistoryReply>(),
@@ -134,7 +134,7 @@ impl Builder {
             Op::Services => self.schema::<reply::ServicesReply>(),
             Op::Sessions => self.schema::<reply::SessionsReply>(),
             Op::Stats => self.schema::<reply::StatsReply>(),
-            Op::Token => self.either::<reply::TokenReply, reply::Done>(),
+            Op::Token => self.any_of::<reply::TokenReply, reply::Done>(),
             Op::Topic => self.schema::<reply::TopicReply>(),
             Op::Whois => self.schema::<reply::ClientInfo>(),
             // `tests/clients/openapi.py` fails for a new command until it is called there and its reply matches.
@@ -192,7 +192,7 @@ impl Builder {
             parameter("query", "for", "The channel, or person:NAME, that the file will be sent to.");
         target["required"] = true.into();
         let upload =
-            self.add_json::<Uploaded>("PUT /v1/file", "upload", "store a file without publishing a message");
+            self.add_json::<UploadResponse>("PUT /v1/file", "upload", "store a file without publishing a message");
         upload["parameters"] = json!([target, parameter("query", "filename", "The file's name.")]);
         upload["requestBody"] = json!({"content": {"application/octet-stream": {}}});
 
@@ -201,7 +201,7 @@ impl Builder {
     }
 
     /// OpenAPI 3.1 cannot describe a sequence of items, so the schema is that of one event.
-    fn add_stream(&mut self, kind: &stream::Kind) {
+    fn add_stream(&mut self, kind: &stream::StreamKind) {
         let media_type = kind.media_type.split(';').next().unwrap_or_default();
         let event = self.schema::<JsonEvent<'_>>();
         let (status, description, media_type, schema) = match kind.name {
@@ -244,12 +244,12 @@ fn json_object(description: &str) -> Value {
     json!({"required": true, "description": description, "content": {JSON: {"schema": {"type": "object"}}}})
 }
 
-fn argument(arg: &Arg) -> Value {
+fn argument_schema(arg: &Arg) -> Value {
     match arg.kind {
-        Kind::Word | Kind::Flag => json!({"type": ["string", "number"]}),
-        Kind::Rest => json!({"type": "string"}),
-        Kind::Choice(words) => json!({"type": "string", "enum": words}),
-        Kind::Words => json!({"type": ["string", "array"], "items": {"type": "string"}}),
-        Kind::Data | Kind::JsonOnly => json!({}),
+        ArgKind::Word | ArgKind::Flag => json!({"type": ["string", "number"]}),
+        ArgKind::RestOfLine => json!({"type": "string"}),
+        ArgKind::Choice(words) => json!({"type": "string", "enum": words}),
+        ArgKind::Words => json!({"type": ["string", "array"], "items": {"type": "string"}}),
+        ArgKind::Data | ArgKind::JsonOnly => json!({}),
     }
 }

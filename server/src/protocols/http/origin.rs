@@ -1,45 +1,45 @@
 //! Which web pages may command this hub. Any page that somebody visits can have the browser send requests to a hub on the
 //! same machine or network. Those that do not prove who sends them must come from the hub's own pages, or from no page.
 
-use super::problem::Problem;
+use super::problem::HttpError;
 use super::request::Request;
-use crate::config::Web;
+use crate::config::WebConfig;
 use std::net::IpAddr;
 
-/// Refuses a request without a login that a page of somebody else may have sent. `is_open` says whether strangers may do
+/// Refuses a request without a login that a page of somebody else may have sent. `allows_anonymous` says whether strangers may do
 /// anything here: else the name of the hub does not matter.
-pub fn check(web: &Web, request: &Request<'_>, is_open: bool) -> Result<(), Problem> {
+pub fn check(web: &WebConfig, request: &Request<'_>, allows_anonymous: bool) -> Result<(), HttpError> {
     let host = request.header("host").unwrap_or_default();
     // A page can make its own name lead to this machine (DNS rebinding). It cannot make up an address.
-    if is_open && !is_own(web, host) {
+    if allows_anonymous && !is_trusted_host(web, host) {
         let message = format!(
             "this hub does not know the name {host:?}; start it with --base-url http://{host}, or log in"
         );
-        return Err(Problem::new(42100, message));
+        return Err(HttpError::new(42100, message));
     }
     let is_allowed = |origin: &str| {
-        let is_same = origin.split_once("://").is_some_and(|(_, named)| named.eq_ignore_ascii_case(host));
+        let is_same = origin.split_once("://").is_some_and(|(_, authority)| authority.eq_ignore_ascii_case(host));
         let is_listed = |allowed: &String| allowed == "*" || allowed.eq_ignore_ascii_case(origin);
         is_same || web.allow_origin.iter().chain(&web.base_url).any(is_listed)
     };
-    let from = match (request.header("origin"), request.header("sec-fetch-site")) {
+    let source = match (request.header("origin"), request.header("sec-fetch-site")) {
         (Some(origin), _) if is_allowed(origin) => return Ok(()),
         (Some(origin), _) => origin,
         (None, Some("cross-site" | "same-site")) => "another site",
         // Browsers say nothing about their requests to addresses without TLS. They send an origin with all but GET.
-        (None, None) if changes(request) && is_browser(request) => "a page that your browser does not name",
+        (None, None) if is_publish_path(request) && is_browser(request) => "a page that your browser does not name",
         _ => return Ok(()),
     };
-    let message = format!("requests from {from} need a login, or --allow-origin ORIGIN on the server");
-    Err(Problem::new(40301, message))
+    let message = format!("requests from {source} need a login, or --allow-origin ORIGIN on the server");
+    Err(HttpError::new(40301, message))
 }
 
 /// Refuses with 403 a publish by `GET` that a link, image, frame or prefetch has caused.
 ///
 /// Messages supply such URLs, so this includes the hub's own origin. It also includes requests with an `Authorization`
 /// header, which a browser or proxy may add by itself. A valid `?auth=` alone is exempt: it lends no ambient authority.
-pub fn check_get_publish(request: &Request<'_>, is_authenticated: bool) -> Result<(), Problem> {
-    if request.method != "GET" || request.path.len() != 2 || !changes(request) {
+pub fn check_get_publish(request: &Request<'_>, is_authenticated: bool) -> Result<(), HttpError> {
+    if request.method != "GET" || request.path.len() != 2 || !is_publish_path(request) {
         return Ok(());
     }
 
@@ -47,7 +47,7 @@ pub fn check_get_publish(request: &Request<'_>, is_authenticated: bool) -> Resul
     if has_url_credentials || !is_caused_by_markup(request) {
         return Ok(());
     }
-    Err(Problem::new(
+    Err(HttpError::new(
         40301,
         "a link or image cannot publish; send a POST request, or add a token with ?auth=",
     ))
@@ -73,35 +73,35 @@ fn is_caused_by_markup(request: &Request<'_>) -> bool {
 
 /// Whether everybody may have this: it tells and changes nothing.
 pub fn is_public(request: &Request<'_>) -> bool {
-    let is_question = request.method == "GET" && !request.wants_websocket();
+    let is_plain_get = request.method == "GET" && !request.is_websocket_upgrade();
     request.method == "OPTIONS"
-        || is_question
+        || is_plain_get
             && match &request.path[..] {
                 [] => true,
                 [name] => name != "metrics",
-                [folder, _] => folder == "static" || folder == "file",
-                [directory, ..] => directory == "static",
+                [prefix, _] => prefix == "static" || prefix == "file",
+                [prefix, ..] => prefix == "static",
             }
 }
 
 /// Whether nobody else can own the name.
-fn is_own(web: &Web, host: &str) -> bool {
+fn is_trusted_host(web: &WebConfig, host: &str) -> bool {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         _ => host,
     };
-    let end = name.rsplit('.').next().unwrap_or_default();
-    let is_local = ["localhost", "local", "internal"].iter().any(|known| end.eq_ignore_ascii_case(known));
+    let tld = name.rsplit('.').next().unwrap_or_default();
+    let is_local = ["localhost", "local", "internal"].iter().any(|local_tld| tld.eq_ignore_ascii_case(local_tld));
     let urls = web.base_url.iter().chain(&web.allow_origin);
     let mut hosts = urls.filter_map(|url| url.split_once("://").map(|(_, host)| host));
     name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
         || is_local
-        || end == name
-        || hosts.any(|known| known.eq_ignore_ascii_case(host) || known.eq_ignore_ascii_case(name))
+        || tld == name
+        || hosts.any(|allowed| allowed.eq_ignore_ascii_case(host) || allowed.eq_ignore_ascii_case(name))
 }
 
 /// Whether a request without a body publishes something.
-fn changes(request: &Request<'_>) -> bool {
+fn is_publish_path(request: &Request<'_>) -> bool {
     matches!(request.path.last().map(|last| &**last), Some("publish" | "send" | "trigger"))
 }
 
@@ -117,18 +117,18 @@ fn is_browser(request: &Request<'_>) -> bool {
 mod tests {
     use super::*;
 
-    fn judged(web: &Web, headers: &str) -> u32 {
+    fn status_for(web: &WebConfig, headers: &str) -> u32 {
         let text = format!("GET /ops/publish HTTP/1.1\r\n{headers}\r\n\r\n");
         let request = Request::parse(&text);
-        check(web, &request, true).map_or_else(|problem| problem.status(), |()| 200)
+        check(web, &request, true).map_or_else(|error| error.status(), |()| 200)
     }
 
     #[test]
-    fn only_the_hubs_own_pages_and_programs_may_use_it() {
-        let web = Web {
+    fn foreign_origins_and_hosts_are_rejected() {
+        let web = WebConfig {
             base_url: Some("https://hub.example.org".into()),
             allow_origin: vec!["http://dashboard.example.org".into()],
-            ..Web::default()
+            ..WebConfig::default()
         };
         for headers in [
             "Host: localhost:7411",
@@ -139,7 +139,7 @@ mod tests {
             "Host: hub.example.org\r\nOrigin: https://hub.example.org",
             "Host: 192.168.1.5\r\nOrigin: http://dashboard.example.org",
         ] {
-            assert_eq!(judged(&web, headers), 200, "{headers}");
+            assert_eq!(status_for(&web, headers), 200, "{headers}");
         }
         for (headers, status) in [
             ("Host: evil.example:7411", 421),
@@ -150,7 +150,7 @@ mod tests {
             ("Host: 192.168.1.5\r\nUser-Agent: Mozilla/5.0\r\nAccept-Language: en", 403),
             ("Host: 192.168.1.5\r\nUser-Agent: Mozilla/5.0 (X11) Gecko/20100101 Firefox/140.0", 403),
         ] {
-            assert_eq!(judged(&web, headers), status, "{headers}");
+            assert_eq!(status_for(&web, headers), status, "{headers}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! What is answered to a request that fails: a status, and an object with a number and a sentence. Clients of ntfy
 //! expect exactly these keys.
 
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::borrow::Cow;
@@ -20,19 +20,19 @@ pub struct ErrorBody<'a> {
 
 /// Why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
+pub struct HttpError {
     /// The status and two more digits, as ntfy has them.
     pub code: u32,
     /// One sentence for people.
     pub message: Cow<'static, str>,
     /// After how many seconds it may be tried again, if that is known.
-    pub retry_s: Option<u64>,
+    pub retry_after_s: Option<u64>,
 }
 
-impl Problem {
+impl HttpError {
     /// A problem with its number and a sentence.
-    pub fn new(code: u32, message: impl Into<Cow<'static, str>>) -> Problem {
-        Problem { code, message: message.into(), retry_s: None }
+    pub fn new(code: u32, message: impl Into<Cow<'static, str>>) -> HttpError {
+        HttpError { code, message: message.into(), retry_after_s: None }
     }
 
     /// The HTTP status.
@@ -49,9 +49,9 @@ impl Problem {
     }
 }
 
-impl From<&Refusal> for Problem {
-    fn from(refusal: &Refusal) -> Problem {
-        let code = match refusal.code {
+impl From<&ProtocolError> for HttpError {
+    fn from(error: &ProtocolError) -> HttpError {
+        let code = match error.code {
             Code::BadArgument | Code::BadName | Code::NotSubscribed | Code::SlowConsumer => 40000,
             Code::BadChannel => 40009,
             Code::NotUtf8 => 40011,
@@ -67,13 +67,13 @@ impl From<&Refusal> for Problem {
             Code::Timeout => 50401,
             Code::Storage => 50701,
         };
-        let retry_s = refusal.retry_ms.map(|ms| ms.div_ceil(1000));
-        Problem { code, message: refusal.message.clone(), retry_s }
+        let retry_after_s = error.retry_ms.map(|ms| ms.div_ceil(1000));
+        HttpError { code, message: error.message.clone(), retry_after_s }
     }
 }
 
-impl From<Refusal> for Problem {
-    fn from(refusal: Refusal) -> Problem {
-        Problem::from(&refusal)
+impl From<ProtocolError> for HttpError {
+    fn from(error: ProtocolError) -> HttpError {
+        HttpError::from(&error)
     }
 }

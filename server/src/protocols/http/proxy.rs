@@ -11,15 +11,15 @@ use std::net::{IpAddr, SocketAddr};
 pub fn forwarded_for(trusted: &[IpNet], request: &Request<'_>, peer: IpAddr) -> Option<IpAddr> {
     let is_trusted = |addr: IpAddr| trusted.iter().any(|network| network.contains(&addr));
     let header = request.last_header("x-forwarded-for").filter(|_| is_trusted(peer.to_canonical()))?;
-    let mut visitor = None;
+    let mut client_addr = None;
     for addr in header.rsplit(',').map_while(parse) {
-        visitor = Some(addr);
+        client_addr = Some(addr);
         // A loopback hop may be a TCP tunnel, which passes forged headers through.
         if addr.is_loopback() || !is_trusted(addr) {
             break;
         }
     }
-    visitor
+    client_addr
 }
 
 /// Parses an address. Some proxies add the port.

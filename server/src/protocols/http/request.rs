@@ -1,8 +1,8 @@
 //! The head of a request: its path, and the parameters in its headers and its query. Pure.
 
-use super::problem::Problem;
+use super::problem::HttpError;
 use base64::prelude::{Engine, BASE64_STANDARD};
-use hubbub_shared::encoding::json::Strings;
+use hubbub_shared::encoding::json::StringTracker;
 use hubbub_shared::encoding::lossy;
 use hyper::http::request::Parts;
 use hyper::{Method, Version};
@@ -32,31 +32,31 @@ pub struct Request<'a> {
 
 impl<'a> Request<'a> {
     /// Checks the head that hyper has parsed. Fails with 400 if it is ambiguous or has too many parameters.
-    pub fn new(parts: &'a Parts) -> Result<Request<'a>, Problem> {
+    pub fn new(parts: &'a Parts) -> Result<Request<'a>, HttpError> {
         let query = parts.uri.query().unwrap_or_default();
         if query.split('&').nth(MAX_PARAMETERS).is_some() {
-            return Err(Problem::new(40000, format!("a query may have at most {MAX_PARAMETERS} parameters")));
+            return Err(HttpError::new(40000, format!("a query may have at most {MAX_PARAMETERS} parameters")));
         }
         let headers: Vec<_> =
             parts.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())).collect();
-        let all = |wanted| headers.iter().filter(move |(name, _)| *name == wanted).map(|(_, value)| *value);
+        let values_of = |header| headers.iter().filter(move |(name, _)| *name == header).map(|(_, value)| *value);
 
         // RFC 9112, section 3.2.
-        let (hosts, is_http_10) = (all("host").count(), parts.version == Version::HTTP_10);
-        if hosts > 1 || hosts == 0 && !is_http_10 {
-            return Err(Problem::new(40000, "send exactly one Host header"));
+        let (host_count, is_http_10) = (values_of("host").count(), parts.version == Version::HTTP_10);
+        if host_count > 1 || host_count == 0 && !is_http_10 {
+            return Err(HttpError::new(40000, "send exactly one Host header"));
         }
         // hyper removes the chunks, and ignores any coding before them.
-        let mut codings = all("transfer-encoding");
+        let mut codings = values_of("transfer-encoding");
         if codings.next().is_some_and(|coding| !coding.eq_ignore_ascii_case(b"chunked"))
             || codings.next().is_some()
         {
-            return Err(Problem::new(40000, "the only Transfer-Encoding is chunked"));
+            return Err(HttpError::new(40000, "the only Transfer-Encoding is chunked"));
         }
         drop(codings);
 
-        let decode = |part: &'a str| percent_encoding::percent_decode_str(part).decode_utf8_lossy();
-        let path = parts.uri.path().split('/').filter(|part| !part.is_empty()).map(decode).collect();
+        let decode = |segment: &'a str| percent_encoding::percent_decode_str(segment).decode_utf8_lossy();
+        let path = parts.uri.path().split('/').filter(|segment| !segment.is_empty()).map(decode).collect();
         let is_head = parts.method == Method::HEAD;
         let method = if is_head { "GET" } else { parts.method.as_str() };
         Ok(Request { method, is_head, is_http_10, path, query, headers })
@@ -66,8 +66,8 @@ impl<'a> Request<'a> {
     #[cfg(test)]
     pub fn parse(text: &str) -> Request<'static> {
         let mut lines = text.lines().filter(|line| !line.is_empty());
-        let start: Vec<_> = lines.next().expect("a request line").split(' ').collect();
-        let mut builder = hyper::Request::builder().method(start[0]).uri(start[1]).version(Version::HTTP_10);
+        let request_line: Vec<_> = lines.next().expect("a request line").split(' ').collect();
+        let mut builder = hyper::Request::builder().method(request_line[0]).uri(request_line[1]).version(Version::HTTP_10);
         for (name, value) in lines.filter_map(|line| line.split_once(':')) {
             builder = builder.header(name, value.trim());
         }
@@ -76,7 +76,7 @@ impl<'a> Request<'a> {
     }
 
     /// Whether it is the handshake of a WebSocket.
-    pub fn wants_websocket(&self) -> bool {
+    pub fn is_websocket_upgrade(&self) -> bool {
         self.header("upgrade").is_some_and(|text| text.eq_ignore_ascii_case("websocket"))
     }
 
@@ -87,7 +87,7 @@ impl<'a> Request<'a> {
 
     /// A header as it was sent, if it is ASCII.
     pub fn header(&self, name: &str) -> Option<&'a str> {
-        let (_, value) = self.headers.iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
+        let (_, value) = self.headers.iter().find(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
         std::str::from_utf8(value).ok().map(str::trim)
     }
 
@@ -98,77 +98,77 @@ impl<'a> Request<'a> {
 
     /// The last of several headers with the same name.
     pub fn last_header(&self, name: &str) -> Option<&'a str> {
-        let (_, value) = self.headers.iter().rfind(|(known, _)| known.eq_ignore_ascii_case(name))?;
+        let (_, value) = self.headers.iter().rfind(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
         std::str::from_utf8(value).ok().map(str::trim)
     }
 
     /// A parameter with any of these names: as a header, or else in the query. Empty ones count as absent.
     pub fn parameter(&self, names: &[&str]) -> Option<Cow<'a, str>> {
         let header = |name: &&str| {
-            let (_, value) = self.headers.iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
-            Some(header_text(value)).filter(|text| !text.is_empty())
+            let (_, value) = self.headers.iter().find(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
+            Some(decode_header(value)).filter(|text| !text.is_empty())
         };
-        names.iter().find_map(header).or_else(|| self.in_query(names))
+        names.iter().find_map(header).or_else(|| self.query_parameter(names))
     }
 
     /// The parameter for the priority. Browsers and proxies send a header of the same name, which means something else
     /// (RFC 9218).
     pub fn priority(&self) -> Option<Cow<'a, str>> {
-        let is_other = |text: &Cow<'_, str>| text.contains("u=") || text.trim() == "i";
+        let is_rfc_9218 = |text: &Cow<'_, str>| text.contains("u=") || text.trim() == "i";
         let names = ["x-priority", "priority", "prio", "p"];
         let in_header = names.iter().find_map(|name| {
-            let (_, value) = self.headers.iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
-            Some(header_text(value)).filter(|text| !text.is_empty() && !is_other(text))
+            let (_, value) = self.headers.iter().find(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
+            Some(decode_header(value)).filter(|text| !text.is_empty() && !is_rfc_9218(text))
         });
-        in_header.or_else(|| self.in_query(&names))
+        in_header.or_else(|| self.query_parameter(&names))
     }
 
     /// A parameter in the query alone.
-    pub fn in_query(&self, names: &[&str]) -> Option<Cow<'a, str>> {
+    pub fn query_parameter(&self, names: &[&str]) -> Option<Cow<'a, str>> {
         if self.query.is_empty() {
             return None;
         }
         let value = |name: &&str| {
-            let mut pairs = self.pairs();
+            let mut pairs = self.query_pairs();
             pairs.find(|(key, value)| key.eq_ignore_ascii_case(name) && !value.is_empty())
         };
         names.iter().find_map(value).map(|(_, value)| value)
     }
 
     /// All parameters of the query.
-    pub fn pairs(&self) -> impl Iterator<Item = (Cow<'a, str>, Cow<'a, str>)> {
+    pub fn query_pairs(&self) -> impl Iterator<Item = (Cow<'a, str>, Cow<'a, str>)> {
         form_urlencoded::parse(self.query.as_bytes())
     }
 
     /// A parameter that says yes or no.
-    pub fn is_on(&self, names: &[&str]) -> bool {
-        self.parameter(names).is_some_and(|text| is_yes(&text))
+    pub fn is_enabled(&self, names: &[&str]) -> bool {
+        self.parameter(names).is_some_and(|text| is_truthy(&text))
     }
 }
 
 /// Refuses a body whose [`serde_json::Value`] would take too much memory: up to 90 times its length.
-pub fn check_json_size(body: &[u8]) -> Result<(), Problem> {
-    let mut strings = Strings::default();
+pub fn check_json_size(body: &[u8]) -> Result<(), HttpError> {
+    let mut strings = StringTracker::default();
     let cost = |byte: &u8| match byte {
-        _ if strings.take(*byte) => 0,
+        _ if strings.advance(*byte) => 0,
         // A B-tree node.
         b'{' => 640,
         b'[' | b',' => 128,
         _ => 0,
     };
     if body.iter().map(cost).sum::<usize>() > MAX_JSON_TREE {
-        return Err(Problem::new(41303, "the JSON body has too many values; send fewer at a time"));
+        return Err(HttpError::new(41303, "the JSON body has too many values; send fewer at a time"));
     }
     Ok(())
 }
 
 /// Whether a text means yes.
-pub fn is_yes(text: &str) -> bool {
-    ["1", "yes", "true", "on"].iter().any(|yes| text.eq_ignore_ascii_case(yes))
+pub fn is_truthy(text: &str) -> bool {
+    ["1", "yes", "true", "on"].iter().any(|truthy| text.eq_ignore_ascii_case(truthy))
 }
 
 /// The text of a header. Some clients send UTF-8, some Latin-1, and some encoded words (RFC 2047).
-fn header_text(value: &[u8]) -> Cow<'_, str> {
+fn decode_header(value: &[u8]) -> Cow<'_, str> {
     let text = lossy::decode(value.trim_ascii());
     if !text.contains("=?") {
         return text;
@@ -177,7 +177,7 @@ fn header_text(value: &[u8]) -> Cow<'_, str> {
     let mut rest = &*text;
     let mut follows_word = false;
     while let Some(at) = rest.find("=?") {
-        let Some((word, length)) = encoded_word(&rest[at..]) else {
+        let Some((word, length)) = decode_encoded_word(&rest[at..]) else {
             decoded.push_str(&rest[..at + 2]);
             (rest, follows_word) = (&rest[at + 2..], false);
             continue;
@@ -193,7 +193,7 @@ fn header_text(value: &[u8]) -> Cow<'_, str> {
 }
 
 /// The text of `=?CHARSET?B|Q?TEXT?=` at the start, and its length.
-fn encoded_word(text: &str) -> Option<(String, usize)> {
+fn decode_encoded_word(text: &str) -> Option<(String, usize)> {
     let mut parts = text[2..].splitn(3, '?');
     let (charset, coding, rest) = (parts.next()?, parts.next()?, parts.next()?);
     let (encoded, _) = rest.split_once('?').filter(|(_, after)| after.starts_with('='))?;
@@ -220,7 +220,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn parameters_are_headers_or_in_the_query() {
+    fn parameters_are_read_from_headers_and_query() {
         let request =
             Request::parse("PUT /ops/a%2Fb?title=disk+full&p= HTTP/1.1\r\nTags:\r\nX-Priority: high\r\n\r\n");
         assert_eq!((request.method, &request.path[..]), ("PUT", &["ops".into(), "a/b".into()][..]));
@@ -230,17 +230,17 @@ mod tests {
     }
 
     #[test]
-    fn the_text_of_a_header_is_read_however_it_was_written() {
-        assert_eq!(header_text("Tür".as_bytes()), "Tür");
-        assert_eq!(header_text(b"T\xfcr"), "Tür");
-        assert_eq!(header_text(b"=?utf-8?B?VMO8cg==?= =?UTF-8?q?_=C3=BC?= =?x"), "Tür ü =?x");
-        assert_eq!(header_text(b"a =?iso-8859-1?q?=FC?= b"), "a ü b");
+    fn headers_decode_utf8_latin1_and_encoded_words() {
+        assert_eq!(decode_header("Tür".as_bytes()), "Tür");
+        assert_eq!(decode_header(b"T\xfcr"), "Tür");
+        assert_eq!(decode_header(b"=?utf-8?B?VMO8cg==?= =?UTF-8?q?_=C3=BC?= =?x"), "Tür ü =?x");
+        assert_eq!(decode_header(b"a =?iso-8859-1?q?=FC?= b"), "a ü b");
     }
 
     proptest! {
         #[test]
-        fn any_bytes_are_the_text_of_a_header(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            let _ = header_text(&bytes);
+        fn header_decoding_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+            let _ = decode_header(&bytes);
         }
     }
 }

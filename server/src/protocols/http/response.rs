@@ -1,13 +1,13 @@
 //! Builds responses, and turns the hub's replies to commands into them. Pure.
 
 use super::ntfy::message;
-use super::problem::Problem;
+use super::problem::HttpError;
 use bytes::{Buf, BufMut, Bytes};
 use futures::{Stream, TryStreamExt};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hubbub_hub::{Format, Now};
-use hubbub_shared::encoding::{json, Out};
+use hubbub_shared::encoding::{json, Outgoing};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::reply::{PublishedReply, Reply};
 use hyper::body::Frame;
@@ -27,7 +27,7 @@ pub const TEXT: &str = "text/plain; charset=utf-8";
 pub static REPLIES: Format = Format::replies_only("http", encode_reply);
 
 /// The bytes before the body of an encoded reply: status, `Retry-After` or [`NO_RETRY`], and length.
-const REPLY_HEAD: usize = 2 + 8 + 8;
+const REPLY_HEADER_LEN: usize = 2 + 8 + 8;
 const NO_RETRY: u64 = u64::MAX;
 
 /// A response with a body of any kind.
@@ -38,9 +38,9 @@ pub trait ResponseExt: Sized {
     /// Sets the status.
     fn with_status(self, status: StatusCode) -> Self;
     /// Sets a header to a constant.
-    fn with(self, name: impl IntoHeaderName, value: &'static str) -> Self;
+    fn with_header(self, name: impl IntoHeaderName, value: &'static str) -> Self;
     /// Sets a header, unless the value has control characters.
-    fn with_value(self, name: impl IntoHeaderName, value: impl TryInto<HeaderValue>) -> Self;
+    fn with_header_value(self, name: impl IntoHeaderName, value: impl TryInto<HeaderValue>) -> Self;
 }
 
 impl ResponseExt for Response {
@@ -49,11 +49,11 @@ impl ResponseExt for Response {
         self
     }
 
-    fn with(self, name: impl IntoHeaderName, value: &'static str) -> Response {
-        self.with_value(name, HeaderValue::from_static(value))
+    fn with_header(self, name: impl IntoHeaderName, value: &'static str) -> Response {
+        self.with_header_value(name, HeaderValue::from_static(value))
     }
 
-    fn with_value(mut self, name: impl IntoHeaderName, value: impl TryInto<HeaderValue>) -> Response {
+    fn with_header_value(mut self, name: impl IntoHeaderName, value: impl TryInto<HeaderValue>) -> Response {
         if let Ok(value) = value.try_into() {
             self.headers_mut().insert(name, value);
         }
@@ -69,7 +69,7 @@ pub fn empty(status: StatusCode) -> Response {
 /// Returns a 200 response.
 pub fn ok(media_type: &'static str, body: impl Into<Bytes>) -> Response {
     let body = Full::new(body.into()).map_err(|never| match never {});
-    Response::new(body.boxed_unsync()).with(header::CONTENT_TYPE, media_type)
+    Response::new(body.boxed_unsync()).with_header(header::CONTENT_TYPE, media_type)
 }
 
 /// Returns a 200 response with one line of JSON.
@@ -85,87 +85,87 @@ pub fn stream(
     body: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
 ) -> Response {
     Response::new(StreamBody::new(body.map_ok(Frame::data)).boxed_unsync())
-        .with(header::CONTENT_TYPE, media_type)
+        .with_header(header::CONTENT_TYPE, media_type)
 }
 
 /// Returns the response to a request that has failed.
-pub fn problem(problem: &Problem) -> Response {
-    with_outcome(ok(JSON, problem.to_json()), problem.status() as u16, problem.retry_s)
+pub fn error(error: &HttpError) -> Response {
+    with_status_and_headers(ok(JSON, error.to_json()), error.status() as u16, error.retry_after_s)
 }
 
-fn with_outcome(response: Response, status: u16, retry_s: Option<u64>) -> Response {
+fn with_status_and_headers(response: Response, status: u16, retry_after_s: Option<u64>) -> Response {
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let response = response.with_status(status);
-    match (status, retry_s) {
-        (StatusCode::METHOD_NOT_ALLOWED, _) => response.with(header::ALLOW, "POST, PUT"),
+    match (status, retry_after_s) {
+        (StatusCode::METHOD_NOT_ALLOWED, _) => response.with_header(header::ALLOW, "POST, PUT"),
         (StatusCode::UPGRADE_REQUIRED, _) => {
-            response.with(header::UPGRADE, "websocket").with(header::SEC_WEBSOCKET_VERSION, "13")
+            response.with_header(header::UPGRADE, "websocket").with_header(header::SEC_WEBSOCKET_VERSION, "13")
         }
-        (_, Some(seconds)) => response.with_value(header::RETRY_AFTER, seconds),
+        (_, Some(seconds)) => response.with_header_value(header::RETRY_AFTER, seconds),
         _ => response,
     }
 }
 
 /// Returns the first reply that [`REPLIES`] has written to `bytes`, or `None` if it is incomplete.
 pub fn decode_reply(bytes: &mut Vec<u8>) -> Option<Response> {
-    let mut head = bytes.get(..REPLY_HEAD)?;
-    let (status, retry_s, length) = (head.get_u16(), head.get_u64(), head.get_u64() as usize);
-    let body = REPLY_HEAD..REPLY_HEAD + length;
+    let mut head = bytes.get(..REPLY_HEADER_LEN)?;
+    let (status, retry_after_s, length) = (head.get_u16(), head.get_u64(), head.get_u64() as usize);
+    let body = REPLY_HEADER_LEN..REPLY_HEADER_LEN + length;
     if bytes.len() < body.end {
         return None;
     }
     let response = ok(JSON, Bytes::from(std::mem::take(bytes)).slice(body));
-    Some(with_outcome(response, status, (retry_s != NO_RETRY).then_some(retry_s)))
+    Some(with_status_and_headers(response, status, (retry_after_s != NO_RETRY).then_some(retry_after_s)))
 }
 
-fn encode_reply(what: &Out<'_>, out: &mut Vec<u8>) {
+fn encode_reply(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
     let start = out.len();
-    out.put_bytes(0, REPLY_HEAD);
-    let (mut status, mut retry_s) = (200, None);
-    match what {
-        Out::Ok(Some(about), Reply::Schedule(reply)) => {
+    out.put_bytes(0, REPLY_HEADER_LEN);
+    let (mut status, mut retry_after_s) = (200, None);
+    match outgoing {
+        Outgoing::Ok(Some(fields), Reply::Schedule(reply)) => {
             let at = chrono::DateTime::parse_from_rfc3339(&reply.at).unwrap_or_default();
-            push_published(reply.id, at.timestamp_millis(), about, out);
+            push_published(reply.id, at.timestamp_millis(), fields, out);
         }
-        Out::Ok(Some(about), Reply::Published(reply)) => {
-            push_published(reply.id, message::wall_ms(reply.id), about, out);
+        Outgoing::Ok(Some(fields), Reply::Published(reply)) => {
+            push_published(reply.id, message::wall_ms(reply.id), fields, out);
         }
         // A scheduled message that was cancelled.
-        Out::Ok(Some(about), Reply::Done(_)) => {
+        Outgoing::Ok(Some(fields), Reply::Done(_)) => {
             let now_ms = Now::read().unix_ms;
-            push_published(MessageId::before(now_ms), now_ms, about, out);
+            push_published(MessageId::before(now_ms), now_ms, fields, out);
         }
-        Out::Published(Some(about), _, published) => {
-            push_published(published.id, message::wall_ms(published.id), about, out);
+        Outgoing::Published(Some(fields), _, published) => {
+            push_published(published.id, message::wall_ms(published.id), fields, out);
         }
-        Out::Ok(None, reply) => push_json(reply, out),
-        Out::Published(None, _, published) => {
+        Outgoing::Ok(None, reply) => push_json(reply, out),
+        Outgoing::Published(None, _, published) => {
             let (origin, seq, id) = (published.origin.to_owned(), published.seq, published.id);
             push_json(&PublishedReply { origin, seq, id, subscribers: published.subscribers }, out);
         }
-        Out::Answered(_, _, answer) => {
+        Outgoing::Response(_, _, payload) => {
             out.extend_from_slice(br#"{"data":"#);
-            json::push_payload(*answer, out);
+            json::push_payload(*payload, out);
             out.extend_from_slice(b"}\n");
         }
-        Out::Error(_, refusal) | Out::Closing(refusal, ..) => {
-            let problem = Problem::from(*refusal);
-            (status, retry_s) = (problem.status() as u16, problem.retry_s);
-            out.extend_from_slice(&problem.to_json());
+        Outgoing::Error(_, rejection) | Outgoing::Closing(rejection, ..) => {
+            let error = HttpError::from(*rejection);
+            (status, retry_after_s) = (error.status() as u16, error.retry_after_s);
+            out.extend_from_slice(&error.to_json());
         }
         // Notices and other events have no request to answer.
         _ => return out.truncate(start),
     }
 
-    let (mut head, body) = out[start..].split_at_mut(REPLY_HEAD);
+    let (mut head, body) = out[start..].split_at_mut(REPLY_HEADER_LEN);
     head.put_u16(status);
-    head.put_u64(retry_s.unwrap_or(NO_RETRY));
+    head.put_u64(retry_after_s.unwrap_or(NO_RETRY));
     head.put_u64(body.len() as u64);
 }
 
-fn push_published(id: MessageId, at_ms: i64, about: &str, out: &mut Vec<u8>) {
-    message::push_id(id, at_ms, out);
-    out.extend_from_slice(about.as_bytes());
+fn push_published(id: MessageId, at_ms: i64, fields: &str, out: &mut Vec<u8>) {
+    message::push_id_and_time(id, at_ms, out);
+    out.extend_from_slice(fields.as_bytes());
     out.push(b'\n');
 }
 

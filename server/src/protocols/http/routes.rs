@@ -2,29 +2,29 @@
 
 use super::body::Body;
 use super::commands::{self, Arguments};
-use super::connect::{upgrade, Connect};
+use super::connect::{upgrade, WebSocketTunnel};
 use super::files::{self, NewFile};
 use super::ntfy::publication::{self, Draft, Publication, MAX_TEXT};
-use super::ntfy::stream::{self, Subscribe};
+use super::ntfy::stream::{self, StreamRequest};
 use super::ntfy::{account, message};
-use super::problem::Problem;
+use super::problem::HttpError;
 use super::request::{Request, MAX_HEAD};
 use super::response::{self, Response, ResponseExt, JSON, REPLIES, TEXT};
-use super::session::{Session, Site};
+use super::session::{Session, HttpContext};
 use super::{metrics, openapi, web};
 use crate::engine::attachments::RETENTION_MS;
-use crate::net::connection::{answered, Protocol};
-use crate::operations::{self, Asker, Call, Outcome, Slow};
+use crate::net::connection::{wait_until, Protocol};
+use crate::operations::{self, RequestContext, Call, Outcome, BlockingTask};
 use crate::rt;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use hubbub_hub::{Batch, Now, Reach};
-use hubbub_shared::access::{Kind, Right, Subject};
-use hubbub_shared::command::{Command, Value, Verb, MAX_ARGS, VERBS};
+use hubbub_hub::{TurnContext, Now, DeliveryScope};
+use hubbub_shared::access::{SubjectKind, Permission, Subject};
+use hubbub_shared::command::{Command, Value, CommandSpec, MAX_ARGS, COMMANDS};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Headers;
-use hubbub_shared::names::channel_str;
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::names::validate_channel_name;
+use hubbub_shared::refusal::ProtocolError;
 use hubbub_shared::reply::{Reply, StatsReply};
 use hubbub_shared::Op;
 use hyper::body::Incoming;
@@ -32,49 +32,49 @@ use hyper::{header, StatusCode};
 use serde_json::json;
 
 /// From this many bytes on, parsing a body is long work. A guess at a tenth of a millisecond.
-const BULKY: usize = 32 << 10;
+const LARGE_BODY_BYTES: usize = 32 << 10;
 
 impl Session {
     /// Answers one request.
     pub(super) async fn handle(&mut self, request: hyper::Request<Incoming>) -> Response {
         let (parts, incoming) = request.into_parts();
-        self.is_bulky = false;
-        let (mut body, mut is_last) = (Body::new(incoming, &self.client, &self.activity), true);
+        self.has_large_body = false;
+        let (mut body, mut should_close) = (Body::new(incoming, &self.client, &self.activity), true);
         let result = async {
             let request = Request::new(&parts)?;
             self.admit(&request).await?;
-            let result = self.serve(&request, &mut body).await;
+            let result = self.dispatch(&request, &mut body).await;
             if result.is_err() && request.header("expect").is_none() {
                 // A short body is skipped, so that the connection stays usable.
-                body.skip(MAX_HEAD.min(self.max_body())).await;
+                body.discard_if_unread(MAX_HEAD.min(self.max_body())).await;
             }
-            is_last = !body.is_received();
+            should_close = !body.is_received();
             result
         }
         .await;
         self.activity.lock().awaits_head = true;
 
-        let mut response = result.unwrap_or_else(|problem| {
-            self.site.server.hub.counters.refusals.add(1);
-            response::problem(&problem)
+        let mut response = result.unwrap_or_else(|error| {
+            self.shared.server.hub.counters.errors.add(1);
+            response::error(&error)
         });
         // A stream ends with its connection.
-        is_last |= self.completion.is_none() && *self.client.format() != REPLIES;
-        if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
-            response = response.with(header::CONNECTION, "close");
-        } else if !is_last && self.completion.is_none() {
+        should_close |= self.completion.is_none() && *self.client.format() != REPLIES;
+        if should_close && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            response = response.with_header(header::CONNECTION, "close");
+        } else if !should_close && self.completion.is_none() {
             self.release();
         }
         // Any page may read what `origin` has let it ask for. No browser may take the untrusted text for a script or a page.
         response
-            .with(header::ACCESS_CONTROL_ALLOW_ORIGIN, "*")
-            .with(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
+            .with_header(header::ACCESS_CONTROL_ALLOW_ORIGIN, "*")
+            .with_header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
     }
 
     /// Authorizes a request, and runs its handler.
-    async fn serve(&mut self, request: &Request<'_>, body: &mut Body) -> Result<Response, Problem> {
+    async fn dispatch(&mut self, request: &Request<'_>, body: &mut Body) -> Result<Response, HttpError> {
         self.authorize_head(request)?;
-        let path: Vec<&str> = request.path.iter().map(|part| &**part).collect();
+        let path: Vec<&str> = request.path.iter().map(|segment| &**segment).collect();
         let (topic, sequence) = match (request.method, &path[..]) {
             _ if request.is_upload() => return Box::pin(self.upload(request, body)).await,
             ("PUT" | "POST", &[topic]) if topic != "v1" => (topic, None),
@@ -83,7 +83,7 @@ impl Session {
                 if !["v1", "static", "file"].contains(&topic) =>
             {
                 if request.is_head {
-                    return Err(Problem::new(40500, "a HEAD request cannot publish"));
+                    return Err(HttpError::new(40500, "a HEAD request cannot publish"));
                 }
                 (topic, None)
             }
@@ -91,13 +91,13 @@ impl Session {
         };
 
         let mut draft = Draft::new(topic, request);
-        let bytes = if self.site.files.is_some() && draft.may_be_file() {
+        let bytes = if self.shared.files.is_some() && draft.may_be_file() {
             self.read_text(body).await?
         } else {
-            Some(self.read(body).await?)
+            Some(self.read_body(body).await?)
         };
         draft.set_body(bytes.as_deref());
-        let mut publication = self.complete(draft).await?;
+        let mut publication = self.finish_draft(draft).await?;
         if let Some(sequence) = sequence {
             publication.headers.set("sequence", publication::check_sequence(sequence)?);
         }
@@ -105,47 +105,47 @@ impl Session {
     }
 
     fn max_body(&self) -> usize {
-        self.site.server.limits_of(&self.caller).max_frame
+        self.shared.server.limits_for(&self.caller).max_frame
     }
 
     /// Reads a whole body.
-    async fn read(&mut self, body: &mut Body) -> Result<Bytes, Problem> {
+    async fn read_body(&mut self, body: &mut Body) -> Result<Bytes, HttpError> {
         let bytes = body.peek_all(self.max_body()).await;
         self.after_read(bytes).await
     }
 
     /// Reads a body, unless it is too long for a text.
-    async fn read_text(&mut self, body: &mut Body) -> Result<Option<Bytes>, Problem> {
+    async fn read_text(&mut self, body: &mut Body) -> Result<Option<Bytes>, HttpError> {
         if body.known_length() > MAX_TEXT {
             return Ok(None);
         }
-        let start = body.peek(MAX_TEXT + 1).await;
-        Ok(Some(self.after_read(start).await?).filter(|bytes| bytes.len() <= MAX_TEXT))
+        let prefix = body.peek(MAX_TEXT + 1).await;
+        Ok(Some(self.after_read(prefix).await?).filter(|bytes| bytes.len() <= MAX_TEXT))
     }
 
     /// Catches up with what has happened to the client during a read, and waits for a turn to parse the bytes.
-    async fn after_read(&mut self, bytes: Result<Bytes, Problem>) -> Result<Bytes, Problem> {
+    async fn after_read(&mut self, bytes: Result<Bytes, HttpError>) -> Result<Bytes, HttpError> {
         self.require_open()?;
         let bytes = bytes?;
-        self.is_bulky = bytes.len() >= BULKY;
-        if self.is_bulky {
-            rt::turn_of_long_work().await;
+        self.has_large_body = bytes.len() >= LARGE_BODY_BYTES;
+        if self.has_large_body {
+            rt::acquire_time_slice().await;
         }
         self.caller.refresh();
         Ok(bytes)
     }
 
     /// Checks the channels in a request's path, before its body is buffered or parsed.
-    fn authorize_head(&self, request: &Request<'_>) -> Result<(), Problem> {
-        let server = &self.site.server;
-        let part = |at: usize| request.path.get(at).map(|part| &**part);
-        match (request.method, part(0), part(1)) {
+    fn authorize_head(&self, request: &Request<'_>) -> Result<(), HttpError> {
+        let server = &self.shared.server;
+        let segment = |index: usize| request.path.get(index).map(|segment| &**segment);
+        match (request.method, segment(0), segment(1)) {
             // Commands, uploads and the Matrix gateway name their channel elsewhere.
             (_, Some("v1"), _) => {}
             (_, Some("_matrix"), _) if request.path.len() == 4 => {}
             ("PUT" | "POST" | "DELETE", Some(topic), _)
             | ("GET", Some(topic), Some("publish" | "send" | "trigger")) => {
-                self.caller.may(Right::Write, Kind::Channel, channel_str(topic)?, &server.access)?;
+                self.caller.authorize(Permission::Write, SubjectKind::Channel, validate_channel_name(topic)?, &server.access)?;
             }
             (_, Some(topics), _) => {
                 operations::check_channel_count(
@@ -159,15 +159,15 @@ impl Session {
     }
 
     /// Stores a file for the channel or person in the query, without publishing a message.
-    async fn upload(&mut self, request: &Request<'_>, body: &mut Body) -> Result<Response, Problem> {
-        let usage = || Refusal::bad_argument("say what the file is for: ?for=CHANNEL or ?for=person:NAME");
-        let Subject { kind, pattern } = request.in_query(&["for"]).ok_or_else(usage)?.parse()?;
-        if kind == Kind::Service {
+    async fn upload(&mut self, request: &Request<'_>, body: &mut Body) -> Result<Response, HttpError> {
+        let usage = || ProtocolError::bad_argument("say what the file is for: ?for=CHANNEL or ?for=person:NAME");
+        let Subject { kind, pattern } = request.query_parameter(&["for"]).ok_or_else(usage)?.parse()?;
+        if kind == SubjectKind::Service {
             return Err(usage().into());
         }
-        let name = request.parameter(publication::names("filename")).unwrap_or_default();
+        let name = request.parameter(publication::parameter_names("filename")).unwrap_or_default();
         let file = NewFile { name: &name, kind, subject: &pattern, message_bytes: 0 };
-        Ok(response::json(&files::Uploaded { attachment: self.store_file(file, request, body).await? }))
+        Ok(response::json(&files::UploadResponse { attachment: self.store_file(file, request, body).await? }))
     }
 
     /// Answers a request whose body is never a file.
@@ -176,29 +176,29 @@ impl Session {
         path: &[&str],
         request: &Request<'_>,
         source: &mut Body,
-    ) -> Result<Response, Problem> {
-        let (site, body) = (self.site.clone(), &self.read(source).await?);
-        let not_found = || Problem::new(40401, "there is no such page");
+    ) -> Result<Response, HttpError> {
+        let (shared, body) = (self.shared.clone(), &self.read_body(source).await?);
+        let not_found = || HttpError::new(40401, "there is no such page");
         let publication = match (request.method, path) {
-            ("PUT" | "POST", []) => self.complete(Draft::from_json(request, body)?).await?,
+            ("PUT" | "POST", []) => self.finish_draft(Draft::from_json(request, body)?).await?,
             ("POST", ["_matrix", "push", "v1", "notify"]) => {
-                match publication::from_matrix(body, &self.url(request))? {
+                match publication::from_matrix(body, &self.base_url(request))? {
                     Ok(publication) => publication,
                     Err(key) => return Ok(response::json(&json!({"rejected": [key]}))),
                 }
             }
             ("OPTIONS", _) => {
                 return Ok(response::empty(StatusCode::OK)
-                    .with(header::ACCESS_CONTROL_ALLOW_METHODS, "GET, PUT, POST, PATCH, DELETE")
-                    .with(header::ACCESS_CONTROL_ALLOW_HEADERS, "*, Authorization")
-                    .with(header::ACCESS_CONTROL_MAX_AGE, "86400"))
+                    .with_header(header::ACCESS_CONTROL_ALLOW_METHODS, "GET, PUT, POST, PATCH, DELETE")
+                    .with_header(header::ACCESS_CONTROL_ALLOW_HEADERS, "*, Authorization")
+                    .with_header(header::ACCESS_CONTROL_MAX_AGE, "86400"))
             }
             (_, ["v1", rest @ ..]) if request.method != "GET" || !rest.is_empty() => {
                 return Box::pin(self.route_api(rest, request, body)).await
             }
-            ("GET", _) => return Box::pin(self.route_get(&site, path, request)).await?.ok_or_else(not_found),
+            ("GET", _) => return Box::pin(self.route_get(&shared, path, request)).await?.ok_or_else(not_found),
             ("PUT" | "POST", [topic, sequence, "clear" | "read"]) => {
-                publication::about(topic, "message_clear", sequence)?
+                publication::control_message(topic, "message_clear", sequence)?
             }
             ("DELETE", [topic, sequence]) => return Box::pin(self.delete(topic, sequence)).await,
             _ => return Err(not_found()),
@@ -212,51 +212,51 @@ impl Session {
         path: &[&str],
         request: &Request<'_>,
         body: &Bytes,
-    ) -> Result<Response, Problem> {
+    ) -> Result<Response, HttpError> {
         match (request.method, path) {
             ("GET", ["stats"]) => Ok(response::json(&account::Stats::from(self.stats().await?))),
             ("GET", ["connect"]) => {
                 let response = upgrade(request, None)?;
-                self.switch(true, |Session { site, client, .. }, batch| {
-                    let lines = (site.lines)(client, batch);
-                    Ok(Box::new(Connect::of_lines(site.server.clone(), client, lines)))
+                self.switch_protocol(true, |Session { shared, client, .. }, turn| {
+                    let inner = (shared.native_protocol)(client, turn);
+                    Ok(Box::new(WebSocketTunnel::native(shared.server.clone(), client, inner)))
                 })
                 .await?;
                 Ok(response)
             }
-            ("GET", ["health"]) => Ok(response::json(&account::Health::of(&self.site.server))),
+            ("GET", ["health"]) => Ok(response::json(&account::Health::new(&self.shared.server))),
             ("GET", ["version"]) => Ok(response::json(&account::VERSION)),
             ("GET", ["account"]) => {
-                Ok(response::json(&account::Account::of(&self.caller, &self.site.server)))
+                Ok(response::json(&account::Account::new(&self.caller, &self.shared.server)))
             }
             ("POST", ["account", "token"]) => {
-                let arguments = account::token(&self.caller, body)?;
-                self.run(verb(Op::Token), request, arguments.as_bytes()).await
+                let arguments = account::token_arguments(&self.caller, body)?;
+                self.run_command(command_spec(Op::Token), request, arguments.as_bytes()).await
             }
-            (_, [name]) => self.run(commands::find(name)?, request, body).await,
-            _ => Err(Problem::new(40401, "there is no such page")),
+            (_, [name]) => self.run_command(commands::find(name)?, request, body).await,
+            _ => Err(HttpError::new(40401, "there is no such page")),
         }
     }
 
     /// Answers a `GET` or `HEAD` request outside of `/v1`. Returns `None` if there is nothing at that address.
     async fn route_get(
         &mut self,
-        site: &Site,
+        shared: &HttpContext,
         path: &[&str],
         request: &Request<'_>,
-    ) -> Result<Option<Response>, Problem> {
-        let server = &site.server;
+    ) -> Result<Option<Response>, HttpError> {
+        let server = &shared.server;
         let response = match path {
-            [] | [_] if request.wants_websocket() => {
+            [] | [_] if request.is_websocket_upgrade() => {
                 // Many clients know only the port.
                 let found =
-                    site.sockets.iter().find(|(name, _)| path.first().is_none_or(|path| path == name));
-                let (name, start) = found.ok_or_else(|| {
-                    Problem::new(40401, "there is no such WebSocket; a channel's is at /CHANNEL/ws")
+                    shared.websocket_protocols.iter().find(|(name, _)| path.first().is_none_or(|path| path == name));
+                let (name, factory) = found.ok_or_else(|| {
+                    HttpError::new(40401, "there is no such WebSocket; a channel's is at /CHANNEL/ws")
                 })?;
                 let response = upgrade(request, Some(name))?;
-                self.switch(true, |Session { client, .. }, batch| {
-                    Ok(Box::new(Connect::of_bytes(server.clone(), client, start(client, batch))))
+                self.switch_protocol(true, |Session { client, .. }, turn| {
+                    Ok(Box::new(WebSocketTunnel::byte_stream(server.clone(), client, factory(client, turn))))
                 })
                 .await?;
                 response
@@ -264,10 +264,10 @@ impl Session {
             ["openapi.json"] => response::ok(JSON, openapi::document().await),
             ["metrics"] => {
                 let stats = self.stats().await?;
-                let scrape = site.metrics.scrape(server, &stats, self.client.tenant().id);
+                let scrape = shared.metrics.scrape(server, &stats, self.client.tenant().id);
                 response::ok(metrics::MEDIA_TYPE, self.wait_for(scrape).await)
             }
-            [_] if request.is_on(&["up", "unifiedpush"]) => {
+            [_] if request.is_enabled(&["up", "unifiedpush"]) => {
                 response::ok(JSON, "{\"unifiedpush\":{\"version\":1}}\n")
             }
             // A browser gets the web client, in any channel.
@@ -281,19 +281,19 @@ impl Session {
             }
             ["file", name] => {
                 let files =
-                    site.files.clone().ok_or_else(|| Problem::new(40401, "this server keeps no files"))?;
+                    shared.files.clone().ok_or_else(|| HttpError::new(40401, "this server keeps no files"))?;
                 server.admit_public(&self.client, Now::read().instant)?;
                 let file = self.wait_for(files.find((*name).to_owned(), self.client.tenant().id)).await?;
-                let file = file.ok_or_else(|| Problem::new(40401, "there is no such file"))?;
+                let file = file.ok_or_else(|| HttpError::new(40401, "there is no such file"))?;
                 files::download(files, name, file, request, self)?
             }
             [topics, "auth"] => {
                 for topic in topics.split(',') {
-                    self.caller.may(Right::Read, Kind::Channel, topic, &server.access)?;
+                    self.caller.authorize(Permission::Read, SubjectKind::Channel, topic, &server.access)?;
                 }
                 response::json(&account::Authorized { success: true })
             }
-            [topics, name] => match stream::KINDS.iter().find(|kind| kind.name == *name) {
+            [topics, name] => match stream::STREAM_KINDS.iter().find(|kind| kind.name == *name) {
                 Some(kind) => self.subscribe(kind, topics, request).await?,
                 None => return Ok(None),
             },
@@ -305,29 +305,29 @@ impl Session {
     /// Answers with a stream of messages.
     async fn subscribe(
         &mut self,
-        kind: &'static stream::Kind,
+        kind: &'static stream::StreamKind,
         topics: &str,
         request: &Request<'_>,
-    ) -> Result<Response, Problem> {
-        let server = self.site.server.clone();
+    ) -> Result<Response, HttpError> {
+        let server = self.shared.server.clone();
         let upgrade = (kind.name == "ws").then(|| upgrade(request, None)).transpose()?;
-        let mut subscribe = Subscribe::read(&server, &self.client, kind, topics, request)?;
-        if subscribe.reads_history_only() {
+        let mut stream_request = StreamRequest::parse(&server, &self.client, kind, topics, request)?;
+        if stream_request.reads_history_only() {
             // The status is the only failure that all clients understand.
             self.wait_for(operations::check_database(&server, &self.caller)).await?;
         }
-        if let Some(patterns) = subscribe.wants_scheduled(request) {
-            subscribe.add_scheduled(
-                &self.wait_for(operations::scheduled_in(&server, &self.caller, patterns)).await?,
+        if let Some(patterns) = stream_request.scheduled_patterns(request) {
+            stream_request.add_scheduled(
+                &self.wait_for(operations::list_scheduled(&server, &self.caller, patterns)).await?,
             );
         }
 
-        let is_poll = subscribe.is_poll();
-        let start = |this: &mut Session, batch: &mut Batch| -> Result<Box<dyn Protocol>, Problem> {
-            Ok(Box::new(subscribe.start(&server, &this.client, batch)?))
+        let is_poll = stream_request.is_poll();
+        let start = |session: &mut Session, turn: &mut TurnContext| -> Result<Box<dyn Protocol>, HttpError> {
+            Ok(Box::new(stream_request.start(&server, &session.client, turn)?))
         };
         if let Some(response) = upgrade {
-            self.switch(true, start).await?;
+            self.switch_protocol(true, start).await?;
             return Ok(response);
         }
 
@@ -338,35 +338,35 @@ impl Session {
         } else if is_poll {
             response::stream(kind.media_type, body.take_until(self.begin_poll(start).await?))
         } else {
-            self.switch(false, start).await?;
+            self.switch_protocol(false, start).await?;
             response::stream(kind.media_type, body)
         };
         // nginx would hold messages back without the last header.
-        Ok(response.with(header::CACHE_CONTROL, "no-cache").with("x-accel-buffering", "no"))
+        Ok(response.with_header(header::CACHE_CONTROL, "no-cache").with_header("x-accel-buffering", "no"))
     }
 
     /// Returns this server's counters, if the caller may see them.
-    async fn stats(&mut self) -> Result<StatsReply, Problem> {
-        let command = Command { verb: verb(Op::Stats), id: None, values: [None; MAX_ARGS] };
-        self.in_batch(|Session { site, caller, .. }, batch| {
-            match operations::run(Call { server: &site.server, caller, command: &command, batch })? {
+    async fn stats(&mut self) -> Result<StatsReply, HttpError> {
+        let command = Command { spec: command_spec(Op::Stats), id: None, values: [None; MAX_ARGS] };
+        self.run_turn(|Session { shared, caller, .. }, turn| {
+            match operations::run(Call { server: &shared.server, caller, command: &command, turn })? {
                 Outcome::Reply(Reply::Stats(stats)) => Ok(*stats),
-                _ => Err(Problem::new(50001, "the counters are not available")),
+                _ => Err(HttpError::new(50001, "the counters are not available")),
             }
         })
         .await
     }
 
     /// Renders the templates of a draft on the worker thread, and validates it.
-    async fn complete<'a>(&self, mut draft: Draft<'_, 'a>) -> Result<Publication<'a>, Problem> {
+    async fn finish_draft<'a>(&self, mut draft: Draft<'_, 'a>) -> Result<Publication<'a>, HttpError> {
         if let Some(job) = draft.take_template() {
-            let server = &self.site.server;
+            let server = &self.shared.server;
             // A JSON body names its channel, so `authorize_head` has not seen it.
-            self.caller.may(Right::Write, Kind::Channel, channel_str(&draft.channel)?, &server.access)?;
-            let rendering = Slow::start(&server.templates, &self.client, move || job.render())?;
-            answered(&self.client, || !self.client.is_waiting()).await;
+            self.caller.authorize(Permission::Write, SubjectKind::Channel, validate_channel_name(&draft.channel)?, &server.access)?;
+            let rendering = BlockingTask::start(&server.templates, &self.client, move || job.render())?;
+            wait_until(&self.client, || !self.client.is_waiting()).await;
             let rendered =
-                rendering.take().ok_or_else(|| Problem::new(50001, "the template was not rendered"))?;
+                rendering.take().ok_or_else(|| HttpError::new(50001, "the template was not rendered"))?;
             draft.set_rendered(rendered?);
         }
         draft.finish()
@@ -378,27 +378,27 @@ impl Session {
         publication: Publication<'_>,
         request: &Request<'_>,
         body: &mut Body,
-    ) -> Result<Response, Problem> {
+    ) -> Result<Response, HttpError> {
         let Publication { channel, text, mut headers, due, is_transient, filename, reply } = publication;
-        let reach = if is_transient { Reach::Live } else { Reach::Cluster };
+        let scope = if is_transient { DeliveryScope::Transient } else { DeliveryScope::Cluster };
         let mut file = None;
         if let Some(name) = &filename {
             if due.as_ref().is_some_and(|due| due.at_ms >= Now::read().unix_ms + RETENTION_MS) {
-                return Err(Problem::new(
+                return Err(HttpError::new(
                     40015,
                     "the file would expire before the message is published; files last 7 days",
                 ));
             }
-            let grant = self.site.server.authorize(&self.caller, &channel, Now::read())?;
+            let grant = self.shared.server.authorize_publish(&self.caller, &channel, Now::read())?;
             let message_bytes = text.len() + headers.bytes();
-            let new = NewFile { name, kind: Kind::Channel, subject: grant.name(), message_bytes };
-            let stored = file.insert(Box::pin(self.store_file(new, request, body)).await?);
+            let new_file = NewFile { name, kind: SubjectKind::Channel, subject: grant.name(), message_bytes };
+            let stored = file.insert(Box::pin(self.store_file(new_file, request, body)).await?);
             headers.set("attachment", &serde_json::to_string(stored).unwrap_or_default());
         }
         let key = headers.get("sequence");
-        let about = reply.map_or_else(|| describe(&channel, &headers, &text), str::to_owned);
+        let response_fields = reply.map_or_else(|| encode_response_fields(&channel, &headers, &text), str::to_owned);
 
-        let published = self.execute(Some(&about), |server, caller, batch| {
+        let published = self.execute(Some(&response_fields), |server, caller, turn| {
             let arguments = [
                 ("channel", Some(Value::Text(&channel))),
                 ("key", key.as_deref().map(Value::Text)),
@@ -406,23 +406,23 @@ impl Session {
                 ("headers", headers.as_json().map(Value::Json)),
             ];
             let command =
-                ntfy_command(if due.is_some() { Op::Schedule } else { Op::Publish }, &about, &arguments);
+                ntfy_command(if due.is_some() { Op::Schedule } else { Op::Publish }, &response_fields, &arguments);
             if file.is_some() {
                 // It was charged before the file was written. The next batch restores the rate limiter.
                 caller.rate = None;
             }
             match due {
                 Some(due) => {
-                    operations::schedule_notification(Call { server, caller, command: &command, batch }, due)
+                    operations::schedule_notification(Call { server, caller, command: &command, turn }, due)
                 }
-                None => operations::publish_one(server, caller, &command, reach, batch),
+                None => operations::publish_one(server, caller, &command, scope, turn),
             }
         });
         let result = published.await;
 
         // After any other failure, the message may have been delivered.
         let status =
-            result.as_ref().map_or_else(Problem::status, |response| response.status().as_u16().into());
+            result.as_ref().map_or_else(HttpError::status, |response| response.status().as_u16().into());
         if let Some(file) = file.filter(|_| (400..500).contains(&status)) {
             self.discard_file(&file);
         }
@@ -430,33 +430,33 @@ impl Session {
     }
 
     /// Cancels the scheduled message with a sequence id, and tells subscribers to remove the notification that has it.
-    async fn delete(&mut self, topic: &str, sequence: &str) -> Result<Response, Problem> {
+    async fn delete(&mut self, topic: &str, sequence: &str) -> Result<Response, HttpError> {
         let Publication { channel, text, headers, .. } =
-            publication::about(topic, "message_delete", sequence)?;
-        let about = describe(&channel, &headers, &text);
-        let publish = move |asker: Asker<'_>, was_only_scheduled| {
+            publication::control_message(topic, "message_delete", sequence)?;
+        let response_fields = encode_response_fields(&channel, &headers, &text);
+        let publish = move |context: RequestContext<'_>, was_only_scheduled| {
             if was_only_scheduled {
-                return operations::done("");
+                return operations::reply_done("");
             }
             let arguments = [
                 ("channel", Some(Value::Text(&channel))),
                 ("data", Some(Value::Text(&text))),
                 ("headers", headers.as_json().map(Value::Json)),
             ];
-            let command = ntfy_command(Op::Publish, asker.id.unwrap_or_default(), &arguments);
-            operations::publish_one(asker.server, asker.caller, &command, Reach::Cluster, asker.batch)
+            let command = ntfy_command(Op::Publish, context.id.unwrap_or_default(), &arguments);
+            operations::publish_one(context.server, context.caller, &command, DeliveryScope::Cluster, context.turn)
         };
 
-        let id = Some(about.as_str());
-        self.execute(id, |server, caller, batch| {
-            operations::cancel_notification(Asker { server, caller, id, batch }, topic, sequence, publish)
+        let id = Some(response_fields.as_str());
+        self.execute(id, |server, caller, turn| {
+            operations::cancel_notification(RequestContext { server, caller, id, turn }, topic, sequence, publish)
         })
         .await
     }
 
     /// The address at which the sender of a request reaches the hub.
-    pub(super) fn url(&self, request: &Request<'_>) -> String {
-        if let Some(url) = &self.site.web.base_url {
+    pub(super) fn base_url(&self, request: &Request<'_>) -> String {
+        if let Some(url) = &self.shared.web.base_url {
             return url.clone();
         }
         let is_encrypted = self.client.stream().is_some_and(|stream| stream.is_encrypted())
@@ -466,17 +466,17 @@ impl Session {
     }
 
     /// Runs a command of the hub. Its reply is the response.
-    async fn run(
+    async fn run_command(
         &mut self,
-        verb: &'static Verb,
+        spec: &'static CommandSpec,
         request: &Request<'_>,
         body: &[u8],
-    ) -> Result<Response, Problem> {
-        let arguments = Arguments::read(verb, request, body)?;
-        let command = &arguments.command(verb)?;
-        self.execute(None, |server, caller, batch| match verb.op {
-            Op::Publish => operations::publish_one(server, caller, command, Reach::Cluster, batch),
-            _ => operations::run(Call { server, caller, command, batch }),
+    ) -> Result<Response, HttpError> {
+        let arguments = Arguments::parse(spec, request, body)?;
+        let command = &arguments.to_command(spec)?;
+        self.execute(None, |server, caller, turn| match spec.op {
+            Op::Publish => operations::publish_one(server, caller, command, DeliveryScope::Cluster, turn),
+            _ => operations::run(Call { server, caller, command, turn }),
         })
         .await
     }
@@ -488,24 +488,24 @@ const WELCOME: &str = "This is a Hubbub hub.\n\n  \
     curl -N HOST/ops/json             receive its messages, also as sse, raw and ws\n  \
     curl HOST/v1/channels             any command; /openapi.json lists them\n\nIts name is ";
 
-fn verb(op: Op) -> &'static Verb {
-    VERBS.iter().find(|verb| verb.op == op).expect("every command is in the table")
+fn command_spec(op: Op) -> &'static CommandSpec {
+    COMMANDS.iter().find(|spec| spec.op == op).expect("every command is in the table")
 }
 
-/// Builds a command from those arguments that its verb has. `about` is the result of [`describe`].
-fn ntfy_command<'a>(op: Op, about: &'a str, arguments: &[(&str, Option<Value<'a>>)]) -> Command<'a> {
-    let mut command = Command { verb: verb(op), id: Some(about), values: [None; MAX_ARGS] };
+/// Builds a command from those arguments that its verb has. `about` is the result of [`encode_response_fields`].
+fn ntfy_command<'a>(op: Op, response_fields: &'a str, arguments: &[(&str, Option<Value<'a>>)]) -> Command<'a> {
+    let mut command = Command { spec: command_spec(op), id: Some(response_fields), values: [None; MAX_ARGS] };
     for (name, value) in arguments {
-        if let Some(at) = command.verb.args.iter().position(|arg| arg.name == *name) {
-            command.values[at] = *value;
+        if let Some(index) = command.spec.args.iter().position(|arg| arg.name == *name) {
+            command.values[index] = *value;
         }
     }
     command
 }
 
 /// Returns the fields of ntfy's response that follow the id and the time.
-fn describe(channel: &str, headers: &Headers<'_>, text: &str) -> String {
-    let mut about = Vec::new();
-    message::push_about(channel, headers, Payload::Text(text), &mut about);
-    String::from_utf8(about).unwrap_or_default()
+fn encode_response_fields(channel: &str, headers: &Headers<'_>, text: &str) -> String {
+    let mut response_fields = Vec::new();
+    message::push_remaining_fields(channel, headers, Payload::Text(text), &mut response_fields);
+    String::from_utf8(response_fields).unwrap_or_default()
 }

@@ -3,21 +3,21 @@
 use super::completion::Completion;
 use super::credentials::Credentials;
 use super::metrics::Metrics;
-use super::problem::Problem;
+use super::problem::HttpError;
 use super::request::Request;
 use super::response::{self, Response};
 use super::transport::Activity;
 use super::{origin, proxy};
-use crate::config::Web;
+use crate::config::WebConfig;
 use crate::engine::attachments::Attachments;
-use crate::net::connection::{answered, Protocol, PUBLISHER_PAUSE};
-use crate::net::listener::Start;
+use crate::net::connection::{wait_until, Protocol, PUBLISHER_PAUSE};
+use crate::net::listener::ProtocolFactory;
 use crate::net::writer::Writer;
-use crate::operations::{Caller, Check, Ongoing, Outcome, Server};
+use crate::operations::{Caller, PendingLogin, CommandSlot, Outcome, Server};
 use crate::rt;
-use hubbub_hub::{Batch, Client, Flow, Now, PendingCommand, Pipe, UNNAMED};
+use hubbub_hub::{TurnContext, Client, FlowControl, Now, PendingCommand, Pipe, ANONYMOUS_PREFIX};
 use hubbub_shared::names::ClientName;
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::refusal::ProtocolError;
 use parking_lot::Mutex;
 use std::future::{poll_fn, Future};
 use std::net::IpAddr;
@@ -25,22 +25,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
 /// What HTTP connections share.
-pub struct Site {
+pub struct HttpContext {
     /// The server.
     pub server: Arc<Server>,
     /// Which web pages may use the hub, and under which name.
-    pub web: Web,
+    pub web: WebConfig,
     /// The files of messages, if any are kept.
     pub files: Option<Arc<Attachments>>,
     /// The state of `/metrics`.
     pub metrics: Metrics,
     /// Starts the protocol of JSON lines, for WebSockets that speak it.
-    pub lines: Start,
+    pub native_protocol: ProtocolFactory,
     /// Other protocols over WebSockets, by their name, which is their path and their subprotocol. They get the bytes of the
     /// messages, and write frames.
-    pub sockets: Vec<(&'static str, Start)>,
+    pub websocket_protocols: Vec<(&'static str, ProtocolFactory)>,
     /// Counts requests, for [`Session::count_request`].
-    pub requests: AtomicU64,
+    pub request_count: AtomicU64,
 }
 
 /// The protocol that a connection continues with after a response.
@@ -53,13 +53,13 @@ pub enum Successor {
 
 /// One connection, between and during its requests.
 pub struct Session {
-    pub site: Arc<Site>,
+    pub shared: Arc<HttpContext>,
     pub client: Arc<Client>,
     pub caller: Caller,
     pub pipe: Arc<Pipe>,
     pub activity: Arc<Mutex<Activity>>,
     /// Whether the body of the current request is large enough to fill the queues of subscribers.
-    pub is_bulky: bool,
+    pub has_large_body: bool,
     /// Whether the current request need not wait for the writes to subscribers, because a later pipelined one does.
     pub is_batched: bool,
     /// What is left to do for the current response.
@@ -74,14 +74,14 @@ pub struct Session {
     is_named: bool,
     /// Whether a trusted proxy has forwarded a request on this connection.
     is_forwarded: bool,
-    /// The value of [`Site::requests`] at the last request.
+    /// The value of [`HttpContext::request_count`] at the last request.
     last_request: Option<u64>,
 }
 
 impl Session {
     /// Creates the session of a client whose output goes to `pipe`.
     pub fn new(
-        site: &Arc<Site>,
+        shared: &Arc<HttpContext>,
         writer: &Arc<Writer>,
         client: &Arc<Client>,
         pipe: &Arc<Pipe>,
@@ -89,12 +89,12 @@ impl Session {
         successor: &Arc<Mutex<Option<Successor>>>,
     ) -> Session {
         Session {
-            site: site.clone(),
+            shared: shared.clone(),
             client: client.clone(),
             caller: Caller::new(client.clone()),
             pipe: pipe.clone(),
             activity: activity.clone(),
-            is_bulky: false,
+            has_large_body: false,
             is_batched: false,
             completion: None,
             writer: writer.clone(),
@@ -109,48 +109,48 @@ impl Session {
 
     /// Counts a request, and returns whether another connection has had one since the previous request of this one.
     pub fn count_request(&mut self) -> bool {
-        let number = self.site.requests.fetch_add(1, Ordering::Relaxed);
-        self.last_request.replace(number).is_some_and(|last| last + 1 < number)
+        let count = self.shared.request_count.fetch_add(1, Ordering::Relaxed);
+        self.last_request.replace(count).is_some_and(|last| last + 1 < count)
     }
 
     /// Fails with 503 if the hub has closed the client, whose rights then follow no changes any more.
-    pub fn require_open(&self) -> Result<(), Problem> {
-        self.client.outbox.is_open().then_some(()).ok_or_else(closed)
+    pub fn require_open(&self) -> Result<(), HttpError> {
+        self.client.outbox.is_open().then_some(()).ok_or_else(closed_error)
     }
 
     /// Runs `work` in a batch, and waits until the clients that it has queued to are written to.
     ///
     /// Fails like [`Session::require_open`], without running it.
-    pub async fn in_batch<T>(
+    pub async fn run_turn<T>(
         &mut self,
-        work: impl FnOnce(&mut Session, &mut Batch) -> Result<T, Problem>,
-    ) -> Result<T, Problem> {
-        if self.is_bulky && self.writer.is_crowded() {
-            rt::turn_of_long_work().await;
+        work: impl FnOnce(&mut Session, &mut TurnContext) -> Result<T, HttpError>,
+    ) -> Result<T, HttpError> {
+        if self.has_large_body && self.writer.is_overloaded() {
+            rt::acquire_time_slice().await;
         }
         self.require_open()?;
         self.caller.refresh();
 
-        let (writer, mut batch) = (self.writer.clone(), Batch::new(Now::read()));
-        batch.watch_clock();
-        let ((result, is_long, has_output), turn) = writer.run(batch, |batch| {
-            let result = work(self, batch);
-            batch.ran_command();
-            (result, batch.is_long(), batch.take_receiver(&self.client))
+        let (writer, mut turn) = (self.writer.clone(), TurnContext::new(Now::read()));
+        turn.start_timing();
+        let ((result, should_yield, has_output), flush) = writer.run_turn(turn, |turn| {
+            let result = work(self, turn);
+            turn.record_command();
+            (result, turn.should_yield(), turn.take_dirty(&self.client))
         });
         if has_output {
             // That is a copy to the pipe, which gains nothing from waiting for the end of the turn.
             writer.flush(&self.client);
         }
 
-        let is_pressed = turn.pressed && (is_long || self.is_bulky);
-        if !self.is_batched || is_long || self.is_bulky {
-            turn.written(&writer).await;
+        let needs_backpressure = flush.congested && (should_yield || self.has_large_body);
+        if !self.is_batched || should_yield || self.has_large_body {
+            flush.wait(&writer).await;
         }
-        if is_pressed {
+        if needs_backpressure {
             rt::sleep(PUBLISHER_PAUSE).await;
-        } else if is_long {
-            rt::turn_of_long_work().await;
+        } else if should_yield {
+            rt::acquire_time_slice().await;
         }
         result
     }
@@ -159,37 +159,37 @@ impl Session {
     pub async fn execute(
         &mut self,
         id: Option<&str>,
-        start: impl FnOnce(&Server, &mut Caller, &mut Batch) -> Result<Outcome, Refusal>,
-    ) -> Result<Response, Problem> {
-        let (client, mut ongoing) = (self.client.clone(), Ongoing::default());
-        self.in_batch(|Session { site, caller, .. }, batch| {
-            let outcome = start(&site.server, caller, batch)?;
-            ongoing.settle(&client, id, outcome, &site.server, batch);
+        start: impl FnOnce(&Server, &mut Caller, &mut TurnContext) -> Result<Outcome, ProtocolError>,
+    ) -> Result<Response, HttpError> {
+        let (client, mut command_slot) = (self.client.clone(), CommandSlot::default());
+        self.run_turn(|Session { shared, caller, .. }, turn| {
+            let outcome = start(&shared.server, caller, turn)?;
+            command_slot.handle_outcome(&client, id, outcome, &shared.server, turn);
             Ok(())
         })
         .await?;
-        while !ongoing.is_none() {
-            answered(&client, || !ongoing.is_blocked(&client)).await;
-            let resumed = self.in_batch(|Session { site, caller, .. }, batch| {
-                ongoing.go_on(caller, &site.server, batch);
+        while !command_slot.is_empty() {
+            wait_until(&client, || !command_slot.is_blocked(&client)).await;
+            let resumed = self.run_turn(|Session { shared, caller, .. }, turn| {
+                command_slot.resume(caller, &shared.server, turn);
                 Ok(())
             });
             if resumed.await.is_err() {
                 break;
             }
         }
-        drop(ongoing);
+        drop(command_slot);
 
         let mut received = Vec::new();
         while let Some(Ok(bytes)) = poll_fn(|context| self.pipe.poll_take(context)).await {
             received = if received.is_empty() { bytes } else { [received, bytes].concat() };
             if let Some(response) = response::decode_reply(&mut received) {
                 // The next request must not overtake work that this one has left.
-                answered(&client, || !client.is_waiting()).await;
+                wait_until(&client, || !client.is_waiting()).await;
                 return Ok(response);
             }
         }
-        Err(closed())
+        Err(closed_error())
     }
 
     /// Waits for work of the server. Meanwhile the connection does not time out, and a drain waits for it.
@@ -198,18 +198,18 @@ impl Session {
         let output = work.await;
         drop(pending);
         // A draining server waits for this counter to change.
-        self.site.server.hub.counters.replies.add(1);
+        self.shared.server.hub.counters.replies.add(1);
         output
     }
 
     /// Passes the connection to the protocol that `start` creates, once the response has begun.
-    pub async fn switch(
+    pub async fn switch_protocol(
         &mut self,
         is_upgrade: bool,
-        start: impl FnOnce(&mut Session, &mut Batch) -> Result<Box<dyn Protocol>, Problem>,
-    ) -> Result<(), Problem> {
+        start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
+    ) -> Result<(), HttpError> {
         let protocol =
-            self.start_protocol(if is_upgrade { Flow::Paused } else { Flow::Bounded }, start).await?;
+            self.start_protocol(if is_upgrade { FlowControl::Paused } else { FlowControl::Bounded }, start).await?;
         *self.successor.lock() =
             Some(if is_upgrade { Successor::Upgrade(protocol) } else { Successor::Body(protocol) });
         Ok(())
@@ -218,24 +218,24 @@ impl Session {
     /// Runs `start`, from which on the pipe has this `flow`.
     pub async fn start_protocol(
         &mut self,
-        flow: Flow,
-        start: impl FnOnce(&mut Session, &mut Batch) -> Result<Box<dyn Protocol>, Problem>,
-    ) -> Result<Box<dyn Protocol>, Problem> {
+        flow: FlowControl,
+        start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
+    ) -> Result<Box<dyn Protocol>, HttpError> {
         self.pipe.set_flow(flow);
-        self.in_batch(start).await.inspect_err(|_| self.pipe.set_flow(Flow::Unbounded))
+        self.run_turn(start).await.inspect_err(|_| self.pipe.set_flow(FlowControl::Unbounded))
     }
 
     /// Determines who sends a request, and checks their quota and the page that it comes from.
-    pub async fn admit(&mut self, request: &Request<'_>) -> Result<(), Problem> {
-        let site = self.site.clone();
-        let Site { server, web, .. } = &*site;
+    pub async fn admit(&mut self, request: &Request<'_>) -> Result<(), HttpError> {
+        let shared = self.shared.clone();
+        let HttpContext { server, web, .. } = &*shared;
         let forwarded = proxy::forwarded_for(&web.trusted_proxies, request, self.client.addr.ip());
         self.is_forwarded |= forwarded.is_some();
-        let given = Credentials::of(request);
-        let login = if self.is_forwarded || self.is_named || !self.is_logged_in_with(&given) {
-            let login = self.in_batch(|this, batch| {
-                this.locate(forwarded, server, batch)?;
-                this.begin_login(given, server, batch)
+        let credentials = Credentials::from_request(request);
+        let login = if self.is_forwarded || self.is_named || !self.is_logged_in_with(&credentials) {
+            let login = self.run_turn(|session, turn| {
+                session.apply_forwarded_addr(forwarded, server, turn)?;
+                session.begin_login(credentials, server, turn)
             });
             login.await?
         } else {
@@ -244,24 +244,24 @@ impl Session {
             self.caller.refresh();
             None
         };
-        if let Some((mut check, given)) = login {
+        if let Some((mut pending_login, credentials)) = login {
             loop {
-                answered(&self.client, || !self.client.is_waiting()).await;
-                let polled = self.in_batch(|this, batch| Ok(check.poll(server, &this.client, batch)));
+                wait_until(&self.client, || !self.client.is_waiting()).await;
+                let polled = self.run_turn(|session, turn| Ok(pending_login.poll(server, &session.client, turn)));
                 if let Some(result) = polled.await? {
-                    break self.finish_login(result, given, server)?;
+                    break self.finish_login(result, credentials, server)?;
                 }
             }
         }
 
         if self.is_forwarded {
-            server.assign(&self.client, self.caller.login.as_deref(), Now::read().instant)?;
+            server.assign_tenant(&self.client, self.caller.login.as_deref(), Now::read().instant)?;
             self.caller.refresh();
         }
         server.require_admitted(Some(&self.client))?;
-        let is_authenticated = self.caller.login.as_ref().is_some_and(|login| login.is_somebody());
+        let is_authenticated = self.caller.login.as_ref().is_some_and(|login| login.is_authenticated());
         if !is_authenticated && !origin::is_public(request) {
-            origin::check(web, request, server.access.may_something(None, None))?;
+            origin::check(web, request, server.access.has_any_permission(None, None))?;
         }
         origin::check_get_publish(request, is_authenticated)
     }
@@ -269,19 +269,19 @@ impl Session {
     /// Releases the leases of a request. On a proxy's connection that is all of them, because the next request may be of another
     /// tenant.
     pub fn release(&self) {
-        self.site.server.end_public(&self.client);
+        self.shared.server.end_public(&self.client);
         if self.is_forwarded && self.successor.lock().is_none() {
-            self.site.server.park(&self.client, Now::read().instant);
+            self.shared.server.park(&self.client, Now::read().instant);
         }
     }
 
     /// Sets the client's address to that of the request's sender. Fails if the address is banned.
-    fn locate(
+    fn apply_forwarded_addr(
         &mut self,
         forwarded: Option<IpAddr>,
         server: &Server,
-        batch: &mut Batch,
-    ) -> Result<(), Problem> {
+        turn: &mut TurnContext,
+    ) -> Result<(), HttpError> {
         if !self.is_forwarded {
             return Ok(());
         }
@@ -291,85 +291,85 @@ impl Session {
             self.client.set_ip(addr);
             // A visitor inherits nothing from the previous one. Even equal credentials must pass the login throttle.
             self.credentials = None;
-            server.log_out(&self.client, batch);
+            server.log_out(&self.client, turn);
             // An address that is over quota may still log in.
-            let _ = server.assign(&self.client, None, batch.now.instant);
-            server.hub.client_is(&self.client, batch);
+            let _ = server.assign_tenant(&self.client, None, turn.now.instant);
+            server.hub.notify_client_updated(&self.client, turn);
             self.caller.refresh();
         }
-        server.access.may_connect(addr, batch.now.unix_ms)?;
+        server.access.check_address(addr, turn.now.unix_ms)?;
         Ok(())
     }
 
     /// Takes a name, if it is free.
-    fn be_called(&mut self, name: &str, server: &Server, batch: &mut Batch) {
+    fn try_set_name(&mut self, name: &str, server: &Server, turn: &mut TurnContext) {
         if let Some(name) = ClientName::parse(name).ok().filter(|name| *name != self.client.name()) {
-            let _ = server.rename(&mut self.caller, name, batch);
+            let _ = server.rename(&mut self.caller, name, turn);
         }
     }
 
     /// Returns whether these are the credentials of the last login, and need not be checked again.
-    fn is_logged_in_with(&self, given: &Option<Credentials>) -> bool {
-        *given == self.credentials
-            && (given.is_none() || self.acl_version == self.site.server.access.stamp(None))
+    fn is_logged_in_with(&self, credentials: &Option<Credentials>) -> bool {
+        *credentials == self.credentials
+            && (credentials.is_none() || self.acl_version == self.shared.server.access.acl_version(None))
     }
 
     /// Logs in with the credentials of a request, unless they are those of the last one. Returns the check of a password that
     /// has to be awaited.
     fn begin_login(
         &mut self,
-        mut given: Option<Credentials>,
+        mut credentials: Option<Credentials>,
         server: &Server,
-        batch: &mut Batch,
-    ) -> Result<Option<(Check, Credentials)>, Problem> {
+        turn: &mut TurnContext,
+    ) -> Result<Option<(PendingLogin, Credentials)>, HttpError> {
         if !server.access.has_accounts() {
             // There is nothing to prove, but a name is still a name.
-            match given.take_if(|given| given.name.is_some()).and_then(|given| given.name) {
-                Some(name) => self.be_called(&name, server, batch),
+            match credentials.take_if(|credentials| credentials.name.is_some()).and_then(|credentials| credentials.name) {
+                Some(name) => self.try_set_name(&name, server, turn),
                 // The last request may have been somebody else's.
                 None if self.is_named => {
-                    server.log_out(&self.client, batch);
+                    server.log_out(&self.client, turn);
                     self.caller.refresh();
                 }
                 None => {}
             }
-            self.is_named = !self.client.name().as_str().starts_with(UNNAMED);
+            self.is_named = !self.client.name().as_str().starts_with(ANONYMOUS_PREFIX);
         }
-        if self.is_logged_in_with(&given) {
+        if self.is_logged_in_with(&credentials) {
             return Ok(None);
         }
 
         if self.credentials.take().is_some() {
-            server.log_out(&self.client, batch);
+            server.log_out(&self.client, turn);
             self.caller.refresh();
         }
-        let Some(given) = given else { return Ok(None) };
-        match server.log_in(&self.client, given.name.as_deref(), &given.secret, batch) {
-            Ok(Some(check)) => Ok(Some((check, given))),
-            result => self.finish_login(result.map(drop), given, server).map(|()| None),
+        let Some(credentials) = credentials else { return Ok(None) };
+        match server.log_in(&self.client, credentials.name.as_deref(), &credentials.secret, turn) {
+            Ok(Some(pending_login)) => Ok(Some((pending_login, credentials))),
+            result => self.finish_login(result.map(drop), credentials, server).map(|()| None),
         }
     }
 
     fn finish_login(
         &mut self,
-        result: Result<(), Refusal>,
-        given: Credentials,
+        result: Result<(), ProtocolError>,
+        credentials: Credentials,
         server: &Server,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), HttpError> {
         self.caller.refresh();
         match result {
-            Ok(()) => (self.credentials, self.acl_version) = (Some(given), server.access.stamp(None)),
+            Ok(()) => (self.credentials, self.acl_version) = (Some(credentials), server.access.acl_version(None)),
             // Nobody has anything to prove on a hub without accounts.
             Err(_) if !server.access.has_accounts() => {}
-            Err(refusal) => {
-                let problem = Problem::from(refusal);
-                return Err(Problem { code: if problem.status() == 429 { 42909 } else { 40101 }, ..problem });
+            Err(rejection) => {
+                let error = HttpError::from(rejection);
+                return Err(HttpError { code: if error.status() == 429 { 42909 } else { 40101 }, ..error });
             }
         }
         Ok(())
     }
 }
 
-fn closed() -> Problem {
-    Problem::new(50301, "the hub has closed this connection; send the request again")
+fn closed_error() -> HttpError {
+    HttpError::new(50301, "the hub has closed this connection; send the request again")
 }

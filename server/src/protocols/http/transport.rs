@@ -1,7 +1,7 @@
 //! A client's socket as hyper reads and writes it.
 
-use crate::net::connection::{lent_buffer, read_failure, return_buffer};
-use crate::net::writer::Receiver;
+use crate::net::connection::{take_read_buffer, classify_read_error, return_read_buffer};
+use crate::net::writer::Recipient;
 use bytes::{Buf, Bytes};
 use hubbub_hub::{Client, Hub, Pipe, Stream};
 use hyper::rt::{Read, ReadBufCursor, Write};
@@ -32,16 +32,16 @@ pub struct Activity {
 
 /// The I/O of one HTTP connection.
 pub struct Transport {
-    pub link: Arc<Link>,
+    pub socket: Arc<SharedSocket>,
     /// Bytes that were read, and that hyper has not taken yet.
     pub unread: Bytes,
 }
 
 /// The socket behind a [`Transport`], which stays accessible while hyper owns that.
 ///
-/// The responses to pipelined requests are coalesced, and whoever polls hyper must call [`Link::poll_drain`] afterwards. hyper's
+/// The responses to pipelined requests are coalesced, and whoever polls hyper must call [`SharedSocket::poll_drain`] afterwards. hyper's
 /// own `pipeline_flush` would buffer streams without a limit, and hold responses back while the next request is incomplete.
-pub struct Link {
+pub struct SharedSocket {
     hub: Arc<Hub>,
     client: Arc<Client>,
     pipe: Arc<Pipe>,
@@ -68,30 +68,30 @@ impl Transport {
         let unread = escape_target(&unread).unwrap_or(unread).into();
         let activity = Arc::new(Mutex::new(activity));
         Transport {
-            link: Arc::new(Link { hub, client, pipe, activity, coalesced: Mutex::default() }),
+            socket: Arc::new(SharedSocket { hub, client, pipe, activity, coalesced: Mutex::default() }),
             unread,
         }
     }
 
     /// Reads once into `buffer`, and keeps what does not fit.
     fn try_read(&mut self, buffer: &mut ReadBufCursor<'_>) -> io::Result<()> {
-        let mut received = lent_buffer();
-        let result = self.link.socket()?.try_read(&mut received);
-        self.link.hub.counters.bytes_in.add(received.len() as u64);
+        let mut received = take_read_buffer();
+        let result = self.socket.stream()?.try_read(&mut received);
+        self.socket.hub.counters.bytes_in.add(received.len() as u64);
 
-        let mut activity = self.link.activity.lock();
+        let mut activity = self.socket.activity.lock();
         activity.requests_since_read = 0;
         let escaped = activity.awaits_head.then(|| escape_target(&received)).flatten();
         let bytes = escaped.as_deref().unwrap_or(&received);
-        let (now, later) = bytes.split_at(bytes.len().min(buffer.remaining()));
-        buffer.put_slice(now);
-        self.unread = Bytes::copy_from_slice(later);
-        return_buffer(received);
+        let (fitting, excess) = bytes.split_at(bytes.len().min(buffer.remaining()));
+        buffer.put_slice(fitting);
+        self.unread = Bytes::copy_from_slice(excess);
+        return_read_buffer(received);
         result.map(drop)
     }
 }
 
-impl Link {
+impl SharedSocket {
     /// Sends the coalesced responses.
     pub fn poll_drain(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let coalesced = &mut *self.coalesced.lock();
@@ -124,22 +124,22 @@ impl Link {
     }
 
     fn poll_write(&self, context: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        let written = ready!(self.poll_with(context, |socket| socket.try_write(slices)))?;
+        let written = ready!(self.poll_with(context, |stream| stream.try_write(slices)))?;
         self.activity.lock().last_progress = Instant::now();
         self.hub.counters.bytes_out.add(written as u64);
-        self.pipe.note_forwarded(written);
+        self.pipe.record_forwarded(written);
         Poll::Ready(Ok(written))
     }
 
     fn poll_flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_with(context, |socket| socket.try_flush()))?;
-        if self.pipe.note_flushed() {
-            self.client.has_room();
+        ready!(self.poll_with(context, |stream| stream.try_flush()))?;
+        if self.pipe.record_flush() {
+            self.client.on_drained();
         }
         Poll::Ready(Ok(()))
     }
 
-    fn socket(&self) -> io::Result<&dyn Stream> {
+    fn stream(&self) -> io::Result<&dyn Stream> {
         self.client.stream().ok_or_else(|| ErrorKind::NotConnected.into())
     }
 
@@ -149,13 +149,13 @@ impl Link {
         context: &mut Context<'_>,
         write: impl Fn(&dyn Stream) -> io::Result<T>,
     ) -> Poll<io::Result<T>> {
-        let socket = self.socket()?;
+        let stream = self.stream()?;
         loop {
-            let sent = socket.sent();
-            let result = write(socket);
+            let sent_before = stream.bytes_sent();
+            let result = write(stream);
             let is_blocked = result.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
             let mut activity = self.activity.lock();
-            if socket.sent() != sent || is_blocked && !activity.is_write_blocked {
+            if stream.bytes_sent() != sent_before || is_blocked && !activity.is_write_blocked {
                 activity.last_progress = Instant::now();
             }
             activity.is_write_blocked = is_blocked;
@@ -163,7 +163,7 @@ impl Link {
             if !is_blocked {
                 return Poll::Ready(result);
             }
-            ready!(socket.poll_writable(context));
+            ready!(stream.poll_writable(context));
         }
     }
 }
@@ -175,7 +175,7 @@ impl Read for Transport {
         mut buffer: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
         // A client that the hub has closed is at its end.
-        if !self.link.client.outbox.is_open() {
+        if !self.socket.client.outbox.is_open() {
             return Poll::Ready(Ok(()));
         }
         if !self.unread.is_empty() {
@@ -190,10 +190,10 @@ impl Read for Transport {
 
         loop {
             // Each read waits for the reactor, so that other connections get their turn.
-            ready!(self.link.socket()?.poll_readable(context));
+            ready!(self.socket.stream()?.poll_readable(context));
             let Err(error) = self.try_read(&mut buffer) else { return Poll::Ready(Ok(())) };
-            if let Some(failure) = read_failure(&error, &self.link.client) {
-                self.link.activity.lock().failure = Some(failure);
+            if let Some(failure) = classify_read_error(&error, &self.socket.client) {
+                self.socket.activity.lock().failure = Some(failure);
                 return Poll::Ready(Err(error));
             }
         }
@@ -210,11 +210,11 @@ impl Write for Transport {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if let Some(length) = self.link.coalesce(slices) {
+        if let Some(length) = self.socket.coalesce(slices) {
             return Poll::Ready(Ok(length));
         }
-        ready!(self.link.poll_drain(context))?;
-        self.link.poll_write(context, slices)
+        ready!(self.socket.poll_drain(context))?;
+        self.socket.poll_write(context, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -222,15 +222,15 @@ impl Write for Transport {
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.link.coalesced.lock().needs_flush {
+        if self.socket.coalesced.lock().needs_flush {
             return Poll::Ready(Ok(()));
         }
-        self.link.poll_flush(context)
+        self.socket.poll_flush(context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.link.poll_drain(context))?;
-        Poll::Ready(self.link.socket().map(|socket| socket.shutdown(Shutdown::Write)))
+        ready!(self.socket.poll_drain(context))?;
+        Poll::Ready(self.socket.stream().map(|stream| stream.shutdown(Shutdown::Write)))
     }
 }
 
@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_target_of_a_request_line_is_escaped() {
+    fn only_request_target_is_escaped() {
         let escaped = escape_target(b"GET /a.>/json?t=\"\xfc#\" HTTP/1.1\r\nTitle: \"x\"\r\n\r\n<b>");
         let expected = b"GET /a.%3E/json?t=%22%FC%23%22 HTTP/1.1\r\nTitle: \"x\"\r\n\r\n<b>";
         assert_eq!(escaped.as_deref(), Some(&expected[..]));

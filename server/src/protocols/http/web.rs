@@ -11,7 +11,7 @@ use std::io::Write;
 use std::sync::{LazyLock, OnceLock};
 
 /// Nothing of another host runs or is loaded, except for pictures in messages.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
     img-src 'self' http: https:; manifest-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 macro_rules! files {
@@ -42,7 +42,7 @@ files! {
 }
 
 /// The entity tag of all files together, without the prefix `W/`. It is weak because it covers both encodings.
-static VERSION: LazyLock<String> =
+static ETAG: LazyLock<String> =
     LazyLock::new(|| format!("\"{:x}\"", foldhash::fast::FixedState::default().hash_one(FILES)));
 /// Each of [`FILES`] in gzip, once it was requested.
 static COMPRESSED: [OnceLock<Vec<u8>>; FILES.len()] = [const { OnceLock::new() }; FILES.len()];
@@ -57,21 +57,21 @@ pub async fn respond(name: &str, request: &Request<'_>) -> Option<Response> {
         Some("svg") => "image/svg+xml",
         _ => "application/manifest+json",
     };
-    let response = if request.header("if-none-match").is_some_and(|tags| tags.contains(VERSION.as_str())) {
+    let response = if request.header("if-none-match").is_some_and(|tags| tags.contains(ETAG.as_str())) {
         response::empty(StatusCode::NOT_MODIFIED)
     } else if request.header("accept-encoding").is_some_and(accepts_gzip) {
-        response::ok(media_type, compressed(index).await).with(header::CONTENT_ENCODING, "gzip")
+        response::ok(media_type, compressed(index).await).with_header(header::CONTENT_ENCODING, "gzip")
     } else {
         response::ok(media_type, FILES[index].1)
     };
     let response = response
-        .with_value(header::ETAG, format!("W/{}", *VERSION))
-        .with(header::CACHE_CONTROL, "no-cache")
-        .with(header::VARY, "Accept, Accept-Encoding")
-        .with(header::CONTENT_SECURITY_POLICY, POLICY)
-        .with(header::REFERRER_POLICY, "no-referrer")
+        .with_header_value(header::ETAG, format!("W/{}", *ETAG))
+        .with_header(header::CACHE_CONTROL, "no-cache")
+        .with_header(header::VARY, "Accept, Accept-Encoding")
+        .with_header(header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY)
+        .with_header(header::REFERRER_POLICY, "no-referrer")
         // Prefetching would reveal to the sender of a link that it was displayed.
-        .with(header::X_DNS_PREFETCH_CONTROL, "off");
+        .with_header(header::X_DNS_PREFETCH_CONTROL, "off");
     Some(response)
 }
 
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_file_of_the_web_client_is_served() {
+    fn all_web_client_files_are_served() {
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("web");
         let mut pending = vec![root.clone()];
         let mut on_disk = Vec::new();

@@ -4,12 +4,12 @@
 use super::HALF_CLOSE_TIMEOUT;
 use crate::net::connection::{Input, Protocol};
 use crate::operations::{NewRequest, Server};
-use hubbub_hub::{Batch, Client, Farewell, Format};
-use hubbub_shared::encoding::json::{self, Strings};
+use hubbub_hub::{TurnContext, Client, CloseReason, Format};
+use hubbub_shared::encoding::json::{self, StringTracker};
 use hubbub_shared::encoding::scan::{ScanError, Scanner};
-use hubbub_shared::encoding::{Out, Payload};
+use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::limits::DEFAULT_REQUEST_TIMEOUT;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,14 +22,14 @@ static BARE: Format = Format::replies_only("blob", push_bare);
 const SERVICES: [&str; 3] = ["factor", "palindrome", "fibonacci"];
 
 /// Bytes of the length. Protocol.
-const HEAD: usize = 4;
+const LENGTH_PREFIX_BYTES: usize = 4;
 
 /// The timeout of a request, including its time in the pool's queue, which may be full. A guess: the old system had
 /// no limit, and a single request takes less than a second.
-const WITHIN: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One connection.
-pub struct Blob {
+pub struct BlobConnection {
     server: Arc<Server>,
     client: Arc<Client>,
     state: State,
@@ -38,28 +38,28 @@ pub struct Blob {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     /// Too few bytes to detect the framing.
-    Silent,
+    Undetected,
     Framed,
-    Bare(Braces),
+    Bare(BraceScanner),
     /// Waiting for the service's reply.
-    Asked,
-    Over,
+    AwaitingReply,
+    Closed,
 }
 
 /// Finds the end of a bare object by counting braces outside of strings. It does not check the JSON.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Braces {
-    seen: usize,
+struct BraceScanner {
+    scanned: usize,
     depth: usize,
-    strings: Strings,
+    strings: StringTracker,
 }
 
-impl Braces {
+impl BraceScanner {
     /// The length of the object, once its last brace has arrived.
-    fn end(&mut self, unread: &[u8]) -> Option<usize> {
-        for &byte in &unread[self.seen..] {
-            self.seen += 1;
-            if self.strings.take(byte) {
+    fn find_end(&mut self, unread: &[u8]) -> Option<usize> {
+        for &byte in &unread[self.scanned..] {
+            self.scanned += 1;
+            if self.strings.advance(byte) {
                 continue;
             }
             match byte {
@@ -68,88 +68,88 @@ impl Braces {
                 _ => {}
             }
             if self.depth == 0 {
-                return Some(self.seen);
+                return Some(self.scanned);
             }
         }
         None
     }
 }
 
-impl Blob {
+impl BlobConnection {
     /// A new connection.
-    pub fn new(server: &Arc<Server>, client: &Arc<Client>) -> Blob {
-        Blob { server: server.clone(), client: client.clone(), state: State::Silent }
+    pub fn new(server: &Arc<Server>, client: &Arc<Client>) -> BlobConnection {
+        BlobConnection { server: server.clone(), client: client.clone(), state: State::Undetected }
     }
 
     /// The request, once it is complete, and how many bytes it used.
-    fn unit<'a>(&mut self, unread: &'a [u8], max: usize) -> Option<Result<(&'a [u8], usize), Refusal>> {
-        if self.state == State::Silent {
-            self.state = framing(unread)?;
+    fn decode_request<'a>(&mut self, unread: &'a [u8], max: usize) -> Option<Result<(&'a [u8], usize), ProtocolError>> {
+        if self.state == State::Undetected {
+            self.state = detect_framing(unread)?;
             if matches!(self.state, State::Bare(_)) {
                 self.client.set_format(&BARE);
             }
         }
         match &mut self.state {
-            State::Bare(braces) => match braces.end(unread) {
+            State::Bare(scanner) => match scanner.find_end(unread) {
                 Some(length) if length <= max => Some(Ok((&unread[..length], length))),
                 None if unread.len() <= max => None,
                 _ => Some(Err(too_large(max))),
             },
             _ => {
-                let length = u32::from_le_bytes(*unread.first_chunk::<HEAD>()?) as usize;
+                let length = u32::from_le_bytes(*unread.first_chunk::<LENGTH_PREFIX_BYTES>()?) as usize;
                 if length > max {
                     return Some(Err(too_large(max)));
                 }
-                unread.get(HEAD..HEAD + length).map(|body| Ok((body, HEAD + length)))
+                unread.get(LENGTH_PREFIX_BYTES..LENGTH_PREFIX_BYTES + length).map(|body| Ok((body, LENGTH_PREFIX_BYTES + length)))
             }
         }
     }
 
-    fn ask(&mut self, body: &[u8], batch: &mut Batch) {
+    fn submit_request(&mut self, body: &[u8], turn: &mut TurnContext) {
         let server = &self.server;
-        self.state = State::Asked;
+        self.state = State::AwaitingReply;
         // The reply is the last message. Nothing follows when the connection closes.
-        self.client.set_last_words(Box::default());
-        server.hub.count(batch);
-        let asked = request(body).and_then(|(service, payload)| {
+        self.client.set_close_frame(Box::default());
+        server.hub.flush_counters(turn);
+        let result = parse_request(body).and_then(|(service, payload)| {
             // Each request has its own connection, so all requests of a host share one turn.
-            let turn = Some(self.client.tenant().id);
-            let request = NewRequest { service, payload, within: WITHIN, re: None, turn, once: None };
-            server.request(&self.client, &request, batch)
+            let fairness_key = Some(self.client.tenant().id);
+            let request = NewRequest { service, payload, timeout: REQUEST_TIMEOUT, command_id: None, fairness_key, idempotency_key: None };
+            server.request(&self.client, &request, turn)
         });
-        if let Err(refusal) = asked {
-            server.hub.refuse(&self.client, None, &refusal, batch);
+        if let Err(error) = result {
+            server.hub.send_error(&self.client, None, &error, turn);
         }
-        self.end_if_answered(batch);
+        self.close_if_replied(turn);
     }
 
-    fn end_if_answered(&mut self, batch: &mut Batch) {
+    fn close_if_replied(&mut self, turn: &mut TurnContext) {
         if self.has_work() {
-            self.end(Farewell::Left("answered"), batch);
+            self.close(CloseReason::ByClient("answered"), turn);
         }
     }
 
-    fn refuse(&mut self, refusal: &Refusal, reason: &'static str, batch: &mut Batch) {
-        self.server.hub.refuse(&self.client, None, refusal, batch);
-        self.end(Farewell::Left(reason), batch);
+    fn reject(&mut self, error: &ProtocolError, reason: &'static str, turn: &mut TurnContext) {
+        self.server.hub.send_error(&self.client, None, error, turn);
+        self.close(CloseReason::ByClient(reason), turn);
     }
 
-    fn end(&mut self, farewell: Farewell, batch: &mut Batch) {
-        if self.state != State::Over {
-            self.state = State::Over;
-            self.server.hub.close(&self.client, farewell, batch);
+    fn close(&mut self, reason: CloseReason, turn: &mut TurnContext) {
+        if self.state != State::Closed {
+            self.state = State::Closed;
+            self.server.hub.close(&self.client, reason, turn);
         }
     }
 }
 
 /// The framing of a request, once enough bytes have arrived. A length may also start with the byte of a brace (123
 /// bytes, for example), but JSON contains no NUL, and the length of every allowed request does.
-fn framing(unread: &[u8]) -> Option<State> {
-    let head = &unread[..unread.len().min(HEAD)];
+fn detect_framing(unread: &[u8]) -> Option<State> {
+    let head = &unread[..unread.len().min(LENGTH_PREFIX_BYTES)];
     match head.first()? {
         b'{' if head.contains(&0) => Some(State::Framed),
-        b'{' if head.len() == HEAD || Braces::default().end(head).is_some() => {
-            Some(State::Bare(Braces::default()))
+        b'{' if head.len() == LENGTH_PREFIX_BYTES || BraceScanner::default().find_end(head).is_some() => {
+            Some(State::Bare(BraceScanner::default()))
         }
         b'{' => None,
         _ => Some(State::Framed),
@@ -157,14 +157,14 @@ fn framing(unread: &[u8]) -> Option<State> {
 }
 
 /// The service and the argument: an object with one key.
-fn request(body: &[u8]) -> Result<(&'static str, Payload<'_>), Refusal> {
-    let invalid = || Refusal::bad_argument(r#"a request is an object with one key, such as {"factor": 75}"#);
+fn parse_request(body: &[u8]) -> Result<(&'static str, Payload<'_>), ProtocolError> {
+    let invalid = || ProtocolError::bad_argument(r#"a request is an object with one key, such as {"factor": 75}"#);
     let text = simdutf8::basic::from_utf8(body).map_err(|_| invalid())?;
     let mut members = [None; 2];
     let mut count = 0;
     let scanned = Scanner::new(text).object(|key, value| {
-        if let Some(place) = members.get_mut(count) {
-            *place = Some((key, value));
+        if let Some(slot) = members.get_mut(count) {
+            *slot = Some((key, value));
         }
         count += 1;
         Ok(())
@@ -172,9 +172,9 @@ fn request(body: &[u8]) -> Result<(&'static str, Payload<'_>), Refusal> {
     match (scanned, members) {
         (Ok(()) | Err(ScanError::NumberTooLarge(_)), [Some((key, value)), None]) => {
             // A key may contain escapes.
-            let key = json::string(&format!("\"{key}\"")).ok_or_else(invalid)?.into_owned();
+            let key = json::parse_string(&format!("\"{key}\"")).ok_or_else(invalid)?.into_owned();
             let service = SERVICES.into_iter().find(|service| *service == key).ok_or_else(invalid)?;
-            scanned.map_err(ScanError::refusal)?;
+            scanned.map_err(ScanError::into_protocol_error)?;
             // The service itself would also accept digits in a string.
             if service != "palindrome" && value.starts_with('"') {
                 return Err(invalid());
@@ -185,28 +185,28 @@ fn request(body: &[u8]) -> Result<(&'static str, Payload<'_>), Refusal> {
     }
 }
 
-fn too_large(max: usize) -> Refusal {
-    Refusal::new(Code::TooLarge, format!("a request may have at most {max} bytes"))
+fn too_large(max: usize) -> ProtocolError {
+    ProtocolError::new(Code::TooLarge, format!("a request may have at most {max} bytes"))
 }
 
-impl Protocol for Blob {
-    fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
+impl Protocol for BlobConnection {
+    fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         let unread = input.unread();
         match self.state {
-            State::Over => unread.len(),
+            State::Closed => unread.len(),
             // Ignore anything after the request.
-            State::Asked => {
-                self.end_if_answered(batch);
+            State::AwaitingReply => {
+                self.close_if_replied(turn);
                 unread.len()
             }
-            _ => match self.unit(unread, self.server.hub.limits.max_frame) {
+            _ => match self.decode_request(unread, self.server.hub.limits.max_frame) {
                 None => 0,
                 Some(Ok((body, used))) => {
-                    self.ask(body, batch);
+                    self.submit_request(body, turn);
                     used
                 }
-                Some(Err(refusal)) => {
-                    self.refuse(&refusal, "request too large", batch);
+                Some(Err(error)) => {
+                    self.reject(&error, "request too large", turn);
                     unread.len()
                 }
             },
@@ -214,11 +214,11 @@ impl Protocol for Blob {
     }
 
     fn is_finished(&self) -> bool {
-        self.state == State::Over
+        self.state == State::Closed
     }
 
     fn has_work(&self) -> bool {
-        self.state == State::Asked && !self.client.is_waiting()
+        self.state == State::AwaitingReply && !self.client.is_waiting()
     }
 
     /// People with `nc` close their side after the request. The old clients keep it open until they have the
@@ -232,49 +232,49 @@ impl Protocol for Blob {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let asks = !matches!(self.state, State::Asked | State::Over);
+        let awaits_request = !matches!(self.state, State::AwaitingReply | State::Closed);
         let timeout = Duration::from_secs(self.server.hub.limits.idle_timeout_s);
-        asks.then(|| self.client.connected.instant + timeout)
+        awaits_request.then(|| self.client.connected.instant + timeout)
     }
 
-    fn on_deadline(&mut self, batch: &mut Batch) {
-        self.end(Farewell::Left("no request came in time"), batch);
+    fn on_deadline(&mut self, turn: &mut TurnContext) {
+        self.close(CloseReason::ByClient("no request came in time"), turn);
     }
 
-    fn on_eof(&mut self, unread: &[u8], batch: &mut Batch) {
-        if !matches!(self.state, State::Asked | State::Over) && !unread.is_empty() {
-            if unread.starts_with(b"{") && framing(unread).is_none() {
+    fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
+        if !matches!(self.state, State::AwaitingReply | State::Closed) && !unread.is_empty() {
+            if unread.starts_with(b"{") && detect_framing(unread).is_none() {
                 self.client.set_format(&BARE);
             }
-            self.refuse(&Refusal::bad_argument("the request has no end"), "request cut off", batch);
+            self.reject(&ProtocolError::bad_argument("the request has no end"), "request cut off", turn);
         }
     }
 }
 
 /// Appends a response or an error, with its length.
-fn push_framed(what: &Out<'_>, out: &mut Vec<u8>) {
-    let at = out.len();
-    out.extend_from_slice(&[0; HEAD]);
-    if !push(what, out) {
-        return out.truncate(at);
+fn push_framed(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
+    let start = out.len();
+    out.extend_from_slice(&[0; LENGTH_PREFIX_BYTES]);
+    if !push_json(outgoing, out) {
+        return out.truncate(start);
     }
-    let length = u32::try_from(out.len() - at - HEAD).expect("no answer has 4 GiB");
-    out[at..at + HEAD].copy_from_slice(&length.to_le_bytes());
+    let length = u32::try_from(out.len() - start - LENGTH_PREFIX_BYTES).expect("no answer has 4 GiB");
+    out[start..start + LENGTH_PREFIX_BYTES].copy_from_slice(&length.to_le_bytes());
 }
 
 /// Appends a response or an error as a line.
-fn push_bare(what: &Out<'_>, out: &mut Vec<u8>) {
-    if push(what, out) {
+fn push_bare(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
+    if push_json(outgoing, out) {
         out.push(b'\n');
     }
 }
 
 /// Returns whether there was anything to write.
-fn push(what: &Out<'_>, out: &mut Vec<u8>) -> bool {
-    match what {
-        Out::Answered(_, _, answer) => json::push_spaced(&answer.to_str(), out),
-        Out::Error(_, refusal) | Out::Closing(refusal, ..) => {
-            let words: &[u8] = match refusal.code {
+fn push_json(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) -> bool {
+    match outgoing {
+        Outgoing::Response(_, _, payload) => json::push_spaced(&payload.to_str(), out),
+        Outgoing::Error(_, error) | Outgoing::Closing(error, ..) => {
+            let message: &[u8] = match error.code {
                 Code::TooLarge | Code::Timeout => b"value too large to process",
                 Code::BadArgument => b"invalid request",
                 Code::Draining => b"server is stopping",
@@ -282,7 +282,7 @@ fn push(what: &Out<'_>, out: &mut Vec<u8>) -> bool {
                 _ => b"internal error",
             };
             out.extend_from_slice(b"{\"error\": \"");
-            out.extend_from_slice(words);
+            out.extend_from_slice(message);
             out.extend_from_slice(b"\"}");
         }
         _ => return false,
@@ -296,19 +296,19 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_first_bytes_tell_how_a_request_is_framed() {
+    fn framing_is_detected_from_first_bytes() {
         let framed = [&b"\x0e\0\0\0"[..], b"\x0e", b"{\0\0\0", b"{\0", b"{\x01\0\0"];
-        framed.iter().for_each(|head| assert_eq!(framing(head), Some(State::Framed), "{head:?}"));
+        framed.iter().for_each(|head| assert_eq!(detect_framing(head), Some(State::Framed), "{head:?}"));
         for head in [&b"{\"fa"[..], b"{}", b"{ }\n"] {
-            assert!(matches!(framing(head), Some(State::Bare(_))), "{head:?}");
+            assert!(matches!(detect_framing(head), Some(State::Bare(_))), "{head:?}");
         }
-        assert_eq!((framing(b"{"), framing(b"{\"f")), (None, None));
+        assert_eq!((detect_framing(b"{"), detect_framing(b"{\"f")), (None, None));
     }
 
     #[test]
-    fn a_request_is_an_object_with_one_key() {
-        assert!(matches!(request(br#" {"factor": 75} "#), Ok(("factor", Payload::Json("75")))));
-        let wrong = [
+    fn request_must_be_object_with_one_key() {
+        assert!(matches!(parse_request(br#" {"factor": 75} "#), Ok(("factor", Payload::Json("75")))));
+        let invalid = [
             "",
             "75",
             "[]",
@@ -321,36 +321,36 @@ mod tests {
             r#"{"factor": }"#,
             r#"{"factor": 75} x"#,
         ];
-        for body in wrong {
-            assert_eq!(request(body.as_bytes()).expect_err(body).code, Code::BadArgument, "{body}");
+        for body in invalid {
+            assert_eq!(parse_request(body.as_bytes()).expect_err(body).code, Code::BadArgument, "{body}");
         }
-        assert!(request(b"{\"palindrome\": \"\xff\"}").is_err());
+        assert!(parse_request(b"{\"palindrome\": \"\xff\"}").is_err());
     }
 
     #[test]
-    fn responses_are_spaced_like_the_old_ones() {
-        let said = |payload| {
+    fn response_whitespace_matches_original_server() {
+        let encode = |payload| {
             let mut out = Vec::new();
-            push_framed(&Out::Answered(None, "factor", Payload::Json(payload)), &mut out);
+            push_framed(&Outgoing::Response(None, "factor", Payload::Json(payload)), &mut out);
             String::from_utf8_lossy(&out).into_owned()
         };
-        assert_eq!(said("[3,5,5]"), "\x09\0\0\0[3, 5, 5]");
-        assert_eq!(said(r#"{ "a" :[ "b,\":" ]}"#), "\x10\0\0\0{\"a\": [\"b,\\\":\"]}");
-        assert_eq!(said("true"), "\x04\0\0\0true");
+        assert_eq!(encode("[3,5,5]"), "\x09\0\0\0[3, 5, 5]");
+        assert_eq!(encode(r#"{ "a" :[ "b,\":" ]}"#), "\x10\0\0\0{\"a\": [\"b,\\\":\"]}");
+        assert_eq!(encode("true"), "\x04\0\0\0true");
     }
 
     proptest! {
         /// The end of a bare object is found once, at its last brace, however it is split.
         #[test]
-        fn the_end_of_a_bare_object_is_found(
-            text in "[a-z\"\\\\{}\\[\\]]{0,12}", number in any::<u32>(), cut in 0..100_usize, more in "[{} ]{0,4}",
+        fn end_of_bare_object_is_found(
+            text in "[a-z\"\\\\{}\\[\\]]{0,12}", number in any::<u32>(), split in 0..100_usize, trailing in "[{} ]{0,4}",
         ) {
             let object = serde_json::json!({ "a": [text.clone(), { text: number }] }).to_string();
-            let all = format!("{object}{more}");
-            let mut braces = Braces::default();
-            let first = braces.end(&all.as_bytes()[..cut.min(all.len())]);
-            prop_assert_eq!(first.is_some(), cut >= object.len());
-            let end = first.or_else(|| braces.end(all.as_bytes()));
+            let input = format!("{object}{trailing}");
+            let mut scanner = BraceScanner::default();
+            let first = scanner.find_end(&input.as_bytes()[..split.min(input.len())]);
+            prop_assert_eq!(first.is_some(), split >= object.len());
+            let end = first.or_else(|| scanner.find_end(input.as_bytes()));
             prop_assert_eq!(end, Some(object.len()));
         }
     }

@@ -6,228 +6,228 @@
 
 use super::HALF_CLOSE_TIMEOUT;
 use crate::logging::audit;
-use crate::net::connection::{Detected, Input, Protocol, LONG_UNIT};
-use crate::operations::{NewRequest, Server, DEFAULT_DRAIN};
-use hubbub_hub::{Batch, Client, Farewell, Format, Now};
-use hubbub_shared::encoding::{Decoder, Out, Payload, Step};
+use crate::net::connection::{Detection, Input, Protocol, LARGE_FRAME_THRESHOLD};
+use crate::operations::{NewRequest, Server, DEFAULT_DRAIN_TIMEOUT};
+use hubbub_hub::{TurnContext, Client, CloseReason, Format, Now};
+use hubbub_shared::encoding::{Decoder, Outgoing, Payload, Decoded};
 use hubbub_shared::limits::DEFAULT_REQUEST_TIMEOUT;
 use hubbub_shared::persistent::{
-    classes, number, push_answer, push_error, Form, Message, CLOSE, OPEN, PING, SHUTDOWN,
+    classes, status_code, push_response, push_error, Dialect, Message, CLOSE, OPEN, PING, SHUTDOWN,
 };
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::Encoding;
 use serde::Deserialize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The plain format: frames with a name.
-static PLAIN: Format = Format::replies_only("persistent", |what, out| push(Form::Plain, what, out));
+static PLAIN: Format = Format::replies_only("persistent", |outgoing, out| push(Dialect::Plain, outgoing, out));
 /// The format of jsonpickle: frames with a class.
-static PICKLE: Format = Format::replies_only("persistent", |what, out| push(Form::Pickle, what, out));
+static PICKLE: Format = Format::replies_only("persistent", |outgoing, out| push(Dialect::Pickle, outgoing, out));
 
 /// How much of an unknown name an error repeats, in characters. A guess.
-const MAX_SHOWN: usize = 64;
+const MAX_ECHOED_NAME_CHARS: usize = 64;
 /// The cost of an error, not counting its bytes: formatting the message.
-const REFUSAL: usize = 2 << 10;
+const ERROR_COST: usize = 2 << 10;
 
 /// One connection.
-struct Persistent {
+struct PersistentConnection {
     server: Arc<Server>,
     client: Arc<Client>,
-    form: Form,
+    dialect: Dialect,
     state: State,
     decoder: Decoder,
     /// When the last data arrived, or the last response was sent.
-    last_sign: Instant,
-    sends_long_units: bool,
+    last_activity: Instant,
+    sends_large_frames: bool,
     /// Whether more frames wait behind the pending request.
-    has_more: bool,
+    has_buffered_input: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     /// No message yet.
-    Fresh,
+    AwaitingOpen,
     Open,
     /// Waiting for a service's reply.
-    Asked,
-    Over,
+    AwaitingReply,
+    Closed,
 }
 
 /// Checks whether a connection starts with a frame of this protocol.
-pub fn detect(server: &Arc<Server>, client: &Arc<Client>, bytes: &[u8]) -> Detected {
+pub fn detect(server: &Arc<Server>, client: &Arc<Client>, bytes: &[u8]) -> Detection {
     let mut decoder = Decoder::default();
-    let step = decoder.step(bytes, &server.hub.limits);
+    let decoded = decoder.decode(bytes, &server.hub.limits);
     if decoder.encoding() != Some(Encoding::Frame) {
-        return Detected::No;
+        return Detection::No;
     }
-    let form = match step {
-        Step::More => return Detected::Incomplete,
-        Step::Broken(_) => return Detected::No,
-        Step::Unit(frame, _) => Form::of_first(frame),
+    let dialect = match decoded {
+        Decoded::Incomplete => return Detection::Incomplete,
+        Decoded::Fatal(_) => return Detection::No,
+        Decoded::Unit(frame, _) => Dialect::detect(frame),
     };
-    let Some(form) = form else { return Detected::No };
-    client.set_format(match form {
-        Form::Plain => &PLAIN,
-        Form::Pickle => &PICKLE,
+    let Some(dialect) = dialect else { return Detection::No };
+    client.set_format(match dialect {
+        Dialect::Plain => &PLAIN,
+        Dialect::Pickle => &PICKLE,
     });
-    Detected::Yes(Box::new(Persistent {
+    Detection::Yes(Box::new(PersistentConnection {
         server: server.clone(),
         client: client.clone(),
-        form,
-        state: State::Fresh,
+        dialect,
+        state: State::AwaitingOpen,
         decoder: Decoder::default(),
-        last_sign: Now::read().instant,
-        sends_long_units: false,
-        has_more: false,
+        last_activity: Now::read().instant,
+        sends_large_frames: false,
+        has_buffered_input: false,
     }))
 }
 
-impl Persistent {
-    fn frame(&mut self, frame: &[u8], batch: &mut Batch) {
-        self.server.hub.count(batch);
-        let read = match simdutf8::basic::from_utf8(frame) {
-            Ok(text) => Message::read(text, self.form),
-            Err(_) => Err(Refusal::new(Code::NotUtf8, "messages are UTF-8, and this one is not")),
+impl PersistentConnection {
+    fn handle_frame(&mut self, frame: &[u8], turn: &mut TurnContext) {
+        self.server.hub.flush_counters(turn);
+        let parsed = match simdutf8::basic::from_utf8(frame) {
+            Ok(text) => Message::parse(text, self.dialect),
+            Err(_) => Err(ProtocolError::new(Code::NotUtf8, "messages are UTF-8, and this one is not")),
         };
-        match read {
-            Ok(message) => self.message(&message, batch),
-            Err(refusal) if self.state == State::Fresh => {
+        match parsed {
+            Ok(message) => self.handle_message(&message, turn),
+            Err(error) if self.state == State::AwaitingOpen => {
                 // There is no name to respond to. Say what is wrong with the frame instead.
-                self.refuse(&refusal, batch);
-                self.end(Farewell::Left("invalid open request"), batch);
+                self.reject(&error, turn);
+                self.close(CloseReason::ByClient("invalid open request"), turn);
             }
-            Err(refusal) => self.refuse(&refusal, batch),
+            Err(error) => self.reject(&error, turn),
         }
     }
 
-    fn message(&mut self, message: &Message<'_>, batch: &mut Batch) {
-        let (asks, answer) = (message.asks(), message.answer());
-        let (asks, answer) = (asks.as_deref().unwrap_or_default(), answer.as_deref().unwrap_or_default());
-        if self.state == State::Fresh && asks != OPEN {
-            let words = match (self.form, asks) {
-                (Form::Plain, _) | (Form::Pickle, "") => cut(&message.title),
-                (Form::Pickle, name) => cut(&format!("{name}-req")),
+    fn handle_message(&mut self, message: &Message<'_>, turn: &mut TurnContext) {
+        let (request_name, response_type) = (message.request_name(), message.response_type_name());
+        let (request_name, response_type) = (request_name.as_deref().unwrap_or_default(), response_type.as_deref().unwrap_or_default());
+        if self.state == State::AwaitingOpen && request_name != OPEN {
+            let description = match (self.dialect, request_name) {
+                (Dialect::Plain, _) | (Dialect::Pickle, "") => truncate_name(&message.type_name),
+                (Dialect::Pickle, name) => truncate_name(&format!("{name}-req")),
             };
-            let words = format!("Invalid open request: {words}");
-            self.error(number(Code::BadArgument), &words, batch);
-            return self.end(Farewell::Left("invalid open request"), batch);
+            let description = format!("Invalid open request: {description}");
+            self.send_legacy_error(status_code(Code::BadArgument), &description, turn);
+            return self.close(CloseReason::ByClient("invalid open request"), turn);
         }
-        match asks {
-            OPEN => self.open(message, answer, batch),
-            PING => self.answer(answer, "null", batch),
+        match request_name {
+            OPEN => self.handle_open(message, response_type, turn),
+            PING => self.send_response(response_type, "null", turn),
             CLOSE => {
-                self.answer(answer, "null", batch);
-                self.end(Farewell::Left("closed by client"), batch);
+                self.send_response(response_type, "null", turn);
+                self.close(CloseReason::ByClient("closed by client"), turn);
             }
-            SHUTDOWN => self.shutdown(message, answer, batch),
+            SHUTDOWN => self.handle_shutdown(message, response_type, turn),
             "" => {
-                let message = format!("there is no request {}", cut(&message.title));
-                self.refuse(&Refusal::new(Code::NoSuchService, message), batch);
+                let message = format!("there is no request {}", truncate_name(&message.type_name));
+                self.reject(&ProtocolError::new(Code::NoSuchService, message), turn);
             }
             service => {
                 let payload = message.payload();
                 let request = NewRequest {
                     service,
                     payload: Payload::Json(&payload),
-                    within: DEFAULT_REQUEST_TIMEOUT,
-                    re: Some(answer),
-                    turn: None,
-                    once: None,
+                    timeout: DEFAULT_REQUEST_TIMEOUT,
+                    command_id: Some(response_type),
+                    fairness_key: None,
+                    idempotency_key: None,
                 };
-                match self.server.request(&self.client, &request, batch) {
-                    Ok(()) => self.state = State::Asked,
-                    Err(refusal) => self.refuse(&refusal, batch),
+                match self.server.request(&self.client, &request, turn) {
+                    Ok(()) => self.state = State::AwaitingReply,
+                    Err(error) => self.reject(&error, turn),
                 }
             }
         }
     }
 
-    fn open(&mut self, message: &Message<'_>, answer: &str, batch: &mut Batch) {
-        if self.server.hub.is_draining() || self.server.drain_asked().is_some() {
-            let words = "Shutting down, not accepting connections.";
-            self.error(number(Code::BadArgument), words, batch);
-            return self.end(Farewell::Left("opened while the server stops"), batch);
+    fn handle_open(&mut self, message: &Message<'_>, response_type: &str, turn: &mut TurnContext) {
+        if self.server.hub.is_draining() || self.server.drain_timeout().is_some() {
+            let description = "Shutting down, not accepting connections.";
+            self.send_legacy_error(status_code(Code::BadArgument), description, turn);
+            return self.close(CloseReason::ByClient("opened while the server stops"), turn);
         }
         self.state = State::Open;
-        self.client.set_last_words(self.last_words(message));
-        let process = std::process::id();
-        self.answer(answer, &format!(r#"{{"status":"OK","process_id":{process}}}"#), batch);
+        self.client.set_close_frame(self.close_frame(message));
+        let process_id = std::process::id();
+        self.send_response(response_type, &format!(r#"{{"status":"OK","process_id":{process_id}}}"#), turn);
     }
 
     /// The close message for the end of the connection. Its class must be in the modules that this client uses.
-    fn last_words(&self, open: &Message<'_>) -> Box<[u8]> {
-        let title = match self.form {
-            Form::Plain => "close-res".to_owned(),
-            Form::Pickle => {
-                let modules = classes::RequestClass::parse(&open.title).map(|class| class.modules);
-                classes::answer_class(modules.unwrap_or(classes::MODULES), "Close")
+    fn close_frame(&self, open: &Message<'_>) -> Box<[u8]> {
+        let response_type = match self.dialect {
+            Dialect::Plain => "close-res".to_owned(),
+            Dialect::Pickle => {
+                let modules = classes::RequestClass::parse(&open.type_name).map(|class| class.modules);
+                classes::response_class(modules.unwrap_or(classes::MODULES), "Close")
             }
         };
         let mut out = Vec::new();
-        push_answer(self.form, &title, Payload::Json("null"), &mut out);
+        push_response(self.dialect, &response_type, Payload::Json("null"), &mut out);
         out.into()
     }
 
     /// Stops the server, for callers with the operator token, or for all on loopback if an option allows it.
-    fn shutdown(&mut self, message: &Message<'_>, answer: &str, batch: &mut Batch) {
+    fn handle_shutdown(&mut self, message: &Message<'_>, response_type: &str, turn: &mut TurnContext) {
         #[derive(Deserialize)]
-        struct Shown {
+        struct ShutdownRequest {
             token: String,
         }
-        let shown = serde_json::from_str::<Shown>(&message.payload()).ok();
+        let request = serde_json::from_str::<ShutdownRequest>(&message.payload()).ok();
         let server = &self.server;
-        if let Err(refusal) = server.access.may_shut_down(&self.client, shown.as_ref().map(|s| &*s.token)) {
-            audit::login_failed(&self.client, "token", None, &refusal);
-            return self.refuse(&refusal, batch);
+        if let Err(error) = server.access.authorize_shutdown(&self.client, request.as_ref().map(|s| &*s.token)) {
+            audit::login_failed(&self.client, "token", None, &error);
+            return self.reject(&error, turn);
         }
         log::info!(by = self.client.name().as_str(), addr:% = self.client.addr; "shutdown asked for");
-        self.answer(answer, "null", batch);
-        server.ask_drain(DEFAULT_DRAIN);
+        self.send_response(response_type, "null", turn);
+        server.request_drain(DEFAULT_DRAIN_TIMEOUT);
     }
 
-    fn answer(&self, title: &str, json: &str, batch: &mut Batch) {
-        let form = self.form;
-        batch.write(&self.client, 0, |out| push_answer(form, title, Payload::Json(json), out));
+    fn send_response(&self, response_type: &str, json: &str, turn: &mut TurnContext) {
+        let dialect = self.dialect;
+        turn.write(&self.client, 0, |out| push_response(dialect, response_type, Payload::Json(json), out));
     }
 
-    fn refuse(&self, refusal: &Refusal, batch: &mut Batch) {
-        batch.worked(REFUSAL);
-        self.server.hub.refuse(&self.client, None, refusal, batch);
+    fn reject(&self, error: &ProtocolError, turn: &mut TurnContext) {
+        turn.consume_budget(ERROR_COST);
+        self.server.hub.send_error(&self.client, None, error, turn);
     }
 
     /// An error with a number and text of this protocol.
-    fn error(&self, number: u16, words: &str, batch: &mut Batch) {
-        self.server.hub.counters.refusals.add(1);
-        batch.worked(REFUSAL);
-        let form = self.form;
-        batch.write(&self.client, 0, |out| push_error(form, number, words, out));
+    fn send_legacy_error(&self, status: u16, description: &str, turn: &mut TurnContext) {
+        self.server.hub.counters.errors.add(1);
+        turn.consume_budget(ERROR_COST);
+        let dialect = self.dialect;
+        turn.write(&self.client, 0, |out| push_error(dialect, status, description, out));
     }
 
     fn timeout(&self) -> Duration {
         Duration::from_secs(self.server.hub.limits.persistent_timeout_s)
     }
 
-    fn is_answered(&self) -> bool {
+    fn has_reply(&self) -> bool {
         !self.client.is_waiting()
     }
 
-    fn end(&mut self, farewell: Farewell, batch: &mut Batch) {
-        if self.state != State::Over {
-            self.state = State::Over;
-            self.server.hub.close(&self.client, farewell, batch);
+    fn close(&mut self, reason: CloseReason, turn: &mut TurnContext) {
+        if self.state != State::Closed {
+            self.state = State::Closed;
+            self.server.hub.close(&self.client, reason, turn);
         }
     }
 }
 
-impl Protocol for Persistent {
-    fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
+impl Protocol for PersistentConnection {
+    fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         let (unread, server) = (input.unread(), self.server.clone());
-        self.last_sign = batch.now.instant;
+        self.last_activity = turn.now.instant;
         let mut used = 0;
-        while self.state != State::Over && !batch.is_long() {
-            if self.state == State::Asked {
-                if !self.is_answered() {
+        while self.state != State::Closed && !turn.should_yield() {
+            if self.state == State::AwaitingReply {
+                if !self.has_reply() {
                     break;
                 }
                 self.state = State::Open;
@@ -236,80 +236,80 @@ impl Protocol for Persistent {
             if !self.client.outbox.is_open() {
                 break;
             }
-            match self.decoder.step(&unread[used..], &server.hub.limits) {
-                Step::More => break,
-                Step::Unit(frame, length) => {
+            match self.decoder.decode(&unread[used..], &server.hub.limits) {
+                Decoded::Incomplete => break,
+                Decoded::Unit(frame, length) => {
                     used += length;
-                    self.sends_long_units = length >= LONG_UNIT;
-                    self.frame(frame, batch);
+                    self.sends_large_frames = length >= LARGE_FRAME_THRESHOLD;
+                    self.handle_frame(frame, turn);
                 }
-                Step::Broken(refusal) => {
-                    self.refuse(&refusal, batch);
-                    self.end(Farewell::Left("a frame was too long"), batch);
+                Decoded::Fatal(error) => {
+                    self.reject(&error, turn);
+                    self.close(CloseReason::ByClient("a frame was too long"), turn);
                 }
             }
         }
-        self.has_more = used < unread.len();
+        self.has_buffered_input = used < unread.len();
         used
     }
 
     fn is_finished(&self) -> bool {
-        self.state == State::Over
+        self.state == State::Closed
     }
 
     /// While a request is pending, reading continues until more frames have arrived. So a disconnect is noticed,
     /// and cancels the request.
     fn is_blocked(&self) -> bool {
-        self.state == State::Asked && self.has_more && !self.is_answered()
+        self.state == State::AwaitingReply && self.has_buffered_input && !self.has_reply()
     }
 
     fn has_work(&self) -> bool {
-        self.state == State::Asked && self.is_answered()
+        self.state == State::AwaitingReply && self.has_reply()
     }
 
-    fn wants_quick_ack(&self) -> bool {
-        self.state != State::Asked
+    fn needs_quick_ack(&self) -> bool {
+        self.state != State::AwaitingReply
     }
 
     fn half_close_timeout(&self) -> Duration {
         HALF_CLOSE_TIMEOUT
     }
 
-    fn sends_long_units(&self) -> bool {
-        self.sends_long_units
+    fn sends_large_frames(&self) -> bool {
+        self.sends_large_frames
     }
 
     fn deadline(&self) -> Option<Instant> {
-        (self.state != State::Asked).then(|| self.last_sign + self.timeout())
+        (self.state != State::AwaitingReply).then(|| self.last_activity + self.timeout())
     }
 
-    fn on_deadline(&mut self, batch: &mut Batch) {
+    fn on_deadline(&mut self, turn: &mut TurnContext) {
         let message = format!("nothing was said for {} s", self.timeout().as_secs());
-        self.end(Farewell::Sent(Refusal::new(Code::Timeout, message)), batch);
+        self.close(CloseReason::Error(ProtocolError::new(Code::Timeout, message)), turn);
     }
 
-    fn on_eof(&mut self, unread: &[u8], batch: &mut Batch) {
-        if !unread.is_empty() && self.state != State::Over {
+    fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
+        if !unread.is_empty() && self.state != State::Closed {
             let message = "the last frame is incomplete, so it was not run";
-            self.refuse(&Refusal::new(Code::BadCommand, message), batch);
+            self.reject(&ProtocolError::new(Code::BadCommand, message), turn);
         }
     }
 }
 
 /// A name as errors repeat it.
-fn cut(title: &str) -> String {
-    match title.char_indices().nth(MAX_SHOWN) {
-        Some((at, _)) => format!("{}…", &title[..at]),
-        None => title.to_owned(),
+fn truncate_name(name: &str) -> String {
+    match name.char_indices().nth(MAX_ECHOED_NAME_CHARS) {
+        Some((end, _)) => format!("{}…", &name[..end]),
+        None => name.to_owned(),
     }
 }
 
 /// Appends what the hub sends to a client, if the protocol has a message for it. The reason for closing is not
 /// among them: the client's last message was prepared when it opened the connection.
-fn push(form: Form, what: &Out<'_>, out: &mut Vec<u8>) {
-    match what {
-        Out::Answered(Some(title), _, payload) => push_answer(form, title, *payload, out),
-        Out::Error(_, refusal) => push_error(form, number(refusal.code), &refusal.message, out),
+fn push(dialect: Dialect, outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
+    match outgoing {
+        Outgoing::Response(Some(response_type), _, payload) => push_response(dialect, response_type, *payload, out),
+        Outgoing::Error(_, error) => push_error(dialect, status_code(error.code), &error.message, out),
         _ => {}
     }
 }

@@ -3,10 +3,10 @@
 
 use crate::net::connection::{Input, Protocol};
 use crate::operations::{NewRequest, Server};
-use hubbub_hub::{Batch, Client, Farewell, Format};
-use hubbub_shared::encoding::{Out, Payload};
+use hubbub_hub::{TurnContext, Client, CloseReason, Format};
+use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::limits::DEFAULT_REQUEST_TIMEOUT;
-use hubbub_shared::points::{frame, RANDOM};
+use hubbub_shared::points::{encode_response, RANDOM_LEN};
 use serde::Deserialize;
 use std::sync::Arc;
 
@@ -17,29 +17,29 @@ pub static FORMAT: Format = Format::replies_only("points", push);
 struct Served;
 
 /// Serves a connection.
-pub fn serve(server: &Server, client: &Arc<Client>, batch: &mut Batch) -> Box<dyn Protocol> {
-    server.hub.count(batch);
+pub fn serve(server: &Server, client: &Arc<Client>, turn: &mut TurnContext) -> Box<dyn Protocol> {
+    server.hub.flush_counters(turn);
     let request = NewRequest {
         service: "points",
         payload: Payload::Json("null"),
-        within: DEFAULT_REQUEST_TIMEOUT,
-        re: None,
-        turn: None,
-        once: None,
+        timeout: DEFAULT_REQUEST_TIMEOUT,
+        command_id: None,
+        fairness_key: None,
+        idempotency_key: None,
     };
-    let reason = match server.request(client, &request, batch) {
+    let reason = match server.request(client, &request, turn) {
         Ok(()) => "answered",
-        Err(refusal) => {
-            log::debug!(error = refusal.message.as_ref(); "no points for a client of the points system");
+        Err(cause) => {
+            log::debug!(error = cause.message.as_ref(); "no points for a client of the points system");
             "no points to send"
         }
     };
-    server.hub.close(client, Farewell::Left(reason), batch);
+    server.hub.close(client, CloseReason::ByClient(reason), turn);
     Box::new(Served)
 }
 
 impl Protocol for Served {
-    fn on_data(&mut self, _: &mut Batch, input: Input<'_>) -> usize {
+    fn on_data(&mut self, _: &mut TurnContext, input: Input<'_>) -> usize {
         input.unread().len()
     }
 
@@ -50,24 +50,24 @@ impl Protocol for Served {
 
 /// The part of the service's reply that is sent.
 #[derive(Deserialize)]
-struct Answer<'a> {
+struct PointsReply<'a> {
     bytes: &'a str,
 }
 
 /// Appends the response, if there is one.
-fn push(what: &Out<'_>, out: &mut Vec<u8>) {
-    let Out::Answered(_, _, answer) = what else { return };
-    let Some(bytes) = random_bytes(&answer.to_str()) else { return };
-    out.extend_from_slice(&frame(&bytes));
+fn push(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
+    let Outgoing::Response(_, _, reply) = outgoing else { return };
+    let Some(bytes) = random_bytes(&reply.to_str()) else { return };
+    out.extend_from_slice(&encode_response(&bytes));
 }
 
 /// The random bytes, which the service returns in hexadecimal.
-fn random_bytes(answer: &str) -> Option<[u8; RANDOM]> {
-    let answer: Answer<'_> = serde_json::from_str(answer).ok()?;
+fn random_bytes(reply: &str) -> Option<[u8; RANDOM_LEN]> {
+    let reply: PointsReply<'_> = serde_json::from_str(reply).ok()?;
     Some(
-        u128::from_str_radix(answer.bytes, 16)
+        u128::from_str_radix(reply.bytes, 16)
             .ok()
-            .filter(|_| answer.bytes.len() == 2 * RANDOM)?
+            .filter(|_| reply.bytes.len() == 2 * RANDOM_LEN)?
             .to_be_bytes(),
     )
 }
@@ -77,14 +77,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_has_81_bytes_with_the_random_ones_from_the_34th() {
+    fn response_has_random_bytes_at_offset_34() {
         let mut out = Vec::new();
         let json = r#"{"bytes":"000102030405060708090a0b0c0d0eff","a":[0.0,0.0],"b":[0.0,0.0]}"#;
-        push(&Out::Answered(None, "points", Payload::Json(json)), &mut out);
+        push(&Outgoing::Response(None, "points", Payload::Json(json)), &mut out);
         assert_eq!(out.len(), 81);
         assert_eq!(out[34..50], [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 255]);
-        for odd in ["{}", r#"{"bytes":"00"}"#, r#"{"bytes":"+00102030405060708090a0b0c0d0ef"}"#] {
-            assert_eq!(random_bytes(odd), None, "{odd}");
+        for invalid in ["{}", r#"{"bytes":"00"}"#, r#"{"bytes":"+00102030405060708090a0b0c0d0ef"}"#] {
+            assert_eq!(random_bytes(invalid), None, "{invalid}");
         }
     }
 }

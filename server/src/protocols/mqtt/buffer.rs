@@ -2,11 +2,11 @@
 //!
 //! Its lock is innermost.
 
-use super::hold::Hold;
+use super::hold::AckHold;
 use super::index::Target;
-use super::message::Terms;
-use super::queue::{Entry, EntryId};
-use super::record::Key;
+use super::message::MessageAttributes;
+use super::queue::{QueueEntry, EntryId};
+use super::record::SessionKey;
 use event_listener::{Event, EventListener};
 use futures::channel::oneshot;
 use hubbub_hub::quota::Tenant;
@@ -22,28 +22,28 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// The rows in one transaction, at the most, unless one write has more. A guess at some ten milliseconds.
-const MAX_ROWS: usize = 4_096;
+const MAX_ROWS_PER_TRANSACTION: usize = 4_096;
 /// The rows that a change of a session counts as. It takes several statements.
 const ROWS_PER_CHANGE: usize = 16;
 /// The memory of a buffered message or target beside its content, in bytes. A guess.
-const OVERHEAD: usize = 96;
+const OVERHEAD_BYTES: usize = 96;
 
 /// Something to commit.
-pub enum Write {
+pub enum SessionWrite {
     /// Queues messages for sessions that have no connection on this server.
-    Enqueue(Run),
+    Enqueue(EnqueueBatch),
     /// Stores the state of a connection's queue.
-    Progress(Fence, Progress),
+    Progress(Fence, QueueProgress),
     /// Queues messages for other members of their shared subscriptions.
     Redeliver(Redelivery),
     /// Changes a session. If there is a hold, its connection is closed when that fails.
-    Change(Key, Fence, Vec<Change>, Option<PendingCommand>),
+    Change(SessionKey, Fence, Vec<Change>, Option<PendingCommand>),
 }
 
 /// The messages of shared subscriptions that an ended session has left unacknowledged.
 pub struct Redelivery {
     /// The messages.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<QueueEntry>,
     /// The principal of the session, as JSON.
     pub principal: String,
     /// The tenant that they are charged to.
@@ -53,93 +53,93 @@ pub struct Redelivery {
 }
 
 /// Consecutive messages of one channel.
-pub struct Run {
+pub struct EnqueueBatch {
     /// The channel.
     pub channel: String,
     /// The messages, each with its id and what its headers say.
-    pub messages: Vec<(MessageId, Terms, Message<'static>)>,
+    pub messages: Vec<(MessageId, MessageAttributes, Message<'static>)>,
     /// The subscriptions that get them.
     pub targets: Vec<Target>,
     /// Set if the publisher waits for the commit.
-    pub hold: Option<Hold>,
+    pub hold: Option<AckHold>,
     /// Stores the publisher's QoS 2 packet ids in the same transaction. Nothing is queued if its session was taken over.
     pub packet_ids: Option<(Fence, Vec<Change>)>,
 }
 
-impl Run {
+impl EnqueueBatch {
     /// Copies messages.
     pub fn new(
         channel: &str,
-        messages: &[(MessageId, Terms, &Item<'_>)],
+        messages: &[(MessageId, MessageAttributes, &Item<'_>)],
         targets: Vec<Target>,
-        hold: Option<Hold>,
-    ) -> Run {
-        let messages = messages.iter().map(|(id, terms, item)| (*id, *terms, item.to_message())).collect();
-        Run { channel: channel.to_owned(), messages, targets, hold, packet_ids: None }
+        hold: Option<AckHold>,
+    ) -> EnqueueBatch {
+        let messages = messages.iter().map(|(id, attrs, item)| (*id, *attrs, item.to_message())).collect();
+        EnqueueBatch { channel: channel.to_owned(), messages, targets, hold, packet_ids: None }
     }
 }
 
 /// The changes to a connection's queue since the last write.
 #[derive(Default)]
-pub struct Progress {
+pub struct QueueProgress {
     /// Entries that were not acknowledged in time.
-    pub add: Vec<Entry>,
+    pub add: Vec<QueueEntry>,
     /// Stored entries that were sent or released.
-    pub update: Vec<Entry>,
+    pub update: Vec<QueueEntry>,
     /// Stored entries that are delivered.
     pub remove: Vec<EntryId>,
     /// The login and the tenant of the connection. If its session is gone, `add` is redelivered on their behalf.
     pub member: Option<(Option<Arc<Login>>, Tenant)>,
 }
 
-impl Progress {
+impl QueueProgress {
     /// Returns whether there is nothing to write.
     pub fn is_empty(&self) -> bool {
         self.add.is_empty() && self.update.is_empty() && self.remove.is_empty()
     }
 }
 
-impl Write {
+impl SessionWrite {
     fn rows(&self) -> usize {
         match self {
-            Write::Enqueue(run) => run.messages.len() * run.targets.len(),
-            Write::Progress(_, progress) => {
+            SessionWrite::Enqueue(batch) => batch.messages.len() * batch.targets.len(),
+            SessionWrite::Progress(_, progress) => {
                 progress.add.len() + progress.update.len() + progress.remove.len()
             }
-            Write::Redeliver(Redelivery { entries, .. }) => entries.len(),
-            Write::Change(_, _, changes, _) => ROWS_PER_CHANGE + changes.len(),
+            SessionWrite::Redeliver(Redelivery { entries, .. }) => entries.len(),
+            SessionWrite::Change(_, _, changes, _) => ROWS_PER_CHANGE + changes.len(),
         }
     }
 
     fn bytes(&self) -> usize {
         match self {
-            Write::Enqueue(run) => {
-                let messages = run.messages.iter().map(|(.., draft)| OVERHEAD + draft.bytes());
-                messages.sum::<usize>() + OVERHEAD * run.targets.len()
+            SessionWrite::Enqueue(batch) => {
+                let messages = batch.messages.iter().map(|(.., message)| OVERHEAD_BYTES + message.bytes());
+                messages.sum::<usize>() + OVERHEAD_BYTES * batch.targets.len()
             }
-            Write::Progress(_, progress) => {
-                progress.add.iter().chain(&progress.update).map(Entry::bytes).sum()
+            SessionWrite::Progress(_, progress) => {
+                progress.add.iter().chain(&progress.update).map(QueueEntry::bytes).sum()
             }
-            Write::Redeliver(Redelivery { entries, .. }) => entries.iter().map(Entry::bytes).sum(),
-            Write::Change(..) => 0,
+            SessionWrite::Redeliver(Redelivery { entries, .. }) => entries.iter().map(QueueEntry::bytes).sum(),
+            SessionWrite::Change(..) => 0,
         }
     }
 }
 
 /// The buffer.
 #[derive(Default)]
-pub struct Buffer {
+pub struct WriteBuffer {
     state: Mutex<State>,
     wake: Event,
 }
 
 #[derive(Default)]
 struct State {
-    writes: VecDeque<Write>,
+    writes: VecDeque<SessionWrite>,
     bytes: usize,
     write_at: Option<Instant>,
     /// The connected sessions that have unsaved progress, by when to save it.
-    dirty: BTreeSet<(Instant, Key)>,
+    dirty: BTreeSet<(Instant, SessionKey)>,
     waiters: Vec<oneshot::Sender<()>>,
 }
 
@@ -149,20 +149,20 @@ impl State {
     }
 }
 
-impl Buffer {
+impl WriteBuffer {
     /// Adds a write, to be committed no later than `at`.
-    pub fn push(&self, write: Write, at: Instant) {
+    pub fn push(&self, write: SessionWrite, at: Instant) {
         let mut state = self.state.lock();
-        self.wake_before(&state, at);
-        state.write_at = Some(state.write_at.map_or(at, |earlier| earlier.min(at)));
+        self.wake_if_earlier(&state, at);
+        state.write_at = Some(state.write_at.map_or(at, |scheduled| scheduled.min(at)));
         state.bytes += write.bytes();
         state.writes.push_back(write);
     }
 
     /// Asks for a session's progress to be saved at `at`.
-    pub fn schedule(&self, session: Key, at: Instant) {
+    pub fn schedule(&self, session: SessionKey, at: Instant) {
         let mut state = self.state.lock();
-        self.wake_before(&state, at);
+        self.wake_if_earlier(&state, at);
         state.dirty.insert((at, session));
     }
 
@@ -180,7 +180,7 @@ impl Buffer {
         self.state.lock().bytes
     }
 
-    /// Listens for a new waiter or an earlier [`Buffer::deadline`].
+    /// Listens for a new waiter or an earlier [`WriteBuffer::deadline`].
     pub fn listen(&self) -> EventListener {
         self.wake.listen()
     }
@@ -190,20 +190,20 @@ impl Buffer {
         self.state.lock().deadline()
     }
 
-    /// Takes the waiters of [`Buffer::sync`]. Dropping them fails their futures.
+    /// Takes the waiters of [`WriteBuffer::sync`]. Dropping them fails their futures.
     pub fn take_waiters(&self) -> Vec<oneshot::Sender<()>> {
         std::mem::take(&mut self.state.lock().waiters)
     }
 
     /// Takes a session whose progress is due.
-    pub fn take_dirty(&self, now: Instant) -> Option<Key> {
+    pub fn take_dirty(&self, now: Instant) -> Option<SessionKey> {
         let dirty = &mut self.state.lock().dirty;
         dirty.first().filter(|(at, _)| *at <= now)?;
         dirty.pop_first().map(|(_, key)| key)
     }
 
     /// Takes all writes, split into transactions, if any of them is due by `now`. `None` takes them in any case.
-    pub fn take_writes(&self, now: Option<Instant>) -> VecDeque<Vec<Write>> {
+    pub fn take_writes(&self, now: Option<Instant>) -> VecDeque<Vec<SessionWrite>> {
         let writes = {
             let mut state = self.state.lock();
             if state.write_at.take_if(|at| now.is_none_or(|now| *at <= now)).is_none() {
@@ -213,9 +213,9 @@ impl Buffer {
             std::mem::take(&mut state.writes)
         };
 
-        let (mut transactions, mut rows) = (VecDeque::<Vec<Write>>::new(), MAX_ROWS);
+        let (mut transactions, mut rows) = (VecDeque::<Vec<SessionWrite>>::new(), MAX_ROWS_PER_TRANSACTION);
         for write in writes {
-            if rows >= MAX_ROWS {
+            if rows >= MAX_ROWS_PER_TRANSACTION {
                 transactions.push_back(Vec::new());
                 rows = 0;
             }
@@ -226,7 +226,7 @@ impl Buffer {
     }
 
     /// Puts failed writes back in front, to be retried at `at`.
-    pub fn retry(&self, writes: Vec<Write>, at: Instant) {
+    pub fn retry(&self, writes: Vec<SessionWrite>, at: Instant) {
         let mut state = self.state.lock();
         for write in writes.into_iter().rev() {
             state.write_at.get_or_insert(at);
@@ -235,7 +235,7 @@ impl Buffer {
         }
     }
 
-    fn wake_before(&self, state: &State, at: Instant) {
+    fn wake_if_earlier(&self, state: &State, at: Instant) {
         if state.deadline().is_none_or(|deadline| at < deadline) {
             self.wake.notify(1);
         }

@@ -1,196 +1,196 @@
 //! A client until its `CONNECT` is answered: the login, the will, and which session it gets.
 
-use super::connection::{self, Connection, MAX_ALIASES};
-use super::message::{self, format};
+use super::connection::{self, Connection, MAX_TOPIC_ALIASES};
+use super::message::{self, output_format};
 use super::packet::property::*;
-use super::packet::{ensure, reason, Failure, CONNACK, CONNECT};
-use super::read::{self, check_topic, Connect, Message, Packet, Version};
-use super::record::{Key, Will};
-use super::session::Link;
-use super::sessions::{Mqtt, Opened, Request};
-use super::write::{long_property, text_property, Wire};
+use super::packet::{ensure, reason, MqttError, CONNACK, CONNECT};
+use super::read::{self, validate_topic, Connect, ApplicationMessage, Packet, Version};
+use super::record::{SessionKey, Will};
+use super::session::Outbound;
+use super::sessions::{Mqtt, OpenedSession, SessionRequest};
+use super::write::{u32_property, text_property, WireFormat};
 use crate::net::connection::{Input, Protocol};
-use crate::operations::{Caller, Check, ClientTask};
+use crate::operations::{Caller, PendingLogin, ClientTask};
 use crate::translate::TOPICS;
-use hubbub_hub::{Batch, Client, Farewell};
-use hubbub_shared::access::{Kind, Right};
+use hubbub_hub::{TurnContext, Client, CloseReason};
+use hubbub_shared::access::{SubjectKind, Permission};
 use hubbub_shared::limits::MAX_SESSION_EXPIRY_S;
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::refusal::ProtocolError;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Messages in flight to a client, unless it wants fewer. A guess: enough for a line with 10 ms and 10,000 a second.
-const WINDOW: u32 = 128;
+const MAX_IN_FLIGHT: u32 = 128;
 /// The largest payload of a will (MQTT 5.0, section 3.1.3.4). It arrives before the login is checked.
-const MAX_WILL: usize = u16::MAX as usize;
+const MAX_WILL_BYTES: usize = u16::MAX as usize;
 
 /// A new client.
-pub struct Connecting {
+pub struct Handshake {
     mqtt: Arc<Mqtt>,
     client: Arc<Client>,
-    wire: Wire,
-    since: Instant,
+    wire: WireFormat,
+    started_at: Instant,
     /// A password that is being checked. The packet is read again afterwards.
-    check: Option<Check>,
+    pending_login: Option<PendingLogin>,
     /// A stored session that is being opened. The packet is read again afterwards.
-    opening: Option<Opening>,
-    next: Option<Box<dyn Protocol>>,
+    opening: Option<PendingOpen>,
+    successor: Option<Box<dyn Protocol>>,
 }
 
-struct Opening {
-    key: Key,
-    task: ClientTask<Result<Opened, Refusal>>,
+struct PendingOpen {
+    key: SessionKey,
+    task: ClientTask<Result<OpenedSession, ProtocolError>>,
 }
 
-impl Connecting {
+impl Handshake {
     /// A client that has sent nothing yet.
-    pub fn new(mqtt: &Arc<Mqtt>, client: &Arc<Client>, is_socket: bool) -> Connecting {
-        Connecting {
+    pub fn new(mqtt: &Arc<Mqtt>, client: &Arc<Client>, is_websocket: bool) -> Handshake {
+        Handshake {
             mqtt: mqtt.clone(),
             client: client.clone(),
-            wire: Wire { is_v5: false, is_socket },
-            since: Instant::now(),
-            check: None,
+            wire: WireFormat { is_v5: false, is_websocket },
+            started_at: Instant::now(),
+            pending_login: None,
             opening: None,
-            next: None,
+            successor: None,
         }
     }
 
     /// Returns the length of the packet, or 0 if it must be read again.
-    fn read(&mut self, bytes: &[u8], batch: &mut Batch) -> Result<usize, Failure> {
+    fn process_connect(&mut self, bytes: &[u8], turn: &mut TurnContext) -> Result<usize, MqttError> {
         let (server, client) = (&self.mqtt.server, &self.client);
         ensure(
             bytes.first().is_none_or(|first| *first == CONNECT),
             reason::PROTOCOL_ERROR,
             "the first packet must be CONNECT",
         )?;
-        let version = Version::of(bytes);
+        let version = Version::detect(bytes);
         self.wire.is_v5 = version == Version::V5;
         let mut caller = Caller::new(client.clone());
-        let max = (server.limits_of(&caller).max_frame + MAX_WILL).min(server.hub.limits.max_packet);
-        let read = read::read(bytes, version, max)?;
-        let Some((Packet::Connect(connect), length)) = read else { return Ok(0) };
+        let max = (server.limits_for(&caller).max_frame + MAX_WILL_BYTES).min(server.hub.limits.max_packet);
+        let decoded = read::decode(bytes, version, max)?;
+        let Some((Packet::Connect(connect), length)) = decoded else { return Ok(0) };
         if let Some(opening) = &self.opening {
             let Some(opened) = opening.task.take() else { return Ok(0) };
-            self.accept(&connect, opened?, batch);
+            self.accept(&connect, opened?, turn);
             return Ok(length);
         }
-        client.begin_stream(format(self.wire));
-        let has_method = connect.properties.has(AUTHENTICATION_METHOD);
+        client.begin_stream(output_format(self.wire));
+        let has_method = connect.properties.contains(AUTHENTICATION_METHOD);
         ensure(
             !has_method,
             reason::BAD_AUTHENTICATION_METHOD,
             "log in with a password, a token or a certificate",
         )?;
-        let has_id =
-            !connect.client_id.is_empty() || self.wire.is_v5 || connect.is_clean && version != Version::V31;
-        ensure(has_id, reason::BAD_CLIENT_ID, "MQTT 3.1 and persistent sessions need a client id")?;
-        if self.check.is_none() {
-            self.check =
-                server.identify(client, connect.user, &String::from_utf8_lossy(connect.password), batch)?;
+        let is_valid_id =
+            !connect.client_id.is_empty() || self.wire.is_v5 || connect.clean_start && version != Version::V31;
+        ensure(is_valid_id, reason::BAD_CLIENT_ID, "MQTT 3.1 and persistent sessions need a client id")?;
+        if self.pending_login.is_none() {
+            self.pending_login =
+                server.authenticate(client, connect.user, &String::from_utf8_lossy(connect.password), turn)?;
         }
-        if let Some(check) = &mut self.check {
-            let Some(checked) = check.poll(server, client, batch) else { return Ok(0) };
-            checked?;
+        if let Some(login) = &mut self.pending_login {
+            let Some(result) = login.poll(server, client, turn) else { return Ok(0) };
+            result?;
         }
-        server.let_in(&mut caller, connect.client_id, batch)?;
-        let Some(opened) = self.open(&connect, &caller, batch)? else { return Ok(0) };
-        self.accept(&connect, opened, batch);
+        server.finish_connect(&mut caller, connect.client_id, turn)?;
+        let Some(opened) = self.open_session(&connect, &caller, turn)? else { return Ok(0) };
+        self.accept(&connect, opened, turn);
         Ok(length)
     }
 
     /// Opens the client's session. Returns `None` if that waits for the database.
-    fn open(
+    fn open_session(
         &mut self,
         connect: &Connect<'_>,
         caller: &Caller,
-        batch: &mut Batch,
-    ) -> Result<Option<Opened>, Failure> {
+        turn: &mut TurnContext,
+    ) -> Result<Option<OpenedSession>, MqttError> {
         let (client, number) = (self.client.clone(), |id| connect.properties.number(id));
-        let will = connect.will.as_ref().map(Self::will).transpose()?;
+        let will = connect.will.as_ref().map(Self::convert_will).transpose()?;
         // Many libraries set a will by themselves, so one without rights does not keep the client out.
         let will = will.filter(|will| {
-            let allowed = caller.may(Right::Write, Kind::Channel, &will.channel, &self.mqtt.server.access);
-            allowed.inspect_err(|refusal| self.mqtt.log(caller.name.as_str(), refusal, batch)).is_ok()
+            let allowed = caller.authorize(Permission::Write, SubjectKind::Channel, &will.channel, &self.mqtt.server.access);
+            allowed.inspect_err(|error| self.mqtt.log_rejection(caller.name.as_str(), error, turn)).is_ok()
         });
         if let Some(will) = &will {
-            caller.spend(1, || will.draft.bytes(), batch.now)?;
+            caller.charge_rate_limit(1, || will.message.bytes(), turn.now)?;
         }
         let client_id = self.assigned_id(connect).unwrap_or_else(|| connect.client_id.to_owned());
-        let key = Key::new(&caller.principal().namespace(), &client_id);
-        let window = number(RECEIVE_MAXIMUM).unwrap_or(WINDOW).min(WINDOW) as usize;
+        let key = SessionKey::new(&caller.principal().namespace(), &client_id);
+        let window = number(RECEIVE_MAXIMUM).unwrap_or(MAX_IN_FLIGHT).min(MAX_IN_FLIGHT) as usize;
         let max_packet = number(MAXIMUM_PACKET_SIZE).map_or(usize::MAX, |max| max as usize);
-        let mut request = Request {
-            link: Link::new(&client, self.wire, window, max_packet),
+        let mut request = SessionRequest {
+            outbound: Outbound::new(&client, self.wire, window, max_packet),
             client: client.clone(),
             key,
             client_id,
-            is_clean: connect.is_clean,
-            expiry_s: self.wanted_expiry_s(connect).min(MAX_SESSION_EXPIRY_S),
+            clean_start: connect.clean_start,
+            expiry_s: self.requested_expiry_s(connect).min(MAX_SESSION_EXPIRY_S),
             will,
             replaced: None,
         };
-        if !self.mqtt.admit(&mut request, batch)? {
-            return Ok(Some(self.mqtt.open_clean(request, batch)));
+        if !self.mqtt.admit(&mut request, turn)? {
+            return Ok(Some(self.mqtt.open_clean(request, turn)));
         }
 
         let mqtt = self.mqtt.clone();
         let task = ClientTask::detached(&client, async move { mqtt.open_stored(request).await });
-        self.opening = Some(Opening { key, task });
+        self.opening = Some(PendingOpen { key, task });
         Ok(None)
     }
 
     /// Sends the `CONNACK`, ahead of the session's first message.
-    fn accept(&mut self, connect: &Connect<'_>, opened: Opened, batch: &mut Batch) {
+    fn accept(&mut self, connect: &Connect<'_>, opened: OpenedSession, turn: &mut TurnContext) {
         let (client, wire) = (&self.client, self.wire);
-        let mut properties = vec![TOPIC_ALIAS_MAXIMUM, 0, MAX_ALIASES];
-        properties.extend(long_property(MAXIMUM_PACKET_SIZE, self.mqtt.server.hub.limits.max_packet as u32));
+        let mut properties = vec![TOPIC_ALIAS_MAXIMUM, 0, MAX_TOPIC_ALIASES];
+        properties.extend(u32_property(MAXIMUM_PACKET_SIZE, self.mqtt.server.hub.limits.max_packet as u32));
         properties
             .extend(self.assigned_id(connect).iter().flat_map(|id| text_property(ASSIGNED_CLIENT_ID, id)));
-        if self.wanted_expiry_s(connect) > MAX_SESSION_EXPIRY_S {
-            properties.extend(long_property(SESSION_EXPIRY, MAX_SESSION_EXPIRY_S));
+        if self.requested_expiry_s(connect) > MAX_SESSION_EXPIRY_S {
+            properties.extend(u32_property(SESSION_EXPIRY, MAX_SESSION_EXPIRY_S));
         }
         // The flag is reserved in MQTT 3.1.
         let head = [u8::from(opened.is_resumed && connect.version != Version::V31), reason::SUCCESS];
-        batch.write(client, 0, |out| {
-            wire.push(out, |out| wire.push_packet(CONNACK, &head, &properties, &[], out))
+        turn.write(client, 0, |out| {
+            wire.push_framed(out, |out| wire.push_packet(CONNACK, &head, &properties, &[], out))
         });
 
-        let session = self.mqtt.begin(opened, batch);
-        self.next =
-            Some(Box::new(Connection::new(&self.mqtt, client, session, wire, connect, batch.now.instant)));
+        let session = self.mqtt.start_delivery(opened, turn);
+        self.successor =
+            Some(Box::new(Connection::new(&self.mqtt, client, session, wire, connect, turn.now.instant)));
     }
 
     fn assigned_id(&self, connect: &Connect<'_>) -> Option<String> {
         connect.client_id.is_empty().then(|| self.client.id.to_string())
     }
 
-    fn wanted_expiry_s(&self, connect: &Connect<'_>) -> u32 {
-        let default = if self.wire.is_v5 || connect.is_clean { 0 } else { u32::MAX };
+    fn requested_expiry_s(&self, connect: &Connect<'_>) -> u32 {
+        let default = if self.wire.is_v5 || connect.clean_start { 0 } else { u32::MAX };
         connect.properties.number(SESSION_EXPIRY).unwrap_or(default)
     }
 
-    fn will(will: &Message<'_>) -> Result<Box<Will>, Failure> {
-        check_topic(will.topic)?;
+    fn convert_will(will: &ApplicationMessage<'_>) -> Result<Box<Will>, MqttError> {
+        validate_topic(will.topic)?;
         let channel = TOPICS.valid_channel(will.topic)?.into_owned();
         let (delay_s, expiry_s) =
             (will.properties.number(WILL_DELAY).unwrap_or(0), will.properties.number(MESSAGE_EXPIRY));
-        Ok(Box::new(Will { channel, draft: message::draft(will, None)?.into_owned(), delay_s, expiry_s }))
+        Ok(Box::new(Will { channel, message: message::to_hub_message(will, None)?.into_owned(), delay_s, expiry_s }))
     }
 }
 
-impl Protocol for Connecting {
-    fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
-        self.read(input.unread(), batch).unwrap_or_else(|failure| {
-            let mut words = Vec::new();
-            self.wire.push(&mut words, |out| self.wire.push_refusal(failure.0, &failure.1, out));
-            connection::close(&self.mqtt, &self.client, failure, words, batch);
+impl Protocol for Handshake {
+    fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
+        self.process_connect(input.unread(), turn).unwrap_or_else(|error| {
+            let mut close_frame = Vec::new();
+            self.wire.push_framed(&mut close_frame, |out| self.wire.push_connack_error(error.0, &error.1, out));
+            connection::close(&self.mqtt, &self.client, error, close_frame, turn);
             input.unread().len()
         })
     }
 
     fn successor(&mut self) -> Option<Box<dyn Protocol>> {
-        self.next.take()
+        self.successor.take()
     }
 
     fn is_finished(&self) -> bool {
@@ -202,21 +202,21 @@ impl Protocol for Connecting {
     }
 
     fn has_work(&self) -> bool {
-        self.opening.as_ref().map_or(self.check.is_some(), |opening| opening.task.is_ready())
+        self.opening.as_ref().map_or(self.pending_login.is_some(), |opening| opening.task.is_ready())
     }
 
     fn deadline(&self) -> Option<Instant> {
-        Some(self.since + Duration::from_secs(self.mqtt.server.hub.limits.idle_timeout_s))
+        Some(self.started_at + Duration::from_secs(self.mqtt.server.hub.limits.idle_timeout_s))
     }
 
-    fn on_disconnect(&mut self, reason: &'static str, batch: &mut Batch) {
+    fn on_disconnect(&mut self, reason: &'static str, turn: &mut TurnContext) {
         if let Some(opening) = &self.opening {
-            self.mqtt.server.hub.close(&self.client, Farewell::Left(reason), batch);
-            self.mqtt.disconnect(opening.key, &self.client, batch);
+            self.mqtt.server.hub.close(&self.client, CloseReason::ByClient(reason), turn);
+            self.mqtt.disconnect(opening.key, &self.client, turn);
         }
     }
 
-    fn on_deadline(&mut self, batch: &mut Batch) {
-        self.mqtt.server.hub.close(&self.client, Farewell::Left("no CONNECT came"), batch);
+    fn on_deadline(&mut self, turn: &mut TurnContext) {
+        self.mqtt.server.hub.close(&self.client, CloseReason::ByClient("no CONNECT came"), turn);
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! The server that accepts a message looks it up here, and queues it for the sessions that it matches.
 
-use super::filter::{Filter, Parsed};
-use super::queue::Group;
+use super::filter::{TopicFilter, ParsedFilter};
+use super::queue::SharedGroup;
 use super::quota::Usage;
-use super::record::Key;
+use super::record::SessionKey;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Client, Login, PatternTree};
 use hubbub_shared::names::Pattern;
@@ -24,9 +24,9 @@ pub fn filter_bytes(text: &str) -> usize {
 }
 
 /// A persistent session, as the database has it. Its subscriptions change in place, and any other change replaces it.
-pub struct Stored {
+pub struct StoredSession {
     /// Its key.
-    pub key: Key,
+    pub key: SessionKey,
     /// Its id and its current fencing token.
     pub fence: Fence,
     /// The version of its row.
@@ -42,10 +42,10 @@ pub struct Stored {
     /// The origin of the server that has its connection.
     pub holder: Option<Arc<str>>,
     /// When its last connection ended, in milliseconds since the Unix epoch.
-    pub left_ms: Option<i64>,
+    pub disconnected_ms: Option<i64>,
     /// For how many seconds it outlives a connection.
     pub expiry_s: u32,
-    /// Its subscriptions by number. Only the [`Index`] changes them.
+    /// Its subscriptions by number. Only the [`SessionIndex`] changes them.
     pub subscriptions: RwLock<BTreeMap<u64, StoredSubscription>>,
     /// Stands for its client in the hub, to receive from servers that do not share the database.
     pub proxy: Option<Arc<Client>>,
@@ -55,7 +55,7 @@ pub struct Stored {
     pub has_warned: AtomicBool,
 }
 
-impl Stored {
+impl StoredSession {
     /// Returns the bytes that it is charged.
     pub fn bytes(&self) -> usize {
         let filters: usize = self.subscriptions.read().values().map(StoredSubscription::bytes).sum();
@@ -63,7 +63,7 @@ impl Stored {
     }
 
     /// Returns its filters.
-    pub fn filters(&self) -> Vec<Filter> {
+    pub fn filters(&self) -> Vec<TopicFilter> {
         self.subscriptions.read().values().map(|subscription| subscription.filter.clone()).collect()
     }
 
@@ -73,9 +73,9 @@ impl Stored {
     }
 
     /// Returns whether a later row differs only in its subscriptions.
-    pub fn has_state_of(&self, row: &sessions::Session) -> bool {
+    pub fn has_same_state(&self, row: &sessions::Session) -> bool {
         let Identity { holder, expiry_s, extra_bytes, .. } = &row.identity;
-        (self.fence, self.left_ms, self.holder.as_deref(), self.expiry_s, self.extra_bytes)
+        (self.fence, self.disconnected_ms, self.holder.as_deref(), self.expiry_s, self.extra_bytes)
             == (row.fence, row.left_ms, holder.as_deref(), *expiry_s, *extra_bytes)
     }
 
@@ -95,7 +95,7 @@ impl Stored {
             fence: self.fence,
             version: self.version.load(Ordering::Relaxed),
             identity,
-            left_ms: self.left_ms,
+            left_ms: self.disconnected_ms,
             queued: 0,
             subscriptions: self.filters().iter().map(Into::into).collect(),
         }
@@ -105,7 +105,7 @@ impl Stored {
 /// A subscription of a persistent session.
 pub struct StoredSubscription {
     /// Its filter.
-    pub filter: Filter,
+    pub filter: TopicFilter,
     /// One for each pattern of the filter. With QoS 0, there are none, because nothing is queued.
     routes: Vec<Arc<StoredRoute>>,
 }
@@ -113,8 +113,8 @@ pub struct StoredSubscription {
 impl StoredSubscription {
     /// Translates a row.
     pub fn new(row: sessions::Subscription) -> StoredSubscription {
-        let (filter, mut routes) = (Filter::from(row), Vec::new());
-        if let Some(Ok(Parsed { group, pattern, parent })) = (filter.qos() > 0).then(|| filter.parse()) {
+        let (filter, mut routes) = (TopicFilter::from(row), Vec::new());
+        if let Some(Ok(ParsedFilter { group, pattern, parent })) = (filter.qos() > 0).then(|| filter.parse()) {
             let route =
                 |pattern| Arc::new(StoredRoute { filter: filter.clone(), pattern, group: group.clone() });
             routes.extend([pattern].into_iter().chain(parent).map(route));
@@ -123,7 +123,7 @@ impl StoredSubscription {
     }
 
     /// Returns its routes as targets of its session.
-    pub fn targets<'a>(&'a self, session: &'a Arc<Stored>) -> impl Iterator<Item = Target> + 'a {
+    pub fn targets<'a>(&'a self, session: &'a Arc<StoredSession>) -> impl Iterator<Item = Target> + 'a {
         self.routes.iter().map(|route| Target { session: session.clone(), route: route.clone(), group: None })
     }
 
@@ -135,7 +135,7 @@ impl StoredSubscription {
 /// One pattern of a stored subscription.
 pub struct StoredRoute {
     /// The subscription.
-    pub filter: Filter,
+    pub filter: TopicFilter,
     /// The pattern.
     pub pattern: Pattern,
     /// The name of its group, if it is shared.
@@ -146,10 +146,10 @@ pub struct StoredRoute {
 #[derive(Clone)]
 pub struct Target {
     /// The session.
-    pub session: Arc<Stored>,
+    pub session: Arc<StoredSession>,
     route: Arc<StoredRoute>,
     /// Its group, once it is chosen to receive for that.
-    pub group: Option<Box<Group>>,
+    pub group: Option<Box<SharedGroup>>,
 }
 
 impl Target {
@@ -165,8 +165,8 @@ impl Target {
 
 /// The cache.
 #[derive(Default)]
-pub struct Index {
-    sessions: HashMap<Key, Arc<Stored>>,
+pub struct SessionIndex {
+    sessions: HashMap<SessionKey, Arc<StoredSession>>,
     tree: PatternTree<Subscribers>,
     /// The bytes that each tenant holds.
     pub usage: Usage,
@@ -177,7 +177,7 @@ pub struct Index {
     /// The version of the table up to which all changes are applied.
     version: i64,
     /// Newer sessions that other servers have sent, because this one did not read them in time.
-    pushed: Option<Box<Index>>,
+    pushed: Option<Box<SessionIndex>>,
 }
 
 /// The targets that have one pattern.
@@ -192,14 +192,14 @@ impl AsRef<Pattern> for Subscribers {
     }
 }
 
-impl Index {
+impl SessionIndex {
     /// Returns the session with a key.
-    pub fn get(&self, key: Key) -> Option<&Arc<Stored>> {
+    pub fn get(&self, key: SessionKey) -> Option<&Arc<StoredSession>> {
         self.sessions.get(&key)
     }
 
     /// Returns all sessions.
-    pub fn all(&self) -> Vec<Arc<Stored>> {
+    pub fn all(&self) -> Vec<Arc<StoredSession>> {
         self.sessions.values().cloned().collect()
     }
 
@@ -216,7 +216,7 @@ impl Index {
     /// Returns the subscriptions with QoS 1 or 2 that cover a channel.
     pub fn matching(&self, channel: &str) -> Vec<Target> {
         let mut found = Vec::new();
-        self.tree.each_match(channel, &mut |node| found.extend(node.targets.read().values().cloned()));
+        self.tree.for_each_match(channel, &mut |node| found.extend(node.targets.read().values().cloned()));
         found.retain(|target| !target.route().filter.excludes(channel));
         if let Some(pushed) = &self.pushed {
             pushed.overlay(channel, &mut found);
@@ -246,22 +246,22 @@ impl Index {
         }
     }
 
-    /// Adds a session that another server has sent, unless a newer state is known. Only [`Index::matching`] sees it.
-    pub fn push(&mut self, session: Arc<Stored>) {
-        let known = self.pushed.as_ref().and_then(|pushed| pushed.get(session.key));
-        let version = |session: &Arc<Stored>| session.version.load(Ordering::Relaxed);
-        if version(&session) > known.map_or(self.version, version) {
+    /// Adds a session that another server has sent, unless a newer state is known. Only [`SessionIndex::matching`] sees it.
+    pub fn push(&mut self, session: Arc<StoredSession>) {
+        let existing = self.pushed.as_ref().and_then(|pushed| pushed.get(session.key));
+        let version = |session: &Arc<StoredSession>| session.version.load(Ordering::Relaxed);
+        if version(&session) > existing.map_or(self.version, version) {
             self.pushed.get_or_insert_default().put(session.key, Some(session));
         }
     }
 
     /// Replaces or removes a session, and returns the old one.
-    pub fn put(&mut self, key: Key, new: Option<Arc<Stored>>) -> Option<Arc<Stored>> {
+    pub fn put(&mut self, key: SessionKey, new: Option<Arc<StoredSession>>) -> Option<Arc<StoredSession>> {
         let old = self.sessions.remove(&key);
         if let Some(old) = &old {
             self.usage.remove(old.owner, old.bytes());
             self.counts.remove(old.owner, 1);
-            if let Some((holder, count)) = old.holder.as_ref().and_then(|it| self.holders.remove_entry(it)) {
+            if let Some((holder, count)) = old.holder.as_ref().and_then(|holder| self.holders.remove_entry(holder)) {
                 self.holders.extend((count > 1).then(|| (holder, count - 1)));
             }
             old.targets().into_iter().for_each(|target| self.remove_target(&target));
@@ -282,7 +282,7 @@ impl Index {
     /// Deletes the subscriptions of an indexed session that have these `numbers`, and then adds the `new` ones.
     pub fn replace_subscriptions(
         &mut self,
-        session: &Arc<Stored>,
+        session: &Arc<StoredSession>,
         numbers: &[u64],
         new: Vec<StoredSubscription>,
     ) {

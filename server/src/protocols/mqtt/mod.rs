@@ -24,9 +24,9 @@ mod write;
 
 pub use sessions::Mqtt;
 
-use crate::net::connection::Detected;
-use crate::net::listener::{Detect, Start};
-use connect::Connecting;
+use crate::net::connection::Detection;
+use crate::net::listener::{ProtocolDetector, ProtocolFactory};
+use connect::Handshake;
 use hubbub_hub::Format;
 use std::sync::Arc;
 
@@ -34,19 +34,19 @@ use std::sync::Arc;
 pub static UNDECIDED: Format = Format::replies_only("mqtt", |_, _| {});
 
 /// Starts the connections of a port, or of WebSockets.
-pub fn start(mqtt: &Arc<Mqtt>, is_socket: bool) -> Start {
+pub fn factory(mqtt: &Arc<Mqtt>, is_websocket: bool) -> ProtocolFactory {
     let mqtt = mqtt.clone();
-    Box::new(move |client, _| Box::new(Connecting::new(&mqtt, client, is_socket)))
+    Box::new(move |client, _| Box::new(Handshake::new(&mqtt, client, is_websocket)))
 }
 
 /// Recognises a client by its first byte.
-pub fn detect(mqtt: &Arc<Mqtt>) -> Detect {
+pub fn detector(mqtt: &Arc<Mqtt>) -> ProtocolDetector {
     let mqtt = mqtt.clone();
     Box::new(move |client, bytes| match bytes.first() {
         Some(&packet::CONNECT) => {
             client.set_format(&UNDECIDED);
-            Detected::Yes(Box::new(Connecting::new(&mqtt, client, false)))
+            Detection::Yes(Box::new(Handshake::new(&mqtt, client, false)))
         }
-        _ => Detected::No,
+        _ => Detection::No,
     })
 }

@@ -1,6 +1,6 @@
 //! The numbers of the MQTT specification: kinds of packets, properties and reason codes.
 
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use std::borrow::Cow;
 
 // The first byte of each packet. That of PUBLISH has flags too.
@@ -38,7 +38,7 @@ pub mod property {
     pub const RECEIVE_MAXIMUM: u8 = 0x21;
     pub const TOPIC_ALIAS_MAXIMUM: u8 = 0x22;
     pub const TOPIC_ALIAS: u8 = 0x23;
-    pub const USER: u8 = 0x26;
+    pub const USER_PROPERTY: u8 = 0x26;
     pub const MAXIMUM_PACKET_SIZE: u8 = 0x27;
 }
 
@@ -66,22 +66,22 @@ pub mod reason {
 
 /// Why a connection ends: a reason code, and a sentence for people.
 #[derive(Debug, PartialEq)]
-pub struct Failure(pub u8, pub Cow<'static, str>);
+pub struct MqttError(pub u8, pub Cow<'static, str>);
 
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Failure {
-        Failure(reason_of(refusal.code), refusal.message)
+impl From<ProtocolError> for MqttError {
+    fn from(error: ProtocolError) -> MqttError {
+        MqttError(reason_code(error.code), error.message)
     }
 }
 
 /// Fails unless something holds.
 #[inline]
-pub fn ensure(holds: bool, reason: u8, rule: &'static str) -> Result<(), Failure> {
-    holds.then_some(()).ok_or(Failure(reason, Cow::Borrowed(rule)))
+pub fn ensure(condition: bool, reason: u8, message: &'static str) -> Result<(), MqttError> {
+    condition.then_some(()).ok_or(MqttError(reason, Cow::Borrowed(message)))
 }
 
 /// The reason code for an error of the hub.
-pub fn reason_of(code: Code) -> u8 {
+pub fn reason_code(code: Code) -> u8 {
     match code {
         Code::NotAllowed => reason::NOT_AUTHORIZED,
         Code::BadChannel => reason::BAD_TOPIC,

@@ -3,7 +3,7 @@
 use hubbub_hub::memory;
 use hubbub_hub::quota::{self, Tenant};
 use hubbub_shared::limits::{Limits, MAX_MQTT_BYTES};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use std::collections::HashMap;
 
 /// Returns the bytes from which the capacity of each kind of state is derived.
@@ -42,12 +42,12 @@ impl Usage {
     ///
     /// # Errors
     /// `too-many`, naming `what`, if that exceeds `capacity` or the tenant's fair share of it.
-    pub fn check(&self, owner: Tenant, bytes: usize, capacity: usize, what: &str) -> Result<(), Refusal> {
+    pub fn check(&self, owner: Tenant, bytes: usize, capacity: usize, resource: &str) -> Result<(), ProtocolError> {
         if self.total + bytes > capacity || !memory::may_hold(bytes) {
-            return Err(Refusal::new(Code::TooMany, format!("there is no room for more {what}")));
+            return Err(ProtocolError::new(Code::TooMany, format!("there is no room for more {resource}")));
         }
         if !owner.may_hold(self.held(owner) + bytes, self.total, capacity) {
-            return Err(quota::exceeded(what));
+            return Err(quota::exceeded(resource));
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use super::packet::reason::{MALFORMED, PROTOCOL_ERROR, TOO_LARGE, UNSUPPORTED_VE
 use super::packet::*;
 use crate::translate::is_printable;
 
-type Result<T> = std::result::Result<T, Failure>;
+type Result<T> = std::result::Result<T, MqttError>;
 
 /// Properties of one packet. A guess, far more than the hub has use for.
 const MAX_PROPERTIES: usize = 256;
@@ -27,7 +27,7 @@ pub enum Packet<'a> {
     /// Its first packet.
     Connect(Box<Connect<'a>>),
     /// A message, and its packet id: 0 with QoS 0.
-    Publish(Message<'a>, u16),
+    Publish(ApplicationMessage<'a>, u16),
     /// `PUBACK`, `PUBREC`, `PUBREL` or `PUBCOMP`: which of them, the packet id, and the reason code.
     Ack(u8, u16, u8),
     /// The packet id, the subscription identifier or 0, and filters with their options.
@@ -48,7 +48,7 @@ pub struct Connect<'a> {
     /// Whether it is a bridge of mosquitto, which wants no echo, and the retain flag as it was published.
     pub is_bridge: bool,
     /// Whether an earlier session is discarded.
-    pub is_clean: bool,
+    pub clean_start: bool,
     /// It sends something at least every so many seconds, unless this is 0.
     pub keep_alive_s: u16,
     /// Its properties.
@@ -56,7 +56,7 @@ pub struct Connect<'a> {
     /// The name of its session, or nothing.
     pub client_id: &'a str,
     /// What is published if the connection breaks.
-    pub will: Option<Message<'a>>,
+    pub will: Option<ApplicationMessage<'a>>,
     /// Its user name, or nothing.
     pub user: &'a str,
     /// Its password, or nothing.
@@ -65,8 +65,8 @@ pub struct Connect<'a> {
 
 /// A message, or a will.
 #[derive(Debug, PartialEq)]
-pub struct Message<'a> {
-    /// Empty if an alias stands for it. It is not checked yet: see [`check_topic`].
+pub struct ApplicationMessage<'a> {
+    /// Empty if an alias stands for it. It is not checked yet: see [`validate_topic`].
     pub topic: &'a str,
     /// 0, 1 or 2.
     pub qos: u8,
@@ -93,15 +93,15 @@ pub enum Value<'a> {
 
 impl Properties<'_> {
     /// Whether a property is there.
-    pub fn has(&self, id: u8) -> bool {
-        self.0.iter().any(|(known, _)| *known == id)
+    pub fn contains(&self, id: u8) -> bool {
+        self.0.iter().any(|(property_id, _)| *property_id == id)
     }
 
     /// The value of a property that is a number.
     #[inline]
     pub fn number(&self, id: u8) -> Option<u32> {
         self.0.iter().find_map(|property| match *property {
-            (known, Value::Number(number)) if known == id => Some(number),
+            (property_id, Value::Number(number)) if property_id == id => Some(number),
             _ => None,
         })
     }
@@ -117,9 +117,9 @@ pub enum Version {
 
 impl Version {
     /// Returns the version of the `CONNECT` that these bytes begin with, and 3.1.1 if they do not show one.
-    pub fn of(bytes: &[u8]) -> Version {
+    pub fn detect(bytes: &[u8]) -> Version {
         let mut reader = Reader { rest: bytes.get(1..).unwrap_or_default(), version: Version::V311 };
-        match reader.varint().and_then(|_| reader.bytes()).and_then(|_| reader.byte()) {
+        match reader.read_varint().and_then(|_| reader.read_binary()).and_then(|_| reader.read_u8()) {
             Ok(3 | 0x83) => Version::V31,
             Ok(5) => Version::V5,
             _ => Version::V311,
@@ -129,29 +129,29 @@ impl Version {
 
 /// Reads the first packet, and returns it with its length; `None` if it is not complete.
 #[inline]
-pub fn read(bytes: &[u8], version: Version, max: usize) -> Result<Option<(Packet<'_>, usize)>> {
+pub fn decode(bytes: &[u8], version: Version, max_len: usize) -> Result<Option<(Packet<'_>, usize)>> {
     let Some((&kind, rest)) = bytes.split_first() else { return Ok(None) };
     if rest.len() < 4 && rest.iter().all(|byte| byte & 0x80 != 0) {
         return Ok(None);
     }
     let mut reader = Reader { rest, version };
-    let length = reader.varint()? as usize;
+    let length = reader.read_varint()? as usize;
     let total = bytes.len() - reader.rest.len() + length;
-    if total > max {
-        return Err(Failure(TOO_LARGE, format!("a packet may have at most {max} bytes, not {total}").into()));
+    if total > max_len {
+        return Err(MqttError(TOO_LARGE, format!("a packet may have at most {max_len} bytes, not {total}").into()));
     }
     let Some(rest) = reader.rest.get(..length) else { return Ok(None) };
     reader.rest = rest;
-    let packet = if kind & 0xf0 == PUBLISH { reader.publish(kind)? } else { reader.other(kind)? };
+    let packet = if kind & 0xf0 == PUBLISH { reader.publish(kind)? } else { reader.control_packet(kind)? };
     ensure(reader.rest.is_empty(), MALFORMED, "a packet must end after its last field")?;
     Ok(Some((packet, total)))
 }
 
 /// Checks the topic of a message.
 #[inline]
-pub fn check_topic(topic: &str) -> Result<()> {
-    let is_good = !topic.is_empty() && topic.chars().all(|c| c != '+' && c != '#' && is_printable(c));
-    ensure(is_good, MALFORMED, "a message needs a topic without wildcards and control characters")
+pub fn validate_topic(topic: &str) -> Result<()> {
+    let is_valid = !topic.is_empty() && topic.chars().all(|c| c != '+' && c != '#' && is_printable(c));
+    ensure(is_valid, MALFORMED, "a message needs a topic without wildcards and control characters")
 }
 
 struct Reader<'a> {
@@ -170,51 +170,51 @@ impl<'a> Reader<'a> {
         let (qos, retain) = (flags >> 1 & 3, flags & 1 != 0);
         ensure(qos < 3, MALFORMED, "QoS is 0, 1 or 2")?;
         ensure(qos > 0 || flags & DUP == 0, MALFORMED, "a message with QoS 0 must not have the DUP flag")?;
-        let (topic, packet) = (self.utf8()?, if qos > 0 { self.packet_id()? } else { 0 });
-        let properties = self.of_message(TOPIC_ALIAS)?;
+        let (topic, packet_id) = (self.read_utf8()?, if qos > 0 { self.read_packet_id()? } else { 0 });
+        let properties = self.message_properties(TOPIC_ALIAS)?;
         Ok(Packet::Publish(
-            Message { topic, qos, retain, properties, payload: std::mem::take(&mut self.rest) },
-            packet,
+            ApplicationMessage { topic, qos, retain, properties, payload: std::mem::take(&mut self.rest) },
+            packet_id,
         ))
     }
 
-    fn other(&mut self, kind: u8) -> Result<Packet<'a>> {
+    fn control_packet(&mut self, kind: u8) -> Result<Packet<'a>> {
         // MQTT 3.1 sets the flag on every repeated packet that needs an answer.
-        let may_repeat =
+        let allows_dup =
             self.version == Version::V31 && matches!(kind & !DUP, PUBREL | SUBSCRIBE | UNSUBSCRIBE);
-        let kind = if may_repeat { kind & !DUP } else { kind };
+        let kind = if allows_dup { kind & !DUP } else { kind };
         Ok(match kind {
             CONNECT => Packet::Connect(self.connect()?.into()),
             PUBACK | PUBREC | PUBREL | PUBCOMP => {
-                let (packet, (code, _)) = (self.packet_id()?, self.reason(&[REASON_STRING])?);
+                let (packet_id, (code, _)) = (self.read_packet_id()?, self.reason(&[REASON_STRING])?);
                 let codes = if matches!(kind, PUBACK | PUBREC) { PUBACK_CODES } else { PUBREL_CODES };
                 ensure(
                     codes.contains(&code),
                     PROTOCOL_ERROR,
                     "the reason code does not belong in this packet",
                 )?;
-                Packet::Ack(kind, packet, code)
+                Packet::Ack(kind, packet_id, code)
             }
             SUBSCRIBE => {
-                let (packet, id) =
-                    (self.request_id()?, self.properties(&[SUBSCRIPTION_ID])?.number(SUBSCRIPTION_ID));
+                let (packet_id, id) =
+                    (self.read_subscribe_packet_id()?, self.properties(&[SUBSCRIPTION_ID])?.number(SUBSCRIPTION_ID));
                 let filters = self.filters(|reader| {
-                    let (filter, options) = (reader.filter()?, reader.byte()?);
-                    let is_good = options & 3 < 3 && options < if reader.is_v5() { 0x30 } else { 3 };
-                    ensure(is_good, MALFORMED, "the options of a filter are not valid")?;
-                    let is_good = options & NO_LOCAL == 0 || filter::split(filter).0.is_none();
+                    let (filter, options) = (reader.filter()?, reader.read_u8()?);
+                    let is_valid = options & 3 < 3 && options < if reader.is_v5() { 0x30 } else { 3 };
+                    ensure(is_valid, MALFORMED, "the options of a filter are not valid")?;
+                    let is_valid = options & NO_LOCAL == 0 || filter::split_share(filter).0.is_none();
                     ensure(
-                        is_good,
+                        is_valid,
                         PROTOCOL_ERROR,
                         "a shared subscription must not have the option No Local",
                     )?;
                     Ok((filter, options))
                 })?;
-                Packet::Subscribe(packet, id.unwrap_or(0), filters)
+                Packet::Subscribe(packet_id, id.unwrap_or(0), filters)
             }
             UNSUBSCRIBE => {
-                let (packet, _) = (self.request_id()?, self.properties(&[])?);
-                Packet::Unsubscribe(packet, self.filters(Reader::filter)?)
+                let (packet_id, _) = (self.read_subscribe_packet_id()?, self.properties(&[])?);
+                Packet::Unsubscribe(packet_id, self.filters(Reader::filter)?)
             }
             PINGREQ => Packet::Ping,
             DISCONNECT => {
@@ -223,21 +223,21 @@ impl<'a> Reader<'a> {
             }
             _ => {
                 // Either the type is not for clients to send, or its flags are wrong.
-                let is_for_clients = matches!(kind >> 4, 1 | 3..=8 | 10 | 12 | 14);
-                let reason = if is_for_clients { MALFORMED } else { PROTOCOL_ERROR };
-                return Err(Failure(reason, format!("no packet of a client begins with {kind:#04x}").into()));
+                let is_client_packet = matches!(kind >> 4, 1 | 3..=8 | 10 | 12 | 14);
+                let reason = if is_client_packet { MALFORMED } else { PROTOCOL_ERROR };
+                return Err(MqttError(reason, format!("no packet of a client begins with {kind:#04x}").into()));
             }
         })
     }
 
     fn connect(&mut self) -> Result<Connect<'a>> {
-        let (name, level) = (self.bytes()?, self.byte()?);
-        let is_known = matches!((name, level), (b"MQIsdp", 3 | 0x83) | (b"MQTT", 4 | 0x84 | 5));
-        ensure(is_known, UNSUPPORTED_VERSION, "this server speaks MQTT 3.1, 3.1.1 and 5")?;
-        let (flags, keep_alive_s) = (self.byte()?, self.short()?);
-        let (has, qos) = (|bit: u8| flags & 1 << bit != 0, flags >> 3 & 3);
+        let (name, level) = (self.read_binary()?, self.read_u8()?);
+        let is_supported = matches!((name, level), (b"MQIsdp", 3 | 0x83) | (b"MQTT", 4 | 0x84 | 5));
+        ensure(is_supported, UNSUPPORTED_VERSION, "this server speaks MQTT 3.1, 3.1.1 and 5")?;
+        let (flags, keep_alive_s) = (self.read_u8()?, self.read_u16()?);
+        let (flag, qos) = (|bit: u8| flags & 1 << bit != 0, flags >> 3 & 3);
         ensure(
-            !has(0) && qos < 3 && (has(2) || qos == 0 && !has(5)),
+            !flag(0) && qos < 3 && (flag(2) || qos == 0 && !flag(5)),
             MALFORMED,
             "the flags of CONNECT are not valid",
         )?;
@@ -252,22 +252,22 @@ impl<'a> Reader<'a> {
             AUTHENTICATION_DATA,
         ])?;
         ensure(
-            properties.has(AUTHENTICATION_METHOD) || !properties.has(AUTHENTICATION_DATA),
+            properties.contains(AUTHENTICATION_METHOD) || !properties.contains(AUTHENTICATION_DATA),
             PROTOCOL_ERROR,
             "authentication data needs an authentication method",
         )?;
-        ensure(self.is_v5() || has(7) || !has(6), MALFORMED, "before MQTT 5, a password needs a user name")?;
-        let (client_id, mut will) = (self.text()?, None);
-        if has(2) {
-            let (properties, topic, payload) = (self.of_message(WILL_DELAY)?, self.utf8()?, self.bytes()?);
-            will = Some(Message { topic, qos, retain: has(5), properties, payload });
+        ensure(self.is_v5() || flag(7) || !flag(6), MALFORMED, "before MQTT 5, a password needs a user name")?;
+        let (client_id, mut will) = (self.read_string()?, None);
+        if flag(2) {
+            let (properties, topic, payload) = (self.message_properties(WILL_DELAY)?, self.read_utf8()?, self.read_binary()?);
+            will = Some(ApplicationMessage { topic, qos, retain: flag(5), properties, payload });
         }
-        let user = if has(7) { self.text()? } else { "" };
-        let password = if has(6) { self.bytes()? } else { &[] };
+        let user = if flag(7) { self.read_string()? } else { "" };
+        let password = if flag(6) { self.read_binary()? } else { &[] };
         Ok(Connect {
             version: self.version,
             is_bridge: level > 0x80,
-            is_clean: has(1),
+            clean_start: flag(1),
             keep_alive_s,
             properties,
             client_id,
@@ -278,32 +278,32 @@ impl<'a> Reader<'a> {
     }
 
     fn filter(&mut self) -> Result<&'a str> {
-        let text = self.text()?;
+        let text = self.read_string()?;
         ensure(text.chars().all(is_printable), MALFORMED, "a filter must not have control characters")?;
         ensure(filter::is_well_formed(text), MALFORMED, "filters are like a/+/c, a/# and $share/GROUP/a")?;
         Ok(text)
     }
 
-    fn filters<T>(&mut self, one: impl Fn(&mut Self) -> Result<T>) -> Result<Vec<T>> {
-        let mut all = vec![one(self)?];
+    fn filters<T>(&mut self, read_one: impl Fn(&mut Self) -> Result<T>) -> Result<Vec<T>> {
+        let mut filters = vec![read_one(self)?];
         while !self.rest.is_empty() {
-            ensure(all.len() < MAX_FILTERS, TOO_LARGE, "a packet may have at most 10000 filters")?;
-            all.push(one(self)?);
+            ensure(filters.len() < MAX_FILTERS, TOO_LARGE, "a packet may have at most 10000 filters")?;
+            filters.push(read_one(self)?);
         }
-        Ok(all)
+        Ok(filters)
     }
 
     /// A reason code and properties, of which both or the second may be left out.
     fn reason(&mut self, allowed: &[u8]) -> Result<(u8, Properties<'a>)> {
-        let reason = if self.is_v5() && !self.rest.is_empty() { self.byte()? } else { 0 };
+        let reason = if self.is_v5() && !self.rest.is_empty() { self.read_u8()? } else { 0 };
         Ok((reason, if self.rest.is_empty() { Properties::default() } else { self.properties(allowed)? }))
     }
 
     /// The properties that messages and wills have, and one more.
     #[inline]
-    fn of_message(&mut self, own: u8) -> Result<Properties<'a>> {
+    fn message_properties(&mut self, extra_id: u8) -> Result<Properties<'a>> {
         self.properties(&[
-            own,
+            extra_id,
             PAYLOAD_FORMAT,
             MESSAGE_EXPIRY,
             CONTENT_TYPE,
@@ -315,44 +315,44 @@ impl<'a> Reader<'a> {
     /// User properties are allowed everywhere.
     #[inline]
     fn properties(&mut self, allowed: &[u8]) -> Result<Properties<'a>> {
-        let length = if self.is_v5() { self.varint()? } else { 0 };
-        let (mut reader, mut all) =
+        let length = if self.is_v5() { self.read_varint()? } else { 0 };
+        let (mut reader, mut properties) =
             (Reader { rest: self.take(length as usize)?, version: Version::V5 }, Properties::default());
         while !reader.rest.is_empty() {
-            let id = reader.byte()?;
+            let id = reader.read_u8()?;
             ensure(
-                id == USER || allowed.contains(&id),
+                id == USER_PROPERTY || allowed.contains(&id),
                 MALFORMED,
                 "a property does not belong in this packet",
             )?;
-            ensure(id == USER || !all.has(id), PROTOCOL_ERROR, "a property may come only once")?;
-            ensure(all.0.len() < MAX_PROPERTIES, TOO_LARGE, "a packet may have at most 256 properties")?;
-            all.0.push((id, reader.value(id)?));
+            ensure(id == USER_PROPERTY || !properties.contains(id), PROTOCOL_ERROR, "a property may come only once")?;
+            ensure(properties.0.len() < MAX_PROPERTIES, TOO_LARGE, "a packet may have at most 256 properties")?;
+            properties.0.push((id, reader.value(id)?));
         }
-        Ok(all)
+        Ok(properties)
     }
 
     fn value(&mut self, id: u8) -> Result<Value<'a>> {
         let (number, range) = match id {
-            USER => return Ok(Value::Pair(self.text()?, self.text()?)),
+            USER_PROPERTY => return Ok(Value::Pair(self.read_string()?, self.read_string()?)),
             RESPONSE_TOPIC => {
-                let topic = self.text()?;
-                let is_good = !topic.is_empty() && !topic.contains(['+', '#']);
-                ensure(is_good, PROTOCOL_ERROR, "a response topic must be a topic without wildcards")?;
+                let topic = self.read_string()?;
+                let is_valid = !topic.is_empty() && !topic.contains(['+', '#']);
+                ensure(is_valid, PROTOCOL_ERROR, "a response topic must be a topic without wildcards")?;
                 return Ok(Value::Text(topic));
             }
             CONTENT_TYPE | REASON_STRING | SERVER_REFERENCE | AUTHENTICATION_METHOD => {
-                return self.text().map(Value::Text)
+                return self.read_string().map(Value::Text)
             }
-            CORRELATION_DATA | AUTHENTICATION_DATA => return self.bytes().map(Value::Bytes),
+            CORRELATION_DATA | AUTHENTICATION_DATA => return self.read_binary().map(Value::Bytes),
             PAYLOAD_FORMAT | REQUEST_PROBLEM_INFORMATION | REQUEST_RESPONSE_INFORMATION => {
-                (self.byte()?.into(), 0..=1)
+                (self.read_u8()?.into(), 0..=1)
             }
-            TOPIC_ALIAS | TOPIC_ALIAS_MAXIMUM => (self.short()?.into(), 0..=u32::MAX),
-            RECEIVE_MAXIMUM => (self.short()?.into(), 1..=u32::MAX),
-            SUBSCRIPTION_ID => (self.varint()?, 1..=u32::MAX),
-            MAXIMUM_PACKET_SIZE => (self.long()?, 1..=u32::MAX),
-            _ => (self.long()?, 0..=u32::MAX),
+            TOPIC_ALIAS | TOPIC_ALIAS_MAXIMUM => (self.read_u16()?.into(), 0..=u32::MAX),
+            RECEIVE_MAXIMUM => (self.read_u16()?.into(), 1..=u32::MAX),
+            SUBSCRIPTION_ID => (self.read_varint()?, 1..=u32::MAX),
+            MAXIMUM_PACKET_SIZE => (self.read_u32()?, 1..=u32::MAX),
+            _ => (self.read_u32()?, 0..=u32::MAX),
         };
         ensure(range.contains(&number), PROTOCOL_ERROR, "a property has a value that it may not have")?;
         Ok(Value::Number(number))
@@ -362,38 +362,38 @@ impl<'a> Reader<'a> {
     fn take(&mut self, length: usize) -> Result<&'a [u8]> {
         self.rest
             .split_off(..length)
-            .ok_or_else(|| Failure(MALFORMED, "a packet ends in the middle of a field".into()))
+            .ok_or_else(|| MqttError(MALFORMED, "a packet ends in the middle of a field".into()))
     }
 
     #[inline]
-    fn byte(&mut self) -> Result<u8> {
+    fn read_u8(&mut self) -> Result<u8> {
         Ok(self.take(1)?[0])
     }
 
     #[inline]
-    fn short(&mut self) -> Result<u16> {
-        Ok(u16::from_be_bytes([self.byte()?, self.byte()?]))
+    fn read_u16(&mut self) -> Result<u16> {
+        Ok(u16::from_be_bytes([self.read_u8()?, self.read_u8()?]))
     }
 
-    fn long(&mut self) -> Result<u32> {
-        Ok(u32::from(self.short()?) << 16 | u32::from(self.short()?))
+    fn read_u32(&mut self) -> Result<u32> {
+        Ok(u32::from(self.read_u16()?) << 16 | u32::from(self.read_u16()?))
     }
 
-    fn packet_id(&mut self) -> Result<u16> {
-        let id = self.short()?;
+    fn read_packet_id(&mut self) -> Result<u16> {
+        let id = self.read_u16()?;
         ensure(id > 0, PROTOCOL_ERROR, "a packet id must not be 0").map(|()| id)
     }
 
     /// Reads the packet id of `SUBSCRIBE` or `UNSUBSCRIBE`, for which mosquitto has another reason code.
-    fn request_id(&mut self) -> Result<u16> {
-        self.packet_id().map_err(|Failure(_, why)| Failure(MALFORMED, why))
+    fn read_subscribe_packet_id(&mut self) -> Result<u16> {
+        self.read_packet_id().map_err(|MqttError(_, message)| MqttError(MALFORMED, message))
     }
 
     #[inline]
-    fn varint(&mut self) -> Result<u32> {
+    fn read_varint(&mut self) -> Result<u32> {
         let mut number = 0;
         for shift in [0, 7, 14, 21] {
-            let byte = self.byte()?;
+            let byte = self.read_u8()?;
             number |= u32::from(byte & 0x7f) << shift;
             if byte < 0x80 {
                 let is_shortest = byte > 0 || shift == 0;
@@ -405,22 +405,22 @@ impl<'a> Reader<'a> {
                 return Ok(number);
             }
         }
-        Err(Failure(MALFORMED, "a length has at most four bytes".into()))
+        Err(MqttError(MALFORMED, "a length has at most four bytes".into()))
     }
 
     #[inline]
-    fn bytes(&mut self) -> Result<&'a [u8]> {
-        let length = self.short()?;
+    fn read_binary(&mut self) -> Result<&'a [u8]> {
+        let length = self.read_u16()?;
         self.take(length.into())
     }
 
     #[inline]
-    fn utf8(&mut self) -> Result<&'a str> {
-        std::str::from_utf8(self.bytes()?).map_err(|_| Failure(MALFORMED, "strings must be UTF-8".into()))
+    fn read_utf8(&mut self) -> Result<&'a str> {
+        std::str::from_utf8(self.read_binary()?).map_err(|_| MqttError(MALFORMED, "strings must be UTF-8".into()))
     }
 
-    fn text(&mut self) -> Result<&'a str> {
-        let text = self.utf8()?;
+    fn read_string(&mut self) -> Result<&'a str> {
+        let text = self.read_utf8()?;
         ensure(!text.contains('\0'), MALFORMED, "strings must not contain U+0000").map(|()| text)
     }
 }
@@ -432,17 +432,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_packet_does_not_depend_on_how_its_bytes_arrive(
+        fn partial_input_is_incomplete_or_decodes_identically(
             kind in prop::sample::select(vec![CONNECT, PUBLISH, PUBLISH | 3, PUBREC, SUBSCRIBE, UNSUBSCRIBE, DISCONNECT]),
             body in prop::collection::vec(prop_oneof![5 => 0..4_u8, 1 => any::<u8>()], 0..16),
             version in prop::sample::select(vec![Version::V31, Version::V311, Version::V5]),
         ) {
             let bytes = [&[kind, body.len() as u8], &body[..]].concat();
-            let whole = read(&bytes, version, 16);
+            let whole = decode(&bytes, version, 16);
             prop_assert!(whole != Ok(None));
-            for cut in 0..bytes.len() {
-                let part = read(&bytes[..cut], version, 16);
-                prop_assert!(part == Ok(None) || part == whole);
+            for len in 0..bytes.len() {
+                let partial = decode(&bytes[..len], version, 16);
+                prop_assert!(partial == Ok(None) || partial == whole);
             }
         }
     }

@@ -1,8 +1,8 @@
 //! The stored form of session keys, subscriptions, wills and queued messages. Pure.
 
-use super::filter::Filter;
+use super::filter::TopicFilter;
 use super::message::Delivery;
-use super::queue::{Entry, EntryId, Group};
+use super::queue::{QueueEntry, EntryId, SharedGroup};
 use hubbub_hub::Principal;
 use hubbub_shared::message::{Headers, Message};
 use hubbub_store::repository::queue::{Job, NewJob};
@@ -15,25 +15,25 @@ use std::net::IpAddr;
 
 /// Identifies a session. Each account has its own client ids, so nobody can take over the session of another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Key(u128);
+pub struct SessionKey(u128);
 
-impl Key {
+impl SessionKey {
     /// Derives the key of a client's session.
-    pub fn new(account: &str, client_id: &str) -> Key {
+    pub fn new(account: &str, client_id: &str) -> SessionKey {
         let hash = Sha256::new()
             .chain_update(account.to_ascii_lowercase())
             .chain_update("/")
             .chain_update(client_id);
-        Key(hash.finalize().iter().fold(0, |key, byte| key << 8 | u128::from(*byte)))
+        SessionKey(hash.finalize().iter().fold(0, |key, byte| key << 8 | u128::from(*byte)))
     }
 
     /// Parses the [`Display`](fmt::Display) form.
-    pub fn parse(text: &str) -> Option<Key> {
-        u128::from_str_radix(text, 16).ok().map(Key)
+    pub fn parse(text: &str) -> Option<SessionKey> {
+        u128::from_str_radix(text, 16).ok().map(SessionKey)
     }
 }
 
-impl fmt::Display for Key {
+impl fmt::Display for SessionKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)
     }
@@ -45,7 +45,7 @@ pub struct Will {
     /// Its channel.
     pub channel: String,
     /// The message.
-    pub draft: Message<'static>,
+    #[serde(rename = "draft")] pub message: Message<'static>,
     /// For how many seconds the client may be away.
     pub delay_s: u32,
     /// After how many seconds the message expires.
@@ -67,33 +67,33 @@ pub struct PendingWill {
     pub owner: String,
 }
 
-impl From<&Filter> for Subscription {
-    fn from(filter: &Filter) -> Subscription {
+impl From<&TopicFilter> for Subscription {
+    fn from(filter: &TopicFilter) -> Subscription {
         Subscription {
             number: filter.number,
             filter: filter.text.to_string(),
             options: filter.options.into(),
-            identifier: filter.id,
-            lacks_retained: filter.lacks_retained,
+            identifier: filter.subscription_id,
+            lacks_retained: filter.retained_pending,
         }
     }
 }
 
-impl From<Subscription> for Filter {
-    fn from(row: Subscription) -> Filter {
-        Filter {
+impl From<Subscription> for TopicFilter {
+    fn from(row: Subscription) -> TopicFilter {
+        TopicFilter {
             text: row.filter.into(),
             options: row.options as u8,
-            id: row.identifier,
+            subscription_id: row.identifier,
             number: row.number,
-            lacks_retained: row.lacks_retained,
+            retained_pending: row.lacks_retained,
         }
     }
 }
 
 /// The metadata of a queued message's job.
 #[derive(Serialize, Deserialize)]
-struct Metadata<'a> {
+struct JobMetadata<'a> {
     /// The group that gets the message if the session ends. It must come first: see [`REDELIVERABLE`].
     ///
     /// [`REDELIVERABLE`]: hubbub_store::repository::redeliveries::REDELIVERABLE
@@ -118,7 +118,7 @@ struct Metadata<'a> {
 }
 
 /// A queued message, encoded for the durable queue.
-pub struct Encoded<'a> {
+pub struct EncodedJob<'a> {
     /// The key of its job.
     pub key: String,
     /// The metadata of its job.
@@ -127,27 +127,27 @@ pub struct Encoded<'a> {
     payload: Cow<'a, [u8]>,
 }
 
-impl<'a> Encoded<'a> {
+impl<'a> EncodedJob<'a> {
     /// Encodes a message. Without content, it is one with QoS 2 that only waits for `PUBCOMP`.
     pub fn new(
         id: EntryId,
         delivery: Delivery,
         content: Option<(&'a str, &'a Message<'a>, Cow<'a, [u8]>)>,
-        group: Option<&Group>,
+        group: Option<&SharedGroup>,
         token: Option<i64>,
-    ) -> Encoded<'a> {
-        let draft = content.as_ref().map(|(_, draft, _)| *draft);
-        let metadata = Metadata {
+    ) -> EncodedJob<'a> {
+        let message = content.as_ref().map(|(_, message, _)| *message);
+        let metadata = JobMetadata {
             group: group.map(|group| Cow::Borrowed(&*group.name)),
             filter: group.map(|group| Cow::Borrowed(&*group.filter)),
             principal: None,
             delivery,
-            is_released: draft.is_none(),
-            headers: draft.and_then(|draft| draft.headers.as_json()).map(Cow::Borrowed),
-            reply: draft.and_then(|draft| draft.reply.as_deref()).map(Cow::Borrowed),
+            is_released: message.is_none(),
+            headers: message.and_then(|message| message.headers.as_json()).map(Cow::Borrowed),
+            reply: message.and_then(|message| message.reply.as_deref()).map(Cow::Borrowed),
             token,
         };
-        Encoded {
+        EncodedJob {
             key: job_key(id),
             metadata: serde_json::to_string(&metadata).expect("plain fields serialize to JSON"),
             channel: content.as_ref().map(|(channel, ..)| *channel),
@@ -156,14 +156,14 @@ impl<'a> Encoded<'a> {
     }
 
     /// Encodes an entry of the connection with this token.
-    pub fn of(entry: &'a Entry, token: Option<i64>) -> Encoded<'a> {
-        let content = entry.message.as_deref().map(|(channel, draft)| (&**channel, draft, draft.to_bytes()));
-        Encoded::new(entry.id, entry.delivery, content, entry.redelivery_group(), token)
+    pub fn from_entry(entry: &'a QueueEntry, token: Option<i64>) -> EncodedJob<'a> {
+        let content = entry.message.as_deref().map(|(channel, message)| (&**channel, message, message.to_bytes()));
+        EncodedJob::new(entry.id, entry.delivery, content, entry.redelivery_group(), token)
     }
 
     /// Borrows it as a job.
-    pub fn job(&self) -> NewJob<'_> {
-        let Encoded { key, metadata, channel, payload } = self;
+    pub fn as_new_job(&self) -> NewJob<'_> {
+        let EncodedJob { key, metadata, channel, payload } = self;
         NewJob { key: Some(key), channel: *channel, metadata, payload, ..NewJob::default() }
     }
 }
@@ -174,28 +174,28 @@ pub fn job_key((message, subscription): EntryId) -> String {
 }
 
 /// Decodes a job, unless the connection with `token` has stored it itself.
-pub fn decode(job: Job, token: i64) -> Option<Entry> {
-    let stored: Metadata<'_> = serde_json::from_str(&job.metadata).ok()?;
-    if stored.token == Some(token) {
+pub fn decode(job: Job, token: i64) -> Option<QueueEntry> {
+    let metadata: JobMetadata<'_> = serde_json::from_str(&job.metadata).ok()?;
+    if metadata.token == Some(token) {
         return None;
     }
     let (message, subscription) = job.key.as_deref()?.split_once('/')?;
     let id = (message.parse().ok()?, subscription.parse().ok()?);
-    Some(Entry { id, ..entry(&job, stored)? })
+    Some(QueueEntry { id, ..decode_entry(&job, metadata)? })
 }
 
 /// Decodes a job of the queue of redeliveries, with the principal of its ended session. The entry has no id.
-pub fn decode_redelivery(job: &Job) -> Option<(Entry, Principal)> {
-    let mut stored: Metadata<'_> = serde_json::from_str(&job.metadata).ok()?;
-    let principal = stored.principal.take().unwrap_or_default();
-    Some((entry(job, stored)?, principal))
+pub fn decode_redelivery(job: &Job) -> Option<(QueueEntry, Principal)> {
+    let mut metadata: JobMetadata<'_> = serde_json::from_str(&job.metadata).ok()?;
+    let principal = metadata.principal.take().unwrap_or_default();
+    Some((decode_entry(job, metadata)?, principal))
 }
 
-fn entry(job: &Job, stored: Metadata<'_>) -> Option<Entry> {
-    let Metadata { group, filter, delivery, is_released, headers, reply, .. } = stored;
+fn decode_entry(job: &Job, metadata: JobMetadata<'_>) -> Option<QueueEntry> {
+    let JobMetadata { group, filter, delivery, is_released, headers, reply, .. } = metadata;
     let group =
-        group.map(|name| Box::new(Group { name: name.into(), filter: filter.unwrap_or_default().into() }));
-    let mut entry = Entry { delivery, group, is_released, is_stored: true, ..Entry::default() };
+        group.map(|name| Box::new(SharedGroup { name: name.into(), filter: filter.unwrap_or_default().into() }));
+    let mut entry = QueueEntry { delivery, group, is_released, is_stored: true, ..QueueEntry::default() };
     if !is_released {
         let message = Message::from_bytes(&job.payload, Headers::trusted(headers), reply);
         entry.message = Some(Box::new((job.channel.clone()?, message.into_owned())));

@@ -14,7 +14,7 @@ mod cache;
 #[cfg(test)]
 mod tests;
 
-pub use cache::Cached;
+pub use cache::RetainedMessage;
 
 use super::packet_ids::PacketIds;
 use super::quota;
@@ -22,14 +22,14 @@ use crate::engine::{Barrier, Engine, Hint, Poller, POLL_INTERVAL};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::rt;
-use cache::{size, Cache};
+use cache::{charged_bytes, Cache};
 use event_listener::Event;
 use futures::channel::oneshot;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Client, CommitReceipt, Completion, Now, PendingCommand};
 use hubbub_shared::message::Message;
-use hubbub_shared::names::is_hubs_own;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::names::is_system_channel;
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_store::repository::retained::{self, Update};
 use hubbub_store::repository::{sessions, FeedCursor};
 use parking_lot::Mutex;
@@ -40,7 +40,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// How long an update with QoS 0 is buffered. The same as for the history of a non-durable channel.
-const WRITE_BEHIND: Duration = Duration::from_millis(200);
+const WRITE_BEHIND_DELAY: Duration = Duration::from_millis(200);
 /// How long a new subscription waits for the database before it is served from the cache. A guess.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The buffered updates above which the deletion of a message that is not cached is dropped. A guess at 10 MB.
@@ -68,32 +68,32 @@ struct State {
     staged: BTreeSet<u64>,
     save_at: Option<Instant>,
     /// The updates whose publishers wait for the next commit.
-    awaited: Vec<Awaited>,
+    awaited: Vec<AwaitedUpdate>,
     /// Dropped when the task has saved the buffer and refreshed the cache.
     waiters: Vec<oneshot::Sender<()>>,
     /// The messages that were seen before this time are settled.
     settled_at: Option<Instant>,
-    cannot_write: bool,
-    cannot_read: bool,
+    writes_failing: bool,
+    reads_failing: bool,
 }
 
 /// An update whose publisher waits until it is on disk.
-struct Awaited {
+struct AwaitedUpdate {
     channel: Arc<str>,
     number: u64,
     publisher: PendingCommand,
 }
 
 /// An update that waits for the other commits of its message.
-struct Staged(Arc<RetainedStore>, Awaited);
+struct StagedUpdate(Arc<RetainedStore>, AwaitedUpdate);
 
-impl Completion for Staged {
-    fn complete(self: Box<Self>, failure: Option<&Refusal>) {
-        let Staged(store, update) = *self;
+impl Completion for StagedUpdate {
+    fn complete(self: Box<Self>, failure: Option<&ProtocolError>) {
+        let StagedUpdate(store, update) = *self;
         let mut state = store.state.lock();
         state.staged.remove(&update.number);
-        if let Some(refusal) = failure {
-            state.refuse(&update, refusal);
+        if let Some(error) = failure {
+            state.reject(&update, error);
         } else if store.barrier.get().is_none() {
             state.cache.commit(&update.channel, update.number, 0);
         } else {
@@ -108,12 +108,12 @@ impl Completion for Staged {
 impl State {
     /// Returns whether a message that was seen at some time is settled, or that cannot be awaited.
     fn is_settled(&self, seen_at: Instant) -> bool {
-        Some(seen_at) < self.settled_at || self.cannot_read || self.cannot_write
+        Some(seen_at) < self.settled_at || self.reads_failing || self.writes_failing
     }
 
-    fn refuse(&mut self, update: &Awaited, refusal: &Refusal) {
+    fn reject(&mut self, update: &AwaitedUpdate, error: &ProtocolError) {
         self.cache.roll_back(&update.channel, update.number);
-        update.publisher.fail(refusal);
+        update.publisher.fail(error);
     }
 
     fn save_within(&mut self, delay: Duration, now: Instant) -> bool {
@@ -144,8 +144,8 @@ impl RetainedStore {
     }
 
     /// Loads the cache and starts its task. Fails with `storage` if the database cannot be read.
-    pub async fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) -> Result<(), Refusal> {
-        let mut task = Task {
+    pub async fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) -> Result<(), ProtocolError> {
+        let mut task = SyncTask {
             retained: self.clone(),
             engine: engine.clone(),
             cursor: FeedCursor::default(),
@@ -161,14 +161,14 @@ impl RetainedStore {
     }
 
     /// Returns the first message whose channel does not sort before `from`.
-    pub fn next(&self, from: &str) -> Option<(Arc<str>, Arc<Cached>)> {
+    pub fn first_from(&self, from: &str) -> Option<(Arc<str>, Arc<RetainedMessage>)> {
         let state = self.state.lock();
-        let mut later = state.cache.messages.range::<str, _>((Bound::Included(from), Bound::Unbounded));
-        later.next().map(|(channel, message)| (channel.clone(), message.clone()))
+        let mut range = state.cache.messages.range::<str, _>((Bound::Included(from), Bound::Unbounded));
+        range.next().map(|(channel, message)| (channel.clone(), message.clone()))
     }
 
     /// Returns whether the live copy of a message has reached all subscriptions here that get one.
-    pub fn is_settled(&self, message: &Cached) -> bool {
+    pub fn is_settled(&self, message: &RetainedMessage) -> bool {
         self.barrier.get().is_none() || self.state.lock().is_settled(message.seen_at)
     }
 
@@ -176,15 +176,15 @@ impl RetainedStore {
     ///
     /// # Errors
     /// `not-allowed` for an inbox, and `too-many` over quota.
-    pub fn check(&self, owner: Tenant, channel: &str, draft: &Message<'_>) -> Result<(), Refusal> {
+    pub fn check(&self, owner: Tenant, channel: &str, message: &Message<'_>) -> Result<(), ProtocolError> {
         // Every reader may publish to inboxes, which must not let it store anything.
-        if is_hubs_own(channel) {
-            return Err(Refusal::new(Code::NotAllowed, "messages to $inbox cannot be retained"));
+        if is_system_channel(channel) {
+            return Err(ProtocolError::new(Code::NotAllowed, "messages to $inbox cannot be retained"));
         }
         let state = self.state.lock();
         let replaced = state.cache.messages.get(channel).filter(|old| old.owner == owner);
-        let growth = size(channel, draft).saturating_sub(replaced.map_or(0, |old| size(channel, &old.draft)));
-        if growth == 0 || draft.payload.get().is_empty() {
+        let growth = charged_bytes(channel, message).saturating_sub(replaced.map_or(0, |old| charged_bytes(channel, &old.content)));
+        if growth == 0 || message.payload.get().is_empty() {
             return Ok(());
         }
         let capacity = quota::capacity(&self.server.hub.limits) / 100 * CAPACITY_PERCENT;
@@ -192,8 +192,8 @@ impl RetainedStore {
     }
 
     /// Retains a message that passed [`RetainedStore::check`], and writes it behind. An empty one deletes the retained message.
-    pub fn set(&self, owner: Tenant, channel: &str, draft: Message<'_>) {
-        let (channel, message) = (Arc::from(channel), retain(draft, owner));
+    pub fn set(&self, owner: Tenant, channel: &str, message: Message<'_>) {
+        let (channel, message) = (Arc::from(channel), to_retained(message, owner));
         let mut state = self.state.lock();
         let is_blind = message.is_none() && !state.cache.messages.contains_key(&channel);
         if self.barrier.get().is_none() {
@@ -201,7 +201,7 @@ impl RetainedStore {
         } else if !is_blind || state.cache.unsaved().len() < MAX_BLIND_DELETIONS {
             let now = Instant::now();
             state.cache.replace(&channel, message, now);
-            if state.save_within(WRITE_BEHIND, now) {
+            if state.save_within(WRITE_BEHIND_DELAY, now) {
                 self.wake.notify(1);
             }
         }
@@ -213,14 +213,14 @@ impl RetainedStore {
         self: &Arc<Self>,
         owner: Tenant,
         channel: &str,
-        draft: Message<'_>,
+        message: Message<'_>,
         publisher: PendingCommand,
     ) -> CommitReceipt {
-        let (channel, message) = (Arc::from(channel), retain(draft, owner));
+        let (channel, message) = (Arc::from(channel), to_retained(message, owner));
         let mut state = self.state.lock();
         let number = state.cache.push(&channel, message, Instant::now());
         state.staged.insert(number);
-        CommitReceipt::with_completion(Staged(self.clone(), Awaited { channel, number, publisher }))
+        CommitReceipt::with_completion(StagedUpdate(self.clone(), AwaitedUpdate { channel, number, publisher }))
     }
 
     /// Blocks a client's acknowledgements until the cache has every update that any server has accepted so far, and these are
@@ -230,31 +230,31 @@ impl RetainedStore {
     /// database or another server is unavailable, this gives up.
     pub fn catch_up(self: &Arc<Self>, client: &Arc<Client>, stored_messages: impl Future + Send + 'static) {
         let Some(barrier) = self.barrier.get().cloned() else { return };
-        if self.state.lock().cannot_read {
+        if self.state.lock().reads_failing {
             return;
         }
         let (this, pending) = (self.clone(), PendingCommand::new(client));
         rt::spawn(async move {
             let (_pending, timeout) = (pending, this.server.cluster.peer_timeout / 4);
-            let is_shared = this.server.engine().is_ok();
-            if is_shared {
+            let has_shared_database = this.server.engine().is_ok();
+            if has_shared_database {
                 barrier.wait(timeout).await;
             }
             let refreshed = this.state.lock().add_waiter();
             this.wake.notify(1);
-            if rt::before(Instant::now() + REFRESH_TIMEOUT, refreshed).await.is_none() {
-                this.state.lock().cannot_read = true;
+            if rt::timeout_at(Instant::now() + REFRESH_TIMEOUT, refreshed).await.is_none() {
+                this.state.lock().reads_failing = true;
             }
 
             let (start, last_seen_at) = (Instant::now(), this.state.lock().cache.last_seen_at);
             if last_seen_at.is_none_or(|at| this.state.lock().is_settled(at)) {
                 return;
             }
-            if is_shared {
+            if has_shared_database {
                 // Each reply follows the messages that its server has sent before.
                 barrier.wait(timeout).await;
             }
-            rt::before(Instant::now() + timeout.max(REFRESH_TIMEOUT), stored_messages).await;
+            rt::timeout_at(Instant::now() + timeout.max(REFRESH_TIMEOUT), stored_messages).await;
             let mut state = this.state.lock();
             state.settled_at = state.settled_at.max(Some(start));
         });
@@ -264,7 +264,7 @@ impl RetainedStore {
     pub async fn flush(&self) {
         let saved = {
             let mut state = self.state.lock();
-            if state.cache.unsaved().len() == 0 || state.cannot_write {
+            if state.cache.unsaved().len() == 0 || state.writes_failing {
                 return;
             }
             state.add_waiter()
@@ -288,12 +288,12 @@ impl RetainedStore {
 }
 
 /// Returns the state of a channel after a retained message.
-fn retain(draft: Message<'_>, owner: Tenant) -> Option<Arc<Cached>> {
-    (!draft.payload.get().is_empty()).then(|| Cached::new(draft.into_owned(), owner))
+fn to_retained(message: Message<'_>, owner: Tenant) -> Option<Arc<RetainedMessage>> {
+    (!message.payload.get().is_empty()).then(|| RetainedMessage::new(message.into_owned(), owner))
 }
 
 /// Keeps the cache and the database consistent. Saves and refreshes never overlap.
-struct Task {
+struct SyncTask {
     retained: Arc<RetainedStore>,
     engine: Engine,
     /// The version of the table that the cache reflects.
@@ -302,7 +302,7 @@ struct Task {
     has_expired: bool,
 }
 
-impl Task {
+impl SyncTask {
     async fn run(mut self) {
         let retained = self.retained.clone();
         let (mut poller, mut is_stale) = (Poller::new(&self.engine, Hint::Retained), false);
@@ -311,7 +311,7 @@ impl Task {
             self.expire(now);
             let (waiters, is_due) = {
                 let mut state = retained.state.lock();
-                let is_awaited = !state.waiters.is_empty() && !state.cannot_write;
+                let is_awaited = !state.waiters.is_empty() && !state.writes_failing;
                 let is_due = state.save_at.is_some_and(|at| is_awaited || at <= now.instant);
                 (std::mem::take(&mut state.waiters), is_due)
             };
@@ -321,7 +321,7 @@ impl Task {
             }
             if !waiters.is_empty() || is_stale {
                 let refreshed = self.refresh().await;
-                retained.state.lock().cannot_read = refreshed.is_err();
+                retained.state.lock().reads_failing = refreshed.is_err();
             }
             drop(waiters);
 
@@ -334,7 +334,7 @@ impl Task {
     fn expire(&mut self, now: Now) {
         let mut state = self.retained.state.lock();
         if state.cache.expire(now.unix_ms) {
-            state.save_within(WRITE_BEHIND, now.instant);
+            state.save_within(WRITE_BEHIND_DELAY, now.instant);
             self.has_expired = true;
         }
     }
@@ -351,11 +351,11 @@ impl Task {
             });
             (updates.collect::<Arc<[_]>>(), std::mem::take(&mut state.awaited))
         };
-        let packet_ids = awaited.iter().filter_map(|update| PacketIds::of(update.publisher.receipt()));
+        let packet_ids = awaited.iter().filter_map(|update| PacketIds::from_receipt(update.publisher.receipt()));
         let packet_ids: Vec<_> = packet_ids.map(PacketIds::claim).collect();
 
         let has_expired = self.has_expired && store.may_expire();
-        let batch = updates.clone();
+        let pending_updates = updates.clone();
         let work = move |sql: &mut dyn hubbub_store::Transaction| {
             if has_expired {
                 retained::delete_expired(sql)?;
@@ -363,9 +363,9 @@ impl Task {
             for (fence, changes) in &packet_ids {
                 sessions::apply(sql, *fence, changes)?;
             }
-            let updates = batch.iter().map(|(channel, update)| Update {
+            let updates = pending_updates.iter().map(|(channel, update)| Update {
                 channel,
-                message: update.message.as_deref().map(Cached::to_row),
+                message: update.message.as_deref().map(RetainedMessage::to_row),
                 at: update.at,
                 not_before_ms: update.not_before_ms,
             });
@@ -375,14 +375,14 @@ impl Task {
             if awaited.is_empty() { store.transact_relaxed(work).await } else { store.transact(work).await };
 
         let mut state = retained.state.lock();
-        state.cannot_write = saved.is_err();
+        state.writes_failing = saved.is_err();
         match saved {
             Ok(saved) => {
                 for ((channel, update), published_ms) in updates.iter().zip(saved.published_ms) {
                     state.cache.commit(channel, update.number, published_ms);
                 }
                 for (channel, winner) in saved.superseded {
-                    state.cache.put_stored(&channel.into(), winner.map(Cached::from_row));
+                    state.cache.put_stored(&channel.into(), winner.map(RetainedMessage::from_row));
                 }
                 if saved.versions.start == self.cursor.version {
                     self.cursor.version = saved.versions.end;
@@ -391,18 +391,18 @@ impl Task {
                 self.has_expired &= !has_expired;
                 self.engine.hints.announce(Hint::Retained);
             }
-            Err(refusal) => {
-                awaited.iter().for_each(|update| state.refuse(update, &refusal));
+            Err(error) => {
+                awaited.iter().for_each(|update| state.reject(update, &error));
                 state.save_within(POLL_INTERVAL, Instant::now());
             }
         }
     }
 
     /// Applies the rows that have changed since the last call.
-    async fn refresh(&mut self) -> Result<(), Refusal> {
+    async fn refresh(&mut self) -> Result<(), ProtocolError> {
         let since = self.cursor;
         let changes = self.engine.store.query(Tenant::default().id, move |sql| {
-            let convert = |(channel, row): (String, _)| (Arc::<str>::from(channel), Cached::from_row(row));
+            let convert = |(channel, row): (String, _)| (Arc::<str>::from(channel), RetainedMessage::from_row(row));
             Ok(retained::changes(sql, since)?.map(convert))
         });
         let changes = changes.await?;
@@ -410,8 +410,8 @@ impl Task {
         let deleted: Vec<Arc<str>> = if changes.is_snapshot {
             let stored: HashSet<_> = changes.rows.iter().map(|(channel, _)| channel).collect();
             let cache = &self.retained.state.lock().cache;
-            let known = cache.messages.keys().chain(cache.unsaved().map(|(channel, _)| channel));
-            known.filter(|known| !stored.contains(known)).cloned().collect()
+            let cached = cache.messages.keys().chain(cache.unsaved().map(|(channel, _)| channel));
+            cached.filter(|cached| !stored.contains(cached)).cloned().collect()
         } else {
             changes.deleted.into_iter().map(Arc::from).collect()
         };
@@ -420,7 +420,7 @@ impl Task {
         for (count, (channel, message)) in (1..).zip(deletions.chain(rows)) {
             self.retained.state.lock().cache.put_stored(&channel, message);
             if count % ROWS_PER_TURN == 0 {
-                rt::turn_of_long_work().await;
+                rt::acquire_time_slice().await;
             }
         }
         self.cursor = changes.cursor;

@@ -7,20 +7,20 @@
 //!
 //! The lock of a session is taken inside those of channels. So nothing publishes or subscribes while it is held.
 
-use super::buffer::{Buffer, Progress, Write};
-use super::filter::{Filter, Parsed, KEEPS_RETAIN, NO_LOCAL};
-use super::message::{self, Delivery, Terms};
+use super::buffer::{WriteBuffer, QueueProgress, SessionWrite};
+use super::filter::{TopicFilter, ParsedFilter, RETAIN_AS_PUBLISHED, NO_LOCAL};
+use super::message::{self, Delivery, MessageAttributes};
 use super::packet::PUBREL;
-use super::queue::{Acked, Entry, EntryId, Group, Queue};
-use super::record::{Key, PendingWill, Will};
-use super::write::Wire;
+use super::queue::{AckOutcome, QueueEntry, EntryId, SharedGroup, OutboundQueue};
+use super::record::{SessionKey, PendingWill, Will};
+use super::write::WireFormat;
 use crate::access::ReadFilter;
 use crate::operations::{Caller, Server};
-use hubbub_hub::{memory, Batch, ChannelFilter, Client, Handler, Item, Login, Subscription, Take};
-use hubbub_shared::access::{Kind, Right};
+use hubbub_hub::{memory, TurnContext, ChannelFilter, Client, Handler, Item, Login, Subscription, HandlerAction};
+use hubbub_shared::access::{SubjectKind, Permission};
 use hubbub_shared::encoding::MessageRef;
-use hubbub_shared::names::{is_dead, is_hubs_own};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::names::{is_dead_letter_channel, is_system_channel};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_store::repository::sessions::{Change, Fence};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashSet};
@@ -29,26 +29,26 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The work of copying or decoding a message, beside its bytes, in the batch's unit. A guess at two microseconds.
-pub const STORED: usize = 512;
+pub const MESSAGE_COST: usize = 512;
 /// How long the progress of a persistent session is buffered. The same as for the history of a non-durable channel.
-const WRITE_BEHIND: Duration = Duration::from_millis(200);
+const WRITE_BEHIND_DELAY: Duration = Duration::from_millis(200);
 /// How long a publisher waits for the subscriber's acknowledgement before the message is committed instead. A guess at a
 /// round trip in a local network.
 const ACK_WAIT: Duration = Duration::from_millis(2);
 
 /// The payload bytes from which a message with QoS 0 is deferred if the outbox lacks room. A guess at a small camera image.
 /// Smaller ones skip the check, which takes a lock.
-const LARGE: usize = 32 << 10;
+const LARGE_PAYLOAD_BYTES: usize = 32 << 10;
 
 /// Returns whether a channel is only for connected clients: the events of one server, or an inbox.
 pub fn is_live_only(channel: &str) -> bool {
-    is_hubs_own(channel) && !is_dead(channel)
+    is_system_channel(channel) && !is_dead_letter_channel(channel)
 }
 
 /// A session.
 pub struct Session {
     /// Which one.
-    pub key: Key,
+    pub key: SessionKey,
     /// The server.
     pub server: Arc<Server>,
     /// Its connection.
@@ -56,23 +56,23 @@ pub struct Session {
     /// The right to change the stored session, if it is persistent.
     pub fence: Option<Fence>,
     /// Where its changes go.
-    pub buffer: Arc<Buffer>,
+    pub buffer: Arc<WriteBuffer>,
     /// Whether live messages are deferred: from the start of a scan or a burst until the last of them is sent. Changes under
     /// the lock.
     pub is_deferring: AtomicBool,
     /// What changes.
-    pub state: Mutex<State>,
+    pub state: Mutex<SessionState>,
 }
 
 /// The state of a session.
 #[derive(Default)]
-pub struct State {
+pub struct SessionState {
     /// The sending side of its connection, until that ends.
-    pub link: Option<Link>,
+    pub outbound: Option<Outbound>,
     /// Its subscriptions, in the order of their numbers.
-    pub filters: Vec<Filter>,
+    pub filters: Vec<TopicFilter>,
     /// The packet ids of the client's messages with QoS 2 that are published and not yet released.
-    pub received: BTreeSet<u16>,
+    pub unreleased_packet_ids: BTreeSet<u16>,
     /// For how many seconds it outlives the connection.
     pub expiry_s: u32,
     /// What is published if the connection breaks.
@@ -84,40 +84,40 @@ pub struct State {
     pub superseded: HashSet<(u64, Box<str>)>,
 }
 
-impl State {
+impl SessionState {
     /// Returns whether a subscription gets the latest retained message of a channel as a live one.
     pub fn is_superseded(&self, number: u64, channel: &str) -> bool {
         !self.superseded.is_empty() && self.superseded.contains(&(number, channel.into()))
     }
 
     /// Sets a live message aside until the retained ones are sent.
-    fn defer(&mut self, entry: Entry) {
-        let Some(link) = &mut self.link else { return };
-        if let Some((channel, draft)) = entry.message.as_deref() {
-            if self.is_scanning && Terms::of(draft.headers.as_json()).retain {
+    fn defer(&mut self, entry: QueueEntry) {
+        let Some(outbound) = &mut self.outbound else { return };
+        if let Some((channel, message)) = entry.message.as_deref() {
+            if self.is_scanning && MessageAttributes::from_headers(message.headers.as_json()).retain {
                 self.superseded.insert((entry.id.1, channel.as_str().into()));
             }
         }
-        link.queue.defer(entry);
+        outbound.queue.defer(entry);
     }
 
     /// Returns whether a stored subscription still exists.
-    pub fn has_filter(&self, stored: &Filter) -> bool {
+    pub fn has_filter(&self, stored: &TopicFilter) -> bool {
         let found = self.filters.binary_search_by_key(&stored.number, |filter| filter.number);
         found.is_ok_and(|at| self.filters[at].text == stored.text)
     }
 }
 
 /// The sending side of a connection.
-pub struct Link {
+pub struct Outbound {
     /// The client's login, because the lock of a client must not be taken inside that of a session.
     login: Option<Arc<Login>>,
-    wire: Wire,
+    wire: WireFormat,
     /// How many messages may be in flight.
     window: usize,
     /// The client accepts no longer packets.
-    max_packet: usize,
-    queue: Queue,
+    max_packet_size: usize,
+    queue: OutboundQueue,
     /// The position up to which the stored queue is loaded. `None` until its backlog is, and nothing is sent before.
     pub cursor: Option<i64>,
     /// Stored entries that are delivered.
@@ -126,15 +126,15 @@ pub struct Link {
     save_at: Option<Instant>,
 }
 
-impl Link {
+impl Outbound {
     /// Creates the link of a new connection.
-    pub fn new(client: &Client, wire: Wire, window: usize, max_packet: usize) -> Link {
-        Link {
+    pub fn new(client: &Client, wire: WireFormat, window: usize, max_packet_size: usize) -> Outbound {
+        Outbound {
             login: client.login(),
             wire,
             window,
-            max_packet,
-            queue: Queue::default(),
+            max_packet_size,
+            queue: OutboundQueue::default(),
             cursor: None,
             delivered: Vec::new(),
             save_at: None,
@@ -142,10 +142,10 @@ impl Link {
     }
 
     /// Takes the changes that the stored queue lacks. New entries are included only if `adds`.
-    fn take_progress(&mut self, adds: bool) -> Progress {
-        let mut progress = Progress { remove: std::mem::take(&mut self.delivered), ..Progress::default() };
+    fn take_progress(&mut self, include_new: bool) -> QueueProgress {
+        let mut progress = QueueProgress { remove: std::mem::take(&mut self.delivered), ..QueueProgress::default() };
         for entry in self.queue.entries() {
-            if !entry.is_stored && adds {
+            if !entry.is_stored && include_new {
                 (entry.is_stored, entry.is_dirty, entry.store_at) = (true, false, None);
                 progress.add.push(entry.clone());
             } else if entry.is_stored && std::mem::take(&mut entry.is_dirty) {
@@ -160,31 +160,31 @@ impl Session {
     /// Adds a subscription, or replaces the one with the same text. `admit` is asked for a new one.
     pub fn subscribe(
         self: &Arc<Self>,
-        mut filter: Filter,
-        admit: impl FnOnce() -> Result<(), Refusal>,
-        batch: &mut Batch,
-    ) -> Result<Filter, Refusal> {
+        mut filter: TopicFilter,
+        admit: impl FnOnce() -> Result<(), ProtocolError>,
+        turn: &mut TurnContext,
+    ) -> Result<TopicFilter, ProtocolError> {
         let (mut state, hub) = (self.state.lock(), &self.server.hub);
         let filters = &state.filters;
-        let known = filters.iter().find(|known| known.text == filter.text).map(|known| known.number);
-        filter.number = known.unwrap_or_else(|| filters.last().map_or(0, |last| last.number + 1));
-        filter.lacks_retained = filter.wants_retained(known.is_none());
-        if known.is_none() && filters.len() >= hub.limits.max_subscriptions {
+        let existing = filters.iter().find(|existing| existing.text == filter.text).map(|existing| existing.number);
+        filter.number = existing.unwrap_or_else(|| filters.last().map_or(0, |last| last.number + 1));
+        filter.retained_pending = filter.wants_retained(existing.is_none());
+        if existing.is_none() && filters.len() >= hub.limits.max_subscriptions {
             let message = format!("a client may have at most {} subscriptions", hub.limits.max_subscriptions);
-            return Err(Refusal::new(Code::TooMany, message));
+            return Err(ProtocolError::new(Code::TooMany, message));
         }
         state.superseded.retain(|(number, _)| *number != filter.number);
         drop(state);
 
-        if known.is_none() {
+        if existing.is_none() {
             admit()?;
         }
-        if filter.lacks_retained {
+        if filter.retained_pending {
             self.begin_scans();
         }
-        self.route(&filter, batch)?;
+        self.route(&filter, turn)?;
         let filters = &mut self.state.lock().filters;
-        match filters.binary_search_by_key(&filter.number, |known| known.number) {
+        match filters.binary_search_by_key(&filter.number, |existing| existing.number) {
             Ok(at) => filters[at] = filter.clone(),
             Err(at) => {
                 if filters.is_empty() {
@@ -197,49 +197,49 @@ impl Session {
     }
 
     /// Subscribes to the filters of a resumed session. Those that are refused now get no messages.
-    pub fn route_all(self: &Arc<Self>, batch: &mut Batch) {
+    pub fn route_all(self: &Arc<Self>, turn: &mut TurnContext) {
         let filters = self.state.lock().filters.clone();
-        if filters.iter().any(|filter| filter.lacks_retained) {
+        if filters.iter().any(|filter| filter.retained_pending) {
             self.begin_scans();
         }
         for filter in &filters {
-            let _ = self.route(filter, batch);
+            let _ = self.route(filter, turn);
         }
     }
 
-    fn route(self: &Arc<Self>, filter: &Filter, batch: &mut Batch) -> Result<(), Refusal> {
-        let Parsed { group, pattern, parent } = filter.parse()?;
-        let takes_all = self.state.lock().link.as_ref().is_some_and(|link| link.max_packet == usize::MAX);
-        let to = |pattern| {
+    fn route(self: &Arc<Self>, filter: &TopicFilter, turn: &mut TurnContext) -> Result<(), ProtocolError> {
+        let ParsedFilter { group, pattern, parent } = filter.parse()?;
+        let has_no_size_limit = self.state.lock().outbound.as_ref().is_some_and(|outbound| outbound.max_packet_size == usize::MAX);
+        let subscription_for = |pattern| {
             let route = Route {
                 session: self.clone(),
                 filter: filter.clone(),
                 acl: ReadFilter::new(&self.server.access, &self.client, &pattern),
                 group: Mutex::default(),
-                is_shared: filter.qos() == 0 && takes_all,
+                uses_shared_encoding: filter.qos() == 0 && has_no_size_limit,
                 is_indexed: self.fence.is_some() && group.is_none(),
             };
             Subscription {
                 group: group.clone(),
                 number: filter.number,
                 handler: Some(Arc::new(route)),
-                ..Subscription::to(pattern)
+                ..Subscription::new(pattern)
             }
         };
 
         // A rule for `a.>` or for `a` is enough for `a/#`.
-        let may =
-            |new: &Subscription| self.server.may_subscribe(&self.client, std::slice::from_ref(new)).is_ok();
-        let parent = parent.map(to).filter(may);
-        let own = Some(to(pattern)).filter(|own| parent.is_none() || may(own));
-        self.server.subscribe(&self.client, &own.into_iter().chain(parent).collect::<Vec<_>>(), batch)
+        let is_authorized =
+            |subscription: &Subscription| self.server.authorize_subscribe(&self.client, std::slice::from_ref(subscription)).is_ok();
+        let parent = parent.map(subscription_for).filter(is_authorized);
+        let primary = Some(subscription_for(pattern)).filter(|primary| parent.is_none() || is_authorized(primary));
+        self.server.subscribe(&self.client, &primary.into_iter().chain(parent).collect::<Vec<_>>(), turn)
     }
 
     /// Ends a subscription, and returns its number.
-    pub fn unsubscribe(&self, text: &str, batch: &mut Batch) -> Option<u64> {
+    pub fn unsubscribe(&self, text: &str, turn: &mut TurnContext) -> Option<u64> {
         let mut state = self.state.lock();
-        batch.worked(state.filters.len());
-        let at = state.filters.iter().position(|known| *known.text == *text)?;
+        turn.consume_budget(state.filters.len());
+        let at = state.filters.iter().position(|existing| *existing.text == *text)?;
         let number = state.filters.remove(at).number;
         drop(state);
         self.server.hub.channels.unsubscribe_number(&self.client, number);
@@ -253,32 +253,32 @@ impl Session {
     }
 
     /// Records that all subscriptions have had their retained messages, and sends the oldest deferred message.
-    pub fn resume_live(&self, batch: &mut Batch) {
+    pub fn resume_live(&self, turn: &mut TurnContext) {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.is_scanning) {
-            state.filters.iter_mut().for_each(|filter| filter.lacks_retained = false);
+            state.filters.iter_mut().for_each(|filter| filter.retained_pending = false);
             state.superseded = HashSet::new();
             if let Some(fence) = self.fence {
-                let write = Write::Change(self.key, fence, vec![Change::RetainedSent], None);
-                self.buffer.push(write, batch.now.instant);
+                let write = SessionWrite::Change(self.key, fence, vec![Change::RetainedSent], None);
+                self.buffer.push(write, turn.now.instant);
             }
         }
-        self.send_deferred(&mut state, batch);
+        self.send_deferred(&mut state, turn);
     }
 
     /// Sends the oldest deferred message, or ends the deferral if there is none.
-    fn send_deferred(&self, state: &mut State, batch: &mut Batch) {
-        let next = state.link.as_mut().and_then(|link| Some((link.queue.pop_deferred()?, link)));
-        let Some((entry, link)) = next else {
+    fn send_deferred(&self, state: &mut SessionState, turn: &mut TurnContext) {
+        let next = state.outbound.as_mut().and_then(|outbound| Some((outbound.queue.pop_deferred()?, outbound)));
+        let Some((entry, outbound)) = next else {
             return self.is_deferring.store(false, Ordering::Relaxed);
         };
-        batch.worked(STORED / 4 + entry.bytes());
+        turn.consume_budget(MESSAGE_COST / 4 + entry.bytes());
         if entry.delivery.qos > 0 {
-            link.queue.push(entry);
-            self.send(link, batch);
-        } else if let Some((channel, draft)) = entry.message.as_deref() {
-            if self.is_deliverable(&entry, link.login.as_deref(), batch) {
-                self.write((link.wire, link.max_packet), entry.delivery, channel, &draft.item(), batch);
+            outbound.queue.push(entry);
+            self.send_queued(outbound, turn);
+        } else if let Some((channel, message)) = entry.message.as_deref() {
+            if self.is_deliverable(&entry, outbound.login.as_deref(), turn) {
+                self.write_publish((outbound.wire, outbound.max_packet_size), entry.delivery, channel, &message.item(), turn);
             }
         }
     }
@@ -295,20 +295,20 @@ impl Session {
     }
 
     /// Whether the client may read a channel now.
-    pub fn may_read(&self, channel: &str) -> bool {
-        Caller::new(self.client.clone()).may(Right::Read, Kind::Channel, channel, &self.server.access).is_ok()
+    pub fn can_read(&self, channel: &str) -> bool {
+        Caller::new(self.client.clone()).authorize(Permission::Read, SubjectKind::Channel, channel, &self.server.access).is_ok()
     }
 
     /// Whether messages wait for acknowledgements of earlier ones.
     pub fn is_backed_up(&self) -> bool {
         let is_filling =
-            |queue: &Queue| queue.has_waiting() || queue.bytes() > self.server.hub.limits.max_queue / 4;
-        self.state.lock().link.as_ref().is_some_and(|link| is_filling(&link.queue))
+            |queue: &OutboundQueue| queue.has_unsent() || queue.bytes() > self.server.hub.limits.max_queue / 4;
+        self.state.lock().outbound.as_ref().is_some_and(|outbound| is_filling(&outbound.queue))
     }
 
     /// Returns whether a payload of `bytes` is large, and would leave less than a quarter of the outbox free.
-    fn lacks_room(&self, bytes: usize) -> bool {
-        if bytes < LARGE {
+    fn would_fill_outbox(&self, bytes: usize) -> bool {
+        if bytes < LARGE_PAYLOAD_BYTES {
             return false;
         }
         let queued = self.client.outbox.queued();
@@ -318,28 +318,28 @@ impl Session {
     /// Sends a live message, or queues it to the connection.
     pub fn deliver(
         &self,
-        state: &mut State,
-        entry: Entry,
+        state: &mut SessionState,
+        entry: QueueEntry,
         channel: &str,
         item: &Item<'_>,
-        batch: &mut Batch,
+        turn: &mut TurnContext,
     ) {
         if !self.is_deferring.load(Ordering::Relaxed) {
-            if entry.delivery.qos > 0 || !self.lacks_room(item.payload.len()) {
-                return self.deliver_now(state, entry, channel, item, batch);
+            if entry.delivery.qos > 0 || !self.would_fill_outbox(item.payload.len()) {
+                return self.deliver_now(state, entry, channel, item, turn);
             }
             self.is_deferring.store(true, Ordering::Relaxed);
             // Its connection sends the deferred messages.
-            self.client.task.wake();
+            self.client.waker.wake();
         }
-        let Some(link) = &mut state.link else { return };
-        let Some(entry) = self.copy(link, entry, channel, item, batch) else { return };
+        let Some(outbound) = &mut state.outbound else { return };
+        let Some(entry) = self.copy_for_queue(outbound, entry, channel, item, turn) else { return };
         state.defer(entry);
 
         // Two for each new one, so that the deferral ends however fast the publishers are.
         for _ in 0..2 {
-            if !state.is_scanning && !self.client.outbox.is_filling() {
-                self.send_deferred(state, batch);
+            if !state.is_scanning && !self.client.outbox.is_backlogged() {
+                self.send_deferred(state, turn);
             }
         }
     }
@@ -347,214 +347,214 @@ impl Session {
     /// Like [`Session::deliver`], but ahead of the deferred messages.
     pub fn deliver_now(
         &self,
-        state: &mut State,
-        entry: Entry,
+        state: &mut SessionState,
+        entry: QueueEntry,
         channel: &str,
         item: &Item<'_>,
-        batch: &mut Batch,
+        turn: &mut TurnContext,
     ) {
-        let Some(link) = &mut state.link else { return };
-        let to = (link.wire, link.max_packet);
+        let Some(outbound) = &mut state.outbound else { return };
+        let encoding = (outbound.wire, outbound.max_packet_size);
         if entry.delivery.qos == 0 {
-            self.write(to, entry.delivery, channel, item, batch);
+            self.write_publish(encoding, entry.delivery, channel, item, turn);
             return;
         }
-        if self.fence.is_none() && entry.group.is_none() && !link.queue.has_waiting() && self.may_send(link) {
+        if self.fence.is_none() && entry.group.is_none() && !outbound.queue.has_unsent() && self.can_send(outbound) {
             // It is never sent again, so it needs no copy.
-            link.queue.push(entry);
-            if link.queue.send().is_some_and(|sent| !self.write(to, sent.delivery, channel, item, batch)) {
-                link.queue.take_back();
+            outbound.queue.push(entry);
+            if outbound.queue.send_next().is_some_and(|sent| !self.write_publish(encoding, sent.delivery, channel, item, turn)) {
+                outbound.queue.remove_last_sent();
             }
             return;
         }
 
-        if let Some(entry) = self.copy(link, entry, channel, item, batch) {
-            link.queue.push(entry);
-            self.send(link, batch);
+        if let Some(entry) = self.copy_for_queue(outbound, entry, channel, item, turn) {
+            outbound.queue.push(entry);
+            self.send_queued(outbound, turn);
         }
     }
 
     /// Copies a message that has to wait, and schedules its storage. Closes the client as a slow consumer if there is no room.
-    fn copy(
+    fn copy_for_queue(
         &self,
-        link: &mut Link,
-        mut entry: Entry,
+        outbound: &mut Outbound,
+        mut entry: QueueEntry,
         channel: &str,
         item: &Item<'_>,
-        batch: &mut Batch,
-    ) -> Option<Entry> {
+        turn: &mut TurnContext,
+    ) -> Option<QueueEntry> {
         // A full queue of an earlier time must leave room for what comes while it is sent.
         let (bytes, max) =
-            (link.queue.bytes() + link.queue.deferred_bytes(), self.server.hub.limits.max_queue);
+            (outbound.queue.bytes() + outbound.queue.deferred_bytes(), self.server.hub.limits.max_queue);
         if bytes > 2 * max || !memory::may_hold(bytes) {
             // A session over its quota loses new messages. Otherwise any subscriber could make the hub refuse publishers.
             if bytes > 2 * max {
                 entry.release_hold();
             }
-            batch.pushed(&self.client, self.client.outbox.overflow());
+            turn.record_push(&self.client, self.client.outbox.overflow());
             // The other members of a group must not miss it. They get no more through a closed outbox.
             entry.group.as_ref()?;
         }
-        batch.pressed |= bytes > max / 2;
-        batch.worked(STORED / 4 + item.payload.len());
+        turn.congested |= bytes > max / 2;
+        turn.consume_budget(MESSAGE_COST / 4 + item.payload.len());
         if self.fence.is_some() && entry.delivery.qos > 0 {
-            let at = batch.now.instant + if entry.hold.is_some() { ACK_WAIT } else { WRITE_BEHIND };
+            let at = turn.now.instant + if entry.hold.is_some() { ACK_WAIT } else { WRITE_BEHIND_DELAY };
             entry.store_at = Some(at);
-            self.save_by(link, at);
+            self.schedule_save(outbound, at);
         }
-        Some(entry.with(channel, item))
+        Some(entry.with_message(channel, item))
     }
 
     /// Queues the stored entries up to `position`, and starts to send if they are the first.
-    pub fn load(&self, mut entries: Vec<Entry>, position: i64, batch: &mut Batch) {
+    pub fn load(&self, mut entries: Vec<QueueEntry>, position: i64, turn: &mut TurnContext) {
         let mut state = self.state.lock();
-        let Some(link) = &mut state.link else { return };
-        batch.worked(STORED / 16 * entries.len());
-        if link.cursor.replace(position).is_none() {
+        let Some(outbound) = &mut state.outbound else { return };
+        turn.consume_budget(MESSAGE_COST / 16 * entries.len());
+        if outbound.cursor.replace(position).is_none() {
             // What an earlier connection had in flight is repeated first (MQTT 5.0, section 4.4).
-            entries.sort_by_key(|entry| entry.delivery.packet == 0);
-            link.queue.prepend(entries);
+            entries.sort_by_key(|entry| entry.delivery.packet_id == 0);
+            outbound.queue.prepend(entries);
         } else if self.is_deferring.load(Ordering::Relaxed) {
             return entries.into_iter().for_each(|entry| state.defer(entry));
         } else {
-            entries.into_iter().for_each(|entry| link.queue.push(entry));
+            entries.into_iter().for_each(|entry| outbound.queue.push(entry));
         }
-        self.send(link, batch);
+        self.send_queued(outbound, turn);
     }
 
     /// Takes the messages that are only in memory, and go to other members of their groups when the session ends.
-    pub fn take_redeliverable(&self) -> Vec<Entry> {
-        let Some(link) = &mut self.state.lock().link else { return Vec::new() };
-        let entries = link.queue.entries().filter(|it| !it.is_stored && it.redelivery_group().is_some());
-        entries.map(|entry| Entry { group: entry.group.take(), ..entry.clone() }).collect()
+    pub fn take_redeliverable(&self) -> Vec<QueueEntry> {
+        let Some(outbound) = &mut self.state.lock().outbound else { return Vec::new() };
+        let entries = outbound.queue.entries().filter(|entry| !entry.is_stored && entry.redelivery_group().is_some());
+        entries.map(|entry| QueueEntry { group: entry.group.take(), ..entry.clone() }).collect()
     }
 
     /// Takes an acknowledgement of the client. Returns false if its message needs another kind.
-    pub fn ack(&self, kind: u8, packet: u16, code: u8, batch: &mut Batch) -> bool {
-        let Some(link) = &mut self.state.lock().link else { return true };
-        match link.queue.ack(kind, packet, code) {
-            Some(Acked::Done(entry)) => self.forget(link, &entry, batch),
-            Some(Acked::Released(entry)) => {
+    pub fn ack(&self, kind: u8, packet_id: u16, code: u8, turn: &mut TurnContext) -> bool {
+        let Some(outbound) = &mut self.state.lock().outbound else { return true };
+        match outbound.queue.ack(kind, packet_id, code) {
+            Some(AckOutcome::Done(entry)) => self.complete_entry(outbound, &entry, turn),
+            Some(AckOutcome::Released(entry)) => {
                 entry.release_hold();
                 entry.is_dirty = true;
                 // Until this is saved, a crash makes the client receive a stored message twice.
-                let delay = if entry.is_stored { ACK_WAIT } else { WRITE_BEHIND };
-                self.save_by(link, batch.now.instant + delay);
+                let delay = if entry.is_stored { ACK_WAIT } else { WRITE_BEHIND_DELAY };
+                self.schedule_save(outbound, turn.now.instant + delay);
             }
-            Some(Acked::Unexpected) => return false,
+            Some(AckOutcome::Unexpected) => return false,
             None => {}
         }
-        self.send(link, batch);
+        self.send_queued(outbound, turn);
         true
     }
 
     /// Passes the progress that is due to the buffer. Most messages are acknowledged before, and never written.
     ///
     /// While the database `is_failing`, messages stay in memory, and their publishers wait for the client.
-    pub fn save(&self, is_failing: bool, batch: &mut Batch) {
-        let (now, mut state) = (batch.now.instant, self.state.lock());
-        let Some(link) = &mut state.link else { return };
-        if link.save_at.take_if(|at| *at <= now).is_none() {
+    pub fn save(&self, is_failing: bool, turn: &mut TurnContext) {
+        let (now, mut state) = (turn.now.instant, self.state.lock());
+        let Some(outbound) = &mut state.outbound else { return };
+        if outbound.save_at.take_if(|at| *at <= now).is_none() {
             return;
         }
-        batch.worked(STORED + link.queue.entries().count());
+        turn.consume_budget(MESSAGE_COST + outbound.queue.entries().count());
         if is_failing {
-            for entry in link.queue.entries() {
+            for entry in outbound.queue.entries() {
                 entry.hold.take_if(|hold| hold.expire(now));
             }
-            return self.save_by(link, now + WRITE_BEHIND);
+            return self.schedule_save(outbound, now + WRITE_BEHIND_DELAY);
         }
 
-        let next = link.queue.entries().filter_map(|entry| entry.store_at).min();
-        self.push_progress(link, next.is_some_and(|at| at <= now), batch);
+        let next = outbound.queue.entries().filter_map(|entry| entry.store_at).min();
+        self.push_progress(outbound, next.is_some_and(|at| at <= now), turn);
         if let Some(next) = next.filter(|at| *at > now) {
-            self.save_by(link, next);
+            self.schedule_save(outbound, next);
         }
     }
 
     /// Passes all progress to the buffer, including the messages that are not due.
-    pub fn save_all(&self, batch: &mut Batch) {
-        if let Some(link) = &mut self.state.lock().link {
-            batch.worked(link.queue.entries().count());
-            self.push_progress(link, true, batch);
+    pub fn save_all(&self, turn: &mut TurnContext) {
+        if let Some(outbound) = &mut self.state.lock().outbound {
+            turn.consume_budget(outbound.queue.entries().count());
+            self.push_progress(outbound, true, turn);
         }
     }
 
     /// Passes the changes that the stored queue lacks to the buffer. New entries are included only if `adds`.
-    pub fn push_progress(&self, link: &mut Link, adds: bool, batch: &mut Batch) {
+    pub fn push_progress(&self, outbound: &mut Outbound, include_new: bool, turn: &mut TurnContext) {
         let Some(fence) = self.fence else { return };
         let progress =
-            Progress { member: Some((link.login.clone(), self.client.tenant())), ..link.take_progress(adds) };
+            QueueProgress { member: Some((outbound.login.clone(), self.client.tenant())), ..outbound.take_progress(include_new) };
         if !progress.is_empty() {
-            batch.worked(progress.add.iter().map(Entry::bytes).sum());
-            self.buffer.push(Write::Progress(fence, progress), batch.now.instant);
+            turn.consume_budget(progress.add.iter().map(QueueEntry::bytes).sum());
+            self.buffer.push(SessionWrite::Progress(fence, progress), turn.now.instant);
         }
     }
 
-    fn save_by(&self, link: &mut Link, at: Instant) {
-        if self.fence.is_some() && link.save_at.is_none_or(|planned| at < planned) {
-            link.save_at = Some(at);
+    fn schedule_save(&self, outbound: &mut Outbound, at: Instant) {
+        if self.fence.is_some() && outbound.save_at.is_none_or(|scheduled| at < scheduled) {
+            outbound.save_at = Some(at);
             self.buffer.schedule(self.key, at);
         }
     }
 
     /// Whether another message may be in flight. Each acknowledgement is a reason to ask again.
-    fn may_send(&self, link: &Link) -> bool {
-        let sent = link.queue.sent();
-        link.cursor.is_some() && (sent == 0 || sent < link.window && !self.client.outbox.is_filling())
+    fn can_send(&self, outbound: &Outbound) -> bool {
+        let in_flight = outbound.queue.in_flight();
+        outbound.cursor.is_some() && (in_flight == 0 || in_flight < outbound.window && !self.client.outbox.is_backlogged())
     }
 
     /// Sends what waits, as far as the client takes it.
-    fn send(&self, link: &mut Link, batch: &mut Batch) {
-        while link.queue.has_waiting() && self.may_send(link) {
-            let wire = link.wire;
-            let Some(entry) = link.queue.send() else { return };
+    fn send_queued(&self, outbound: &mut Outbound, turn: &mut TurnContext) {
+        while outbound.queue.has_unsent() && self.can_send(outbound) {
+            let wire = outbound.wire;
+            let Some(entry) = outbound.queue.send_next() else { return };
             let delivery = entry.delivery;
-            let Some((channel, draft)) = entry.message.as_deref() else {
-                batch.write(&self.client, 0, |out| {
-                    wire.push(out, |out| wire.push_ack(PUBREL, delivery.packet, 0, out))
+            let Some((channel, message)) = entry.message.as_deref() else {
+                turn.write(&self.client, 0, |out| {
+                    wire.push_framed(out, |out| wire.push_ack(PUBREL, delivery.packet_id, 0, out))
                 });
                 continue;
             };
-            if !self.is_deliverable(entry, link.login.as_deref(), batch)
-                || !self.write((wire, link.max_packet), delivery, channel, &draft.item(), batch)
+            if !self.is_deliverable(entry, outbound.login.as_deref(), turn)
+                || !self.write_publish((wire, outbound.max_packet_size), delivery, channel, &message.item(), turn)
             {
-                if let Some(entry) = link.queue.take_back() {
-                    self.forget(link, &entry, batch);
+                if let Some(entry) = outbound.queue.remove_last_sent() {
+                    self.complete_entry(outbound, &entry, turn);
                 }
-            } else if entry.is_stored && !delivery.is_repeated {
+            } else if entry.is_stored && !delivery.is_dup {
                 entry.is_dirty = true;
-                self.save_by(link, batch.now.instant + WRITE_BEHIND);
+                self.schedule_save(outbound, turn.now.instant + WRITE_BEHIND_DELAY);
             }
         }
     }
 
     /// Returns whether a message that has waited is neither expired nor denied by now.
-    fn is_deliverable(&self, entry: &Entry, login: Option<&Login>, batch: &Batch) -> bool {
-        let Some((channel, draft)) = entry.message.as_deref() else { return false };
-        let is_due =
-            entry.delivery.is_repeated || Terms::of(draft.headers.as_json()).expires_ms > batch.now.unix_ms;
+    fn is_deliverable(&self, entry: &QueueEntry, login: Option<&Login>, turn: &TurnContext) -> bool {
+        let Some((channel, message)) = entry.message.as_deref() else { return false };
+        let is_unexpired =
+            entry.delivery.is_dup || MessageAttributes::from_headers(message.headers.as_json()).expires_ms > turn.now.unix_ms;
         // An inbox depends on no rule.
-        is_due
+        is_unexpired
             && (channel.starts_with("$inbox.") && !entry.is_stored
-                || self.server.access.may_see(login, Kind::Channel, channel))
+                || self.server.access.can_see(login, SubjectKind::Channel, channel))
     }
 
     /// Writes a message. Returns false if it is longer than the client accepts: it is left out then.
-    fn write(
+    fn write_publish(
         &self,
-        (wire, max_packet): (Wire, usize),
+        (wire, max_packet_size): (WireFormat, usize),
         delivery: Delivery,
         channel: &str,
         item: &Item<'_>,
-        batch: &mut Batch,
+        turn: &mut TurnContext,
     ) -> bool {
         let mut fits = true;
-        batch.write(&self.client, 1, |out| {
-            wire.push(out, |out| {
+        turn.write(&self.client, 1, |out| {
+            wire.push_framed(out, |out| {
                 let start = out.len();
-                delivery.push(channel, item, wire, out);
-                fits = out.len() - start <= max_packet;
+                delivery.push_publish(channel, item, wire, out);
+                fits = out.len() - start <= max_packet_size;
                 if !fits {
                     out.truncate(start);
                 }
@@ -563,11 +563,11 @@ impl Session {
         fits
     }
 
-    fn forget(&self, link: &mut Link, entry: &Entry, batch: &Batch) {
+    fn complete_entry(&self, outbound: &mut Outbound, entry: &QueueEntry, turn: &TurnContext) {
         entry.release_hold();
         if entry.is_stored {
-            link.delivered.push(entry.id);
-            self.save_by(link, batch.now.instant + WRITE_BEHIND);
+            outbound.delivered.push(entry.id);
+            self.schedule_save(outbound, turn.now.instant + WRITE_BEHIND_DELAY);
         }
     }
 }
@@ -575,53 +575,53 @@ impl Session {
 /// Passes the messages of one subscription to its session.
 struct Route {
     session: Arc<Session>,
-    filter: Filter,
+    filter: TopicFilter,
     acl: Option<ReadFilter>,
     /// Its group. That changes with the client's rights.
-    group: Mutex<Option<Box<Group>>>,
+    group: Mutex<Option<Box<SharedGroup>>>,
     /// Whether the client gets the same bytes as others, and the session has nothing to do.
-    is_shared: bool,
+    uses_shared_encoding: bool,
     /// Whether messages with QoS 1 and 2 come through the index of persistent sessions instead.
     is_indexed: bool,
 }
 
 impl Handler for Route {
-    fn take<'a>(
+    fn on_messages<'a>(
         &self,
         messages: &mut dyn ExactSizeIterator<Item = MessageRef<'a>>,
         publisher: Option<u64>,
-        batch: &mut Batch,
-    ) -> Take {
+        turn: &mut TurnContext,
+    ) -> HandlerAction {
         let (Route { session, filter, .. }, mut messages) = (self, messages.peekable());
         if messages.peek().is_some_and(|first| filter.excludes(first.channel)) {
-            return Take::First(0, 0);
+            return HandlerAction::QueueFirst(0, 0);
         }
-        if filter.has(NO_LOCAL) && publisher == Some(session.client.key) {
+        if filter.has_option(NO_LOCAL) && publisher == Some(session.client.key) {
             // It still matches, so `PUBACK` does not report that there are no subscribers.
-            return Take::Queued;
+            return HandlerAction::Handled;
         }
-        if self.is_shared
+        if self.uses_shared_encoding
             && !session.is_deferring.load(Ordering::Relaxed)
-            && !messages.peek().is_some_and(|first| session.lacks_room(first.payload.len()))
+            && !messages.peek().is_some_and(|first| session.would_fill_outbox(first.payload.len()))
         {
-            return Take::First(messages.len(), message::shared_number(filter.id, filter.has(KEEPS_RETAIN)));
+            return HandlerAction::QueueFirst(messages.len(), message::encoding_key(filter.subscription_id, filter.has_option(RETAIN_AS_PUBLISHED)));
         }
 
         let group = self.group.lock().clone();
         let mut state = session.state.lock();
-        for one in messages {
-            let mut terms = Terms::of(one.headers);
-            if terms.is_transient(one.seq) {
+        for message in messages {
+            let mut attrs = MessageAttributes::from_headers(message.headers);
+            if attrs.is_transient(message.seq) {
                 // A session would store it until it is acknowledged.
-                terms.qos = 0;
+                attrs.qos = 0;
             }
-            let entry = Entry::new((one.id.unwrap_or_default(), filter.number), filter.delivery(&terms));
-            let entry = Entry { group: group.clone(), ..entry };
-            if !self.is_indexed || entry.delivery.qos == 0 || is_live_only(one.channel) {
-                session.deliver(&mut state, entry, one.channel, &message::item(&one), batch);
+            let entry = QueueEntry::new((message.id.unwrap_or_default(), filter.number), filter.delivery(&attrs));
+            let entry = QueueEntry { group: group.clone(), ..entry };
+            if !self.is_indexed || entry.delivery.qos == 0 || is_live_only(message.channel) {
+                session.deliver(&mut state, entry, message.channel, &message::to_item(&message), turn);
             }
         }
-        Take::Queued
+        HandlerAction::Handled
     }
 
     fn filter(&self) -> Option<&dyn ChannelFilter> {
@@ -630,6 +630,6 @@ impl Handler for Route {
 
     fn set_group(&self, group: &Arc<str>) {
         *self.group.lock() =
-            Some(Box::new(Group { name: Box::from(&**group), filter: self.filter.text.clone() }));
+            Some(Box::new(SharedGroup { name: Box::from(&**group), filter: self.filter.text.clone() }));
     }
 }

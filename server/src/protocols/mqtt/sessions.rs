@@ -13,25 +13,25 @@ mod relay;
 mod sync;
 mod timers;
 
-use super::buffer::{Buffer, Write};
-use super::filter::Filter;
-use super::index::{Index, Stored, SESSION_BYTES};
-use super::queue::Entry;
+use super::buffer::{WriteBuffer, SessionWrite};
+use super::filter::TopicFilter;
+use super::index::{SessionIndex, StoredSession, SESSION_BYTES};
+use super::queue::QueueEntry;
 use super::quota;
-use super::record::{self, Key, PendingWill, Will};
+use super::record::{self, SessionKey, PendingWill, Will};
 use super::retained::RetainedStore;
-use super::session::{Link, Session, State, STORED};
+use super::session::{Outbound, Session, SessionState, MESSAGE_COST};
 use crate::engine::{await_commits, Engine, Hint, Rpc};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::rt;
 use futures::future::{ready, FutureExt};
 use hubbub_hub::quota::{exceeded, Tenant, Tier};
-use hubbub_hub::{Batch, Client, Farewell, LogLimit, Now};
-use hubbub_shared::access::Kind;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_hub::{TurnContext, Client, CloseReason, LogLimit, Now};
+use hubbub_shared::access::SubjectKind;
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_store::repository::session_queue;
-use hubbub_store::repository::sessions::{self, Attach, Attached, Change, Fence, Identity, SessionId};
+use hubbub_store::repository::sessions::{self, AttachRequest, AttachOutcome, Change, Fence, Identity, SessionId};
 use hubbub_store::{Error, Sql};
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
@@ -47,17 +47,17 @@ pub struct Mqtt {
     pub(super) server: Arc<Server>,
     pub(super) retained: Arc<RetainedStore>,
     /// Whether the other servers have the same database.
-    is_shared: bool,
+    has_shared_database: bool,
     /// The sessions that have their connection here. Nothing is locked inside it.
-    connected: Mutex<HashMap<Key, Arc<Session>>>,
+    connected: Mutex<HashMap<SessionKey, Arc<Session>>>,
     /// The number of connections that are claiming a stored session.
     opening: AtomicUsize,
-    index: RwLock<Index>,
+    index: RwLock<SessionIndex>,
     /// When the lease of the index ends. `None` while it is suspended, and without a shared database.
     index_expiry: Mutex<Option<Instant>>,
-    /// Mirrors [`Index::has_targets`], so that a hub without persistent sessions pays one load per run of messages.
+    /// Mirrors [`SessionIndex::has_targets`], so that a hub without persistent sessions pays one load per run of messages.
     has_targets: AtomicBool,
-    buffer: Arc<Buffer>,
+    buffer: Arc<WriteBuffer>,
     /// Set once the tasks run. Without it, no session is persistent.
     runtime: OnceLock<Runtime>,
     log_limit: Mutex<LogLimit>,
@@ -68,40 +68,40 @@ struct Runtime {
     engine: Engine,
     writer: Arc<Writer>,
     /// Makes another server commit its buffer and refresh its index. Fails if that cannot read the database.
-    sync: Arc<Rpc>,
+    sync_rpc: Arc<Rpc>,
     /// Sends a stored session to a server whose index lacks it.
-    push: Arc<Rpc>,
-    relay: Arc<Rpc>,
+    push_rpc: Arc<Rpc>,
+    relay_rpc: Arc<Rpc>,
 }
 
 /// What a client that connects asks for.
-pub struct Request {
+pub struct SessionRequest {
     /// The connection.
     pub client: Arc<Client>,
     /// The session.
-    pub key: Key,
+    pub key: SessionKey,
     /// The client id.
     pub client_id: String,
     /// Whether an earlier session is discarded.
-    pub is_clean: bool,
+    pub clean_start: bool,
     /// For how many seconds the session outlives the connection.
     pub expiry_s: u32,
     /// The will.
     pub will: Option<Box<Will>>,
     /// The sending side of the connection.
-    pub link: Link,
+    pub outbound: Outbound,
     /// Set by [`Mqtt::admit`]: the connection whose session it resumes, and its will. That is published after all if the
     /// client gets no session.
     pub replaced: Option<(Arc<Session>, Box<Will>)>,
 }
 
 /// A session that waits for its `CONNACK`.
-pub struct Opened {
+pub struct OpenedSession {
     session: Arc<Session>,
     /// Whether it was there before.
     pub is_resumed: bool,
     will: Option<Box<Will>>,
-    backlog: Vec<Entry>,
+    backlog: Vec<QueueEntry>,
     position: i64,
 }
 
@@ -111,7 +111,7 @@ impl Mqtt {
         Arc::new(Mqtt {
             server: server.clone(),
             retained: RetainedStore::new(server),
-            is_shared: server.engine().is_ok(),
+            has_shared_database: server.engine().is_ok(),
             connected: Mutex::default(),
             opening: AtomicUsize::new(0),
             index: RwLock::default(),
@@ -127,7 +127,7 @@ impl Mqtt {
     ///
     /// # Errors
     /// `storage` if the database cannot be read.
-    pub async fn start(self: &Arc<Self>, writer: &Arc<Writer>) -> Result<(), Refusal> {
+    pub async fn start(self: &Arc<Self>, writer: &Arc<Writer>) -> Result<(), ProtocolError> {
         let Some(store) = self.server.store.clone() else { return Ok(()) };
         let engine = Engine { store, hints: self.server.cluster.peers.hints.clone() };
         self.retained.start(&engine, writer).await?;
@@ -137,15 +137,15 @@ impl Mqtt {
         self.runtime.get_or_init(|| Runtime {
             engine,
             writer: writer.clone(),
-            sync: Rpc::start("mqtt-sessions", cluster, writer, move |(), _| {
-                buffer.sync().map(|it| it.is_ok())
+            sync_rpc: Rpc::start("mqtt-sessions", cluster, writer, move |(), _| {
+                buffer.sync().map(|result| result.is_ok())
             }),
-            push: Rpc::start("mqtt-push", cluster, writer, move |row, batch| {
-                receiver.receive_session(row, batch);
+            push_rpc: Rpc::start("mqtt-push", cluster, writer, move |row, turn| {
+                receiver.receive_session(row, turn);
                 ready(true)
             }),
-            relay: Rpc::start("mqtt-relay", cluster, writer, move |relayed, batch| {
-                this.receive(relayed, batch)
+            relay_rpc: Rpc::start("mqtt-relay", cluster, writer, move |request, turn| {
+                this.receive_relayed(request, turn)
             }),
         });
         self.start_sync().await?;
@@ -160,81 +160,81 @@ impl Mqtt {
         // Hints were lost until now.
         let _ = self.buffer.sync().await;
         self.start_timers(runtime);
-        rt::spawn(self.clone().redeliver());
+        rt::spawn(self.clone().run_redelivery());
     }
 
     /// Ends all connections' sessions, and commits what is written behind.
     pub async fn flush(&self) {
         let Some(Runtime { writer, .. }) = self.runtime.get() else { return };
-        let mut batch = Batch::new(Now::read());
+        let mut turn = TurnContext::new(Now::read());
         let connected: Vec<_> = self.connected.lock().values().cloned().collect();
         for session in connected {
-            self.leave(&session, &mut batch);
-            writer.pace(&mut batch).await;
+            self.detach(&session, &mut turn);
+            writer.yield_if_needed(&mut turn).await;
         }
-        let _ = writer.hand_over(batch);
+        let _ = writer.submit(turn);
         let _ = self.buffer.sync().await;
         self.retained.flush().await;
     }
 
     /// Logs a refusal. Clients before version 5 are not told why, so their operator needs this.
-    pub(super) fn log(&self, client: &str, refusal: &Refusal, batch: &mut Batch) {
-        batch.worked(STORED);
-        self.server.hub.counters.refusals.add(1);
-        if let Some(left_out) = self.log_limit.lock().one_more(batch.now.instant) {
-            log::info!(client, reason:% = refusal, left_out; "refused an MQTT client's packet");
+    pub(super) fn log_rejection(&self, client: &str, error: &ProtocolError, turn: &mut TurnContext) {
+        turn.consume_budget(MESSAGE_COST);
+        self.server.hub.counters.errors.add(1);
+        if let Some(left_out) = self.log_limit.lock().try_acquire(turn.now.instant) {
+            log::info!(client, reason:% = error, left_out; "refused an MQTT client's packet");
         }
     }
 
     /// Authorizes a request, and closes the connection here that has its session. Returns whether it needs the database.
-    pub(super) fn admit(&self, request: &mut Request, batch: &mut Batch) -> Result<bool, Refusal> {
-        let (old, stored) = (self.session(request.key), self.stored(request.key));
+    pub(super) fn admit(&self, request: &mut SessionRequest, turn: &mut TurnContext) -> Result<bool, ProtocolError> {
+        let (old, stored) = (self.connected_session(request.key), self.stored_session(request.key));
         self.check_takeover(&request.client, old.as_deref(), stored.as_deref())?;
         if request.expiry_s > 0 {
             self.check_session_quota(request, stored.as_deref())?;
         }
         if let Some(old) = &old {
             // As with mosquitto, a device that resumes its session was never offline.
-            let will = old.state.lock().will.take_if(|_| old.fence.is_some() && !request.is_clean);
+            let will = old.state.lock().will.take_if(|_| old.fence.is_some() && !request.clean_start);
             request.replaced = will.map(|will| (old.clone(), will));
-            self.take_over(old, batch);
+            self.close_taken_over(old, turn);
         }
         let was_persistent = stored.is_some() || old.is_some_and(|old| old.fence.is_some());
         Ok(self.runtime.get().is_some() && (request.expiry_s > 0 || was_persistent))
     }
 
     /// Opens a session that ends with its connection.
-    pub(super) fn open_clean(&self, request: Request, batch: &mut Batch) -> Opened {
-        self.register(request, Attached::default(), batch)
+    pub(super) fn open_clean(&self, request: SessionRequest, turn: &mut TurnContext) -> OpenedSession {
+        self.register(request, AttachOutcome::default(), turn)
     }
 
     /// Creates, resumes or discards a stored session.
     ///
     /// # Errors
     /// `storage` if the database is unavailable, and those of a takeover.
-    pub(super) async fn open_stored(&self, mut request: Request) -> Result<Opened, Refusal> {
+    pub(super) async fn open_stored(&self, mut request: SessionRequest) -> Result<OpenedSession, ProtocolError> {
         let runtime = self.runtime();
         self.opening.fetch_add(1, Ordering::Relaxed);
         let attached = self.attach(&request).await;
         if let Some((old, will)) = request.replaced.take_if(|_| attached.is_err()) {
             // Another attempt of the client may have succeeded meanwhile.
-            if self.session(old.key).is_none() {
-                let mut batch = Batch::new(Now::read());
-                self.restore_will(&old, will, &mut batch);
-                let _ = runtime.writer.hand_over(batch);
+            if self.connected_session(old.key).is_none() {
+                let mut turn = TurnContext::new(Now::read());
+                self.restore_will(&old, will, &mut turn);
+                let _ = runtime.writer.submit(turn);
             }
         }
         let opened = attached.map(|mut attached| {
-            let mut batch = Batch::new(Now::read());
+            let mut turn = TurnContext::new(Now::read());
             if let Some(will) = attached.will.take().and_then(|will| serde_json::from_str(&will).ok()) {
-                drop(self.publish_will(will, None, &mut batch));
+                drop(self.publish_will(will, None, &mut turn));
             }
-            let opened = self.register(request, attached, &mut batch);
+            let opened = self.register(request, attached, &mut turn);
             if !opened.session.client.outbox.is_open() {
                 // The connection has ended meanwhile, and found no session to leave.
-                self.leave(&opened.session, &mut batch);
+                self.detach(&opened.session, &mut turn);
             }
-            let _ = runtime.writer.hand_over(batch);
+            let _ = runtime.writer.submit(turn);
             opened
         });
         self.opening.fetch_sub(1, Ordering::Relaxed);
@@ -242,10 +242,10 @@ impl Mqtt {
 
         // The previous connection's server closes it and commits its queue before it confirms.
         runtime.engine.hints.announce(Hint::Sessions);
-        let _ = futures::join!(self.buffer.sync(), self.await_servers(&[]));
-        let current = self.stored(opened.session.key).map(|stored| stored.fence.token);
+        let _ = futures::join!(self.buffer.sync(), self.await_peers(&[]));
+        let current = self.stored_session(opened.session.key).map(|stored| stored.fence.token);
         if opened.session.fence.is_some_and(|fence| Some(fence.token) < current) {
-            return Err(Refusal::new(Code::Storage, "another connection has taken over this client id"));
+            return Err(ProtocolError::new(Code::Storage, "another connection has taken over this client id"));
         }
         if let Some(fence) = opened.session.fence.filter(|_| opened.is_resumed) {
             let tenant = opened.session.client.tenant().id;
@@ -256,11 +256,11 @@ impl Mqtt {
     }
 
     /// Starts delivery, after the `CONNACK`.
-    pub(super) fn begin(&self, opened: Opened, batch: &mut Batch) -> Arc<Session> {
-        let Opened { session, will, backlog, position, .. } = opened;
+    pub(super) fn start_delivery(&self, opened: OpenedSession, turn: &mut TurnContext) -> Arc<Session> {
+        let OpenedSession { session, will, backlog, position, .. } = opened;
         session.state.lock().will = will;
-        session.load(backlog, position, batch);
-        session.route_all(batch);
+        session.load(backlog, position, turn);
+        session.route_all(turn);
         if session.fence.is_some() {
             // Other servers may have queued more since the backlog was read.
             self.runtime().engine.hints.notify_local(&Hint::Sessions);
@@ -269,9 +269,9 @@ impl Mqtt {
     }
 
     /// Ends the session of a connection, unless another one has taken it over.
-    pub(super) fn disconnect(&self, key: Key, client: &Client, batch: &mut Batch) {
-        if let Some(session) = self.session(key).filter(|session| session.client.key == client.key) {
-            self.leave(&session, batch);
+    pub(super) fn disconnect(&self, key: SessionKey, client: &Client, turn: &mut TurnContext) {
+        if let Some(session) = self.connected_session(key).filter(|session| session.client.key == client.key) {
+            self.detach(&session, turn);
         }
     }
 
@@ -293,7 +293,7 @@ impl Mqtt {
     }
 
     /// Checks that a tenant's sessions may grow by `bytes`. Fails with `too-many`.
-    pub(super) fn check_growth(&self, owner: Tenant, bytes: usize) -> Result<(), Refusal> {
+    pub(super) fn check_growth(&self, owner: Tenant, bytes: usize) -> Result<(), ProtocolError> {
         let capacity = quota::capacity(&self.server.hub.limits) / 2;
         self.index.read().usage.check(owner, bytes, capacity, "persistent sessions")
     }
@@ -302,27 +302,27 @@ impl Mqtt {
         self.runtime.get().expect("only a started server has stored sessions")
     }
 
-    fn session(&self, key: Key) -> Option<Arc<Session>> {
+    fn connected_session(&self, key: SessionKey) -> Option<Arc<Session>> {
         self.connected.lock().get(&key).cloned()
     }
 
     /// Returns the connection that a stored session has here.
-    fn connection_of(&self, key: Key, id: SessionId) -> Option<Arc<Session>> {
-        self.session(key).filter(|session| session.fence.is_some_and(|fence| fence.session == id))
+    fn connected_session_by_id(&self, key: SessionKey, id: SessionId) -> Option<Arc<Session>> {
+        self.connected_session(key).filter(|session| session.fence.is_some_and(|fence| fence.session == id))
     }
 
-    fn stored(&self, key: Key) -> Option<Arc<Stored>> {
+    fn stored_session(&self, key: SessionKey) -> Option<Arc<StoredSession>> {
         self.index.read().get(key).cloned()
     }
 
     /// Returns how long to wait for another server, or for a subscriber while the database fails.
     fn timeout(&self) -> Duration {
-        self.server.cluster.peer_timeout.max(lease::LEASE)
+        self.server.cluster.peer_timeout.max(lease::INDEX_LEASE)
     }
 
     /// Takes the next fencing token of a stored session.
-    async fn attach(&self, request: &Request) -> Result<Attached, Refusal> {
-        let Request { client, key, .. } = request;
+    async fn attach(&self, request: &SessionRequest) -> Result<AttachOutcome, ProtocolError> {
+        let SessionRequest { client, key, .. } = request;
         let identity = Identity {
             key: key.to_string(),
             client_id: request.client_id.clone(),
@@ -336,15 +336,15 @@ impl Mqtt {
 
         for _ in 0..ATTACH_ATTEMPTS {
             let _ = self.buffer.sync().await;
-            let stored = self.stored(*key);
+            let stored = self.stored_session(*key);
             self.check_takeover(client, None, stored.as_deref())?;
-            let is_revoked = |old: &Arc<Stored>| {
+            let is_revoked = |old: &Arc<StoredSession>| {
                 self.server.access.check_not_revoked(&old.login.principal, Now::read().unix_ms).is_err()
             };
             let store = &self.runtime().engine.store;
-            let claim = Attach {
+            let claim = AttachRequest {
                 identity: identity.clone(),
-                is_clean: request.is_clean || stored.as_ref().is_some_and(is_revoked),
+                is_clean: request.clean_start || stored.as_ref().is_some_and(is_revoked),
                 expected: stored.map(|old| old.fence),
                 may_expire: store.may_expire(),
             };
@@ -352,19 +352,19 @@ impl Mqtt {
                 return Ok(attached);
             }
         }
-        Err(Refusal::new(Code::Storage, "other connections keep taking over this client id; try again"))
+        Err(ProtocolError::new(Code::Storage, "other connections keep taking over this client id; try again"))
     }
 
-    fn register(&self, request: Request, attached: Attached, batch: &mut Batch) -> Opened {
-        let Request { client, key, expiry_s, will, link, replaced, .. } = request;
-        let state = State {
-            link: Some(link),
-            filters: attached.subscriptions.into_iter().map(Filter::from).collect(),
-            received: attached.received.into_iter().collect(),
+    fn register(&self, request: SessionRequest, attached: AttachOutcome, turn: &mut TurnContext) -> OpenedSession {
+        let SessionRequest { client, key, expiry_s, will, outbound, replaced, .. } = request;
+        let state = SessionState {
+            outbound: Some(outbound),
+            filters: attached.subscriptions.into_iter().map(TopicFilter::from).collect(),
+            unreleased_packet_ids: attached.received.into_iter().collect(),
             expiry_s,
             // Until the `CONNACK`, the will of the previous connection applies.
             will: replaced.map(|(_, will)| will),
-            ..State::default()
+            ..SessionState::default()
         };
         let session = Arc::new(Session {
             key,
@@ -378,19 +378,19 @@ impl Mqtt {
 
         let old = self.connected.lock().insert(key, session.clone());
         if let Some(old) = old {
-            self.take_over(&old, batch);
+            self.close_taken_over(&old, turn);
         }
-        Opened { session, is_resumed: attached.is_resumed, will, backlog: Vec::new(), position: 0 }
+        OpenedSession { session, is_resumed: attached.is_resumed, will, backlog: Vec::new(), position: 0 }
     }
 
-    fn check_session_quota(&self, request: &Request, old: Option<&Stored>) -> Result<(), Refusal> {
+    fn check_session_quota(&self, request: &SessionRequest, old: Option<&StoredSession>) -> Result<(), ProtocolError> {
         let owner = request.client.tenant();
         if old.is_some_and(|old| old.owner == owner) {
             // A client may return to its session while the quota is used up, but not add a long will.
             let is_small = extra_bytes(request) <= SESSION_BYTES;
             return if is_small { Ok(()) } else { self.check_growth(owner, extra_bytes(request)) };
         }
-        let max = self.server.access.allowance.connections as usize;
+        let max = self.server.access.quota.connections as usize;
         if owner.tier == Tier::Anonymous && (1..=self.index.read().counts.held(owner)).contains(&max) {
             return Err(exceeded("persistent sessions"));
         }
@@ -403,47 +403,47 @@ impl Mqtt {
         &self,
         client: &Client,
         connected: Option<&Session>,
-        stored: Option<&Stored>,
-    ) -> Result<(), Refusal> {
+        stored: Option<&StoredSession>,
+    ) -> Result<(), ProtocolError> {
         let (access, login) = (&self.server.access, client.login());
-        if !access.is_narrow(login.as_deref()) {
+        if !access.is_restricted(login.as_deref()) {
             return Ok(());
         }
-        let (owner, filters) = match (connected, stored) {
+        let (principal, filters) = match (connected, stored) {
             (Some(session), _) => (session.client.principal(), session.state.lock().filters.clone()),
             (None, Some(stored)) => (stored.login.principal.clone(), stored.filters()),
             (None, None) => return Ok(()),
         };
 
         let mut patterns = filters.iter().filter_map(|filter| Some(filter.parse().ok()?.pattern));
-        if owner == client.principal()
-            || patterns.all(|pattern| access.may_see(login.as_deref(), Kind::Channel, pattern.as_str()))
+        if principal == client.principal()
+            || patterns.all(|pattern| access.can_see(login.as_deref(), SubjectKind::Channel, pattern.as_str()))
         {
             return Ok(());
         }
         let message = "this client id has a session that your token may not read; choose another client id";
-        Err(Refusal::new(Code::NotAllowed, message))
+        Err(ProtocolError::new(Code::NotAllowed, message))
     }
 
     /// Closes a connection because another one has its client id.
-    fn take_over(&self, session: &Arc<Session>, batch: &mut Batch) {
-        let refusal = Refusal::new(Code::NameTaken, "another connection has the same client id");
-        self.server.hub.close(&session.client, Farewell::Sent(refusal), batch);
-        self.leave(session, batch);
+    fn close_taken_over(&self, session: &Arc<Session>, turn: &mut TurnContext) {
+        let error = ProtocolError::new(Code::NameTaken, "another connection has the same client id");
+        self.server.hub.close(&session.client, CloseReason::Error(error), turn);
+        self.detach(session, turn);
     }
 
     /// Takes the connection from a session, stores what it has not acknowledged, and publishes or schedules its will.
-    fn leave(&self, session: &Arc<Session>, batch: &mut Batch) {
+    fn detach(&self, session: &Arc<Session>, turn: &mut TurnContext) {
         if session.fence.is_none() {
-            self.queue_redelivery(session, batch);
+            self.queue_redelivery(session, turn);
         }
 
         let will = session.state.lock().will.take();
         let mut will = will.map(|will| session.pending_will(will));
         let mut state = session.state.lock();
-        if let Some(mut link) = state.link.take() {
-            session.push_progress(&mut link, true, batch);
-            self.push_detach(session, state.expiry_s, &mut will, batch);
+        if let Some(mut outbound) = state.outbound.take() {
+            session.push_progress(&mut outbound, true, turn);
+            self.push_detach(session, state.expiry_s, &mut will, turn);
         }
         drop(state);
 
@@ -453,37 +453,37 @@ impl Mqtt {
         }
         drop(connected);
         if let Some(will) = will {
-            drop(self.publish_will(will, None, batch));
+            drop(self.publish_will(will, None, turn));
         }
     }
 
     /// Publishes or schedules the will of a connection that was replaced by one that got no session.
-    fn restore_will(&self, old: &Session, will: Box<Will>, batch: &mut Batch) {
+    fn restore_will(&self, old: &Session, will: Box<Will>, turn: &mut TurnContext) {
         let (mut will, expiry_s) = (Some(old.pending_will(will)), old.state.lock().expiry_s);
-        self.push_detach(old, expiry_s, &mut will, batch);
+        self.push_detach(old, expiry_s, &mut will, turn);
         if let Some(will) = will {
-            drop(self.publish_will(will, None, batch));
+            drop(self.publish_will(will, None, turn));
         }
     }
 
     /// Buffers the end of a persistent session's connection. Takes the will if it is delayed.
-    fn push_detach(&self, session: &Session, expiry_s: u32, will: &mut Option<PendingWill>, batch: &Batch) {
+    fn push_detach(&self, session: &Session, expiry_s: u32, will: &mut Option<PendingWill>, turn: &TurnContext) {
         let Some(fence) = session.fence else { return };
         let delayed = will.take_if(|pending| pending.will.delay_s > 0 && expiry_s > 0).map(|pending| {
             (pending.will.delay_s, serde_json::to_string(&pending).expect("a will serializes to JSON"))
         });
         let detach = Change::Detach { expiry_s, will: delayed };
-        self.buffer.push(Write::Change(session.key, fence, vec![detach], None), batch.now.instant);
+        self.buffer.push(SessionWrite::Change(session.key, fence, vec![detach], None), turn.now.instant);
     }
 }
 
 /// Returns the bytes that a session is charged for its client id and its will.
-fn extra_bytes(request: &Request) -> usize {
-    request.client_id.len() + request.will.as_ref().map_or(0, |will| will.draft.bytes())
+fn extra_bytes(request: &SessionRequest) -> usize {
+    request.client_id.len() + request.will.as_ref().map_or(0, |will| will.message.bytes())
 }
 
 /// Reads a session's queue after a position. Returns the entries that its connection lacks, and the last position.
-fn read_queue(sql: &mut dyn Sql, fence: Fence, after: i64) -> Result<(Vec<Entry>, i64), Error> {
+fn read_queue(sql: &mut dyn Sql, fence: Fence, after: i64) -> Result<(Vec<QueueEntry>, i64), Error> {
     let jobs = session_queue::read(sql, fence.session, after)?;
     let position = jobs.last().map_or(after, |job| job.due_ms);
     Ok((jobs.into_iter().filter_map(|job| record::decode(job, fence.token)).collect(), position))

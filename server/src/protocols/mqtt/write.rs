@@ -6,20 +6,20 @@ use crate::translate::is_printable;
 
 /// How the packets of a connection are written.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Wire {
+pub struct WireFormat {
     /// Whether they have properties and reason codes.
     pub is_v5: bool,
     /// Whether they travel in the frames of a WebSocket.
-    pub is_socket: bool,
+    pub is_websocket: bool,
 }
 
-impl Wire {
+impl WireFormat {
     /// Appends the packets that a closure writes.
     #[inline]
-    pub fn push(self, out: &mut Vec<u8>, packets: impl FnOnce(&mut Vec<u8>)) {
-        match self.is_socket {
-            true => push_binary(out, packets),
-            false => packets(out),
+    pub fn push_framed(self, out: &mut Vec<u8>, write_packets: impl FnOnce(&mut Vec<u8>)) {
+        match self.is_websocket {
+            true => push_binary(out, write_packets),
+            false => write_packets(out),
         }
     }
 
@@ -34,22 +34,22 @@ impl Wire {
 
     /// Appends a packet: what comes before its properties, these, and what follows them.
     pub fn push_packet(self, kind: u8, head: &[u8], properties: &[u8], tail: &[u8], out: &mut Vec<u8>) {
-        let mut middle = Vec::new();
-        self.push_properties(properties, &mut middle);
+        let mut encoded_properties = Vec::new();
+        self.push_properties(properties, &mut encoded_properties);
         out.push(kind);
-        push_varint(head.len() + middle.len() + tail.len(), out);
-        [head, &middle, tail].iter().for_each(|part| out.extend_from_slice(part));
+        push_varint(head.len() + encoded_properties.len() + tail.len(), out);
+        [head, &encoded_properties, tail].iter().for_each(|part| out.extend_from_slice(part));
     }
 
     /// Appends a `PUBACK`, `PUBREC`, `PUBREL` or `PUBCOMP`.
-    pub fn push_ack(self, kind: u8, packet: u16, reason: u8, out: &mut Vec<u8>) {
+    pub fn push_ack(self, kind: u8, packet_id: u16, reason: u8, out: &mut Vec<u8>) {
         let ([high, low], reason) =
-            (packet.to_be_bytes(), Some(reason).filter(|reason| self.is_v5 && *reason > 0));
+            (packet_id.to_be_bytes(), Some(reason).filter(|reason| self.is_v5 && *reason > 0));
         out.extend([kind, 2 + u8::from(reason.is_some()), high, low].into_iter().chain(reason));
     }
 
     /// Appends the refusal of a `CONNECT`.
-    pub fn push_refusal(self, code: u8, why: &str, out: &mut Vec<u8>) {
+    pub fn push_connack_error(self, code: u8, message: &str, out: &mut Vec<u8>) {
         let code = match code {
             _ if self.is_v5 => code,
             reason::UNSUPPORTED_VERSION => 1,
@@ -58,15 +58,15 @@ impl Wire {
             reason::NOT_AUTHORIZED => 5,
             _ => return,
         };
-        self.push_packet(CONNACK, &[0, code], &text_property(property::REASON_STRING, why), &[], out);
+        self.push_packet(CONNACK, &[0, code], &text_property(property::REASON_STRING, message), &[], out);
     }
 
     /// Appends why the connection ends, and other servers to go to. Before version 5, it ends without a word.
-    pub fn push_disconnect(self, code: u8, why: &str, others: &[String], out: &mut Vec<u8>) {
+    pub fn push_disconnect(self, code: u8, message: &str, alternatives: &[String], out: &mut Vec<u8>) {
         if self.is_v5 {
-            let mut properties = text_property(property::REASON_STRING, why);
-            if !others.is_empty() {
-                properties.extend(text_property(property::SERVER_REFERENCE, &others.join(" ")));
+            let mut properties = text_property(property::REASON_STRING, message);
+            if !alternatives.is_empty() {
+                properties.extend(text_property(property::SERVER_REFERENCE, &alternatives.join(" ")));
             }
             self.push_packet(DISCONNECT, &[code], &properties, &[], out);
         }
@@ -104,6 +104,6 @@ pub fn text_property(id: u8, text: &str) -> Vec<u8> {
 }
 
 /// A property that is a number of four bytes.
-pub fn long_property(id: u8, number: u32) -> impl Iterator<Item = u8> {
+pub fn u32_property(id: u8, number: u32) -> impl Iterator<Item = u8> {
     [id].into_iter().chain(number.to_be_bytes())
 }

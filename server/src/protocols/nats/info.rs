@@ -1,11 +1,11 @@
 //! What a server tells NATS clients about itself and the others: first when they connect, and again when that changes.
 
-use super::subscription::{is_framed, send};
+use super::subscription::{is_websocket, send};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::rt;
 use event_listener::Event;
-use hubbub_hub::{Batch, Client, Now};
+use hubbub_hub::{TurnContext, Client, Now};
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::collections::HashMap;
@@ -24,7 +24,7 @@ const GRACE_PERIOD: Duration = Duration::from_secs(10);
 pub struct Nats {
     pub(super) server: Arc<Server>,
     /// The clients that want to hear of changes, by their keys.
-    listening: Mutex<HashMap<u64, Arc<Client>>>,
+    info_clients: Mutex<HashMap<u64, Arc<Client>>>,
     /// Notified when one of them disconnects.
     disconnected: Event,
     is_lame_duck: AtomicBool,
@@ -60,7 +60,7 @@ impl Nats {
     pub fn new(server: &Arc<Server>) -> Arc<Nats> {
         Arc::new(Nats {
             server: server.clone(),
-            listening: Mutex::default(),
+            info_clients: Mutex::default(),
             disconnected: Event::new(),
             is_lame_duck: AtomicBool::new(false),
             addrs: Mutex::default(),
@@ -72,22 +72,22 @@ impl Nats {
         if let Some(addr) = addr {
             let _ = self.server.cluster.peers.nats_addr.set(addr);
             *self.addrs.lock() = vec![addr];
-            rt::spawn(self.clone().keep_told(addr, writer.clone()));
+            rt::spawn(self.clone().watch_peers(addr, writer.clone()));
         }
     }
 
-    async fn keep_told(self: Arc<Self>, own: SocketAddr, writer: Arc<Writer>) {
+    async fn watch_peers(self: Arc<Self>, own_addr: SocketAddr, writer: Arc<Writer>) {
         let cluster = &self.server.cluster;
         loop {
             let changed = cluster.peers.changed.listen();
-            let (serving, peers) = (cluster.serving(), cluster.peers.all());
-            let others = peers.iter().filter(|peer| serving.contains(&peer.name));
+            let (serving, peers) = (cluster.serving_peer_names(), cluster.peers.all());
+            let serving_peers = peers.iter().filter(|peer| serving.contains(&peer.name));
             let addrs: Vec<_> =
-                [own].into_iter().chain(others.filter_map(|peer| peer.nats_addr.get().copied())).collect();
+                [own_addr].into_iter().chain(serving_peers.filter_map(|peer| peer.nats_addr.get().copied())).collect();
             if std::mem::replace(&mut *self.addrs.lock(), addrs.clone()) != addrs {
-                let mut batch = Batch::new(Now::read());
-                self.tell_all(&mut batch);
-                writer.finish(batch).await;
+                let mut turn = TurnContext::new(Now::read());
+                self.broadcast_info(&mut turn);
+                writer.finish_turn(turn).await;
             }
             changed.await;
         }
@@ -96,14 +96,14 @@ impl Nats {
     /// Announces lame duck mode and rejects new clients. Returns when the notified clients have left, or after the grace period.
     pub async fn lame_duck(&self, writer: &Writer) {
         self.is_lame_duck.store(true, Ordering::Relaxed);
-        let mut batch = Batch::new(Now::read());
-        self.tell_all(&mut batch);
-        writer.finish(batch).await;
+        let mut turn = TurnContext::new(Now::read());
+        self.broadcast_info(&mut turn);
+        writer.finish_turn(turn).await;
 
         let deadline = Instant::now() + GRACE_PERIOD;
         loop {
             let disconnected = self.disconnected.listen();
-            if self.listening.lock().is_empty() || rt::before(deadline, disconnected).await.is_none() {
+            if self.info_clients.lock().is_empty() || rt::timeout_at(deadline, disconnected).await.is_none() {
                 return;
             }
         }
@@ -116,33 +116,33 @@ impl Nats {
 
     /// Stops sending `INFO` to a client that has disconnected.
     pub(super) fn remove(&self, client: &Client) {
-        self.listening.lock().remove(&client.key);
+        self.info_clients.lock().remove(&client.key);
         self.disconnected.notify(usize::MAX);
     }
 
     /// Tells all clients that want to hear of changes.
-    pub fn tell_all(&self, batch: &mut Batch) {
-        self.listening.lock().values().for_each(|client| self.tell(client, batch));
+    pub fn broadcast_info(&self, turn: &mut TurnContext) {
+        self.info_clients.lock().values().for_each(|client| self.send_info(client, turn));
     }
 
     /// Tells a client of changes from now on. It hears of the other servers once more: libraries do not trust what came before
     /// TLS began.
-    pub(super) fn keep_telling(&self, client: &Arc<Client>, batch: &mut Batch) {
-        self.listening.lock().insert(client.key, client.clone());
+    pub(super) fn subscribe_to_info(&self, client: &Arc<Client>, turn: &mut TurnContext) {
+        self.info_clients.lock().insert(client.key, client.clone());
         if self.is_lame_duck() || self.addrs.lock().len() > 1 {
-            self.tell(client, batch);
+            self.send_info(client, turn);
         }
     }
 
     /// Tells one client.
-    pub(super) fn tell(&self, client: &Arc<Client>, batch: &mut Batch) {
+    pub(super) fn send_info(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         let Server { hub, cluster, access, .. } = &*self.server;
         let ldm = cluster.is_leaving() || self.is_lame_duck();
         // The addresses and the TLS settings are those of the NATS port.
-        let addrs = if is_framed(client) { Vec::new() } else { self.addrs.lock().clone() };
-        let tls = cluster.tls.get().filter(|_| !is_framed(client));
+        let addrs = if is_websocket(client) { Vec::new() } else { self.addrs.lock().clone() };
+        let tls = cluster.tls.get().filter(|_| !is_websocket(client));
         let client_ip = client.addr.ip().to_canonical();
-        let is_reached =
+        let is_advertised =
             |addr: &SocketAddr| addrs.len() > 1 && (client_ip.is_loopback() || !addr.ip().is_loopback());
         let info = Info {
             server_id: &hub.origin,
@@ -158,13 +158,13 @@ impl Nats {
             client_id: client.key,
             client_ip,
             // Some libraries send their password only then.
-            auth_required: access.has_accounts() || !access.may_something(None, None),
-            tls_required: tls.is_some_and(|tls| tls.is_required || tls.is_nats_first),
+            auth_required: access.has_accounts() || !access.has_any_permission(None, None),
+            tls_required: tls.is_some_and(|tls| tls.is_required || tls.nats_handshake_first),
             tls_available: tls.is_some(),
-            connect_urls: addrs.iter().copied().skip(usize::from(ldm)).filter(is_reached).collect(),
+            connect_urls: addrs.iter().copied().skip(usize::from(ldm)).filter(is_advertised).collect(),
             ldm,
         };
-        send(client, 0, batch, |out| {
+        send(client, 0, turn, |out| {
             out.extend_from_slice(b"INFO ");
             serde_json::to_writer(&mut *out, &info).expect("plain fields serialize to JSON");
             out.extend_from_slice(b"\r\n");

@@ -13,41 +13,41 @@ pub use info::Nats;
 pub use subscription::FORMAT;
 
 use crate::access::ReadFilter;
-use crate::net::connection::{Input, Protocol, LONG_UNIT};
-use crate::net::listener::Start;
-use crate::operations::{short_text, Caller, Check, Ongoing, Run, Server};
+use crate::net::connection::{Input, Protocol, LARGE_FRAME_THRESHOLD};
+use crate::net::listener::ProtocolFactory;
+use crate::operations::{validate_short_text, Caller, PendingLogin, CommandSlot, PublishBatch, Server};
 use crate::translate::{self, SUBJECTS};
-use hubbub_hub::{Batch, Client, Farewell, Handler, Subscription};
-use hubbub_shared::limits::{MAX_ID_BYTES, MAX_OPEN_QUESTIONS};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_hub::{TurnContext, Client, CloseReason, Handler, Subscription};
+use hubbub_shared::limits::{MAX_ID_BYTES, MAX_PENDING_COMMANDS};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use options::Options;
 use read::Op;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use subscription::{send, Sub, FRAMED};
-use write::{push_error, violation};
+use subscription::{send, NatsSubscription, WEBSOCKET_FORMAT};
+use write::{push_error, permissions_violation};
 
 /// A silent client gets a ping after this time, and is closed when it has missed so many. nats-server's defaults.
-const PING_EVERY: Duration = Duration::from_secs(120);
-const MAX_PINGS: u8 = 2;
+const PING_INTERVAL: Duration = Duration::from_secs(120);
+const MAX_PINGS_OUT: u8 = 2;
 /// The work of looking at one subscription, in the batch's unit. A guess.
-const LOOK: usize = 16;
+const SUBSCRIPTION_SCAN_COST: usize = 16;
 
 /// Starts the connections of a port, or of WebSockets. The server speaks first, unless `--tls nats-first` is set.
-pub fn start(nats: &Arc<Nats>, is_websocket: bool) -> Start {
+pub fn factory(nats: &Arc<Nats>, is_websocket: bool) -> ProtocolFactory {
     let nats = nats.clone();
-    Box::new(move |client, batch| {
+    Box::new(move |client, turn| {
         if is_websocket {
-            client.begin_stream(&FRAMED);
+            client.begin_stream(&WEBSOCKET_FORMAT);
         }
         if nats.is_lame_duck() {
-            nats.server.hub.close(client, Farewell::Sent(nats.server.hub.stops()), batch);
+            nats.server.hub.close(client, CloseReason::Error(nats.server.hub.draining_error()), turn);
         }
-        let awaits_tls = !is_websocket && nats.server.cluster.tls.get().is_some_and(|tls| tls.is_nats_first);
+        let awaits_tls = !is_websocket && nats.server.cluster.tls.get().is_some_and(|tls| tls.nats_handshake_first);
         if !awaits_tls {
-            nats.tell(client, batch);
+            nats.send_info(client, turn);
         }
         Box::new(Connection {
             nats: nats.clone(),
@@ -55,18 +55,18 @@ pub fn start(nats: &Arc<Nats>, is_websocket: bool) -> Start {
             caller: Caller::new(client.clone()),
             options: Options::default(),
             awaits_tls,
-            check: None,
-            is_in: false,
-            subs: HashMap::new(),
-            last_number: 0,
-            has_ended: Arc::default(),
+            pending_login: None,
+            is_connected: false,
+            subscriptions: HashMap::new(),
+            last_subscription_number: 0,
+            has_exhausted_subscriptions: Arc::default(),
             is_service: false,
-            has_subscribed: false,
-            waits: false,
-            ongoing: Ongoing::default(),
-            sends_long_units: false,
-            last_sign: batch.now.instant,
-            pings: 0,
+            needs_subscription_sync: false,
+            is_paused: false,
+            command_slot: CommandSlot::default(),
+            sends_large_frames: false,
+            last_activity: turn.now.instant,
+            pings_out: 0,
         })
     })
 }
@@ -79,121 +79,121 @@ struct Connection {
     /// Whether `INFO` is withheld until the TLS handshake has completed.
     awaits_tls: bool,
     /// A password that is being checked.
-    check: Option<Box<Check>>,
-    is_in: bool,
+    pending_login: Option<Box<PendingLogin>>,
+    is_connected: bool,
     /// Its subscriptions, by their ids.
-    subs: HashMap<Arc<str>, Arc<Sub>>,
-    last_number: u64,
+    subscriptions: HashMap<Arc<str>, Arc<NatsSubscription>>,
+    last_subscription_number: u64,
     /// Whether one of them has had all its messages.
-    has_ended: Arc<AtomicBool>,
+    has_exhausted_subscriptions: Arc<AtomicBool>,
     /// Whether it answers `$SRV`. Then its endpoints are services of the hub.
     is_service: bool,
     /// Whether it has subscribed since its last ping.
-    has_subscribed: bool,
+    needs_subscription_sync: bool,
     /// Whether the next operation has begun, and is read again when nothing is pending.
-    waits: bool,
-    ongoing: Ongoing,
-    sends_long_units: bool,
-    last_sign: Instant,
+    is_paused: bool,
+    command_slot: CommandSlot,
+    sends_large_frames: bool,
+    last_activity: Instant,
     /// Pings since then.
-    pings: u8,
+    pings_out: u8,
 }
 
 impl Connection {
-    fn say(&self, line: &[u8], batch: &mut Batch) {
-        send(&self.client, 0, batch, |out| out.extend_from_slice(line));
+    fn send_line(&self, line: &[u8], turn: &mut TurnContext) {
+        send(&self.client, 0, turn, |out| out.extend_from_slice(line));
     }
 
     #[inline]
-    fn ok(&self, batch: &mut Batch) {
+    fn send_ok(&self, turn: &mut TurnContext) {
         if self.options.verbose {
-            self.say(b"+OK\r\n", batch);
+            self.send_line(b"+OK\r\n", turn);
         }
     }
 
-    fn refuse(&self, error: &str, batch: &mut Batch) {
-        self.nats.server.hub.counters.refusals.add(1);
-        send(&self.client, 0, batch, |out| push_error(error, out));
+    fn send_error(&self, error: &str, turn: &mut TurnContext) {
+        self.nats.server.hub.counters.errors.add(1);
+        send(&self.client, 0, turn, |out| push_error(error, out));
     }
 
     /// Runs one operation. An error ends the connection.
     #[inline]
-    fn run<'b>(
+    fn execute<'b>(
         &mut self,
         op: Op<'b>,
-        run: &mut Run<'b>,
+        batch: &mut PublishBatch<'b>,
         server: &Server,
-        batch: &mut Batch,
-    ) -> Result<(), Refusal> {
-        if !self.is_in && !matches!(op, Op::Connect(_)) {
-            server.let_in(&mut self.caller, "", batch)?;
-            self.is_in = true;
+        turn: &mut TurnContext,
+    ) -> Result<(), ProtocolError> {
+        if !self.is_connected && !matches!(op, Op::Connect(_)) {
+            server.finish_connect(&mut self.caller, "", turn)?;
+            self.is_connected = true;
         }
         if !matches!(op, Op::Publish(_)) {
-            self.flush(run, server, batch);
-            batch.ran_command();
+            self.flush(batch, server, turn);
+            turn.record_command();
         }
         match op {
             Op::Publish(publish) if publish.headers.is_some() && !self.options.headers => {
-                return Err(Refusal::bad_argument("HPUB requires the option headers in CONNECT"));
+                return Err(ProtocolError::bad_argument("HPUB requires the option headers in CONNECT"));
             }
-            Op::Publish(publish) => self.publish(&publish, run, server, batch),
-            Op::Connect(options) => self.connect(options, server, batch)?,
-            Op::Subscribe(subject, group, sid) => match self.subscribe(subject, group, sid, server, batch) {
-                Ok(()) => self.ok(batch),
-                Err(_) if !is_subject(subject) => self.refuse("Invalid Subject", batch),
-                Err(refusal) => self.refuse(&violation("Subscription", subject, Some(&refusal)), batch),
+            Op::Publish(publish) => self.publish(&publish, batch, server, turn),
+            Op::Connect(options) => self.connect(options, server, turn)?,
+            Op::Subscribe(subject, group, sid) => match self.subscribe(subject, group, sid, server, turn) {
+                Ok(()) => self.send_ok(turn),
+                Err(_) if !is_valid_subject(subject) => self.send_error("Invalid Subject", turn),
+                Err(error) => self.send_error(&permissions_violation("Subscription", subject, Some(&error)), turn),
             },
-            Op::Unsubscribe(sid, most) => {
-                if let Some(sub) = self.subs.get(sid).cloned() {
-                    sub.most.store(most, Ordering::Relaxed);
-                    self.remove_if_ended(&sub, server, batch);
+            Op::Unsubscribe(sid, max_messages) => {
+                if let Some(sub) = self.subscriptions.get(sid).cloned() {
+                    sub.max_messages.store(max_messages, Ordering::Relaxed);
+                    self.remove_if_exhausted(&sub, server, turn);
                 }
-                self.ok(batch);
+                self.send_ok(turn);
             }
-            Op::Ping => self.ping(server, batch),
+            Op::Ping => self.ping(server, turn),
             Op::Pong => {}
         }
         Ok(())
     }
 
-    fn connect(&mut self, options: &[u8], server: &Server, batch: &mut Batch) -> Result<(), Refusal> {
+    fn connect(&mut self, options: &[u8], server: &Server, turn: &mut TurnContext) -> Result<(), ProtocolError> {
         let identity = self.options.update(options)?;
-        if !self.is_in {
-            if self.check.is_none() {
+        if !self.is_connected {
+            if self.pending_login.is_none() {
                 let secret = if identity.pass.is_empty() { &identity.auth_token } else { &identity.pass };
-                self.check = server.identify(&self.client, &identity.user, secret, batch)?.map(Box::new);
+                self.pending_login = server.authenticate(&self.client, &identity.user, secret, turn)?.map(Box::new);
             }
-            if let Some(check) = &mut self.check {
-                let Some(checked) = check.poll(server, &self.client, batch) else {
-                    self.waits = true;
+            if let Some(login) = &mut self.pending_login {
+                let Some(result) = login.poll(server, &self.client, turn) else {
+                    self.is_paused = true;
                     return Ok(());
                 };
-                checked?;
+                result?;
             }
-            server.let_in(&mut self.caller, &identity.name, batch)?;
-            (self.check, self.is_in) = (None, true);
-            let agent = short_text(&[identity.lang, identity.version].join(" "), "client");
+            server.finish_connect(&mut self.caller, &identity.name, turn)?;
+            (self.pending_login, self.is_connected) = (None, true);
+            let agent = validate_short_text(&[identity.lang, identity.version].join(" "), "client");
             agent
                 .into_iter()
                 .filter(|agent| !agent.is_empty())
                 .for_each(|agent| self.client.set_agent(agent));
         }
-        self.ok(batch);
+        self.send_ok(turn);
         Ok(())
     }
 
     /// Libraries flush with a ping. So the answer waits until all servers know the subscriptions, and kept channels have
     /// the messages on disk.
-    fn ping(&mut self, server: &Server, batch: &mut Batch) {
-        if std::mem::take(&mut self.has_subscribed) {
-            server.await_servers(&self.caller, batch);
+    fn ping(&mut self, server: &Server, turn: &mut TurnContext) {
+        if std::mem::take(&mut self.needs_subscription_sync) {
+            server.sync_subscriptions(&self.caller, turn);
         }
-        self.waits = self.client.pending_commands() > 0;
-        if !self.waits {
-            self.say(b"PONG\r\n", batch);
-            if std::mem::take(&mut self.options.wants_info) {
-                self.nats.keep_telling(&self.client, batch);
+        self.is_paused = self.client.pending_commands() > 0;
+        if !self.is_paused {
+            self.send_line(b"PONG\r\n", turn);
+            if std::mem::take(&mut self.options.supports_async_info) {
+                self.nats.subscribe_to_info(&self.client, turn);
             }
         }
     }
@@ -204,122 +204,122 @@ impl Connection {
         group: Option<&str>,
         sid: &str,
         server: &Server,
-        batch: &mut Batch,
-    ) -> Result<(), Refusal> {
-        self.remove_ended(server, batch);
-        if self.subs.contains_key(sid) {
+        turn: &mut TurnContext,
+    ) -> Result<(), ProtocolError> {
+        self.remove_exhausted(server, turn);
+        if self.subscriptions.contains_key(sid) {
             return Ok(());
         }
         let (pattern, max) = (SUBJECTS.pattern(subject)?, server.hub.limits.max_subscriptions);
-        if self.subs.len() >= max || sid.len() > MAX_ID_BYTES {
+        if self.subscriptions.len() >= max || sid.len() > MAX_ID_BYTES {
             let message =
                 format!("a client may have {max} subscriptions, with ids of up to {MAX_ID_BYTES} bytes");
-            return Err(Refusal::new(Code::TooMany, message));
+            return Err(ProtocolError::new(Code::TooMany, message));
         }
-        self.last_number += 1;
-        let sub = Arc::new(Sub {
+        self.last_subscription_number += 1;
+        let sub = Arc::new(NatsSubscription {
             client: self.client.clone(),
             sid: sid.into(),
-            numeric: sid.parse().ok().filter(|number: &u32| itoa::Buffer::new().format(*number) == sid),
-            number: self.last_number,
+            numeric_sid: sid.parse().ok().filter(|number: &u32| itoa::Buffer::new().format(*number) == sid),
+            number: self.last_subscription_number,
             pattern: pattern.clone(),
             acl: ReadFilter::new(&server.access, &self.client, &pattern),
-            may_be_endpoint: group.is_some() && !pattern.is_wild(),
-            takes_headers: self.options.headers,
-            count: AtomicU64::new(0),
-            most: AtomicU64::new(u64::MAX),
-            has_ended: self.has_ended.clone(),
+            may_be_endpoint: group.is_some() && !pattern.has_wildcards(),
+            supports_headers: self.options.headers,
+            delivered: AtomicU64::new(0),
+            max_messages: AtomicU64::new(u64::MAX),
+            exhausted_flag: self.has_exhausted_subscriptions.clone(),
         });
-        let (group, number) = (group.map(translate::group), sub.number);
-        let new = Subscription { group, number, handler: Some(sub.clone()), ..Subscription::to(pattern) };
-        server.subscribe(&self.client, &[new], batch)?;
-        self.has_subscribed = true;
-        self.offer(&sub, server);
-        self.subs.insert(sub.sid.clone(), sub);
+        let (group, number) = (group.map(translate::group_name), sub.number);
+        let subscription = Subscription { group, number, handler: Some(sub.clone()), ..Subscription::new(pattern) };
+        server.subscribe(&self.client, &[subscription], turn)?;
+        self.needs_subscription_sync = true;
+        self.register_endpoint(&sub, server);
+        self.subscriptions.insert(sub.sid.clone(), sub);
         if subject == "$SRV.PING" && !std::mem::replace(&mut self.is_service, true) {
-            self.subs.values().for_each(|sub| self.offer(sub, server));
+            self.subscriptions.values().for_each(|sub| self.register_endpoint(sub, server));
         }
         Ok(())
     }
 
     /// Makes an endpoint a service of the hub. If that is refused, NATS clients still reach it.
-    fn offer(&self, sub: &Sub, server: &Server) {
+    fn register_endpoint(&self, sub: &NatsSubscription, server: &Server) {
         if self.is_service && sub.may_be_endpoint {
             let name = sub.pattern.as_str();
             let _ = server.serve(
                 &self.caller,
                 name,
-                services::ABOUT,
+                services::SERVICE_DESCRIPTION,
                 &format!("{} {}", SUBJECTS.name(name), sub.sid),
             );
         }
     }
 
-    fn remove_ended(&mut self, server: &Server, batch: &mut Batch) {
-        if self.has_ended.swap(false, Ordering::AcqRel) {
-            let ended: Vec<_> = self.subs.values().filter(|sub| !sub.wants_more()).cloned().collect();
-            ended.iter().for_each(|sub| self.remove_if_ended(sub, server, batch));
+    fn remove_exhausted(&mut self, server: &Server, turn: &mut TurnContext) {
+        if self.has_exhausted_subscriptions.swap(false, Ordering::AcqRel) {
+            let exhausted: Vec<_> = self.subscriptions.values().filter(|sub| !sub.has_capacity()).cloned().collect();
+            exhausted.iter().for_each(|sub| self.remove_if_exhausted(sub, server, turn));
         }
     }
 
-    fn remove_if_ended(&mut self, sub: &Sub, server: &Server, batch: &mut Batch) {
-        if sub.wants_more() {
+    fn remove_if_exhausted(&mut self, sub: &NatsSubscription, server: &Server, turn: &mut TurnContext) {
+        if sub.has_capacity() {
             return;
         }
-        batch.worked(LOOK * self.subs.len());
-        self.subs.remove(&sub.sid);
+        turn.consume_budget(SUBSCRIPTION_SCAN_COST * self.subscriptions.len());
+        self.subscriptions.remove(&sub.sid);
         server.hub.channels.unsubscribe_number(&self.client, sub.number);
         if self.is_service && server.services.withdraw(&self.client, sub.pattern.as_str()).is_ok() {
-            self.subs
+            self.subscriptions
                 .values()
                 .filter(|other| other.pattern == sub.pattern)
-                .for_each(|other| self.offer(other, server));
+                .for_each(|other| self.register_endpoint(other, server));
         }
     }
 }
 
 /// Whether nats-server would take it for a subject.
-fn is_subject(subject: &str) -> bool {
+fn is_valid_subject(subject: &str) -> bool {
     !subject.split('.').any(str::is_empty) && !subject.rsplit('.').skip(1).any(|token| token == ">")
 }
 
 impl Protocol for Connection {
-    fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
-        let (unread, server, mut used) = (input.unread(), self.nats.server.clone(), 0);
+    fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
+        let (unread, server, mut consumed) = (input.unread(), self.nats.server.clone(), 0);
         if self.awaits_tls {
             if !self.client.stream().is_some_and(|stream| stream.is_encrypted()) {
                 if !unread.is_empty() {
-                    server.hub.close(&self.client, Farewell::Left("no TLS handshake came first"), batch);
+                    server.hub.close(&self.client, CloseReason::ByClient("no TLS handshake came first"), turn);
                 }
                 return unread.len();
             }
             self.awaits_tls = false;
-            self.nats.tell(&self.client, batch);
+            self.nats.send_info(&self.client, turn);
         }
         self.caller.refresh();
-        self.waits = false;
-        self.remove_ended(&server, batch);
-        self.ongoing.go_on(&mut self.caller, &server, batch);
-        let (mut run, mut result) = (Run::new(input.received()), Ok(()));
-        while result.is_ok() && !batch.is_long() && !self.waits && self.ongoing.is_none() {
-            let limits = if self.is_in { &server.hub.limits } else { server.limits_of(&self.caller) };
-            match read::read(&unread[used..], limits.max_frame) {
+        self.is_paused = false;
+        self.remove_exhausted(&server, turn);
+        self.command_slot.resume(&mut self.caller, &server, turn);
+        let (mut batch, mut result) = (PublishBatch::new(input.received()), Ok(()));
+        while result.is_ok() && !turn.should_yield() && !self.is_paused && self.command_slot.is_empty() {
+            let limits = if self.is_connected { &server.hub.limits } else { server.limits_for(&self.caller) };
+            match read::decode(&unread[consumed..], limits.max_frame) {
                 Ok(None) => break,
                 Ok(Some((op, length))) => {
-                    (self.last_sign, self.pings, self.sends_long_units) =
-                        (batch.now.instant, 0, length >= LONG_UNIT);
-                    result = self.run(op, &mut run, &server, batch);
-                    used += if self.waits { 0 } else { length };
-                    self.waits |= self.client.pending_commands() >= MAX_OPEN_QUESTIONS;
+                    (self.last_activity, self.pings_out, self.sends_large_frames) =
+                        (turn.now.instant, 0, length >= LARGE_FRAME_THRESHOLD);
+                    result = self.execute(op, &mut batch, &server, turn);
+                    consumed += if self.is_paused { 0 } else { length };
+                    self.is_paused |= self.client.pending_commands() >= MAX_PENDING_COMMANDS;
                 }
                 Err(error) => result = Err(error),
             }
         }
-        self.flush(&mut run, &server, batch);
-        if let Err(refusal) = result {
-            server.hub.close(&self.client, Farewell::Sent(refusal), batch);
+        self.flush(&mut batch, &server, turn);
+        if let Err(error) = result {
+            server.hub.close(&self.client, CloseReason::Error(error), turn);
         }
-        used
+        consumed
     }
 
     fn is_finished(&self) -> bool {
@@ -327,40 +327,40 @@ impl Protocol for Connection {
     }
 
     fn is_blocked(&self) -> bool {
-        match self.ongoing.is_none() {
-            true => self.waits && self.client.pending_commands() > 0,
-            false => self.ongoing.is_blocked(&self.client),
+        match self.command_slot.is_empty() {
+            true => self.is_paused && self.client.pending_commands() > 0,
+            false => self.command_slot.is_blocked(&self.client),
         }
     }
 
     fn has_work(&self) -> bool {
-        let owes_info = self.awaits_tls && self.client.stream().is_some_and(|stream| stream.is_encrypted());
-        owes_info || self.waits || !self.ongoing.is_none() || self.has_ended.load(Ordering::Acquire)
+        let needs_info = self.awaits_tls && self.client.stream().is_some_and(|stream| stream.is_encrypted());
+        needs_info || self.is_paused || !self.command_slot.is_empty() || self.has_exhausted_subscriptions.load(Ordering::Acquire)
     }
 
-    fn sends_long_units(&self) -> bool {
-        self.sends_long_units
+    fn sends_large_frames(&self) -> bool {
+        self.sends_large_frames
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let at_first = Duration::from_secs(self.nats.server.hub.limits.idle_timeout_s);
-        Some(self.last_sign + if self.is_in { PING_EVERY } else { at_first })
+        let connect_timeout = Duration::from_secs(self.nats.server.hub.limits.idle_timeout_s);
+        Some(self.last_activity + if self.is_connected { PING_INTERVAL } else { connect_timeout })
     }
 
-    fn on_deadline(&mut self, batch: &mut Batch) {
-        if !self.is_in || self.pings == MAX_PINGS {
-            let refusal = Refusal::new(Code::Timeout, "the client was silent for too long");
-            return self.nats.server.hub.close(&self.client, Farewell::Sent(refusal), batch);
+    fn on_deadline(&mut self, turn: &mut TurnContext) {
+        if !self.is_connected || self.pings_out == MAX_PINGS_OUT {
+            let error = ProtocolError::new(Code::Timeout, "the client was silent for too long");
+            return self.nats.server.hub.close(&self.client, CloseReason::Error(error), turn);
         }
-        (self.last_sign, self.pings) = (batch.now.instant, self.pings + 1);
-        self.say(b"PING\r\n", batch);
+        (self.last_activity, self.pings_out) = (turn.now.instant, self.pings_out + 1);
+        self.send_line(b"PING\r\n", turn);
     }
 
     fn half_close_timeout(&self) -> Duration {
         Duration::ZERO
     }
 
-    fn on_disconnect(&mut self, _: &'static str, _: &mut Batch) {
+    fn on_disconnect(&mut self, _: &'static str, _: &mut TurnContext) {
         self.nats.remove(&self.client);
     }
 }

@@ -1,7 +1,7 @@
 //! The options that a client sends in `CONNECT`. Pure.
 
-use super::read::json_object;
-use hubbub_shared::refusal::{Code, Refusal};
+use super::read::parse_json_object;
+use hubbub_shared::refusal::{Code, ProtocolError};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -18,7 +18,7 @@ pub struct Options {
     /// Whether a request without subscribers gets the status 503.
     pub no_responders: bool,
     /// Whether the client accepts `INFO` at any time after the first `PONG`.
-    pub wants_info: bool,
+    pub supports_async_info: bool,
 }
 
 /// The options with which a client logs in. Absent ones are empty.
@@ -40,7 +40,7 @@ impl Default for Options {
             echo: true,
             headers: false,
             no_responders: false,
-            wants_info: false,
+            supports_async_info: false,
         }
     }
 }
@@ -50,47 +50,47 @@ impl Options {
     ///
     /// # Errors
     /// As in [`super::read`], if nats-server rejects the options.
-    pub fn update(&mut self, json: &[u8]) -> Result<Identity, Refusal> {
-        let (mut identity, mut protocol, mut names_account) =
-            (Identity::default(), i64::from(self.wants_info), false);
-        for (key, value) in json_object(json)?.into_iter().filter(|(_, value)| !value.is_null()) {
+    pub fn update(&mut self, json: &[u8]) -> Result<Identity, ProtocolError> {
+        let (mut identity, mut protocol, mut selects_account) =
+            (Identity::default(), i64::from(self.supports_async_info), false);
+        for (key, value) in parse_json_object(json)?.into_iter().filter(|(_, value)| !value.is_null()) {
             let key = key.to_ascii_lowercase();
             match key.as_str() {
-                "verbose" => self.verbose = typed(&key, value)?,
-                "pedantic" => self.pedantic = typed(&key, value)?,
-                "echo" => self.echo = typed(&key, value)?,
-                "headers" => self.headers = typed(&key, value)?,
-                "no_responders" => self.no_responders = typed(&key, value)?,
-                "protocol" => protocol = typed(&key, value)?,
-                "user" => identity.user = typed(&key, value)?,
-                "pass" => identity.pass = typed(&key, value)?,
-                "auth_token" => identity.auth_token = typed(&key, value)?,
-                "name" => identity.name = typed(&key, value)?,
-                "lang" => identity.lang = typed(&key, value)?,
-                "version" => identity.version = typed(&key, value)?,
-                "account" => names_account |= !typed::<String>(&key, value)?.is_empty(),
-                "new_account" => names_account |= typed::<bool>(&key, value)?,
-                "tls_required" => _ = typed::<bool>(&key, value)?,
-                "jwt" | "nkey" | "sig" => _ = typed::<String>(&key, value)?,
+                "verbose" => self.verbose = parse_option(&key, value)?,
+                "pedantic" => self.pedantic = parse_option(&key, value)?,
+                "echo" => self.echo = parse_option(&key, value)?,
+                "headers" => self.headers = parse_option(&key, value)?,
+                "no_responders" => self.no_responders = parse_option(&key, value)?,
+                "protocol" => protocol = parse_option(&key, value)?,
+                "user" => identity.user = parse_option(&key, value)?,
+                "pass" => identity.pass = parse_option(&key, value)?,
+                "auth_token" => identity.auth_token = parse_option(&key, value)?,
+                "name" => identity.name = parse_option(&key, value)?,
+                "lang" => identity.lang = parse_option(&key, value)?,
+                "version" => identity.version = parse_option(&key, value)?,
+                "account" => selects_account |= !parse_option::<String>(&key, value)?.is_empty(),
+                "new_account" => selects_account |= parse_option::<bool>(&key, value)?,
+                "tls_required" => _ = parse_option::<bool>(&key, value)?,
+                "jwt" | "nkey" | "sig" => _ = parse_option::<String>(&key, value)?,
                 _ => {}
             }
         }
 
-        if names_account {
-            return Err(Refusal::new(Code::NotAllowed, "a client cannot choose a NATS account"));
+        if selects_account {
+            return Err(ProtocolError::new(Code::NotAllowed, "a client cannot choose a NATS account"));
         }
         if !matches!(protocol, 0 | 1) {
-            return Err(Refusal::new(Code::BadCommand, "invalid client protocol"));
+            return Err(ProtocolError::new(Code::BadCommand, "invalid client protocol"));
         }
         if self.no_responders && !self.headers {
-            return Err(Refusal::new(Code::BadCommand, "no responders requires headers support"));
+            return Err(ProtocolError::new(Code::BadCommand, "no responders requires headers support"));
         }
-        self.wants_info = protocol == 1;
+        self.supports_async_info = protocol == 1;
         Ok(identity)
     }
 }
 
-fn typed<T: DeserializeOwned>(key: &str, value: Value) -> Result<T, Refusal> {
+fn parse_option<T: DeserializeOwned>(key: &str, value: Value) -> Result<T, ProtocolError> {
     // serde's message would repeat the value, which may be a password.
-    T::deserialize(value).map_err(|_| Refusal::bad_argument(format!("the option {key} has the wrong type")))
+    T::deserialize(value).map_err(|_| ProtocolError::bad_argument(format!("the option {key} has the wrong type")))
 }

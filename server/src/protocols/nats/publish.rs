@@ -1,22 +1,22 @@
 //! Where a NATS client's `PUB` goes: to a channel, to a service of the hub, or back to a caller of the client's own service.
 
 use super::read::{self, Publish};
-use super::services::{Waiting, ABOUT, DISCOVERY, ERROR, NO_JETSTREAM, RESPOND};
+use super::services::{ReplyTarget, SERVICE_DESCRIPTION, DISCOVERY_PREFIX, ERROR_HEADER, NO_JETSTREAM_REPLY, RESPONSE_PREFIX};
 use super::subscription::send;
-use super::write::violation;
-use super::{is_subject, Connection, LOOK};
-use crate::operations::{self, Call, NewRequest, Run, Server};
+use super::write::permissions_violation;
+use super::{is_valid_subject, Connection, SUBSCRIPTION_SCAN_COST};
+use crate::operations::{self, Call, NewRequest, PublishBatch, Server};
 use crate::translate::SUBJECTS;
 use hubbub_hub::check_size;
-use hubbub_hub::{Batch, Handler};
-use hubbub_shared::command::{Command, Verb, MAX_ARGS};
+use hubbub_hub::{TurnContext, Handler};
+use hubbub_shared::command::{Command, CommandSpec, MAX_ARGS};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Message;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use std::time::Duration;
 
 /// How long a service may take. NATS clients do not say how long they wait. A guess.
-const WITHIN: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Subscriptions that the requests of one run may be compared with. A guess at a millisecond.
 const MAX_INBOX_LOOKUPS: usize = 10_000;
@@ -27,172 +27,172 @@ impl Connection {
     pub(super) fn publish<'b>(
         &mut self,
         publish: &Publish<'b>,
-        run: &mut Run<'b>,
+        batch: &mut PublishBatch<'b>,
         server: &Server,
-        batch: &mut Batch,
+        turn: &mut TurnContext,
     ) {
         let subject = publish.subject;
         if self.options.pedantic
-            && (!is_subject(subject) || subject.split('.').any(|token| matches!(token, "*" | ">")))
+            && (!is_valid_subject(subject) || subject.split('.').any(|token| matches!(token, "*" | ">")))
         {
-            self.flush(run, server, batch);
+            self.flush(batch, server, turn);
             // nats-server reports it, and processes the message all the same.
-            self.refuse("Invalid Publish Subject", batch);
+            self.send_error("Invalid Publish Subject", turn);
         }
-        match self.add(publish, run, server, batch) {
+        match self.add_to_batch(publish, batch, server, turn) {
             Ok(()) if self.options.verbose => {
-                self.ok(batch);
-                self.flush(run, server, batch);
+                self.send_ok(turn);
+                self.flush(batch, server, turn);
             }
             Ok(()) => {}
-            Err(refusal) => {
-                self.flush(run, server, batch);
-                self.refuse(&violation("Publish", subject, Some(&refusal)), batch);
+            Err(error) => {
+                self.flush(batch, server, turn);
+                self.send_error(&permissions_violation("Publish", subject, Some(&error)), turn);
             }
         }
     }
 
     #[inline]
-    fn add<'b>(
+    fn add_to_batch<'b>(
         &mut self,
         publish: &Publish<'b>,
-        run: &mut Run<'b>,
+        batch: &mut PublishBatch<'b>,
         server: &Server,
-        batch: &mut Batch,
-    ) -> Result<(), Refusal> {
+        turn: &mut TurnContext,
+    ) -> Result<(), ProtocolError> {
         let subject = publish.subject;
         let reply = publish.reply.map(|reply| SUBJECTS.valid_channel(reply)).transpose()?;
-        let draft =
-            Message::from_bytes(publish.payload, read::headers(publish.headers.unwrap_or_default())?, reply);
+        let message =
+            Message::from_bytes(publish.payload, read::parse_headers(publish.headers.unwrap_or_default())?, reply);
         // Checked early, so that an oversized message does not fail the rest of its run.
-        check_size(draft.payload.get(), draft.headers.as_json(), &server.hub.limits)?;
-        let is_alike = |first: &Message<'_>| first.reply.is_some() == draft.reply.is_some();
-        if !run.takes(subject) || !run.drafts.first().is_some_and(is_alike) {
-            self.flush(run, server, batch);
+        check_size(message.payload.get(), message.headers.as_json(), &server.hub.limits)?;
+        let is_same_kind = |first: &Message<'_>| first.reply.is_some() == message.reply.is_some();
+        if !batch.accepts(subject) || !batch.messages.first().is_some_and(is_same_kind) {
+            self.flush(batch, server, turn);
             if subject.split('.').any(str::is_empty) {
                 // No subscription matches such a subject.
-                let reply = draft.reply.as_deref().filter(|_| self.options.no_responders);
-                if let Some(waiting) = reply.and_then(|reply| self.waiting(subject, reply, true, batch)) {
-                    send(&self.client, 0, batch, |out| waiting.push_nobody(out));
+                let reply = message.reply.as_deref().filter(|_| self.options.no_responders);
+                if let Some(target) = reply.and_then(|reply| self.reply_target(subject, reply, true, turn)) {
+                    send(&self.client, 0, turn, |out| target.push_no_responders(out));
                 }
-                batch.ran_command();
+                turn.record_command();
                 return Ok(());
             }
-            if self.is_for_hub(subject, &draft, server, batch) {
-                batch.ran_command();
+            if self.try_handle_internally(subject, &message, server, turn) {
+                turn.record_command();
                 return Ok(());
             }
-            run.begin(subject.into(), &SUBJECTS, &self.caller, server, batch)?;
+            batch.begin(subject.into(), &SUBJECTS, &self.caller, server, turn)?;
         }
         // Each unanswered request searches all subscriptions for its inbox.
-        let is_costly = draft.reply.is_some() && run.drafts.len() * self.subs.len() > MAX_INBOX_LOOKUPS;
-        run.drafts.push(draft);
-        if is_costly || subject.starts_with(DISCOVERY) {
-            self.flush(run, server, batch);
+        let is_costly = message.reply.is_some() && batch.messages.len() * self.subscriptions.len() > MAX_INBOX_LOOKUPS;
+        batch.messages.push(message);
+        if is_costly || subject.starts_with(DISCOVERY_PREFIX) {
+            self.flush(batch, server, turn);
         }
         Ok(())
     }
 
     /// Handles a message that is for no channel. Returns whether it was one.
     #[inline]
-    fn is_for_hub(&self, subject: &str, draft: &Message<'_>, server: &Server, batch: &mut Batch) -> bool {
-        let text = match draft.payload.get() {
+    fn try_handle_internally(&self, subject: &str, message: &Message<'_>, server: &Server, turn: &mut TurnContext) -> bool {
+        let text = match message.payload.get() {
             Payload::Bytes(_) => Err("services of the hub take and return UTF-8"),
             text => Ok(text),
         };
-        if let Some(id) = subject.strip_prefix(RESPOND) {
-            if let Err(refusal) = self.caller.spend(1, || draft.bytes(), batch.now) {
-                self.refuse(&violation("Publish", subject, Some(&refusal)), batch);
+        if let Some(id) = subject.strip_prefix(RESPONSE_PREFIX) {
+            if let Err(error) = self.caller.charge_rate_limit(1, || message.bytes(), turn.now) {
+                self.send_error(&permissions_violation("Publish", subject, Some(&error)), turn);
                 return true;
             }
-            let error = draft.headers.get(ERROR);
+            let error = message.headers.get(ERROR_HEADER);
             // The caller may have given up. NATS says nothing then.
             let _ = server.services.respond(
                 &self.client,
                 id,
                 error.as_deref().map_or(text, Err),
                 &server.hub,
-                batch,
+                turn,
             );
             return true;
         }
-        let Some(reply) = &draft.reply else { return false };
+        let Some(reply) = &message.reply else { return false };
         let (service, is_jetstream) = (SUBJECTS.channel(subject), subject.starts_with("$JS."));
-        if !is_jetstream && !server.is_for_service(&service, ABOUT) {
+        if !is_jetstream && !server.is_for_service(&service, SERVICE_DESCRIPTION) {
             return false;
         }
-        let Some(waiting) = self.waiting(subject, reply, true, batch) else { return false };
+        let Some(target) = self.reply_target(subject, reply, true, turn) else { return false };
         if is_jetstream {
-            send(&self.client, 1, batch, |out| waiting.push(Ok(Payload::Text(NO_JETSTREAM)), out));
+            send(&self.client, 1, turn, |out| target.push_reply(Ok(Payload::Text(NO_JETSTREAM_REPLY)), out));
             return true;
         }
-        let id = waiting.to_id();
-        let asked = text.map_err(|why| Refusal::new(Code::NotUtf8, why)).and_then(|payload| {
+        let id = target.to_command_id();
+        let result = text.map_err(|reason| ProtocolError::new(Code::NotUtf8, reason)).and_then(|payload| {
             let request = NewRequest {
                 service: &service,
                 payload,
-                within: WITHIN,
-                re: Some(&id),
-                turn: None,
-                once: None,
+                timeout: REQUEST_TIMEOUT,
+                command_id: Some(&id),
+                fairness_key: None,
+                idempotency_key: None,
             };
-            server.request(&self.client, &request, batch)
+            server.request(&self.client, &request, turn)
         });
-        if let Err(refusal) = asked {
-            server.refuse(&self.client, Some(&id), &refusal, batch);
+        if let Err(error) = result {
+            server.reject(&self.client, Some(&id), &error, turn);
         }
         true
     }
 
-    /// Where the hub's own reply to a request goes: to a subscription of this client. `is_only` says that nobody else replies.
-    fn waiting(&self, subject: &str, reply: &str, is_only: bool, batch: &mut Batch) -> Option<Waiting> {
-        batch.worked(LOOK * self.subs.len());
-        let subs = self.subs.values().filter(|sub| sub.wants_more() && sub.pattern.matches(reply));
+    /// Where the hub's own reply to a request goes: to a subscription of this client. `is_sole_responder` says that nobody else replies.
+    fn reply_target(&self, subject: &str, reply: &str, is_sole_responder: bool, turn: &mut TurnContext) -> Option<ReplyTarget> {
+        turn.consume_budget(SUBSCRIPTION_SCAN_COST * self.subscriptions.len());
+        let candidates = self.subscriptions.values().filter(|sub| sub.has_capacity() && sub.pattern.matches(reply));
         // Its inbox, and not a subscription to everything.
-        let sub = subs.max_by_key(|sub| sub.pattern.as_str().len())?;
-        sub.admit(usize::from(is_only));
-        Some(Waiting {
+        let sub = candidates.max_by_key(|sub| sub.pattern.as_str().len())?;
+        sub.admit(usize::from(is_sole_responder));
+        Some(ReplyTarget {
             address: format!("{} {}", SUBJECTS.name(reply), sub.sid),
             subject: subject.to_owned(),
-            takes_headers: self.options.headers,
-            no_responders: self.options.no_responders && is_only,
-            has_subscribers: !is_only,
-            started: self.nats.server.cluster.started.stamp().to_string(),
+            supports_headers: self.options.headers,
+            no_responders: self.options.no_responders && is_sole_responder,
+            has_subscribers: !is_sole_responder,
+            started: self.nats.server.cluster.started.timestamp().to_string(),
         })
     }
 
     /// Publishes the run, and answers the requests in it that nobody else will.
-    pub(super) fn flush(&mut self, run: &mut Run<'_>, server: &Server, batch: &mut Batch) {
-        if run.drafts.is_empty() {
+    pub(super) fn flush(&mut self, batch: &mut PublishBatch<'_>, server: &Server, turn: &mut TurnContext) {
+        if batch.messages.is_empty() {
             return;
         }
-        let is_unheard = match run.publish(self.options.echo, None, &self.caller, server, batch) {
+        let has_no_receivers = match batch.publish(self.options.echo, None, &self.caller, server, turn) {
             Ok(published) => published.is_some_and(|published| published.receivers == 0),
-            Err(refusal) => {
-                self.refuse(&violation("Publish", &run.name, Some(&refusal)), batch);
-                return run.drafts.clear();
+            Err(error) => {
+                self.send_error(&permissions_violation("Publish", &batch.name, Some(&error)), turn);
+                return batch.messages.clear();
             }
         };
-        let is_discovery = run.name.starts_with(DISCOVERY);
-        if is_discovery || is_unheard && self.options.no_responders {
-            for reply in run.drafts.iter().map_while(|draft| draft.reply.as_deref()) {
-                match self.waiting(&run.name, reply, is_unheard, batch) {
-                    Some(waiting) if is_discovery => self.list_services(&waiting.to_id(), server, batch),
-                    Some(waiting) => send(&self.client, 0, batch, |out| waiting.push_nobody(out)),
+        let is_discovery = batch.name.starts_with(DISCOVERY_PREFIX);
+        if is_discovery || has_no_receivers && self.options.no_responders {
+            for reply in batch.messages.iter().map_while(|message| message.reply.as_deref()) {
+                match self.reply_target(&batch.name, reply, has_no_receivers, turn) {
+                    Some(target) if is_discovery => self.list_services(&target.to_command_id(), server, turn),
+                    Some(target) => send(&self.client, 0, turn, |out| target.push_no_responders(out)),
                     None => {}
                 }
             }
         }
-        run.drafts.clear();
+        batch.messages.clear();
     }
 
-    fn list_services(&mut self, id: &str, server: &Server, batch: &mut Batch) {
-        let verb = Verb::find("services").expect("it is in the table");
-        let command = Command { verb, id: Some(id), values: [None; MAX_ARGS] };
-        match operations::run(Call { server, caller: &mut self.caller, command: &command, batch }) {
-            Ok(outcome) => self.ongoing.settle(&self.client, Some(id), outcome, server, batch),
-            Err(refusal) => server.refuse(&self.client, Some(id), &refusal, batch),
+    fn list_services(&mut self, id: &str, server: &Server, turn: &mut TurnContext) {
+        let spec = CommandSpec::find("services").expect("it is in the table");
+        let command = Command { spec, id: Some(id), values: [None; MAX_ARGS] };
+        match operations::run(Call { server, caller: &mut self.caller, command: &command, turn }) {
+            Ok(outcome) => self.command_slot.handle_outcome(&self.client, Some(id), outcome, server, turn),
+            Err(error) => server.reject(&self.client, Some(id), &error, turn),
         }
-        batch.ran_command();
+        turn.record_command();
     }
 }

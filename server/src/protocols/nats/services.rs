@@ -1,33 +1,33 @@
 //! The hub's services as NATS knows services: replies, errors in headers, and the answers to `$SRV`. Pure.
 
-use super::write::{one_line, push_own};
+use super::write::{one_line, push_hub_message};
 use hubbub_builtin::BUILTINS;
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::ServiceInfo;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 /// What subjects begin with that ask services about themselves.
-pub const DISCOVERY: &str = "$SRV.";
+pub const DISCOVERY_PREFIX: &str = "$SRV.";
 /// What the subject for the reply to a request of the hub begins with. The request's id follows.
-pub const RESPOND: &str = "$HUB.";
+pub const RESPONSE_PREFIX: &str = "$HUB.";
 /// The header of a reply that is an error.
-pub const ERROR: &str = "Nats-Service-Error";
+pub const ERROR_HEADER: &str = "Nats-Service-Error";
 /// The description of a service that a NATS client offers. Such a service answers `$SRV` itself.
-pub const ABOUT: &str = "a NATS service";
+pub const SERVICE_DESCRIPTION: &str = "a NATS service";
 /// The reply to every request for JetStream, with nats-server's codes.
-pub const NO_JETSTREAM: &str = r#"{"error":{"code":503,"err_code":10076,"description":"JetStream not enabled: this server is Hubbub, which has kept channels instead"}}"#;
+pub const NO_JETSTREAM_REPLY: &str = r#"{"error":{"code":503,"err_code":10076,"description":"JetStream not enabled: this server is Hubbub, which has kept channels instead"}}"#;
 
 /// A client that waits for a reply of the hub. This is the id of its command, so it comes back with the result.
 #[derive(Serialize, Deserialize)]
-pub struct Waiting {
+pub struct ReplyTarget {
     /// The subject of the reply, and the id of the subscription that gets it.
     pub address: String,
     /// The subject of the request.
     pub subject: String,
     /// Whether it knows headers.
-    pub takes_headers: bool,
+    pub supports_headers: bool,
     /// Whether it is told if there is nobody to answer.
     pub no_responders: bool,
     /// Whether the request has also reached subscribers, which may answer it.
@@ -36,20 +36,20 @@ pub struct Waiting {
     pub started: String,
 }
 
-impl Waiting {
+impl ReplyTarget {
     /// As the id of a command.
-    pub fn to_id(&self) -> String {
+    pub fn to_command_id(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
     }
 
     /// Appends the reply.
-    pub fn push(&self, result: Result<Payload<'_>, &Refusal>, out: &mut Vec<u8>) {
-        let refusal = match result {
-            Ok(payload) => return push_own(&self.address, "", payload, out),
-            Err(refusal) => refusal,
+    pub fn push_reply(&self, result: Result<Payload<'_>, &ProtocolError>, out: &mut Vec<u8>) {
+        let error = match result {
+            Ok(payload) => return push_hub_message(&self.address, "", payload, out),
+            Err(error) => error,
         };
-        let code = match refusal.code {
-            Code::NoResponders | Code::NoSuchService => return self.push_nobody(out),
+        let code = match error.code {
+            Code::NoResponders | Code::NoSuchService => return self.push_no_responders(out),
             Code::NotAllowed => 403,
             Code::RateLimited | Code::TooMany => 429,
             Code::Internal => 500,
@@ -58,37 +58,37 @@ impl Waiting {
             _ => 400,
         };
         // Without headers, an error would look like an answer.
-        if self.takes_headers {
+        if self.supports_headers {
             let headers = format!(
-                "NATS/1.0\r\n{ERROR}: {}\r\n{ERROR}-Code: {code}\r\n\r\n",
-                one_line(&refusal.message)
+                "NATS/1.0\r\n{ERROR_HEADER}: {}\r\n{ERROR_HEADER}-Code: {code}\r\n\r\n",
+                one_line(&error.message)
             );
-            push_own(&self.address, &headers, Payload::Text(""), out);
+            push_hub_message(&self.address, &headers, Payload::Text(""), out);
         }
     }
 
     /// Appends that nobody will answer.
-    pub fn push_nobody(&self, out: &mut Vec<u8>) {
+    pub fn push_no_responders(&self, out: &mut Vec<u8>) {
         if self.no_responders {
             let headers = format!("NATS/1.0 503\r\nNats-Subject: {}\r\n\r\n", self.subject);
-            push_own(&self.address, &headers, Payload::Text(""), out);
+            push_hub_message(&self.address, &headers, Payload::Text(""), out);
         }
     }
 
     /// Answers `$SRV.VERB[.NAME[.ID]]` for each service that it is about.
-    pub fn push_services(&self, services: &[ServiceInfo], out: &mut Vec<u8>) {
+    pub fn push_discovery_replies(&self, services: &[ServiceInfo], out: &mut Vec<u8>) {
         let mut tokens = self.subject.split('.').skip(1);
-        let (verb, before) = (tokens.next().unwrap_or_default(), out.len());
+        let (verb, start_len) = (tokens.next().unwrap_or_default(), out.len());
         // Many callers take only the first answer, which must not be that of a service that nobody has deployed.
-        let yields = |service: &ServiceInfo| {
+        let is_hidden = |service: &ServiceInfo| {
             self.has_subscribers
                 && tokens.clone().next().is_none()
                 && BUILTINS.iter().any(|builtin| builtin.name == service.name)
         };
-        for service in services.iter().filter(|service| service.about != ABOUT && !yields(service)) {
+        for service in services.iter().filter(|service| service.about != SERVICE_DESCRIPTION && !is_hidden(service)) {
             // NATS allows fewer characters in the name of a service than in a subject. The name is also its id.
             let name = service.name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_");
-            if !["PING", "INFO", "STATS"].contains(&verb) || tokens.clone().any(|wanted| wanted != name) {
+            if !["PING", "INFO", "STATS"].contains(&verb) || tokens.clone().any(|token| token != name) {
                 continue;
             }
             let kind = format!("io.nats.micro.v1.{}_response", verb.to_lowercase());
@@ -102,18 +102,18 @@ impl Waiting {
                     json!([{"name": name, "subject": subject, "queue_group": "q", "metadata": {}}]);
             } else if verb == "STATS" {
                 // The hub knows the median, not the mean.
-                let typical_ns = service.p50_us.saturating_mul(1000);
+                let median_ns = service.p50_us.saturating_mul(1000);
                 reply["started"] = json!(self.started);
                 reply["endpoints"] = json!([{
                     "name": name, "subject": subject, "queue_group": "q", "last_error": "",
                     "num_requests": service.requests, "num_errors": service.errors,
-                    "average_processing_time": typical_ns, "processing_time": typical_ns.saturating_mul(service.requests),
+                    "average_processing_time": median_ns, "processing_time": median_ns.saturating_mul(service.requests),
                 }]);
             }
-            self.push(Ok(Payload::Text(&reply.to_string())), out);
+            self.push_reply(Ok(Payload::Text(&reply.to_string())), out);
         }
-        if out.len() == before {
-            self.push_nobody(out);
+        if out.len() == start_len {
+            self.push_no_responders(out);
         }
     }
 }

@@ -1,13 +1,13 @@
 //! One subscription of a NATS client, which counts its messages, and the format in which the hub writes to such clients.
 
-use super::services::{Waiting, RESPOND};
-use super::write::{bare_payload, push_around, push_closing, push_error, push_message, push_own, violation};
+use super::services::{ReplyTarget, RESPONSE_PREFIX};
+use super::write::{bare_payload, push_envelope, push_closing, push_error, push_message, push_hub_message, permissions_violation};
 use crate::access::ReadFilter;
 use crate::net::websocket::{push_binary, rewrite_binary};
 use crate::translate::SUBJECTS;
-use hubbub_hub::format::Verbatim;
-use hubbub_hub::{Batch, ChannelFilter, Client, Format, Handler, Take};
-use hubbub_shared::encoding::{MessageRef, Out};
+use hubbub_hub::format::ZeroCopyEncoder;
+use hubbub_hub::{TurnContext, ChannelFilter, Client, Format, Handler, HandlerAction};
+use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::reply::Reply;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,64 +15,74 @@ use std::sync::Arc;
 
 /// How NATS clients are written to. The number is twice the subscription's id, and one more if the client knows headers.
 pub static FORMAT: Format = Format {
-    message: push_numbered,
-    verbatim: Some(Verbatim {
+    encode_message: push_for_encoding_key,
+    zero_copy: Some(ZeroCopyEncoder {
         payload: bare_payload,
-        around: |message, number, length, out| {
-            push_around(message, itoa::Buffer::new().format(number / 2), length, out)
+        encode_envelope: |message, encoding_key, length, out| {
+            push_envelope(message, itoa::Buffer::new().format(encoding_key / 2), length, out)
         },
     }),
-    ..Format::replies_only("nats", push)
+    ..Format::replies_only("nats", push_outgoing)
 };
 
 /// The NATS wire format, in binary WebSocket frames.
-pub static FRAMED: Format = Format {
-    message: |message, number, out| push_binary(out, |out| push_numbered(message, number, out)),
-    ..Format::replies_only("nats", |what, out| push_binary(out, |out| push(what, out)))
+pub static WEBSOCKET_FORMAT: Format = Format {
+    encode_message: |message, encoding_key, out| push_binary(out, |out| push_for_encoding_key(message, encoding_key, out)),
+    ..Format::replies_only("nats", |outgoing, out| push_binary(out, |out| push_outgoing(outgoing, out)))
 };
 
 /// Returns whether a client is connected over a WebSocket.
-pub fn is_framed(client: &Client) -> bool {
-    *client.format() == FRAMED
+pub fn is_websocket(client: &Client) -> bool {
+    *client.format() == WEBSOCKET_FORMAT
 }
 
 /// Queues what `write` appends, which contains this many messages. A client on a WebSocket gets it in a frame.
 #[inline]
-pub fn send(client: &Arc<Client>, messages: u64, batch: &mut Batch, write: impl FnOnce(&mut Vec<u8>)) {
-    batch.write(client, messages, |out| if is_framed(client) { push_binary(out, write) } else { write(out) });
+pub fn send(client: &Arc<Client>, messages: u64, turn: &mut TurnContext, write: impl FnOnce(&mut Vec<u8>)) {
+    turn.write(client, messages, |out| if is_websocket(client) { push_binary(out, write) } else { write(out) });
 }
 
 #[inline]
-fn push_numbered(message: &MessageRef<'_>, number: u64, out: &mut Vec<u8>) {
-    push_message(message, itoa::Buffer::new().format(number / 2), number % 2 == 1, out);
+fn push_for_encoding_key(message: &MessageRef<'_>, encoding_key: u64, out: &mut Vec<u8>) {
+    push_message(message, itoa::Buffer::new().format(encoding_key / 2), encoding_key % 2 == 1, out);
 }
 
-fn push(what: &Out<'_>, out: &mut Vec<u8>) {
-    let waiting = |id| serde_json::from_str::<Waiting>(id).into_iter();
-    match *what {
-        Out::Request(id, address, _, payload) => {
-            push_own(&format!("{address} {RESPOND}{id}"), "", payload, out)
+fn push_outgoing(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
+    let reply_target = |id| serde_json::from_str::<ReplyTarget>(id).ok();
+    match *outgoing {
+        Outgoing::Request(id, address, _, payload) => {
+            push_hub_message(&format!("{address} {RESPONSE_PREFIX}{id}"), "", payload, out)
         }
-        Out::Answered(Some(id), _, payload) => waiting(id).for_each(|one| one.push(Ok(payload), out)),
-        Out::Ok(Some(id), Reply::Services(list)) => {
-            waiting(id).for_each(|one| one.push_services(&list.services, out))
+        Outgoing::Response(Some(id), _, payload) => {
+            if let Some(target) = reply_target(id) {
+                target.push_reply(Ok(payload), out);
+            }
         }
-        Out::Error(Some(id), refusal) => waiting(id).for_each(|one| one.push(Err(refusal), out)),
-        Out::Error(None, refusal) => push_error(&violation("Publish", "a kept channel", Some(refusal)), out),
-        Out::Closed(pattern) => push_error(&violation("Subscription", &SUBJECTS.name(pattern), None), out),
-        Out::Closing(why, ..) => push_closing(why, out),
+        Outgoing::Ok(Some(id), Reply::Services(list)) => {
+            if let Some(target) = reply_target(id) {
+                target.push_discovery_replies(&list.services, out);
+            }
+        }
+        Outgoing::Error(Some(id), error) => {
+            if let Some(target) = reply_target(id) {
+                target.push_reply(Err(error), out);
+            }
+        }
+        Outgoing::Error(None, error) => push_error(&permissions_violation("Publish", "a kept channel", Some(error)), out),
+        Outgoing::SubscriptionRevoked(pattern) => push_error(&permissions_violation("Subscription", &SUBJECTS.name(pattern), None), out),
+        Outgoing::Closing(error, ..) => push_closing(error, out),
         _ => {}
     }
 }
 
 /// A subscription.
-pub struct Sub {
+pub struct NatsSubscription {
     /// Whose it is.
     pub client: Arc<Client>,
     /// The client's id for it: any word, but usually a number.
     pub sid: Arc<str>,
     /// The same as a number, if it is one.
-    pub numeric: Option<u32>,
+    pub numeric_sid: Option<u32>,
     /// What the hub knows it by.
     pub number: u64,
     /// What it is subscribed to.
@@ -82,62 +92,62 @@ pub struct Sub {
     /// Whether it is in a queue group and has no wildcards, like the endpoint of a service.
     pub may_be_endpoint: bool,
     /// Whether the client knows headers.
-    pub takes_headers: bool,
+    pub supports_headers: bool,
     /// Messages so far.
-    pub count: AtomicU64,
+    pub delivered: AtomicU64,
     /// It ends after so many.
-    pub most: AtomicU64,
+    pub max_messages: AtomicU64,
     /// Tells the connection that one of its subscriptions has had them.
-    pub has_ended: Arc<AtomicBool>,
+    pub exhausted_flag: Arc<AtomicBool>,
 }
 
-impl Sub {
+impl NatsSubscription {
     /// Counts messages. Returns how many of them it still wants.
     #[inline]
     pub fn admit(&self, messages: usize) -> usize {
-        let before = self.count.fetch_add(messages as u64, Ordering::Relaxed);
-        let left = self.most.load(Ordering::Relaxed).saturating_sub(before);
-        if left <= messages as u64 {
-            self.has_ended.store(true, Ordering::Release);
-            self.client.task.wake();
+        let delivered = self.delivered.fetch_add(messages as u64, Ordering::Relaxed);
+        let remaining = self.max_messages.load(Ordering::Relaxed).saturating_sub(delivered);
+        if remaining <= messages as u64 {
+            self.exhausted_flag.store(true, Ordering::Release);
+            self.client.waker.wake();
         }
-        left.min(messages as u64) as usize
+        remaining.min(messages as u64) as usize
     }
 }
 
-impl Handler for Sub {
-    fn take<'a>(
+impl Handler for NatsSubscription {
+    fn on_messages<'a>(
         &self,
         messages: &mut dyn ExactSizeIterator<Item = MessageRef<'a>>,
         _: Option<u64>,
-        batch: &mut Batch,
-    ) -> Take {
+        turn: &mut TurnContext,
+    ) -> HandlerAction {
         let count = self.admit(messages.len());
-        if let Some(sid) = self.numeric {
-            return Take::First(count, 2 * u64::from(sid) + u64::from(self.takes_headers));
+        if let Some(sid) = self.numeric_sid {
+            return HandlerAction::QueueFirst(count, 2 * u64::from(sid) + u64::from(self.supports_headers));
         }
-        send(&self.client, count as u64, batch, |out| {
+        send(&self.client, count as u64, turn, |out| {
             messages
                 .take(count)
-                .for_each(|message| push_message(&message, &self.sid, self.takes_headers, out));
+                .for_each(|message| push_message(&message, &self.sid, self.supports_headers, out));
         });
-        Take::Queued
+        HandlerAction::Handled
     }
 
-    fn take_templates(&self, count: usize) -> Option<(usize, u64)> {
-        Some((self.admit(count), u64::from(self.takes_headers)))
+    fn accept_templates(&self, count: usize) -> Option<(usize, u64)> {
+        Some((self.admit(count), u64::from(self.supports_headers)))
     }
 
     /// Replaces the subscription id, the third word of `MSG` and `HMSG`.
     fn rewrite_head(&self, template: &[u8], out: &mut Vec<u8>) -> usize {
         let rewrite = |message: &[u8], out: &mut Vec<u8>| {
             let mut spaces = memchr::memchr_iter(b' ', message).skip(1);
-            let (before, after) = spaces.next().zip(spaces.next()).expect("a message has four words or more");
-            out.extend_from_slice(&message[..=before]);
+            let (sid_start, sid_end) = spaces.next().zip(spaces.next()).expect("a message has four words or more");
+            out.extend_from_slice(&message[..=sid_start]);
             out.extend_from_slice(self.sid.as_bytes());
-            after
+            sid_end
         };
-        if is_framed(&self.client) {
+        if is_websocket(&self.client) {
             rewrite_binary(template, out, rewrite)
         } else {
             rewrite(template, out)
@@ -148,7 +158,7 @@ impl Handler for Sub {
         Some(self.acl.as_ref()?)
     }
 
-    fn wants_more(&self) -> bool {
-        self.count.load(Ordering::Relaxed) < self.most.load(Ordering::Relaxed)
+    fn has_capacity(&self) -> bool {
+        self.delivered.load(Ordering::Relaxed) < self.max_messages.load(Ordering::Relaxed)
     }
 }

@@ -1,28 +1,28 @@
 //! Writes messages and errors for NATS clients. Pure.
 
-use super::read::STATUS;
-use crate::translate::{publishers_name, ONLY_BASE64, SUBJECTS};
+use super::read::STATUS_HEADER;
+use crate::translate::{original_header_name, ONLY_BASE64, SUBJECTS};
 use hubbub_shared::encoding::{MessageRef, Payload};
 use hubbub_shared::message::unpack;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 
 /// Appends a message. A client that does not know headers gets none.
 #[inline]
-pub fn push_message(message: &MessageRef<'_>, sid: &str, takes_headers: bool, out: &mut Vec<u8>) {
+pub fn push_message(message: &MessageRef<'_>, sid: &str, supports_headers: bool, out: &mut Vec<u8>) {
     if let Some(payload) = bare_payload(message) {
         push_head(|out| push_address(message, sid, out), "", payload.len(), out);
         out.extend_from_slice(payload);
         return out.extend_from_slice(b"\r\n");
     }
     let (mut status, mut lines) = (String::new(), String::new());
-    let payload = unpack(message.payload, message.headers, |name, value| match publishers_name(name) {
-        _ if !takes_headers => {}
+    let payload = unpack(message.payload, message.headers, |name, value| match original_header_name(name) {
+        _ if !supports_headers => {}
         Some(name)
             if !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':') =>
         {
             lines.extend([name, ": ", &one_line(value), "\r\n"]);
         }
-        None if name == STATUS && is_status(value) => status = format!(" {}", one_line(value)),
+        None if name == STATUS_HEADER && is_status(value) => status = format!(" {}", one_line(value)),
         _ => {}
     });
     if !status.is_empty() || !lines.is_empty() {
@@ -51,14 +51,14 @@ fn is_status(text: &str) -> bool {
 }
 
 /// Appends a message without headers, and returns where its payload belongs.
-pub fn push_around(message: &MessageRef<'_>, sid: &str, length: usize, out: &mut Vec<u8>) -> usize {
+pub fn push_envelope(message: &MessageRef<'_>, sid: &str, length: usize, out: &mut Vec<u8>) -> usize {
     push_head(|out| push_address(message, sid, out), "", length, out);
     out.extend_from_slice(b"\r\n");
     out.len() - 2
 }
 
 /// Appends a message of the hub itself. The address is `SUBJECT ID`, and perhaps a subject for the reply.
-pub fn push_own(address: &str, headers: &str, payload: Payload<'_>, out: &mut Vec<u8>) {
+pub fn push_hub_message(address: &str, headers: &str, payload: Payload<'_>, out: &mut Vec<u8>) {
     let payload = payload.to_text();
     push_head(|out| out.extend_from_slice(address.as_bytes()), headers, payload.len(), out);
     out.extend_from_slice(payload.as_bytes());
@@ -77,11 +77,11 @@ fn push_address(message: &MessageRef<'_>, sid: &str, out: &mut Vec<u8>) {
 }
 
 #[inline]
-fn push_head(address: impl FnOnce(&mut Vec<u8>), headers: &str, payload: usize, out: &mut Vec<u8>) {
+fn push_head(address: impl FnOnce(&mut Vec<u8>), headers: &str, payload_len: usize, out: &mut Vec<u8>) {
     out.extend((!headers.is_empty()).then_some(b'H'));
     out.extend_from_slice(b"MSG ");
     address(out);
-    for length in (!headers.is_empty()).then_some(headers.len()).into_iter().chain([headers.len() + payload])
+    for length in (!headers.is_empty()).then_some(headers.len()).into_iter().chain([headers.len() + payload_len])
     {
         out.push(b' ');
         out.extend_from_slice(itoa::Buffer::new().format(length).as_bytes());
@@ -102,16 +102,16 @@ pub fn push_error(text: &str, out: &mut Vec<u8>) {
 
 /// The error for a `Publish` or a `Subscription` that was refused. Libraries close the connection for good after any
 /// error but this one, so it is used for all reasons.
-pub fn violation(what: &str, subject: &str, why: Option<&Refusal>) -> String {
-    let why =
-        why.filter(|why| why.code != Code::NotAllowed).map(|why| format!(" ({why})")).unwrap_or_default();
-    format!("Permissions Violation for {what} to \"{subject}\"{why}")
+pub fn permissions_violation(operation: &str, subject: &str, error: Option<&ProtocolError>) -> String {
+    let detail =
+        error.filter(|error| error.code != Code::NotAllowed).map(|error| format!(" ({error})")).unwrap_or_default();
+    format!("Permissions Violation for {operation} to \"{subject}\"{detail}")
 }
 
 /// Appends why the connection ends. Where a client should come back, nothing is said: it would take an error as final.
-pub fn push_closing(why: &Refusal, out: &mut Vec<u8>) {
-    let text = match why.code {
-        Code::BadCommand => &why.message,
+pub fn push_closing(error: &ProtocolError, out: &mut Vec<u8>) {
+    let text = match error.code {
+        Code::BadCommand => &error.message,
         Code::NotAllowed | Code::RateLimited => "Authorization Violation",
         Code::Timeout => "Stale Connection",
         Code::TooMany => "maximum connections exceeded",

@@ -3,51 +3,51 @@
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
-use tokio_postgres::config::{Host as Given, SslMode};
+use tokio_postgres::config::{Host as ConfigHost, SslMode};
 use tokio_postgres::Config;
 
 const DEFAULT_PORT: u16 = 5432;
 
 /// One database, and the servers that may have it.
 #[derive(Debug, Clone)]
-pub struct Address {
+pub struct PostgresUrl {
     /// What the library needs.
     pub config: Config,
     /// How much of a server's certificate is checked, if it has one.
-    pub trust: Trust,
-    text: String,
+    pub verification: TlsVerification,
+    redacted: String,
 }
 
 /// Which certificates are accepted, as for `psql`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Trust {
+pub enum TlsVerification {
     /// All: `sslmode` is `prefer` or `require`.
-    Any,
+    Disabled,
     /// Those for the host's name, from an authority in this file, or one that the system knows: `verify-full`.
-    Name(Option<PathBuf>),
+    Full(Option<PathBuf>),
 }
 
 /// A server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Host {
     /// A name or an IP address, and a port.
-    Name(String, u16),
+    Tcp(String, u16),
     /// The folder of a Unix socket, and the port in its name.
-    Folder(PathBuf, u16),
+    Unix(PathBuf, u16),
 }
 
 impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Host::Name(name, port) => write!(f, "{name}:{port}"),
-            Host::Folder(folder, _) => write!(f, "{}", folder.display()),
+            Host::Tcp(name, port) => write!(f, "{name}:{port}"),
+            Host::Unix(dir, _) => write!(f, "{}", dir.display()),
         }
     }
 }
 
-impl Address {
+impl PostgresUrl {
     /// Whether a text is such an address.
-    pub fn is_one(text: &str) -> bool {
+    pub fn has_scheme(text: &str) -> bool {
         text.starts_with("postgres://") || text.starts_with("postgresql://")
     }
 
@@ -55,23 +55,23 @@ impl Address {
     pub fn hosts(&self) -> Vec<Host> {
         let ports = self.config.get_ports();
         let port = |n: usize| ports.get(n).or(ports.first()).copied().unwrap_or(DEFAULT_PORT);
-        let host = |(n, given): (usize, &Given)| match given {
-            Given::Tcp(name) => Host::Name(name.clone(), port(n)),
-            Given::Unix(folder) => Host::Folder(folder.clone(), port(n)),
+        let host = |(n, config_host): (usize, &ConfigHost)| match config_host {
+            ConfigHost::Tcp(name) => Host::Tcp(name.clone(), port(n)),
+            ConfigHost::Unix(dir) => Host::Unix(dir.clone(), port(n)),
         };
         let hosts: Vec<Host> = self.config.get_hosts().iter().enumerate().map(host).collect();
         if hosts.is_empty() {
-            return vec![Host::Name("localhost".to_owned(), port(0))];
+            return vec![Host::Tcp("localhost".to_owned(), port(0))];
         }
         hosts
     }
 }
 
-impl FromStr for Address {
+impl FromStr for PostgresUrl {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Address, String> {
-        if !Address::is_one(text) {
+    fn from_str(text: &str) -> Result<PostgresUrl, String> {
+        if !PostgresUrl::has_scheme(text) {
             return Err("it must be like postgres://USER@HOST/DATABASE".to_owned());
         }
         // Otherwise a part of the password would be shown as the host.
@@ -80,27 +80,27 @@ impl FromStr for Address {
             return Err("write @ as %40 and ? as %3F in names and passwords".to_owned());
         }
         let (base, query) = text.split_once('?').unwrap_or((text, ""));
-        let (mut trust, mut file, mut rest) = (Trust::Any, None, Vec::new());
+        let (mut verification, mut root_cert, mut params) = (TlsVerification::Disabled, None, Vec::new());
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             match pair {
                 "sslmode=verify-full" | "sslmode=verify-ca" => {
-                    trust = Trust::Name(None);
-                    rest.push("sslmode=require");
+                    verification = TlsVerification::Full(None);
+                    params.push("sslmode=require");
                 }
                 pair => match pair.strip_prefix("sslrootcert=") {
-                    Some(path) => file = Some(PathBuf::from(path.replace("%2F", "/"))),
-                    None => rest.push(pair),
+                    Some(path) => root_cert = Some(PathBuf::from(path.replace("%2F", "/"))),
+                    None => params.push(pair),
                 },
             }
         }
-        if let Some(file) = file {
-            trust = Trust::Name(Some(file).filter(|file| file.as_os_str() != "system"));
+        if let Some(root_cert) = root_cert {
+            verification = TlsVerification::Full(Some(root_cert).filter(|file| file.as_os_str() != "system"));
         }
-        let plain = match rest.is_empty() {
+        let url = match params.is_empty() {
             true => base.to_owned(),
-            false => format!("{base}?{}", rest.join("&")),
+            false => format!("{base}?{}", params.join("&")),
         };
-        let mut config: Config = plain.parse().map_err(|error: tokio_postgres::Error| {
+        let mut config: Config = url.parse().map_err(|error: tokio_postgres::Error| {
             std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string)
         })?;
         if config.get_application_name().is_none() {
@@ -112,17 +112,17 @@ impl FromStr for Address {
             }
         }
         if config.get_ssl_mode() == SslMode::Disable {
-            trust = Trust::Any;
+            verification = TlsVerification::Disabled;
         }
-        Ok(Address { config, trust, text: hidden(text) })
+        Ok(PostgresUrl { config, verification, redacted: redact_password(text) })
     }
 }
 
 /// The same without the password.
-fn hidden(text: &str) -> String {
+fn redact_password(text: &str) -> String {
     let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
-    let rest = match rest.split_once('@').and_then(|(login, place)| Some((login.split_once(':')?.0, place))) {
-        Some((user, place)) => format!("{user}:***@{place}"),
+    let rest = match rest.split_once('@').and_then(|(login, location)| Some((login.split_once(':')?.0, location))) {
+        Some((user, location)) => format!("{user}:***@{location}"),
         None => rest.to_owned(),
     };
     let Some((base, query)) = rest.split_once('?') else { return format!("{scheme}://{rest}") };
@@ -132,9 +132,9 @@ fn hidden(text: &str) -> String {
 }
 
 /// Without the password.
-impl fmt::Display for Address {
+impl fmt::Display for PostgresUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
+        f.write_str(&self.redacted)
     }
 }
 
@@ -144,8 +144,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_those_of_psql() {
-        for (text, hosts, shown) in [
+    fn parses_psql_urls_and_redacts_passwords() {
+        for (text, hosts, displayed) in [
             ("postgres://hub@db/hubbub", "db:5432", "postgres://hub@db/hubbub"),
             ("postgresql://hub:s:3@a:1,b:2/x", "a:1 b:2", "postgresql://hub:***@a:1,b:2/x"),
             ("postgres://hub:s/3@db/x", "db:5432", "postgres://hub:***@db/x"),
@@ -153,14 +153,14 @@ mod tests {
             ("postgres:///x?host=/run/postgresql", "/run/postgresql", "postgres:///x?host=/run/postgresql"),
             ("postgres://h/x?sslmode=verify-full", "h:5432", "postgres://h/x?sslmode=verify-full"),
         ] {
-            let address: Address = text.parse().unwrap();
-            let found: Vec<String> = address.hosts().iter().map(ToString::to_string).collect();
-            assert_eq!((found.join(" ").as_str(), address.to_string().as_str()), (hosts, shown));
+            let url: PostgresUrl = text.parse().unwrap();
+            let actual_hosts: Vec<String> = url.hosts().iter().map(ToString::to_string).collect();
+            assert_eq!((actual_hosts.join(" ").as_str(), url.to_string().as_str()), (hosts, displayed));
         }
-        let address: Address = "postgres://h/x?sslmode=verify-full&sslrootcert=/ca.pem".parse().unwrap();
-        assert_eq!(address.trust, Trust::Name(Some("/ca.pem".into())));
-        assert!("postgres://hub:s@3@db/x".parse::<Address>().unwrap_err().contains("%40"));
-        assert!("mysql://h/x".parse::<Address>().is_err());
-        assert!("postgres://h/x?colour=red".parse::<Address>().unwrap_err().contains("colour"));
+        let url: PostgresUrl = "postgres://h/x?sslmode=verify-full&sslrootcert=/ca.pem".parse().unwrap();
+        assert_eq!(url.verification, TlsVerification::Full(Some("/ca.pem".into())));
+        assert!("postgres://hub:s@3@db/x".parse::<PostgresUrl>().unwrap_err().contains("%40"));
+        assert!("mysql://h/x".parse::<PostgresUrl>().is_err());
+        assert!("postgres://h/x?colour=red".parse::<PostgresUrl>().unwrap_err().contains("colour"));
     }
 }

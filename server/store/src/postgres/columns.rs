@@ -8,8 +8,8 @@ use super::connection::Values;
 
 /// Defines the arrays of a statement, in the order of its parameters.
 macro_rules! columns {
-    ($(#[$about:meta])* $name:ident { $($column:ident: $kind:ty),* } $statement:expr) => {
-        $(#[$about])*
+    ($(#[$attr:meta])* $name:ident { $($column:ident: $kind:ty),* } $statement:expr) => {
+        $(#[$attr])*
         #[derive(Default)]
         pub struct $name {
             $($column: Vec<$kind>),*
@@ -53,13 +53,13 @@ macro_rules! add_messages {
     };
 }
 
-/// The statement of [`Messages`] for rows that cannot exist yet. Without speculative insertion, it is cheaper.
-pub const ADD_NEW_MESSAGES: &str = add_messages!("");
+/// The statement of [`MessageRows`] for rows that cannot exist yet. Without speculative insertion, it is cheaper.
+pub const INSERT_NEW_MESSAGES: &str = add_messages!("");
 
 columns! {
     /// New messages. One that is there already was saved before its answer was lost, and is not counted again.
-    Messages {
-        channel: i64, place: i64, server: i32, seq: i64, origin: i32, at_ms: i64, bytes: i32, is_json: bool, sender: String,
+    MessageRows {
+        channel: i64, hlc: i64, server: i32, seq: i64, origin: i32, at_ms: i64, bytes: i32, is_json: bool, sender: String,
         headers: Option<String>, reply: Option<String>, payload: String, payload_bytes: Option<Vec<u8>>
     }
     add_messages!("ON CONFLICT DO NOTHING")
@@ -67,14 +67,14 @@ columns! {
 
 columns! {
     /// The keys under which messages were taken.
-    Keys { channel: i64, stem: String, number: i64, count: i64, seq: i64, place: i64, server: i32, at_ms: i64 }
+    DedupRows { channel: i64, prefix: String, number: i64, count: i64, seq: i64, hlc: i64, server: i32, at_ms: i64 }
     "INSERT INTO hubbub.once SELECT * FROM unnest((SELECT $1::bigint[]), $2::text[], $3::bigint[], $4::bigint[], $5::bigint[],
         $6::bigint[], $7::integer[], $8::bigint[]) ON CONFLICT DO NOTHING"
 }
 
 columns! {
     /// What one server has counted in channels.
-    Counts { channel: i64, server: i32, last_seq: i64, published: i64 }
+    CounterRows { channel: i64, server: i32, last_seq: i64, published: i64 }
     "INSERT INTO hubbub.counted AS old SELECT channel, server, max(last_seq), max(published)
     FROM unnest($1::bigint[], $2::integer[], $3::bigint[], $4::bigint[]) AS new (channel, server, last_seq, published)
     GROUP BY channel, server ON CONFLICT (channel, server) DO UPDATE
@@ -83,7 +83,7 @@ columns! {
 
 columns! {
     /// Keys that may have been taken. The rows of a stem do not overlap, so only one can begin before the first number.
-    Wanted { channel: String, stem: String, first: i64, last: i64 }
+    DedupLookups { channel: String, prefix: String, first: i64, last: i64 }
     "SELECT DISTINCT wanted.channel, wanted.stem, once.number, count, seq, place, server
     FROM unnest($1::text[], $2::text[], $3::bigint[], $4::bigint[]) AS wanted (channel, stem, first, last)
     JOIN hubbub.channel ON channel.name = wanted.channel

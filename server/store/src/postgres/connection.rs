@@ -3,10 +3,10 @@
 //! Every wait has an end, so a server that hangs is like one that is gone. A connection that has failed once is not used
 //! again.
 
-use super::address::{Address, Host};
+use super::address::{PostgresUrl, Host};
 use super::socket::Socket;
 use super::{dialect, tls};
-use crate::{Error, Kind, Param, Sql, ToParam};
+use crate::{Error, ErrorKind, Param, Sql, ToParam};
 use futures::future::poll_fn;
 use futures::stream::FuturesOrdered;
 use futures::StreamExt;
@@ -19,12 +19,12 @@ use std::time::Duration;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::types::ToSql;
-use tokio_postgres::{AsyncMessage, Client, Error as Failure, Row, SimpleQueryMessage, Statement};
+use tokio_postgres::{AsyncMessage, Client, Error as PgError, Row, SimpleQueryMessage, Statement};
 
 /// How long one server may take to accept a connection. A guess: some round trips on a bad line.
-const CONNECT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a statement may take. A guess: a replica that is a little behind, or a large page from a slow disk.
-const ANSWER: Duration = Duration::from_secs(10);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What holds for each connection, whatever the operator has set for applications.
 /// - A hub that hangs or whose machine is gone lets go of its channels before the others stop waiting for them.
@@ -36,7 +36,7 @@ const SETTINGS: &str = "SET idle_in_transaction_session_timeout = '5s'; SET lock
     SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off; SET search_path = hubbub";
 
 /// Polls what moves the bytes. `None` when the connection has ended.
-type Driver = Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<Result<AsyncMessage, Failure>>> + Send>;
+type Driver = Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<Result<AsyncMessage, PgError>>> + Send>;
 /// The values of a statement.
 pub type Values = Vec<Box<dyn ToSql + Sync + Send>>;
 
@@ -50,64 +50,64 @@ pub struct Connection {
     warning: Option<String>,
     /// Whether somebody has said that there is something new.
     is_notified: bool,
-    is_over: bool,
+    is_closed: bool,
 }
 
 impl Connection {
     /// Connects to the first of the servers that accepts writes.
-    pub fn open(address: &Address) -> Result<Connection, Error> {
-        let mut connection = Connection::bare(address)?;
-        connection.script(SETTINGS)?;
+    pub fn open(url: &PostgresUrl) -> Result<Connection, Error> {
+        let mut connection = Connection::connect(url)?;
+        connection.execute_batch(SETTINGS)?;
         Ok(connection)
     }
 
     /// Refuses a pooler that hands out a connection for each transaction. It passes no notifications on.
-    pub fn check_direct(address: &Address) -> Result<(), Error> {
-        let mut listener = Connection::bare(address)?;
-        listener.script("LISTEN hubbub_probe")?;
-        Connection::bare(address)?.script("NOTIFY hubbub_probe")?;
-        let is_heard = listener.listen(ANSWER / 2)?;
-        listener.script("UNLISTEN hubbub_probe")?;
+    pub fn check_direct(url: &PostgresUrl) -> Result<(), Error> {
+        let mut listener = Connection::connect(url)?;
+        listener.execute_batch("LISTEN hubbub_probe")?;
+        Connection::connect(url)?.execute_batch("NOTIFY hubbub_probe")?;
+        let is_notified = listener.wait_for_notification(STATEMENT_TIMEOUT / 2)?;
+        listener.execute_batch("UNLISTEN hubbub_probe")?;
         let message =
             "LISTEN does not work on this connection, as with PgBouncer in transaction mode: connect to \
             PostgreSQL directly, or through a pool in session mode";
-        is_heard.then_some(()).ok_or_else(|| Error::new(Kind::Other, message))
+        is_notified.then_some(()).ok_or_else(|| Error::new(ErrorKind::Other, message))
     }
 
     /// Connects, and leaves nothing in the session.
-    fn bare(address: &Address) -> Result<Connection, Error> {
-        let (mut problems, mut kind) = (Vec::new(), Kind::Away);
-        for host in address.hosts() {
-            match Connection::to(address, &host) {
+    fn connect(url: &PostgresUrl) -> Result<Connection, Error> {
+        let (mut errors, mut kind) = (Vec::new(), ErrorKind::Unavailable);
+        for host in url.hosts() {
+            match Connection::connect_host(url, &host) {
                 Ok(connection) => return Ok(connection),
-                Err(problem) => {
-                    problems.push(format!("{host}: {problem}"));
-                    kind = if problem.kind == Kind::Away { kind } else { problem.kind };
+                Err(error) => {
+                    errors.push(format!("{host}: {error}"));
+                    kind = if error.kind == ErrorKind::Unavailable { kind } else { error.kind };
                 }
             }
         }
-        Err(Error::new(kind, format!("cannot use PostgreSQL ({})", problems.join("; "))))
+        Err(Error::new(kind, format!("cannot use PostgreSQL ({})", errors.join("; "))))
     }
 
-    fn to(address: &Address, host: &Host) -> Result<Connection, Error> {
-        let tls = tls::connector(address, host).map_err(|why| Error::new(Kind::Other, why))?;
+    fn connect_host(url: &PostgresUrl, host: &Host) -> Result<Connection, Error> {
+        let tls = tls::connector(url, host).map_err(|message| Error::new(ErrorKind::Other, message))?;
         let socket =
-            Socket::connect(host, CONNECT).map_err(|error| Error::new(Kind::Away, error.to_string()))?;
-        let opened = async {
-            let mut config = address.config.clone();
-            if let Host::Folder(..) = host {
+            Socket::connect(host, CONNECT_TIMEOUT).map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))?;
+        let handshake = async {
+            let mut config = url.config.clone();
+            if let Host::Unix(..) = host {
                 config.ssl_mode(SslMode::Disable);
             }
             let (client, mut connection) = config
                 .connect_raw(socket.clone(), tls)
                 .await
-                .map_err(|error| Error::new(explain(&error).kind, words(&error)))?;
+                .map_err(|error| Error::new(convert_error(&error).kind, error_message(&error)))?;
             let driver: Driver = Box::new(move |context| connection.poll_message(context));
             Ok((client, driver))
         };
         let (client, driver) = socket
-            .block_on(CONNECT, opened)
-            .unwrap_or_else(|| Err(Error::new(Kind::Away, "it does not answer")))?;
+            .block_on(CONNECT_TIMEOUT, handshake)
+            .unwrap_or_else(|| Err(Error::new(ErrorKind::Unavailable, "it does not answer")))?;
         let mut connection = Connection {
             socket,
             client,
@@ -115,59 +115,59 @@ impl Connection {
             statements: HashMap::new(),
             warning: None,
             is_notified: false,
-            is_over: false,
+            is_closed: false,
         };
         let select = "SELECT current_setting('transaction_read_only'), current_setting('server_encoding')";
-        let answer = connection.run(CONNECT, |client| client.simple_query(select))?;
-        let state = answer.iter().find_map(|part| match part {
+        let response = connection.run(CONNECT_TIMEOUT, |client| client.simple_query(select))?;
+        let state = response.iter().find_map(|message| match message {
             SimpleQueryMessage::Row(row) => row.get(0).zip(row.get(1)),
             _ => None,
         });
         match state {
             Some(("off", "UTF8")) => Ok(connection),
-            Some(("off", other)) => {
+            Some(("off", encoding)) => {
                 let message =
-                    format!("the database has the encoding {other}: create it with ENCODING 'UTF8'");
-                Err(Error::new(Kind::Other, message))
+                    format!("the database has the encoding {encoding}: create it with ENCODING 'UTF8'");
+                Err(Error::new(ErrorKind::Other, message))
             }
-            _ => Err(Error::new(Kind::Away, "it is a replica, or accepts no writes")),
+            _ => Err(Error::new(ErrorKind::Unavailable, "it is a replica, or accepts no writes")),
         }
     }
 
     /// Whether it may be used. Notices if the server has closed it while nobody used it.
     pub fn is_open(&mut self) -> bool {
-        let Connection { socket, driver, warning, is_notified, is_over, .. } = self;
+        let Connection { socket, driver, warning, is_notified, is_closed, .. } = self;
         let closed = poll_fn(|context| {
             while let Some(Ok(message)) = ready!(driver(context)) {
-                hear(message, warning, is_notified);
+                handle_async_message(message, warning, is_notified);
             }
             Poll::Ready(())
         });
-        *is_over = *is_over || socket.block_on(Duration::ZERO, closed).is_some();
-        !*is_over
+        *is_closed = *is_closed || socket.block_on(Duration::ZERO, closed).is_some();
+        !*is_closed
     }
 
     /// Waits for the end of some work with the connection, which moves the bytes meanwhile.
-    fn run<'c, T, W: Future<Output = Result<T, Failure>>>(
+    fn run<'c, T, W: Future<Output = Result<T, PgError>>>(
         &'c mut self,
-        most: Duration,
+        timeout: Duration,
         work: impl FnOnce(&'c Client) -> W,
     ) -> Result<T, Error> {
-        let Connection { socket, client, driver, warning, is_notified, is_over, .. } = self;
-        if *is_over {
-            return Err(Error::new(Kind::Away, "the connection to PostgreSQL was lost"));
+        let Connection { socket, client, driver, warning, is_notified, is_closed, .. } = self;
+        if *is_closed {
+            return Err(Error::new(ErrorKind::Unavailable, "the connection to PostgreSQL was lost"));
         }
         let mut work = pin!(work(client));
-        let done = socket.block_on(
-            most,
+        let result = socket.block_on(
+            timeout,
             poll_fn(|context| {
                 // The answer first: it may have come before the end of the connection.
                 loop {
-                    if let Poll::Ready(done) = work.as_mut().poll(context) {
-                        return Poll::Ready(Some(done));
+                    if let Poll::Ready(result) = work.as_mut().poll(context) {
+                        return Poll::Ready(Some(result));
                     }
                     match driver(context) {
-                        Poll::Ready(Some(Ok(message))) => hear(message, warning, is_notified),
+                        Poll::Ready(Some(Ok(message))) => handle_async_message(message, warning, is_notified),
                         Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
                         Poll::Ready(None) => return Poll::Ready(None),
                         Poll::Pending => return Poll::Pending,
@@ -175,108 +175,108 @@ impl Connection {
                 }
             }),
         );
-        let error = match done {
-            Some(Some(Ok(done))) => return Ok(done),
-            Some(Some(Err(error))) => explain(&error),
-            Some(None) => Error::new(Kind::Away, "PostgreSQL has closed the connection"),
+        let error = match result {
+            Some(Some(Ok(result))) => return Ok(result),
+            Some(Some(Err(error))) => convert_error(&error),
+            Some(None) => Error::new(ErrorKind::Unavailable, "PostgreSQL has closed the connection"),
             None => {
-                let message = format!("PostgreSQL has not answered for {} seconds", most.as_secs());
-                Error::new(Kind::Away, message)
+                let message = format!("PostgreSQL has not answered for {} seconds", timeout.as_secs());
+                Error::new(ErrorKind::Unavailable, message)
             }
         };
-        *is_over |= error.kind == Kind::Away;
+        *is_closed |= error.kind == ErrorKind::Unavailable;
         Err(error)
     }
 
     /// Prepares a statement, unless it is.
-    fn prepare(&mut self, text: &'static str) -> Result<Statement, Error> {
-        if let Some(statement) = self.statements.get(text) {
+    fn prepare(&mut self, sql: &'static str) -> Result<Statement, Error> {
+        if let Some(statement) = self.statements.get(sql) {
             return Ok(statement.clone());
         }
-        let statement = self.run(ANSWER, |client| client.prepare(text))?;
-        self.statements.insert(text, statement.clone());
+        let statement = self.run(STATEMENT_TIMEOUT, |client| client.prepare(sql))?;
+        self.statements.insert(sql, statement.clone());
         Ok(statement)
     }
 
     /// The rows of a statement.
-    pub fn rows(&mut self, text: &'static str, values: &[&(dyn ToSql + Sync)]) -> Result<Vec<Row>, Error> {
-        let statement = self.prepare(text)?;
-        self.run(ANSWER, |client| async move { client.query(&statement, values).await })
+    pub fn fetch_all(&mut self, sql: &'static str, values: &[&(dyn ToSql + Sync)]) -> Result<Vec<Row>, Error> {
+        let statement = self.prepare(sql)?;
+        self.run(STATEMENT_TIMEOUT, |client| async move { client.query(&statement, values).await })
     }
 
     /// The only row of a statement.
-    pub fn one(&mut self, text: &'static str, values: &[&(dyn ToSql + Sync)]) -> Result<Row, Error> {
-        let mut rows = self.rows(text, values)?;
-        rows.pop().ok_or_else(|| Error::new(Kind::Other, "PostgreSQL has found no row"))
+    pub fn fetch_one(&mut self, sql: &'static str, values: &[&(dyn ToSql + Sync)]) -> Result<Row, Error> {
+        let mut rows = self.fetch_all(sql, values)?;
+        rows.pop().ok_or_else(|| Error::new(ErrorKind::Other, "PostgreSQL has found no row"))
     }
 
     /// Runs a statement, and returns how many rows it has changed.
-    pub fn execute(&mut self, text: &'static str, values: &[&(dyn ToSql + Sync)]) -> Result<u64, Error> {
-        let statement = self.prepare(text)?;
-        self.run(ANSWER, |client| async move { client.execute(&statement, values).await })
+    pub fn execute(&mut self, sql: &'static str, values: &[&(dyn ToSql + Sync)]) -> Result<u64, Error> {
+        let statement = self.prepare(sql)?;
+        self.run(STATEMENT_TIMEOUT, |client| async move { client.execute(&statement, values).await })
     }
 
     /// Runs statements without values.
-    pub fn script(&mut self, text: &str) -> Result<(), Error> {
-        self.run(ANSWER, |client| client.batch_execute(text))
+    pub fn execute_batch(&mut self, sql: &str) -> Result<(), Error> {
+        self.run(STATEMENT_TIMEOUT, |client| client.batch_execute(sql))
     }
 
     /// Sends several statements at once, in order, and returns the rows of each. If one fails, the error is that of the
     /// first.
-    pub fn together(&mut self, all: &[(&'static str, Values)]) -> Result<Vec<Vec<Row>>, Error> {
-        let mut prepared = Vec::with_capacity(all.len());
-        for (text, values) in all {
+    pub fn pipeline(&mut self, statements: &[(&'static str, Values)]) -> Result<Vec<Vec<Row>>, Error> {
+        let mut prepared = Vec::with_capacity(statements.len());
+        for (sql, values) in statements {
             let values: Vec<&(dyn ToSql + Sync)> = values.iter().map(|value| &**value as _).collect();
-            prepared.push((self.prepare(text)?, values));
+            prepared.push((self.prepare(sql)?, values));
         }
-        self.run(ANSWER, |client| {
+        self.run(STATEMENT_TIMEOUT, |client| {
             // In order: each is sent when it is first polled.
-            let mut all = FuturesOrdered::new();
+            let mut requests = FuturesOrdered::new();
             for (statement, values) in &prepared {
-                all.push_back(client.query(statement, values));
+                requests.push_back(client.query(statement, values));
             }
             async move {
-                let (mut found, mut failure) = (Vec::new(), None);
-                while let Some(rows) = all.next().await {
+                let (mut results, mut first_error) = (Vec::new(), None);
+                while let Some(rows) = requests.next().await {
                     match rows {
-                        Ok(rows) => found.push(rows),
+                        Ok(rows) => results.push(rows),
                         // Those that follow fail because of it.
-                        Err(error) => drop(failure.get_or_insert(error)),
+                        Err(error) => drop(first_error.get_or_insert(error)),
                     }
                 }
-                failure.map_or(Ok(found), Err)
+                first_error.map_or(Ok(results), Err)
             }
         })
     }
 
     /// The warning that came with the last answers, if there was one.
-    pub fn warning(&mut self) -> Option<String> {
+    pub fn take_warning(&mut self) -> Option<String> {
         self.warning.take()
     }
 
     /// Waits until somebody says that there is something new, or the time is over. Returns whether somebody has.
-    pub fn listen(&mut self, most: Duration) -> Result<bool, Error> {
+    pub fn wait_for_notification(&mut self, timeout: Duration) -> Result<bool, Error> {
         if std::mem::take(&mut self.is_notified) {
             return Ok(true);
         }
         let Connection { socket, driver, warning, is_notified, .. } = self;
-        let heard = socket.block_on(
-            most,
+        let result = socket.block_on(
+            timeout,
             poll_fn(|context| loop {
                 match driver(context) {
-                    Poll::Ready(Some(Ok(message))) => hear(message, warning, is_notified),
-                    Poll::Ready(Some(Err(error))) => return Poll::Ready(Err(explain(&error))),
+                    Poll::Ready(Some(Ok(message))) => handle_async_message(message, warning, is_notified),
+                    Poll::Ready(Some(Err(error))) => return Poll::Ready(Err(convert_error(&error))),
                     Poll::Ready(None) => {
                         let message = "PostgreSQL has closed the connection";
-                        return Poll::Ready(Err(Error::new(Kind::Away, message)));
+                        return Poll::Ready(Err(Error::new(ErrorKind::Unavailable, message)));
                     }
                     Poll::Pending if std::mem::take(is_notified) => return Poll::Ready(Ok(true)),
                     Poll::Pending => return Poll::Pending,
                 }
             }),
         );
-        self.is_over |= matches!(heard, Some(Err(_)));
-        heard.unwrap_or(Ok(false))
+        self.is_closed |= matches!(result, Some(Err(_)));
+        result.unwrap_or(Ok(false))
     }
 }
 
@@ -284,7 +284,7 @@ impl Sql for Connection {
     fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<crate::Row>, Error> {
         let params: Vec<Param<'_>> = params.iter().map(|param| param.to_param()).collect();
         let params: Vec<&(dyn ToSql + Sync)> = params.iter().map(|param| param as _).collect();
-        self.rows(sql, &params)?.iter().map(dialect::decode).collect()
+        self.fetch_all(sql, &params)?.iter().map(dialect::decode).collect()
     }
 
     fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
@@ -294,7 +294,7 @@ impl Sql for Connection {
 
     fn execute_many(&mut self, sql: &'static str, rows: &[Vec<Param<'_>>]) -> Result<Vec<u64>, Error> {
         let statement = &self.prepare(sql)?;
-        self.run(ANSWER, |client| async move {
+        self.run(STATEMENT_TIMEOUT, |client| async move {
             // Each request is sent when it is first polled, and `FuturesOrdered` polls in order.
             let requests: FuturesOrdered<_> =
                 rows.iter().map(|row| client.execute_raw(statement, row)).collect();
@@ -303,7 +303,7 @@ impl Sql for Connection {
     }
 }
 
-fn hear(message: AsyncMessage, warning: &mut Option<String>, is_notified: &mut bool) {
+fn handle_async_message(message: AsyncMessage, warning: &mut Option<String>, is_notified: &mut bool) {
     match message {
         AsyncMessage::Notice(notice) if notice.parsed_severity() == Some(Severity::Warning) => {
             warning.get_or_insert_with(|| notice.message().to_owned());
@@ -314,47 +314,47 @@ fn hear(message: AsyncMessage, warning: &mut Option<String>, is_notified: &mut b
 }
 
 /// What went wrong, without "db error".
-fn words(error: &Failure) -> String {
+fn error_message(error: &PgError) -> String {
     match error.as_db_error() {
-        Some(told) => told.message().to_owned(),
+        Some(db_error) => db_error.message().to_owned(),
         None => std::error::Error::source(error).map_or_else(|| error.to_string(), ToString::to_string),
     }
 }
 
-fn has_source<E: std::error::Error + 'static>(error: &Failure) -> bool {
+fn has_source<E: std::error::Error + 'static>(error: &PgError) -> bool {
     std::error::Error::source(error).is_some_and(|source| source.is::<E>())
 }
 
 /// Turns an error into one for the caller.
-fn explain(error: &Failure) -> Error {
-    let severity = error.as_db_error().and_then(|told| told.parsed_severity());
-    let is_in =
+fn convert_error(error: &PgError) -> Error {
+    let severity = error.as_db_error().and_then(|db_error| db_error.parsed_severity());
+    let is_in_class =
         |code: &SqlState, classes: &[&str]| classes.iter().any(|class| code.code().starts_with(class));
-    let (kind, what) = match error.code() {
+    let (kind, summary) = match error.code() {
         // A wrong password, or no such database: waiting does not help.
-        Some(code) if is_in(code, &["28", "3D", "42"]) => (Kind::Other, "PostgreSQL refused"),
+        Some(code) if is_in_class(code, &["28", "3D", "42"]) => (ErrorKind::Other, "PostgreSQL refused"),
         _ if matches!(severity, Some(Severity::Fatal | Severity::Panic)) => {
-            (Kind::Away, "PostgreSQL has ended the connection")
+            (ErrorKind::Unavailable, "PostgreSQL has ended the connection")
         }
         Some(&SqlState::LOCK_NOT_AVAILABLE) => {
-            (Kind::Away, "somebody else holds a lock in PostgreSQL for too long")
+            (ErrorKind::Unavailable, "somebody else holds a lock in PostgreSQL for too long")
         }
-        Some(&SqlState::DISK_FULL) => (Kind::Full, "the disk of PostgreSQL is full"),
+        Some(&SqlState::DISK_FULL) => (ErrorKind::Full, "the disk of PostgreSQL is full"),
         Some(code)
             if *code == SqlState::T_R_DEADLOCK_DETECTED || *code == SqlState::T_R_SERIALIZATION_FAILURE =>
         {
-            (Kind::InUse, "another server was writing the same")
+            (ErrorKind::InUse, "another server was writing the same")
         }
         Some(code) if *code == SqlState::READ_ONLY_SQL_TRANSACTION => {
-            (Kind::Away, "PostgreSQL accepts no writes any more")
+            (ErrorKind::Unavailable, "PostgreSQL accepts no writes any more")
         }
         // Class 57 is an operator's intervention, such as a shutdown; 08 are connections, 53 resources.
-        Some(code) if is_in(code, &["57P", "08", "53"]) => (Kind::Away, "PostgreSQL is not available"),
-        Some(_) => (Kind::Other, "PostgreSQL refused"),
+        Some(code) if is_in_class(code, &["57P", "08", "53"]) => (ErrorKind::Unavailable, "PostgreSQL is not available"),
+        Some(_) => (ErrorKind::Other, "PostgreSQL refused"),
         None if error.is_closed() || has_source::<io::Error>(error) => {
-            (Kind::Away, "the connection to PostgreSQL was lost")
+            (ErrorKind::Unavailable, "the connection to PostgreSQL was lost")
         }
-        None => (Kind::Other, "PostgreSQL cannot be used"),
+        None => (ErrorKind::Other, "PostgreSQL cannot be used"),
     };
-    Error::new(kind, format!("{what}: {}", words(error)))
+    Error::new(kind, format!("{summary}: {}", error_message(error)))
 }

@@ -1,14 +1,14 @@
 //! Converts between the values of [`crate::sql`] and PostgreSQL's types.
 
-use crate::{Error, Kind, Param, Row, Value};
+use crate::{Error, ErrorKind, Param, Row, Value};
 use bytes::BytesMut;
 use std::borrow::Cow;
 use tokio_postgres::types::{to_sql_checked, FromSql, IsNull, ToSql, Type};
 
-type Converted<T> = Result<T, Box<dyn std::error::Error + Sync + Send>>;
+type ConversionResult<T> = Result<T, Box<dyn std::error::Error + Sync + Send>>;
 
 impl ToSql for Param<'_> {
-    fn to_sql(&self, ty: &Type, out: &mut BytesMut) -> Converted<IsNull> {
+    fn to_sql(&self, ty: &Type, out: &mut BytesMut) -> ConversionResult<IsNull> {
         match *self {
             Param::Null => Ok(IsNull::Yes),
             Param::Int(number) if *ty == Type::BOOL => (number != 0).to_sql(ty, out),
@@ -40,7 +40,7 @@ fn without_nul(text: &str) -> Cow<'_, str> {
 }
 
 impl<'a> FromSql<'a> for Value {
-    fn from_sql(ty: &Type, raw: &'a [u8]) -> Converted<Value> {
+    fn from_sql(ty: &Type, raw: &'a [u8]) -> ConversionResult<Value> {
         Ok(match *ty {
             Type::BOOL => Value::Int(bool::from_sql(ty, raw)?.into()),
             Type::INT4 => Value::Int(i32::from_sql(ty, raw)?.into()),
@@ -51,7 +51,7 @@ impl<'a> FromSql<'a> for Value {
         })
     }
 
-    fn from_sql_null(_: &Type) -> Converted<Value> {
+    fn from_sql_null(_: &Type) -> ConversionResult<Value> {
         Ok(Value::Null)
     }
 
@@ -64,6 +64,6 @@ pub(super) fn decode(row: &tokio_postgres::Row) -> Result<Row, Error> {
     let values: Result<_, _> = (0..row.len()).map(|index| row.try_get(index)).collect();
     values.map(Row).map_err(|error| {
         let source = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
-        Error::new(Kind::Other, format!("{error}: {source}"))
+        Error::new(ErrorKind::Other, format!("{error}: {source}"))
     })
 }

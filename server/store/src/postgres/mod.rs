@@ -17,10 +17,10 @@ mod tls;
 mod transaction;
 mod watch;
 
-pub use address::Address;
+pub use address::PostgresUrl;
 
 use crate::repository::retention::Cleaner;
-use crate::{Adds, Budget, Database, Durability, Error, Expiry, Kind, Reader, Transaction, Watch};
+use crate::{WriteIntent, Budget, Database, Durability, Error, Expiry, ErrorKind, Reader, Transaction, Watch};
 use connection::Connection;
 use reader::PostgresReader;
 use std::collections::HashMap;
@@ -28,17 +28,17 @@ use transaction::PostgresTransaction;
 use watch::PostgresWatch;
 
 /// So many times more rows are deleted at a time than in SQLite: PostgreSQL only marks them. A guess.
-const CHEAPER: usize = 10;
+const CLEAN_BATCH_FACTOR: usize = 10;
 
 /// The database as one server writes to it.
 pub struct Postgres {
-    address: Address,
+    url: PostgresUrl,
     /// `None` after it has failed. The next transaction opens another.
     session: Option<Session>,
     server: i32,
     /// The process of PostgreSQL that served the last session.
-    pid: i32,
-    last_place: u64,
+    backend_pid: i32,
+    last_hlc: u64,
     origin: String,
     cleaner: Cleaner,
 }
@@ -52,11 +52,11 @@ struct Session {
 
 impl Postgres {
     /// Opens the database for the server of this name, and creates its tables.
-    pub fn open(address: Address, name: &str) -> Result<Postgres, Error> {
-        Connection::check_direct(&address)?;
-        let mut connection = Connection::open(&address)?;
+    pub fn open(url: PostgresUrl, name: &str) -> Result<Postgres, Error> {
+        Connection::check_direct(&url)?;
+        let mut connection = Connection::open(&url)?;
         // A server may start while the replica is away. Its first durable commit takes this along.
-        connection.script("SET synchronous_commit = local")?;
+        connection.execute_batch("SET synchronous_commit = local")?;
         schema::upgrade(&mut connection)?;
         let insert = "INSERT INTO hubbub.server (number, name)
             SELECT number, $1 FROM (
@@ -65,33 +65,33 @@ impl Postgres {
             WHERE NOT EXISTS (SELECT FROM hubbub.server WHERE server.number = candidate.number) ORDER BY n LIMIT 1
             ON CONFLICT (name) DO NOTHING";
         connection.execute(insert, &[&name])?;
-        await_last_session(&mut connection, name)?;
+        wait_for_previous_session(&mut connection, name)?;
         // A server that is merely reconnecting registers again.
         let delete_stopped = "DELETE FROM peer WHERE name NOT IN (SELECT name FROM server JOIN pg_locks
             ON locktype = 'advisory' AND classid = 7411 AND objid = number::oid
             AND database = (SELECT oid FROM pg_database WHERE datname = current_database()))";
-        connection.script(delete_stopped)?;
-        connection.script("RESET synchronous_commit")?;
+        connection.execute_batch(delete_stopped)?;
+        connection.execute_batch("RESET synchronous_commit")?;
         let select = "SELECT number, (SELECT origin FROM hubbub.hub),
             (SELECT coalesce(max(last_place), 0) FROM hubbub.channel) FROM hubbub.server WHERE name = $1";
-        let row = connection.one(select, &[&name])?;
-        let (server, origin, last_place) = (row.get(0), row.get(1), row.get::<_, i64>(2) as u64);
-        let Some(pid) = claim(&mut connection, server)? else {
+        let row = connection.fetch_one(select, &[&name])?;
+        let (server, origin, last_hlc) = (row.get(0), row.get(1), row.get::<_, i64>(2) as u64);
+        let Some(backend_pid) = try_lock_server(&mut connection, server)? else {
             let message =
                 format!("a server called {name} uses this database: stop it, or choose another --name");
-            return Err(Error::new(Kind::InUse, message));
+            return Err(Error::new(ErrorKind::InUse, message));
         };
         let session = Some(Session { connection, origins: HashMap::new() });
-        Ok(Postgres { address, session, server, pid, last_place, origin, cleaner: Cleaner::default() })
+        Ok(Postgres { url, session, server, backend_pid, last_hlc, origin, cleaner: Cleaner::default() })
     }
 
-    /// Like [`Postgres::open`], but fails with [`Kind::Damaged`] instead of creating the tables.
-    pub fn open_existing(address: Address, name: &str) -> Result<Postgres, Error> {
-        Connection::check_direct(&address)?;
-        if !schema::exists(&mut Connection::open(&address)?)? {
-            return Err(Error::new(Kind::Damaged, "the schema hubbub is missing or empty"));
+    /// Like [`Postgres::open`], but fails with [`ErrorKind::Corrupt`] instead of creating the tables.
+    pub fn open_existing(url: PostgresUrl, name: &str) -> Result<Postgres, Error> {
+        Connection::check_direct(&url)?;
+        if !schema::exists(&mut Connection::open(&url)?)? {
+            return Err(Error::new(ErrorKind::Corrupt, "the schema hubbub is missing or empty"));
         }
-        Postgres::open(address, name)
+        Postgres::open(url, name)
     }
 
     /// The connection, or a new one.
@@ -107,29 +107,29 @@ impl Postgres {
     /// Connects when the last session is over, so that its last transaction is either committed or not. If that waits for
     /// the replica, it is left to wait: otherwise subscribers would get what only one machine has.
     fn reconnect(&mut self) -> Result<Connection, Error> {
-        let mut connection = Connection::open(&self.address)?;
-        let end = "SELECT pg_terminate_backend(pid, 2000) FROM pg_locks JOIN pg_stat_activity USING (pid)
+        let mut connection = Connection::open(&self.url)?;
+        let terminate = "SELECT pg_terminate_backend(pid, 2000) FROM pg_locks JOIN pg_stat_activity USING (pid)
             WHERE pid = $1 AND locktype = 'advisory' AND classid = 7411 AND objid = $2::integer::oid
             AND wait_event_type IN ('Client', 'Lock')";
-        connection.rows(end, &[&self.pid, &self.server])?;
+        connection.fetch_all(terminate, &[&self.backend_pid, &self.server])?;
         let message = "PostgreSQL has not finished the last commit, or another server of this name uses it";
-        self.pid = claim(&mut connection, self.server)?.ok_or_else(|| Error::new(Kind::Away, message))?;
+        self.backend_pid = try_lock_server(&mut connection, self.server)?.ok_or_else(|| Error::new(ErrorKind::Unavailable, message))?;
         Ok(connection)
     }
 }
 
 /// Waits, up to `lock_timeout`, until no session has the number of this server. A session outlives its process for a moment.
-fn await_last_session(connection: &mut Connection, name: &str) -> Result<(), Error> {
-    let server: i32 = connection.one("SELECT number FROM hubbub.server WHERE name = $1", &[&name])?.get(0);
-    connection.script(&format!(
+fn wait_for_previous_session(connection: &mut Connection, name: &str) -> Result<(), Error> {
+    let server: i32 = connection.fetch_one("SELECT number FROM hubbub.server WHERE name = $1", &[&name])?.get(0);
+    connection.execute_batch(&format!(
         "DO $$ BEGIN PERFORM pg_advisory_xact_lock(7411, {server}); EXCEPTION WHEN lock_not_available THEN NULL; END $$"
     ))
 }
 
 /// Shows others that a server lives, as long as the connection does. Returns the connection's process, unless another
 /// one has the server's number.
-fn claim(connection: &mut Connection, server: i32) -> Result<Option<i32>, Error> {
-    let rows = connection.rows("SELECT pg_backend_pid() WHERE pg_try_advisory_lock(7411, $1)", &[&server])?;
+fn try_lock_server(connection: &mut Connection, server: i32) -> Result<Option<i32>, Error> {
+    let rows = connection.fetch_all("SELECT pg_backend_pid() WHERE pg_try_advisory_lock(7411, $1)", &[&server])?;
     Ok(rows.first().map(|row| row.get(0)))
 }
 
@@ -138,8 +138,8 @@ impl Database for Postgres {
         self.server as u16
     }
 
-    fn last_place(&self) -> u64 {
-        self.last_place
+    fn last_hlc(&self) -> u64 {
+        self.last_hlc
     }
 
     fn origin(&self) -> &str {
@@ -147,20 +147,20 @@ impl Database for Postgres {
     }
 
     fn reader(&self) -> Result<Box<dyn Reader>, Error> {
-        Ok(Box::new(PostgresReader::new(self.address.clone(), self.server)))
+        Ok(Box::new(PostgresReader::new(self.url.clone(), self.server)))
     }
 
     fn watch(&self) -> Result<Box<dyn Watch>, Error> {
-        Ok(Box::new(PostgresWatch::new(self.address.clone())))
+        Ok(Box::new(PostgresWatch::new(self.url.clone())))
     }
 
     fn begin<'a>(
         &'a mut self,
         durability: Durability,
-        adds: &[Adds],
+        intents: &[WriteIntent],
     ) -> Result<Box<dyn Transaction + 'a>, Error> {
         let server = self.server;
-        Ok(Box::new(PostgresTransaction::begin(self.session()?, server, durability, adds)?))
+        Ok(Box::new(PostgresTransaction::begin(self.session()?, server, durability, intents)?))
     }
 
     fn sync(&mut self) -> Result<(), Error> {
@@ -168,21 +168,21 @@ impl Database for Postgres {
         Ok(())
     }
 
-    fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, most: usize) -> Result<bool, Error> {
+    fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, limit: usize) -> Result<bool, Error> {
         // After an error, the plan is dropped.
         let (server, mut cleaner) = (self.server, std::mem::take(&mut self.cleaner));
         cleaner.sweep = budget.or(cleaner.sweep);
         let connection = &mut self.session()?.connection;
         let mut clean = || {
-            connection.script("BEGIN; SET LOCAL synchronous_commit = off")?;
+            connection.execute_batch("BEGIN; SET LOCAL synchronous_commit = off")?;
             connection.execute("UPDATE hubbub.server SET seen = now() WHERE number = $1", &[&server])?;
             // It never waits for another server's cleaning.
-            let is_locked: bool = connection.one("SELECT pg_try_advisory_xact_lock(7411, -2)", &[])?.get(0);
-            Ok(is_locked && cleaner.clean(connection, expiry, most.saturating_mul(CHEAPER))?)
+            let is_locked: bool = connection.fetch_one("SELECT pg_try_advisory_xact_lock(7411, -2)", &[])?.get(0);
+            Ok(is_locked && cleaner.clean(connection, expiry, limit.saturating_mul(CLEAN_BATCH_FACTOR))?)
         };
-        let cleaned: Result<bool, Error> = clean();
-        let ended = connection.script(if cleaned.is_ok() { "COMMIT" } else { "ROLLBACK" });
-        let has_more = cleaned.and_then(|has_more| ended.map(|()| has_more))?;
+        let clean_result: Result<bool, Error> = clean();
+        let end_result = connection.execute_batch(if clean_result.is_ok() { "COMMIT" } else { "ROLLBACK" });
+        let has_more = clean_result.and_then(|has_more| end_result.map(|()| has_more))?;
         self.cleaner = cleaner;
         Ok(has_more)
     }

@@ -1,30 +1,30 @@
 //! Reads from PostgreSQL, over a connection of its own that is opened when it is needed.
 
-use super::address::Address;
+use super::address::PostgresUrl;
 use super::connection::Connection;
-use crate::{Channel, Error, Expiry, Keep, Kind, Reader, Row, Sql, ToParam};
+use crate::{ChannelRow, Error, Expiry, RetentionLimits, ErrorKind, Reader, Row, Sql, ToParam};
 use std::time::{Duration, Instant};
 
 /// After a failure to connect, reads fail at once for so long: each of those that wait would take seconds. A guess.
-const AGAIN: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 /// A reader.
 pub struct PostgresReader {
-    address: Address,
+    url: PostgresUrl,
     connection: Option<Connection>,
     generation: u64,
-    failed: Option<Instant>,
+    failed_at: Option<Instant>,
     expiry: Expiry,
     server: i32,
 }
 
 impl PostgresReader {
-    pub fn new(address: Address, server: i32) -> PostgresReader {
+    pub fn new(url: PostgresUrl, server: i32) -> PostgresReader {
         PostgresReader {
-            address,
+            url,
             connection: None,
             generation: 0,
-            failed: None,
+            failed_at: None,
             expiry: Expiry::NEVER,
             server,
         }
@@ -32,12 +32,12 @@ impl PostgresReader {
 
     fn connection(&mut self) -> Result<&mut Connection, Error> {
         self.connection.take_if(|connection| !connection.is_open());
-        if self.connection.is_none() && self.failed.is_none_or(|at| at.elapsed() > AGAIN) {
+        if self.connection.is_none() && self.failed_at.is_none_or(|at| at.elapsed() > RECONNECT_DELAY) {
             self.connection =
-                Some(Connection::open(&self.address).inspect_err(|_| self.failed = Some(Instant::now()))?);
+                Some(Connection::open(&self.url).inspect_err(|_| self.failed_at = Some(Instant::now()))?);
             self.generation += 1;
         }
-        self.connection.as_mut().ok_or_else(|| Error::new(Kind::Away, "there is no connection to PostgreSQL"))
+        self.connection.as_mut().ok_or_else(|| Error::new(ErrorKind::Unavailable, "there is no connection to PostgreSQL"))
     }
 }
 
@@ -54,9 +54,9 @@ impl Sql for PostgresReader {
 impl Reader for PostgresReader {
     fn snapshot(&mut self, work: &mut dyn FnMut(&mut dyn Sql) -> Result<(), Error>) -> Result<(), Error> {
         let connection = self.connection()?;
-        connection.script("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")?;
+        connection.execute_batch("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")?;
         let result = work(connection);
-        result.and(connection.script("ROLLBACK"))
+        result.and(connection.execute_batch("ROLLBACK"))
     }
 
     fn generation(&self) -> u64 {
@@ -71,20 +71,20 @@ impl Reader for PostgresReader {
         self.expiry
     }
 
-    fn channels(&mut self, each: &mut dyn FnMut(Channel<'_>)) -> Result<(), Error> {
+    fn channels(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
         let select = "SELECT name, created_ms, coalesce(counted.last_seq, 0), coalesce(published, 0), stays, kept, keep_ms,
             keep_bytes, messages > 0
             FROM hubbub.channel LEFT JOIN hubbub.counted ON counted.channel = id AND server = $1 WHERE name IS NOT NULL";
         let server = self.server;
-        for row in self.connection()?.rows(select, &[&server])? {
+        for row in self.connection()?.fetch_all(select, &[&server])? {
             let number = |column| row.get::<_, Option<i64>>(column).map(|number| number as u64);
-            each(Channel {
+            visit(ChannelRow {
                 name: row.get(0),
                 created_ms: row.get(1),
                 last_seq: number(2).unwrap_or_default(),
                 published: number(3).unwrap_or_default(),
-                stays: row.get(4),
-                keep: row.get::<_, bool>(5).then(|| Keep { ms: number(6), bytes: number(7) }),
+                is_permanent: row.get(4),
+                retention: row.get::<_, bool>(5).then(|| RetentionLimits { max_age_ms: number(6), max_bytes: number(7) }),
                 has_messages: row.get(8),
             });
         }

@@ -1,10 +1,10 @@
 //! The tables in PostgreSQL, in a schema of their own, and how those of older versions become new ones.
 
 use super::connection::Connection;
-use crate::{migrations, respell, Error, Kind};
+use crate::{migrations, respell, Error, ErrorKind};
 
 /// The migrations that precede [`migrations::SHARED`].
-const OWN: &[&str] = &[
+const POSTGRES_MIGRATIONS: &[&str] = &[
     include_str!("../../migrations/postgres/v1.sql"),
     include_str!("../../migrations/postgres/v2.sql"),
     include_str!("../../migrations/postgres/v3.sql"),
@@ -15,43 +15,43 @@ const LOCK: &str = "SELECT pg_advisory_xact_lock(7411, -1)";
 
 /// Creates the tables, or brings them to the last version.
 pub fn upgrade(connection: &mut Connection) -> Result<(), Error> {
-    connection.script("BEGIN")?;
+    connection.execute_batch("BEGIN")?;
     // After an error, the caller drops the connection.
-    steps(connection)?;
-    connection.script("COMMIT")
+    apply_migrations(connection)?;
+    connection.execute_batch("COMMIT")
 }
 
 /// Returns whether the database has the tables of any version.
 pub fn exists(connection: &mut Connection) -> Result<bool, Error> {
     let select = "SELECT count(*) > 0 FROM pg_tables WHERE schemaname = 'hubbub' AND tablename = 'hub'";
-    Ok(connection.one(select, &[])?.get(0))
+    Ok(connection.fetch_one(select, &[])?.get(0))
 }
 
-fn steps(connection: &mut Connection) -> Result<(), Error> {
-    connection.script(LOCK)?;
+fn apply_migrations(connection: &mut Connection) -> Result<(), Error> {
+    connection.execute_batch(LOCK)?;
     let version = match exists(connection)? {
         false => {
-            connection.script("CREATE SCHEMA IF NOT EXISTS hubbub")?;
+            connection.execute_batch("CREATE SCHEMA IF NOT EXISTS hubbub")?;
             0
         }
-        true => connection.one("SELECT version FROM hubbub.hub", &[])?.get::<_, i32>(0) as usize,
+        true => connection.fetch_one("SELECT version FROM hubbub.hub", &[])?.get::<_, i32>(0) as usize,
     };
-    let steps: Vec<_> = OWN.iter().map(|&sql| sql.to_owned()).chain(migrations::shared("postgres")).collect();
+    let steps: Vec<_> = POSTGRES_MIGRATIONS.iter().map(|&sql| sql.to_owned()).chain(migrations::shared("postgres")).collect();
     if version > steps.len() {
         let message = format!(
             "the database was written by a newer Hubbub (its version is {version}, this server knows {}): install that one",
             steps.len()
         );
-        return Err(Error::new(Kind::Other, message));
+        return Err(Error::new(ErrorKind::Other, message));
     }
     for step in &steps[version..] {
-        connection.script(step)?;
-        if migrations::respells_names(step) {
+        connection.execute_batch(step)?;
+        if migrations::needs_name_conversion(step) {
             respell::run(connection, true)?;
         }
     }
     if version < steps.len() {
-        connection.script(&format!("UPDATE hubbub.hub SET version = {}", steps.len()))?;
+        connection.execute_batch(&format!("UPDATE hubbub.hub SET version = {}", steps.len()))?;
     }
     Ok(())
 }

@@ -44,14 +44,14 @@ impl Socket {
     /// Connects to the first address of `host` that accepts. The addresses share `timeout`.
     pub fn connect(host: &Host, timeout: Duration) -> io::Result<Socket> {
         let socket = match host {
-            Host::Folder(folder, port) => {
+            Host::Unix(dir, port) => {
                 let socket = socket2::Socket::new(Domain::UNIX, Type::STREAM, None)?;
                 // A full backlog then fails instead of blocking.
                 socket.set_nonblocking(true)?;
-                socket.connect(&SockAddr::unix(folder.join(format!(".s.PGSQL.{port}")))?)?;
+                socket.connect(&SockAddr::unix(dir.join(format!(".s.PGSQL.{port}")))?)?;
                 socket
             }
-            Host::Name(name, port) => connect_tcp(name, *port, timeout)?,
+            Host::Tcp(name, port) => connect_tcp(name, *port, timeout)?,
         };
         let [wants_read, wants_write, is_woken] = [false; 3].map(AtomicBool::new);
         Ok(Socket(Arc::new(State { socket, wants_read, wants_write, is_woken })))

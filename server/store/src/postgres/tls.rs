@@ -1,6 +1,6 @@
 //! TLS to a PostgreSQL server.
 
-use super::address::{Address, Host, Trust};
+use super::address::{PostgresUrl, Host, TlsVerification};
 use super::socket::Socket;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{self, CryptoProvider};
@@ -23,17 +23,17 @@ pub struct Connector {
 }
 
 /// What encrypts the connection to a host.
-pub fn connector(address: &Address, host: &Host) -> Result<Connector, String> {
+pub fn connector(url: &PostgresUrl, host: &Host) -> Result<Connector, String> {
     let provider = Arc::new(crypto::aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
-    let config = match &address.trust {
-        Trust::Any => {
-            let any = Arc::new(AnyCertificate(provider));
-            builder.dangerous().with_custom_certificate_verifier(any).with_no_client_auth()
+    let config = match &url.verification {
+        TlsVerification::Disabled => {
+            let verifier = Arc::new(AcceptAnyCertificate(provider));
+            builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()
         }
-        Trust::Name(file) => {
+        TlsVerification::Full(file) => {
             let mut roots = RootCertStore::empty();
             let certificates = match file {
                 None => rustls_native_certs::load_native_certs().certs,
@@ -46,16 +46,16 @@ pub fn connector(address: &Address, host: &Host) -> Result<Connector, String> {
         }
     };
     // Unix sockets have no TLS.
-    let name = if let Host::Name(name, _) = host { name.clone() } else { "localhost".to_owned() };
+    let name = if let Host::Tcp(name, _) = host { name.clone() } else { "localhost".to_owned() };
     let name = ServerName::try_from(name).map_err(|error| error.to_string())?;
     Ok(Connector { tls: TlsConnector::from(Arc::new(config)), name })
 }
 
 /// Accepts every certificate, as `psql` does unless it is told to verify.
 #[derive(Debug)]
-struct AnyCertificate(Arc<CryptoProvider>);
+struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for AnyCertificate {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -93,25 +93,25 @@ impl ServerCertVerifier for AnyCertificate {
 }
 
 /// An encrypted stream.
-pub struct Encrypted(tokio_rustls::client::TlsStream<Socket>);
+pub struct TlsSocket(tokio_rustls::client::TlsStream<Socket>);
 
 impl TlsConnect<Socket> for Connector {
-    type Stream = Encrypted;
+    type Stream = TlsSocket;
     type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<Encrypted>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = io::Result<TlsSocket>> + Send>>;
 
     fn connect(self, stream: Socket) -> Self::Future {
-        Box::pin(async move { self.tls.connect(self.name, stream).await.map(Encrypted) })
+        Box::pin(async move { self.tls.connect(self.name, stream).await.map(TlsSocket) })
     }
 }
 
-impl TlsStream for Encrypted {
+impl TlsStream for TlsSocket {
     fn channel_binding(&self) -> ChannelBinding {
         ChannelBinding::none()
     }
 }
 
-impl AsyncRead for Encrypted {
+impl AsyncRead for TlsSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -121,7 +121,7 @@ impl AsyncRead for Encrypted {
     }
 }
 
-impl AsyncWrite for Encrypted {
+impl AsyncWrite for TlsSocket {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -1,13 +1,13 @@
 //! One transaction in PostgreSQL. Beginning it locks the channels and reads what is needed of them. Until the commit, everything
 //! is in memory here; then it is sent at once. So a transaction takes two round trips, however much it has.
 
-use super::columns::{Counts, Keys, Messages, Wanted, ADD_NEW_MESSAGES};
+use super::columns::{CounterRows, DedupRows, MessageRows, DedupLookups, INSERT_NEW_MESSAGES};
 use super::connection::{Connection, Values};
 use super::Session;
 use crate::page::{from_columns, to_columns};
 use crate::repository::queue::{NewJob, QueueId};
 use crate::{
-    Adds, ChannelState, Durability, Error, Kind, Param, Payload, Record, Sql, Taken, ToParam, Transaction,
+    WriteIntent, ChannelState, Durability, Error, ErrorKind, Param, Payload, Record, Sql, DedupRecord, ToParam, Transaction,
 };
 use hubbub_shared::message_id::MessageId;
 use std::collections::{BTreeSet, HashMap};
@@ -21,53 +21,53 @@ pub struct PostgresTransaction<'a> {
     server: i32,
     /// The numbers of origins in the database.
     origins: &'a mut HashMap<Box<str>, i32>,
-    channels: HashMap<Box<str>, Known>,
-    taken: HashMap<(Box<str>, Box<str>), Vec<Taken>>,
-    new: Collected,
+    channels: HashMap<Box<str>, LockedChannel>,
+    dedup_records: HashMap<(Box<str>, Box<str>), Vec<DedupRecord>>,
+    rows: BufferedRows,
     /// What is sent after that, in order.
-    later: Vec<(&'static str, Values)>,
+    deferred: Vec<(&'static str, Values)>,
     /// Read together with the locks, so that a publish needs no further round trip.
     groups_version: i64,
     sessions_version: i64,
     /// The last position of a durable message, once its row is locked, and whether the commit has to store it.
     position: Option<(u64, bool)>,
-    is_over: bool,
+    is_committed: bool,
 }
 
 /// A locked row, as it will be.
 #[derive(Debug, Clone, Default)]
-struct Known {
+struct LockedChannel {
     id: i64,
     last_seq: i64,
-    last_place: i64,
+    last_hlc: i64,
     messages: i64,
     bytes: i64,
-    is_kept: bool,
+    is_durable: bool,
     deleted_version: i64,
 }
 
 /// Rows that are not sent yet.
 #[derive(Default)]
-struct Collected {
-    messages: Messages,
+struct BufferedRows {
+    messages: MessageRows,
     /// Whether one of the messages may be stored already.
     may_conflict: bool,
-    keys: Keys,
-    counts: Counts,
+    keys: DedupRows,
+    counts: CounterRows,
 }
 
 /// A lock is written to the log. So even a commit of nothing but repeated messages waits until the replica has all before it.
 ///
 /// The subquery keeps the plan cached, as in [`super::columns`]. `+ 0` keeps it from scanning the primary key for its order.
-const LOCK: &str =
+const LOCK_CHANNELS: &str =
     "SELECT name, id, last_seq, last_place, messages, bytes, kept, deleted_version FROM hubbub.channel
     WHERE name = ANY((SELECT $1::text[])::text[]) ORDER BY id + 0 FOR UPDATE";
 const LOCK_POSITION: &str = "SELECT position FROM hubbub.durable_position FOR UPDATE";
-const VERSIONS: &str =
+const SELECT_VERSIONS: &str =
     "SELECT groups_version, coalesce((SELECT version FROM hubbub.mqtt_feed WHERE name = 'sessions'), 0) FROM hubbub.hub";
-const CREATE: &str = "INSERT INTO hubbub.channel (name, created_ms)
+const CREATE_CHANNELS: &str = "INSERT INTO hubbub.channel (name, created_ms)
     SELECT name, extract(epoch FROM now()) * 1000 FROM unnest($1::text[]) AS name ON CONFLICT (name) DO NOTHING";
-const SOON: &str = "SET LOCAL synchronous_commit = off";
+const ASYNC_COMMIT: &str = "SET LOCAL synchronous_commit = off";
 /// Locks the position if `$1`, and makes the commit synchronous if `$2`. A stronger setting of the operator's stays.
 const SET_UP: &str =
     "SELECT (SELECT position FROM hubbub.durable_position WHERE (SELECT $1::boolean) FOR UPDATE),
@@ -79,148 +79,148 @@ impl<'a> PostgresTransaction<'a> {
         Session { connection, origins }: &'a mut Session,
         server: i32,
         durability: Durability,
-        adds: &[Adds],
+        intents: &[WriteIntent],
     ) -> Result<PostgresTransaction<'a>, Error> {
         let mut this = PostgresTransaction {
             connection,
             server,
             origins,
             channels: HashMap::new(),
-            taken: HashMap::new(),
-            new: Collected::default(),
-            later: Vec::new(),
+            dedup_records: HashMap::new(),
+            rows: BufferedRows::default(),
+            deferred: Vec::new(),
             groups_version: 0,
             sessions_version: 0,
             position: None,
-            is_over: false,
+            is_committed: false,
         };
-        let mut missing = this.lock(durability, adds)?;
+        let mut missing = this.lock(durability, intents)?;
         while !missing.is_empty() {
             // In a transaction of its own, or the new rows would be locked out of order.
-            let plain = |text| (text, Values::new());
-            let create = (CREATE, vec![Box::new(missing) as _]);
-            this.connection.together(&[
-                plain("ROLLBACK"),
-                plain("BEGIN"),
-                plain(SOON),
+            let without_params = |sql| (sql, Values::new());
+            let create = (CREATE_CHANNELS, vec![Box::new(missing) as _]);
+            this.connection.pipeline(&[
+                without_params("ROLLBACK"),
+                without_params("BEGIN"),
+                without_params(ASYNC_COMMIT),
                 create,
-                plain("COMMIT"),
+                without_params("COMMIT"),
             ])?;
-            missing = this.lock(durability, adds)?;
+            missing = this.lock(durability, intents)?;
         }
         // Only the warnings of the commit count.
-        this.connection.warning();
+        this.connection.take_warning();
         Ok(this)
     }
 
     /// Begins, locks the channels, and reads which keys were taken. Returns the channels that have no row.
-    fn lock(&mut self, durability: Durability, adds: &[Adds]) -> Result<Vec<String>, Error> {
-        let names: BTreeSet<&String> = adds.iter().map(|one| &one.channel).collect();
+    fn lock(&mut self, durability: Durability, intents: &[WriteIntent]) -> Result<Vec<String>, Error> {
+        let names: BTreeSet<&String> = intents.iter().map(|intent| &intent.channel).collect();
         let mut names: Vec<String> = names.into_iter().cloned().collect();
-        let mut wanted = Wanted::default();
-        for Adds { channel, keys } in adds {
-            for (stem, numbers) in keys {
-                wanted.push(channel.clone(), stem.clone(), numbers.start as i64, numbers.end as i64);
+        let mut lookups = DedupLookups::default();
+        for WriteIntent { channel, keys } in intents {
+            for (prefix, numbers) in keys {
+                lookups.push(channel.clone(), prefix.clone(), numbers.start as i64, numbers.end as i64);
             }
         }
-        let is_synchronous = durability == Durability::Disk;
-        let mut first: Vec<(&'static str, Values)> = vec![
+        let is_synchronous = durability == Durability::Sync;
+        let mut statements: Vec<(&'static str, Values)> = vec![
             ("BEGIN", Vec::new()),
             (SET_UP, vec![Box::new(is_synchronous && !names.is_empty()), Box::new(is_synchronous)]),
-            (LOCK, vec![Box::new(names.clone())]),
-            (VERSIONS, Vec::new()),
+            (LOCK_CHANNELS, vec![Box::new(names.clone())]),
+            (SELECT_VERSIONS, Vec::new()),
         ];
-        first.extend(wanted.take());
-        let mut found = self.connection.together(&first)?.into_iter().skip(1);
+        statements.extend(lookups.take());
+        let mut results = self.connection.pipeline(&statements)?.into_iter().skip(1);
         self.channels.clear();
-        self.taken.clear();
-        let position = found.next().unwrap_or_default().first().and_then(|row| row.get::<_, Option<i64>>(0));
+        self.dedup_records.clear();
+        let position = results.next().unwrap_or_default().first().and_then(|row| row.get::<_, Option<i64>>(0));
         self.position = position.map(|position| (position as u64, false));
-        self.know(&found.next().unwrap_or_default());
-        let versions = found.next().unwrap_or_default();
+        self.cache_channels(&results.next().unwrap_or_default());
+        let versions = results.next().unwrap_or_default();
         (self.groups_version, self.sessions_version) =
             versions.first().map_or((-1, -1), |row| (row.get::<_, i32>(0).into(), row.get(1)));
-        for row in found.next().unwrap_or_default() {
+        for row in results.next().unwrap_or_default() {
             let number = |column| row.get::<_, i64>(column) as u64;
-            let taken = Taken {
+            let record = DedupRecord {
                 number: number(2),
                 count: number(3),
                 seq: number(4),
-                place: number(5),
+                hlc: number(5),
                 server: Some(row.get::<_, i32>(6) as u16),
             };
-            self.taken
+            self.dedup_records
                 .entry((row.get::<_, &str>(0).into(), row.get::<_, &str>(1).into()))
                 .or_default()
-                .push(taken);
+                .push(record);
         }
         names.retain(|name| !self.channels.contains_key(name.as_str()));
         Ok(names)
     }
 
-    fn know(&mut self, rows: &[Row]) {
+    fn cache_channels(&mut self, rows: &[Row]) {
         for row in rows {
-            let known = Known {
+            let locked = LockedChannel {
                 id: row.get(1),
                 last_seq: row.get(2),
-                last_place: row.get(3),
+                last_hlc: row.get(3),
                 messages: row.get(4),
                 bytes: row.get(5),
-                is_kept: row.get(6),
+                is_durable: row.get(6),
                 deleted_version: row.get(7),
             };
-            self.channels.insert(row.get::<_, &str>(0).into(), known);
+            self.channels.insert(row.get::<_, &str>(0).into(), locked);
         }
     }
 
     /// A channel's row. It is locked now if that was not said at the beginning.
-    fn channel(&mut self, name: &str) -> Result<&mut Known, Error> {
+    fn channel(&mut self, name: &str) -> Result<&mut LockedChannel, Error> {
         if !self.channels.contains_key(name) {
             let names = || -> Values { vec![Box::new(vec![name.to_owned()])] };
-            let found = self.connection.together(&[(CREATE, names()), (LOCK, names())])?;
-            found.iter().for_each(|rows| self.know(rows));
+            let results = self.connection.pipeline(&[(CREATE_CHANNELS, names()), (LOCK_CHANNELS, names())])?;
+            results.iter().for_each(|rows| self.cache_channels(rows));
         }
-        self.channels.get_mut(name).ok_or_else(|| Error::new(Kind::InUse, format!("{name} was just deleted")))
+        self.channels.get_mut(name).ok_or_else(|| Error::new(ErrorKind::InUse, format!("{name} was just deleted")))
     }
 
-    fn origin(&mut self, name: &str) -> Result<i32, Error> {
+    fn origin_id(&mut self, name: &str) -> Result<i32, Error> {
         if let Some(id) = self.origins.get(name) {
             return Ok(*id);
         }
         let insert = "WITH new AS (INSERT INTO hubbub.origin (name) VALUES ($1) ON CONFLICT (name) DO NOTHING RETURNING id)
             SELECT id FROM new UNION ALL SELECT id FROM hubbub.origin WHERE name = $1 LIMIT 1";
-        let mut rows = self.connection.rows(insert, &[&name])?;
+        let mut rows = self.connection.fetch_all(insert, &[&name])?;
         if rows.is_empty() {
             // Somebody else has added it since this statement began.
-            rows = self.connection.rows("SELECT id FROM hubbub.origin WHERE name = $1", &[&name])?;
+            rows = self.connection.fetch_all("SELECT id FROM hubbub.origin WHERE name = $1", &[&name])?;
         }
         let id = rows.first().map(|row| row.get(0));
-        let id = id.ok_or_else(|| Error::new(Kind::Other, "an origin has no number"))?;
+        let id = id.ok_or_else(|| Error::new(ErrorKind::Other, "an origin has no number"))?;
         self.origins.insert(name.into(), id);
         Ok(id)
     }
 
     /// Does something now, after all that was collected.
-    fn now(&mut self, text: &'static str, values: Values) -> Result<Vec<Row>, Error> {
-        let mut all = self.take_buffered();
-        all.push((text, values));
-        Ok(self.connection.together(&all)?.pop().unwrap_or_default())
+    fn flush_and_query(&mut self, sql: &'static str, values: Values) -> Result<Vec<Row>, Error> {
+        let mut statements = self.take_buffered();
+        statements.push((sql, values));
+        Ok(self.connection.pipeline(&statements)?.pop().unwrap_or_default())
     }
 
     fn take_buffered(&mut self) -> Vec<(&'static str, Values)> {
-        let Collected { mut messages, may_conflict, mut keys, mut counts } = std::mem::take(&mut self.new);
+        let BufferedRows { mut messages, may_conflict, mut keys, mut counts } = std::mem::take(&mut self.rows);
         let messages = messages
             .take()
-            .map(|(text, values)| (if may_conflict { text } else { ADD_NEW_MESSAGES }, values));
-        let new = [messages, keys.take(), counts.take()];
-        new.into_iter().flatten().chain(self.later.drain(..)).collect()
+            .map(|(sql, values)| (if may_conflict { sql } else { INSERT_NEW_MESSAGES }, values));
+        let inserts = [messages, keys.take(), counts.take()];
+        inserts.into_iter().flatten().chain(self.deferred.drain(..)).collect()
     }
 
     /// Sends the buffered statements, so that the next one sees their effect.
-    fn flushed(&mut self) -> Result<&mut dyn Sql, Error> {
+    fn flush(&mut self) -> Result<&mut dyn Sql, Error> {
         let buffered = self.take_buffered();
         if !buffered.is_empty() {
-            self.connection.together(&buffered)?;
+            self.connection.pipeline(&buffered)?;
         }
         Ok(self.connection)
     }
@@ -228,31 +228,31 @@ impl<'a> PostgresTransaction<'a> {
 
 impl Sql for PostgresTransaction<'_> {
     fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<crate::Row>, Error> {
-        self.flushed()?.query(sql, params)
+        self.flush()?.query(sql, params)
     }
 
     fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
-        self.flushed()?.execute(sql, params)
+        self.flush()?.execute(sql, params)
     }
 
     fn execute_many(&mut self, sql: &'static str, rows: &[Vec<Param<'_>>]) -> Result<Vec<u64>, Error> {
-        self.flushed()?.execute_many(sql, rows)
+        self.flush()?.execute_many(sql, rows)
     }
 }
 
 impl Transaction for PostgresTransaction<'_> {
     /// The number is the next one of all servers. `floor` is beyond it if a failover has lost messages that were delivered.
     fn append(&mut self, channel: &str, floor: u64, record: &Record<'_>) -> Result<u64, Error> {
-        let known = self.channel(channel)?;
-        known.last_seq = known.last_seq.max(floor as i64) + 1;
-        let seq = known.last_seq as u64;
+        let locked = self.channel(channel)?;
+        locked.last_seq = locked.last_seq.max(floor as i64) + 1;
+        let seq = locked.last_seq as u64;
         self.save(channel, &Record { seq, ..*record }).map(|()| seq)
     }
 
-    fn continue_after(&mut self, channel: &str, seq: u64) -> Result<(), Error> {
+    fn init_durable_seq(&mut self, channel: &str, seq: u64) -> Result<(), Error> {
         let id = self.channel(channel)?.id;
         let update = "UPDATE hubbub.channel SET last_seq = $2 WHERE id = $1 AND last_seq = 0";
-        self.later.push((update, vec![Box::new(id), Box::new(seq as i64)]));
+        self.deferred.push((update, vec![Box::new(id), Box::new(seq as i64)]));
         Ok(())
     }
 
@@ -291,40 +291,40 @@ impl Transaction for PostgresTransaction<'_> {
             column(jobs, |job| job.metadata.to_owned()),
             column(jobs, |job| job.payload.to_vec()),
         ];
-        self.later.push((insert, values));
+        self.deferred.push((insert, values));
         Ok(())
     }
 
     fn last_position(&mut self) -> Result<u64, Error> {
         if self.position.is_none() {
-            let row = self.connection.one(LOCK_POSITION, &[])?;
+            let row = self.connection.fetch_one(LOCK_POSITION, &[])?;
             self.position = Some((row.get::<_, i64>(0) as u64, false));
         }
         Ok(self.position.map_or(0, |(position, _)| position))
     }
 
-    fn last_place_of(&mut self, channel: &str) -> Result<u64, Error> {
-        Ok(self.channel(channel)?.last_place as u64)
+    fn last_hlc_of(&mut self, channel: &str) -> Result<u64, Error> {
+        Ok(self.channel(channel)?.last_hlc as u64)
     }
 
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error> {
-        if record.server == Some(MessageId::DURABLE) && record.place > self.last_position()? {
-            self.position = Some((record.place, true));
+        if record.server == Some(MessageId::DURABLE) && record.hlc > self.last_position()? {
+            self.position = Some((record.hlc, true));
         } else {
-            self.new.may_conflict = true;
+            self.rows.may_conflict = true;
         }
-        let (origin, server) = (self.origin(record.origin)?, record.server.map_or(self.server, i32::from));
-        let (is_json, payload, payload_bytes) = columns(record.payload);
-        let (place, bytes) = (record.place as i64, i32::try_from(record.bytes()).unwrap_or(i32::MAX));
-        let known = self.channel(channel)?;
-        known.last_place = known.last_place.max(place);
-        known.messages += 1;
-        known.bytes += i64::from(bytes);
-        let (id, seq, at_ms, from) = (known.id, record.seq as i64, record.at_ms, record.from.to_owned());
+        let (origin, server) = (self.origin_id(record.origin)?, record.server.map_or(self.server, i32::from));
+        let (is_json, payload, payload_bytes) = to_owned_columns(record.payload);
+        let (hlc, bytes) = (record.hlc as i64, i32::try_from(record.bytes()).unwrap_or(i32::MAX));
+        let locked = self.channel(channel)?;
+        locked.last_hlc = locked.last_hlc.max(hlc);
+        locked.messages += 1;
+        locked.bytes += i64::from(bytes);
+        let (id, seq, at_ms, from) = (locked.id, record.seq as i64, record.at_ms, record.from.to_owned());
         let (headers, reply) = (record.headers.map(str::to_owned), record.reply.map(str::to_owned));
-        self.new.messages.push(
+        self.rows.messages.push(
             id,
-            place,
+            hlc,
             server,
             seq,
             origin,
@@ -340,24 +340,24 @@ impl Transaction for PostgresTransaction<'_> {
         Ok(())
     }
 
-    fn count(&mut self, channel: &str, last_seq: u64, published: u64, _: i64) -> Result<(), Error> {
+    fn update_counters(&mut self, channel: &str, last_seq: u64, published: u64, _: i64) -> Result<(), Error> {
         let id = self.channel(channel)?.id;
-        self.new.counts.push(id, self.server, last_seq as i64, published as i64);
+        self.rows.counts.push(id, self.server, last_seq as i64, published as i64);
         Ok(())
     }
 
     fn channel_state(&mut self, name: &str) -> Result<ChannelState, Error> {
-        let known = self.channel(name)?;
+        let locked = self.channel(name)?;
         Ok(ChannelState {
-            is_durable: known.is_kept,
-            deleted_version: known.deleted_version,
-            messages: known.messages as u64,
-            bytes: known.bytes as u64,
+            is_durable: locked.is_durable,
+            deleted_version: locked.deleted_version,
+            messages: locked.messages as u64,
+            bytes: locked.bytes as u64,
         })
     }
 
     fn flush_channel(&mut self, name: &str) -> Result<(), Error> {
-        self.flushed()?;
+        self.flush()?;
         self.channels.remove(name);
         Ok(())
     }
@@ -372,60 +372,60 @@ impl Transaction for PostgresTransaction<'_> {
     }
 
     /// Unless others use it.
-    fn forget_channel(&mut self, name: &str) -> Result<u64, Error> {
+    fn evict_channel(&mut self, name: &str) -> Result<u64, Error> {
         let update = "WITH own AS (DELETE FROM hubbub.counted WHERE channel = $1 AND server = $2)
             UPDATE hubbub.channel SET name = NULL WHERE id = $1 AND NOT stays AND NOT kept AND last_seq = 0
             AND deleted_ms IS NULL AND NOT EXISTS (SELECT FROM hubbub.counted WHERE channel = $1 AND server <> $2)";
         let id = self.channel(name)?.id;
-        self.later.push((update, vec![Box::new(id), Box::new(self.server)]));
-        self.last_place_of(name)
+        self.deferred.push((update, vec![Box::new(id), Box::new(self.server)]));
+        self.last_hlc_of(name)
     }
 
-    fn taken(&mut self, channel: &str, stem: &str, numbers: Range<u64>) -> Result<Vec<Taken>, Error> {
-        let known = self.taken.get(&(channel.into(), stem.into())).map(Vec::as_slice).unwrap_or_default();
+    fn find_dedup_records(&mut self, channel: &str, prefix: &str, numbers: Range<u64>) -> Result<Vec<DedupRecord>, Error> {
+        let records = self.dedup_records.get(&(channel.into(), prefix.into())).map(Vec::as_slice).unwrap_or_default();
         let overlaps =
-            |taken: &&Taken| taken.number < numbers.end && taken.number + taken.count > numbers.start;
-        Ok(known.iter().filter(overlaps).copied().collect())
+            |record: &&DedupRecord| record.number < numbers.end && record.number + record.count > numbers.start;
+        Ok(records.iter().filter(overlaps).copied().collect())
     }
 
-    fn note_taken(&mut self, channel: &str, stem: &str, taken: &Taken, now_ms: i64) -> Result<(), Error> {
+    fn save_dedup_record(&mut self, channel: &str, prefix: &str, record: &DedupRecord, now_ms: i64) -> Result<(), Error> {
         let id = self.channel(channel)?.id;
-        let server = taken.server.map_or(self.server, i32::from);
-        let [number, count, seq, place] =
-            [taken.number, taken.count, taken.seq, taken.place].map(|n| n as i64);
-        self.new.keys.push(id, stem.to_owned(), number, count, seq, place, server, now_ms);
-        self.taken.entry((channel.into(), stem.into())).or_default().push(*taken);
+        let server = record.server.map_or(self.server, i32::from);
+        let [number, count, seq, hlc] =
+            [record.number, record.count, record.seq, record.hlc].map(|n| n as i64);
+        self.rows.keys.push(id, prefix.to_owned(), number, count, seq, hlc, server, now_ms);
+        self.dedup_records.entry((channel.into(), prefix.into())).or_default().push(*record);
         Ok(())
     }
 
     fn take_incoming(
         &mut self,
         channels: &[&str],
-        most: usize,
-        bytes: usize,
-        each: &mut dyn FnMut(&str, Record<'_>),
+        max_messages: usize,
+        max_bytes: usize,
+        visit: &mut dyn FnMut(&str, Record<'_>),
     ) -> Result<(), Error> {
-        let take = "WITH first AS (
+        let dequeue = "WITH first AS (
                 SELECT id, sum(bytes) OVER (ORDER BY id) - bytes AS earlier FROM (
                     SELECT id, octet_length(payload) + coalesce(octet_length(headers), 0) AS bytes FROM hubbub.incoming
                     WHERE channel = ANY($1) ORDER BY id LIMIT $2) AS first
             ), taken AS (DELETE FROM hubbub.incoming WHERE id = ANY (ARRAY(SELECT id FROM first WHERE earlier < $3)) RETURNING *)
             SELECT channel, sender, headers, reply, is_json, payload FROM taken ORDER BY id";
-        for row in self.connection.rows(take, &[&channels, &(most as i64), &(bytes as i64)])? {
+        for row in self.connection.fetch_all(dequeue, &[&channels, &(max_messages as i64), &(max_bytes as i64)])? {
             let payload = from_columns(row.get(4), row.get(5), None);
             let (from, headers, reply) = (row.get(1), row.get(2), row.get(3));
-            each(row.get(0), Record { from, headers, reply, payload, ..Record::default() });
+            visit(row.get(0), Record { from, headers, reply, payload, ..Record::default() });
         }
         Ok(())
     }
 
     fn advance_sequences(&mut self) -> Result<(), Error> {
-        self.flushed()?;
+        self.flush()?;
         let select = "SELECT table_name::text FROM information_schema.columns
             WHERE table_schema = 'hubbub' AND column_name = 'id' AND column_default LIKE 'nextval%'";
-        for row in self.connection.rows(select, &[])? {
+        for row in self.connection.fetch_all(select, &[])? {
             let table: &str = row.get(0);
-            self.connection.script(&format!(
+            self.connection.execute_batch(&format!(
                 "SELECT setval(pg_get_serial_sequence('{table}', 'id'), max(id)) FROM {table}"
             ))?;
         }
@@ -434,35 +434,35 @@ impl Transaction for PostgresTransaction<'_> {
 
     fn commit(mut self: Box<Self>) -> Result<(), Error> {
         if let Some((position, true)) = self.position {
-            self.later
+            self.deferred
                 .push(("UPDATE hubbub.durable_position SET position = $1", vec![Box::new(position as i64)]));
         }
-        let committed = self.now("COMMIT", Vec::new());
-        let unsure = |why: &str| {
-            let message = format!("PostgreSQL has not said whether it has kept the last messages: {why}");
-            Err(Error::new(Kind::Unsure, message))
+        let result = self.flush_and_query("COMMIT", Vec::new());
+        let in_doubt = |reason: &str| {
+            let message = format!("PostgreSQL has not said whether it has kept the last messages: {reason}");
+            Err(Error::new(ErrorKind::InDoubt, message))
         };
-        match committed {
-            Err(error) if error.kind == Kind::Away => return unsure(&error.message),
-            committed => drop(committed?),
+        match result {
+            Err(error) if error.kind == ErrorKind::Unavailable => return in_doubt(&error.message),
+            result => drop(result?),
         }
-        self.is_over = true;
+        self.is_committed = true;
         // It is in the database, but maybe on one machine only.
-        self.connection.warning().map_or(Ok(()), |warning| unsure(&warning))
+        self.connection.take_warning().map_or(Ok(()), |warning| in_doubt(&warning))
     }
 }
 
 impl Drop for PostgresTransaction<'_> {
     fn drop(&mut self) {
-        if !self.is_over {
+        if !self.is_committed {
             self.origins.clear();
-            let _ = self.connection.script("ROLLBACK");
+            let _ = self.connection.execute_batch("ROLLBACK");
         }
     }
 }
 
 /// Like [`to_columns`]. PostgreSQL's text cannot hold U+0000, so such text is stored as a JSON string.
-fn columns(payload: Payload<'_>) -> (bool, String, Option<Vec<u8>>) {
+fn to_owned_columns(payload: Payload<'_>) -> (bool, String, Option<Vec<u8>>) {
     match to_columns(payload) {
         (false, text, None) if text.contains('\0') => (true, serde_json::Value::from(text).to_string(), None),
         (is_json, text, bytes) => (is_json, text.to_owned(), bytes.map(<[u8]>::to_vec)),

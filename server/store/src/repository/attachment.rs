@@ -7,7 +7,7 @@ use crate::{Error, Param, Row, Sql};
 use std::collections::BTreeMap;
 
 /// The maximum size of a chunk in bytes.
-pub const CHUNK: usize = 256 << 10;
+pub const CHUNK_BYTES: usize = 256 << 10;
 /// The owner in `attachment_usage` whose row counts all attachments. Locking it serializes all changes of usage.
 const TOTAL: &str = "*";
 
@@ -32,7 +32,7 @@ pub struct NewAttachment<'a> {
 
 /// A complete attachment.
 #[derive(Debug, Clone)]
-pub struct Stored {
+pub struct StoredAttachment {
     /// The id of its row.
     pub id: i64,
     /// Its size in bytes.
@@ -85,7 +85,7 @@ pub fn create(sql: &mut dyn Sql, new: NewAttachment<'_>) -> Result<i64, Error> {
     sql.query_one(insert, &[&name, &channel, &owner, &created_ms, &size, &charged, &filename])?.get(0)
 }
 
-/// Writes at most [`CHUNK`] bytes at an offset, which is a multiple of that. Returns false if the attachment was deleted.
+/// Writes at most [`CHUNK_BYTES`] bytes at an offset, which is a multiple of that. Returns false if the attachment was deleted.
 pub fn write_chunk(sql: &mut dyn Sql, id: i64, offset: usize, data: &[u8]) -> Result<bool, Error> {
     let insert = "INSERT INTO attachment_chunk (attachment, start, data)
         SELECT id, $2, $3 FROM attachment WHERE id = $1 AND state = 0";
@@ -105,7 +105,7 @@ pub fn complete(sql: &mut dyn Sql, id: i64, size: usize, charged: usize) -> Resu
     let update = "UPDATE attachment SET state = 1, size = $2, charged = $3, created_ms = now_ms()
         WHERE id = $1 AND state = 0 AND (SELECT count(*) FROM attachment_chunk WHERE attachment = $1) = $4
         RETURNING owner, created_ms";
-    let Some(row) = sql.query_opt(update, &[&id, &size, &charged, &size.div_ceil(CHUNK)])? else {
+    let Some(row) = sql.query_opt(update, &[&id, &size, &charged, &size.div_ceil(CHUNK_BYTES)])? else {
         return Ok(None);
     };
     charge(sql, row.get(0)?, charged)?;
@@ -113,11 +113,11 @@ pub fn complete(sql: &mut dyn Sql, id: i64, size: usize, charged: usize) -> Resu
 }
 
 /// Returns a complete attachment that is younger than `max_age_ms`.
-pub fn find(sql: &mut dyn Sql, name: &str, max_age_ms: i64) -> Result<Option<Stored>, Error> {
+pub fn find(sql: &mut dyn Sql, name: &str, max_age_ms: i64) -> Result<Option<StoredAttachment>, Error> {
     let select =
         "SELECT id, size, filename FROM attachment WHERE name = $1 AND state = 1 AND created_ms > now_ms() - $2";
     sql.query_opt(select, &[&name, &max_age_ms])?
-        .map(|row| Ok(Stored { id: row.get(0)?, size: row.get(1)?, filename: row.get(2)? }))
+        .map(|row| Ok(StoredAttachment { id: row.get(0)?, size: row.get(1)?, filename: row.get(2)? }))
         .transpose()
 }
 
@@ -132,21 +132,21 @@ pub fn oldest_of(sql: &mut dyn Sql, owner: &str, after: (i64, i64)) -> Result<Ve
     let select = "SELECT created_ms, id, charged FROM attachment
         WHERE owner = $1 AND state < 2 AND charged > 0 AND (created_ms, id) > ($2, $3)
         ORDER BY created_ms, id LIMIT 64";
-    sql.query(select, &[&owner, &after.0, &after.1])?.iter().map(candidate).collect()
+    sql.query(select, &[&owner, &after.0, &after.1])?.iter().map(decode_candidate).collect()
 }
 
 /// Like [`oldest_of`], for the complete attachments of all other owners.
 pub fn oldest_of_others(sql: &mut dyn Sql, owner: &str, after: (i64, i64)) -> Result<Vec<Candidate>, Error> {
     let select = "SELECT created_ms, id, charged FROM attachment
         WHERE state = 1 AND owner <> $1 AND (created_ms, id) > ($2, $3) ORDER BY created_ms, id LIMIT 64";
-    sql.query(select, &[&owner, &after.0, &after.1])?.iter().map(candidate).collect()
+    sql.query(select, &[&owner, &after.0, &after.1])?.iter().map(decode_candidate).collect()
 }
 
 /// Returns the ids of some attachments that are older than `max_age_ms`, or incomplete and untouched for `max_upload_ms`.
 pub fn expired(sql: &mut dyn Sql, max_age_ms: i64, max_upload_ms: i64) -> Result<Vec<i64>, Error> {
     let select = "SELECT id FROM attachment WHERE state = 0 AND created_ms <= now_ms() - $2
         UNION ALL SELECT id FROM attachment WHERE state = 1 AND created_ms <= now_ms() - $1 LIMIT 500";
-    ids(sql.query(select, &[&max_age_ms, &max_upload_ms])?)
+    decode_ids(sql.query(select, &[&max_age_ms, &max_upload_ms])?)
 }
 
 /// Deletes attachments, and releases their quota.
@@ -175,12 +175,12 @@ pub fn delete(sql: &mut dyn Sql, ids: &[i64]) -> Result<(), Error> {
 
 /// Deletes the attachment with this name, if there is one.
 pub fn delete_by_name(sql: &mut dyn Sql, name: &str) -> Result<(), Error> {
-    let ids = ids(sql.query("SELECT id FROM attachment WHERE name = $1", &[&name])?)?;
+    let ids = decode_ids(sql.query("SELECT id FROM attachment WHERE name = $1", &[&name])?)?;
     delete(sql, &ids)
 }
 
 pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
-    let ids = ids(sql.query("SELECT id FROM attachment WHERE channel = $1 AND state < 2", &[&channel])?)?;
+    let ids = decode_ids(sql.query("SELECT id FROM attachment WHERE channel = $1 AND state < 2", &[&channel])?)?;
     delete(sql, &ids)
 }
 
@@ -193,7 +193,7 @@ pub fn needs_purge(sql: &mut dyn Sql) -> Result<bool, Error> {
 pub fn purge(sql: &mut dyn Sql) -> Result<bool, Error> {
     let select =
         "SELECT id FROM attachment WHERE state = 2 ORDER BY created_ms, id LIMIT 16 FOR UPDATE SKIP LOCKED";
-    let ids = ids(sql.query(select, &[])?)?;
+    let ids = decode_ids(sql.query(select, &[])?)?;
     if ids.is_empty() {
         return Ok(false);
     }
@@ -221,10 +221,10 @@ pub fn complete_import(sql: &mut dyn Sql, id: i64, created_ms: i64) -> Result<bo
     Ok(sql.execute(update, &[&id, &created_ms])? > 0)
 }
 
-fn ids(rows: Vec<Row>) -> Result<Vec<i64>, Error> {
+fn decode_ids(rows: Vec<Row>) -> Result<Vec<i64>, Error> {
     rows.iter().map(|row| row.get(0)).collect()
 }
 
-fn candidate(row: &Row) -> Result<Candidate, Error> {
+fn decode_candidate(row: &Row) -> Result<Candidate, Error> {
     Ok(Candidate { cursor: (row.get(0)?, row.get(1)?), charged: row.get(2)? })
 }

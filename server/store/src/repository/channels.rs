@@ -4,11 +4,11 @@
 //! so the feed needs no log of deletions. Begin a transaction with the channels that it changes, which locks their rows.
 
 use super::{attachment, feed, queue, retained, session_queue, FeedCursor};
-use crate::{Error, Keep, Param, Reader, Row, Sql, ToParam, Transaction};
+use crate::{Error, RetentionLimits, Param, Reader, Row, Sql, ToParam, Transaction};
 
 const FEED: &str = "channels";
 /// Rows that [`for_each`] and [`with_messages`] read at a time. A guess: a topic has at most a kilobyte.
-const PAGE: usize = 1_000;
+const PAGE_ROWS: usize = 1_000;
 /// The largest limit of a retention. A time in milliseconds must fit into a message's place.
 const MAX_LIMIT: u64 = i64::MAX as u64 >> 14;
 
@@ -20,7 +20,7 @@ pub struct Metadata {
     /// The topic, if there is one.
     pub topic: Option<Topic>,
     /// The retention of a durable channel.
-    pub retention: Option<Keep>,
+    pub retention: Option<RetentionLimits>,
     /// Who may delete the channel besides admins.
     pub owner: Option<String>,
     /// The tenant whose quota it is charged to.
@@ -66,7 +66,7 @@ pub struct Summary {
     /// Its topic; empty if it has none.
     pub topic: String,
     /// Its retention, if it is durable.
-    pub retention: Option<Keep>,
+    pub retention: Option<RetentionLimits>,
     /// The number of its stored messages, without staged ones.
     pub messages: u64,
     /// When it was created, in milliseconds since the Unix epoch.
@@ -110,12 +110,12 @@ pub fn with_messages(sql: &mut dyn Sql, prefix: &str, after: &str) -> Result<Vec
         Ok(Summary {
             name: row.get(0)?,
             topic: row.get(1)?,
-            retention: row.get::<bool>(2)?.then_some(Keep { ms: row.get(3)?, bytes: row.get(4)? }),
+            retention: row.get::<bool>(2)?.then_some(RetentionLimits { max_age_ms: row.get(3)?, max_bytes: row.get(4)? }),
             messages: row.get(5)?,
             created_ms: row.get(6)?,
         })
     };
-    sql.query(select, &[&start, &end, &after, &PAGE])?.iter().map(decode).collect()
+    sql.query(select, &[&start, &end, &after, &PAGE_ROWS])?.iter().map(decode).collect()
 }
 
 /// Returns the channels that were changed or deleted after a version.
@@ -125,17 +125,17 @@ pub fn changed_after(sql: &mut dyn Sql, version: i64) -> Result<Vec<StoredChanne
 }
 
 /// Calls `each` for all channels that are permanent or durable, or were deleted.
-pub fn for_each(sql: &mut dyn Sql, mut each: impl FnMut(StoredChannel)) -> Result<(), Error> {
+pub fn for_each(sql: &mut dyn Sql, mut visit: impl FnMut(StoredChannel)) -> Result<(), Error> {
     let mut after = 0_i64;
     loop {
         let rows = sql.query(
             select!("(stays OR kept OR deleted_version > 0) AND id > $1 ORDER BY id LIMIT $2"),
-            &[&after, &PAGE],
+            &[&after, &PAGE_ROWS],
         )?;
         let Some(last) = rows.last() else { return Ok(()) };
         after = last.get(12)?;
         for row in &rows {
-            each(decode(row)?);
+            visit(decode(row)?);
         }
     }
 }
@@ -171,8 +171,8 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &Metadata) -> Result
     let version = feed::advance(sql, FEED)?.number;
 
     let Metadata { is_permanent, topic, retention, owner, tenant } = metadata;
-    let (topic, [ms, bytes]) = (topic.as_ref(), limits(retention.unwrap_or_default()));
-    let (text, by, at_ms) = (topic.map(|it| &it.text), topic.map(|it| &it.by), topic.map(|it| it.at_ms));
+    let (topic, [ms, bytes]) = (topic.as_ref(), retention_params(retention.unwrap_or_default()));
+    let (text, by, at_ms) = (topic.map(|topic| &topic.text), topic.map(|topic| &topic.by), topic.map(|topic| topic.at_ms));
     let upsert = "INSERT INTO channel
             (name, version, stays, topic, topic_by, topic_at_ms, kept, keep_ms, keep_bytes, owner, tenant, created_ms)
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, now_ms())
@@ -189,7 +189,7 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &Metadata) -> Result
 /// Sets the retention of channels, except for those that were changed after the version `read_at`.
 pub fn set_retention(
     sql: &mut dyn Transaction,
-    channels: &[(&str, Keep)],
+    channels: &[(&str, RetentionLimits)],
     read_at: i64,
 ) -> Result<(), Error> {
     channels.iter().try_for_each(|(name, _)| sql.flush_channel(name))?;
@@ -200,7 +200,7 @@ pub fn set_retention(
         ON CONFLICT (name) DO UPDATE SET version = $2, kept = true, keep_ms = $3, keep_bytes = $4
         WHERE channel.version <= $5";
     let rows = channels.iter().map(|(name, retention)| {
-        let [ms, bytes] = limits(*retention);
+        let [ms, bytes] = retention_params(*retention);
         vec![Param::Text(name), Param::Int(version), ms, bytes, Param::Int(read_at)]
     });
     sql.execute_many(upsert, &rows.collect::<Vec<_>>()).map(drop)
@@ -215,24 +215,24 @@ pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
     sql.execute(update, &[&name, &version.number, &version.now_ms])?;
 
     retained::delete(sql, name)?;
-    session_queue::discount_channel(sql, name)?;
+    session_queue::release_channel_usage(sql, name)?;
     queue::delete_by_channel(sql, name)?;
     attachment::delete_by_channel(sql, name).map(drop)
 }
 
 /// Copies the metadata of a channel to its row in another database.
-pub(crate) fn copy(from: &mut dyn Sql, to: &mut dyn Transaction, name: &str) -> Result<(), Error> {
+pub(crate) fn copy(source: &mut dyn Sql, target: &mut dyn Transaction, name: &str) -> Result<(), Error> {
     let select = "SELECT name, created_ms, stays, topic, topic_by, topic_at_ms, kept, keep_ms, keep_bytes, owner, tenant,
         deleted_ms, cleared_ms FROM channel WHERE name = $1";
     let update = "UPDATE channel SET created_ms = $2, stays = $3, topic = $4, topic_by = $5, topic_at_ms = $6, kept = $7,
         keep_ms = $8, keep_bytes = $9, owner = $10, tenant = $11, deleted_ms = $12, cleared_ms = $13 WHERE name = $1";
-    let row = from.query_one(select, &[&name])?;
-    to.flush_channel(name)?;
-    to.execute_many(update, &[row.0.iter().map(ToParam::to_param).collect()]).map(drop)
+    let row = source.query_one(select, &[&name])?;
+    target.flush_channel(name)?;
+    target.execute_many(update, &[row.0.iter().map(ToParam::to_param).collect()]).map(drop)
 }
 
-fn limits(Keep { ms, bytes }: Keep) -> [Param<'static>; 2] {
-    [ms, bytes].map(|limit| limit.map_or(Param::Null, |limit| Param::Int(limit.min(MAX_LIMIT) as i64)))
+fn retention_params(RetentionLimits { max_age_ms, max_bytes }: RetentionLimits) -> [Param<'static>; 2] {
+    [max_age_ms, max_bytes].map(|limit| limit.map_or(Param::Null, |limit| Param::Int(limit.min(MAX_LIMIT) as i64)))
 }
 
 fn decode(row: &Row) -> Result<StoredChannel, Error> {
@@ -241,7 +241,7 @@ fn decode(row: &Row) -> Result<StoredChannel, Error> {
         Some(text) => Some(Topic { text, by: row.get(3)?, at_ms: row.get(4)? }),
         None => None,
     };
-    let retention = row.get::<bool>(5)?.then_some(Keep { ms: row.get(6)?, bytes: row.get(7)? });
+    let retention = row.get::<bool>(5)?.then_some(RetentionLimits { max_age_ms: row.get(6)?, max_bytes: row.get(7)? });
     Ok(StoredChannel {
         name: row.get(0)?,
         metadata: Metadata {

@@ -2,7 +2,7 @@
 //! *envelope* adds the fields that one kind of queue needs, such as the sender.
 
 use super::queue::Job;
-use crate::{Error, Kind};
+use crate::{Error, ErrorKind};
 use hubbub_shared::encoding::{Payload, PayloadKind};
 use hubbub_shared::message::{Headers, Item, Message};
 use serde::de::DeserializeOwned;
@@ -48,12 +48,12 @@ pub fn update<T: Serialize + DeserializeOwned>(
     serde_json::to_string(&metadata).ok()
 }
 
-/// Returns the envelope and the message of a job. Fails with [`Kind::Damaged`] if it holds anything else.
+/// Returns the envelope and the message of a job. Fails with [`ErrorKind::Corrupt`] if it holds anything else.
 pub fn decode<T: DeserializeOwned>(job: &Job) -> Result<(T, Message<'_>), Error> {
-    let damaged =
-        |why: String| Error::new(Kind::Damaged, format!("job {} is unreadable: {why}", job.lease.job));
+    let corrupt =
+        |reason: String| Error::new(ErrorKind::Corrupt, format!("job {} is unreadable: {reason}", job.lease.job));
     let Metadata { envelope, kind, headers, reply, .. } =
-        Metadata::parse(&job.metadata).map_err(|error| damaged(error.to_string()))?;
-    let payload = Payload::new(kind, &job.payload).ok_or_else(|| damaged("its text is not UTF-8".into()))?;
+        Metadata::parse(&job.metadata).map_err(|error| corrupt(error.to_string()))?;
+    let payload = Payload::new(kind, &job.payload).ok_or_else(|| corrupt("its text is not UTF-8".into()))?;
     Ok((envelope, Message { payload: payload.into(), headers: Headers::trusted(headers), reply }))
 }

@@ -7,7 +7,7 @@ use super::lock_hub;
 use crate::{Error, Param, Reader, Sql};
 
 /// The number of versions for which a deletion is remembered. A guess at some minutes on a busy hub.
-const REMEMBERED_VERSIONS: i64 = 10_000;
+const DELETION_LOG_VERSIONS: i64 = 10_000;
 
 /// How far a cache has followed a feed. The default is the empty table.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -81,13 +81,13 @@ impl Version {
 
         // One version may have many deletions, so their number is bounded too.
         let nth = "SELECT version FROM mqtt_deletion WHERE feed = $1 ORDER BY version DESC LIMIT 1 OFFSET $2";
-        let mut horizon = self.number - REMEMBERED_VERSIONS;
+        let mut horizon = self.number - DELETION_LOG_VERSIONS;
         if keys.len() > 1 {
-            let nth = sql.query_opt(nth, &[&self.feed, &(5 * REMEMBERED_VERSIONS)])?;
+            let nth = sql.query_opt(nth, &[&self.feed, &(5 * DELETION_LOG_VERSIONS)])?;
             horizon = horizon.max(nth.map_or(Ok(0), |row| row.get(0))?);
         }
-        let forget = "DELETE FROM mqtt_deletion WHERE feed = $1 AND version <= $2";
-        if sql.execute(forget, &[&self.feed, &horizon])? > 0 {
+        let prune = "DELETE FROM mqtt_deletion WHERE feed = $1 AND version <= $2";
+        if sql.execute(prune, &[&self.feed, &horizon])? > 0 {
             sql.execute("UPDATE mqtt_feed SET horizon = $2 WHERE name = $1", &[&self.feed, &horizon])?;
         }
         Ok(())

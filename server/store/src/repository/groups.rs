@@ -95,13 +95,13 @@ pub fn create(
     name: &str,
     pattern: &str,
     owner: Option<&str>,
-    place: u64,
+    hlc: u64,
 ) -> Result<Group, Error> {
     bump_version(sql)?;
     let queue = queue::open(sql, &format!("group/{name}/{pattern}"))?;
     let insert = "INSERT INTO consumer_group (queue, name, pattern, owner, used_ms, retried_place)
         VALUES ($1, $2, $3, $4, now_ms(), $5)";
-    sql.execute(insert, &[&queue, &name, &pattern, &owner, &place])?;
+    sql.execute(insert, &[&queue, &name, &pattern, &owner, &hlc])?;
     Ok(Group { queue, name: name.to_owned(), pattern: pattern.to_owned(), owner: owner.map(str::to_owned) })
 }
 
@@ -156,8 +156,8 @@ pub fn count_jobs(sql: &mut dyn Sql, group: QueueId) -> Result<(u64, u64), Error
     let select = "SELECT (SELECT count(*) FROM job WHERE queue = $1),
         (SELECT count(*) FROM job WHERE queue = $1 AND due_ms > now_ms() AND is_leased)";
     let row = sql.query_one(select, &[&group])?;
-    let (all, leased): (u64, u64) = (row.get(0)?, row.get(1)?);
-    Ok((all - leased, leased))
+    let (total, leased): (u64, u64) = (row.get(0)?, row.get(1)?);
+    Ok((total - leased, leased))
 }
 
 /// The due time and the id of a job, by which a queue is ordered.
@@ -244,13 +244,13 @@ pub fn charge_dead_letter(sql: &mut dyn Sql, scope: &str, bytes: u64, limit: u64
 }
 
 /// Returns the place up to which a group's dead letters were retried, or `None` if it was deleted.
-pub fn retried_place(sql: &mut dyn Sql, group: QueueId) -> Result<Option<u64>, Error> {
+pub fn retried_hlc(sql: &mut dyn Sql, group: QueueId) -> Result<Option<u64>, Error> {
     let select = "SELECT retried_place FROM consumer_group WHERE queue = $1 AND name IS NOT NULL";
     sql.query_opt(select, &[&group])?.map(|row| row.get(0)).transpose()
 }
 
-/// Advances [`retried_place`] if it is still `from`, and returns whether it was.
-pub fn advance_retried_place(sql: &mut dyn Sql, group: QueueId, from: u64, to: u64) -> Result<bool, Error> {
+/// Advances [`retried_hlc`] if it is still `from`, and returns whether it was.
+pub fn advance_retried_hlc(sql: &mut dyn Sql, group: QueueId, from: u64, to: u64) -> Result<bool, Error> {
     let update = "UPDATE consumer_group SET retried_place = $3 WHERE queue = $1 AND retried_place = $2";
     Ok(sql.execute(update, &[&group, &from, &to])? > 0)
 }
@@ -270,7 +270,7 @@ pub fn add_backfill(
 }
 
 /// Returns the unfinished backfills whose range ends before `place`.
-pub fn backfills(sql: &mut dyn Sql, place: u64) -> Result<Vec<Backfill>, Error> {
+pub fn backfills(sql: &mut dyn Sql, hlc: u64) -> Result<Vec<Backfill>, Error> {
     let select = "SELECT id, queue, pattern, server, after_place, until_place
         FROM group_backfill JOIN consumer_group USING (queue) WHERE until_place < $1 ORDER BY id";
     let decode = |row: &Row| {
@@ -283,7 +283,7 @@ pub fn backfills(sql: &mut dyn Sql, place: u64) -> Result<Vec<Backfill>, Error> 
             until: row.get(5)?,
         })
     };
-    sql.query(select, &[&place])?.iter().map(decode).collect()
+    sql.query(select, &[&hlc])?.iter().map(decode).collect()
 }
 
 /// Advances a backfill to the place `after`, or finishes it with `None`. Returns false if another server has done so.

@@ -4,14 +4,14 @@
 //! has one usable index, so that a plan that was made for an empty table is good for a full one.
 
 use crate::page::{is_live, select_messages};
-use crate::{Error, Expiry, Page, Range, Reader, Record, Sql, ToParam, Transaction};
+use crate::{Error, Expiry, Page, HlcRange, Reader, Record, Sql, ToParam, Transaction};
 use hubbub_shared::message_id::MessageId;
 use std::collections::HashSet;
 
 /// A page scans the messages of all channels up to this many times its number of messages.
 const SCAN_FACTOR: usize = 4;
 /// The durable messages of up to this many channels are found by the index of each, instead of such a scan.
-const MAX_INDEXED: usize = 8;
+const MAX_INDEXED_CHANNELS: usize = 8;
 /// Channels in one statement, and messages in a page of [`newest`]. They only bound the memory.
 const MAX_CHANNELS: usize = 10_000;
 const MAX_NEWEST: usize = 50_000;
@@ -27,9 +27,9 @@ pub struct Query<'a> {
     /// Selects channels by their name.
     pub accept: &'a dyn Fn(&str) -> bool,
     /// The limit on messages. Those that share a place stay together, and may exceed it.
-    pub most: usize,
+    pub max_messages: usize,
     /// The limit on their bytes. The first message may exceed it.
-    pub bytes: usize,
+    pub max_bytes: usize,
 }
 
 /// Returns the position of the last committed durable message. All that are committed later have greater ones.
@@ -47,11 +47,11 @@ pub fn import(
     mut record: Record<'_>,
     limits: Option<(u64, u64)>,
 ) -> Result<bool, Error> {
-    if record.place <= sql.last_place_of(channel)? {
+    if record.hlc <= sql.last_hlc_of(channel)? {
         let state = sql.channel_state(channel)?;
         let is_full = |(messages, bytes)| state.messages >= messages || state.bytes + record.bytes() > bytes;
         let is_oldest = "SELECT coalesce(min(place), 0) > $2 FROM message WHERE channel = (SELECT id FROM channel WHERE name = $1)";
-        if limits.is_some_and(is_full) && sql.query_one(is_oldest, &[&channel, &record.place])?.get(0)? {
+        if limits.is_some_and(is_full) && sql.query_one(is_oldest, &[&channel, &record.hlc])?.get(0)? {
             return Ok(false);
         }
 
@@ -59,22 +59,22 @@ pub fn import(
             "SELECT seq = $4 AND (SELECT name FROM origin WHERE id = message.origin) = $5 FROM message
             WHERE channel = (SELECT id FROM channel WHERE name = $1) AND place = $2 AND server = $3";
         while let Some(row) =
-            sql.query_opt(is_same, &[&channel, &record.place, &record.server, &record.seq, &record.origin])?
+            sql.query_opt(is_same, &[&channel, &record.hlc, &record.server, &record.seq, &record.origin])?
         {
             if row.get(0)? {
                 return Ok(false);
             }
-            record.place += 1;
+            record.hlc += 1;
         }
     }
     sql.save(channel, &record).map(|()| true)
 }
 
 /// Records that messages of a channel up to a place were dropped before they could be saved.
-pub fn record_eviction(sql: &mut dyn Sql, channel: &str, place: u64) -> Result<(), Error> {
+pub fn record_eviction(sql: &mut dyn Sql, channel: &str, hlc: u64) -> Result<(), Error> {
     sql.execute(
         "UPDATE channel SET evicted_place = $2 WHERE name = $1 AND evicted_place < $2",
-        &[&channel, &place],
+        &[&channel, &hlc],
     )
     .map(drop)
 }
@@ -103,13 +103,13 @@ pub fn record_evicted_channels(sql: &mut dyn Sql, channels: &[(&str, u64, u64)])
 }
 
 /// Records that some evicted channel has lost messages up to a place. Lock no channel afterwards: that could deadlock.
-pub(super) fn raise_watermark(sql: &mut dyn Sql, place: u64) -> Result<(), Error> {
-    if place == 0 {
+pub(super) fn raise_watermark(sql: &mut dyn Sql, hlc: u64) -> Result<(), Error> {
+    if hlc == 0 {
         return Ok(());
     }
     let upsert = "INSERT INTO eviction_watermark (id, place) VALUES (1, $1)
         ON CONFLICT (id) DO UPDATE SET place = excluded.place WHERE eviction_watermark.place < excluded.place";
-    sql.execute(upsert, &[&place]).map(drop)
+    sql.execute(upsert, &[&hlc]).map(drop)
 }
 
 /// Returns those of the channels and patterns that may have lost messages after a place together with a row, each with the
@@ -124,20 +124,20 @@ pub fn possible_evictions<'a>(
     let Some(row) = sql.query_opt("SELECT place FROM eviction_watermark WHERE place > $1", &[&after])? else {
         return Ok(Vec::new());
     };
-    let id = MessageId { place: row.get(0)?, server: u16::MAX };
+    let id = MessageId { hlc: row.get(0)?, server: u16::MAX };
 
     let mut patterns: Vec<String> = patterns.map(str::to_owned).collect();
     let select = "SELECT name FROM channel WHERE name = ANY($1) AND ((stays OR kept) AND created_ms < $3
         OR (SELECT min(place) FROM message WHERE message.channel = channel.id) <= $2)";
     // A read may start one place before its cursor.
-    let rows = sql.query(select, &[&patterns, &(after + 1), &MessageId { place: after, ..id }.unix_ms()])?;
-    let older: HashSet<&str> = rows.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
-    patterns.retain(|pattern| !older.contains(pattern.as_str()));
+    let rows = sql.query(select, &[&patterns, &(after + 1), &MessageId { hlc: after, ..id }.unix_ms()])?;
+    let intact: HashSet<&str> = rows.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
+    patterns.retain(|pattern| !intact.contains(pattern.as_str()));
     Ok(patterns.into_iter().map(|pattern| (pattern, id)).collect())
 }
 
 /// Returns the place up to which a channel has lost messages, or 0.
-pub fn evicted_place(sql: &mut dyn Sql, channel: &str) -> Result<u64, Error> {
+pub fn evicted_hlc(sql: &mut dyn Sql, channel: &str) -> Result<u64, Error> {
     sql.query_opt("SELECT evicted_place FROM channel WHERE name = $1", &[&channel])?
         .map_or(Ok(0), |row| row.get(0))
 }
@@ -161,25 +161,25 @@ pub fn evictions(sql: &mut dyn Sql, query: &Query<'_>) -> Result<Vec<(String, Me
         }
     };
 
-    let mut found = Vec::new();
+    let mut evicted = Vec::new();
     for row in rows {
-        let (name, place, is_durable) = (row.get(0)?, row.get(1)?, row.get(2)?);
+        let (name, hlc, is_durable) = (row.get(0)?, row.get(1)?, row.get(2)?);
         let (start, server) =
             if is_durable { (query.position, MessageId::DURABLE) } else { (after, u16::MAX) };
-        if place > start && (query.accept)(name) {
-            found.push((name.to_owned(), MessageId { place, server }));
+        if hlc > start && (query.accept)(name) {
+            evicted.push((name.to_owned(), MessageId { hlc, server }));
         }
     }
-    Ok(found)
+    Ok(evicted)
 }
 
 /// Returns the newest messages of a channel: at most `most` of together `bytes`, which the first one may exceed.
 pub fn newest(
     reader: &mut dyn Reader,
     channel: &str,
-    range: Range,
-    most: usize,
-    bytes: usize,
+    range: HlcRange,
+    max_messages: usize,
+    max_bytes: usize,
 ) -> Result<Page, Error> {
     /// Selects the channel `$1` between the places `$4` and `$5` from both tables.
     macro_rules! from_both {
@@ -199,18 +199,18 @@ pub fn newest(
             )
         };
     }
-    let (Expiry { now_ms, max_age_ms }, most) = (reader.expiry(), most.min(MAX_NEWEST));
+    let (Expiry { now_ms, max_age_ms }, max_messages) = (reader.expiry(), max_messages.min(MAX_NEWEST));
 
     let select = from_both!(
         "SELECT * FROM (SELECT place, message.bytes FROM ",
         concat!(" AND ", is_live!(), " ORDER BY place DESC LIMIT $6) AS newest")
     );
     let rows =
-        reader.query(select, &[&channel, &now_ms, &max_age_ms, &range.after, &range.before, &(most + 1)])?;
+        reader.query(select, &[&channel, &now_ms, &max_age_ms, &range.after, &range.before, &(max_messages + 1)])?;
     let mut keys: Vec<(u64, usize)> =
         rows.iter().map(|row| Ok((row.get(0)?, row.get(1)?))).collect::<Result<_, Error>>()?;
     keys.sort_unstable_by(|a, b| b.cmp(a));
-    let count = fitting(keys.iter().map(|(_, size)| *size), most, bytes);
+    let count = count_fitting(keys.iter().map(|(_, size)| *size), max_messages, max_bytes);
 
     let mut page = Page::default();
     if count > 0 {
@@ -220,7 +220,7 @@ pub fn newest(
             page.push(row)?;
         }
     }
-    page.end = keys.get(count).map(|(place, _)| *place);
+    page.end = keys.get(count).map(|(hlc, _)| *hlc);
     page.finish(count);
     Ok(page)
 }
@@ -238,9 +238,9 @@ pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
     // Otherwise a later statement could see a commit that an earlier one has missed.
     reader.snapshot(&mut |sql| {
         let mut search = Search { sql, query, keys: Vec::new(), end: None };
-        search.durable()?;
+        search.find_durable()?;
         if let Some(after) = query.after {
-            search.write_behind(after)?;
+            search.find_write_behind(after)?;
         }
         page = search.fetch(expiry)?;
         Ok(())
@@ -249,13 +249,13 @@ pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
 }
 
 /// Returns how many messages of these sizes fit into a page. The first one may exceed `bytes`.
-fn fitting(sizes: impl Iterator<Item = usize>, most: usize, bytes: usize) -> usize {
+fn count_fitting(sizes: impl Iterator<Item = usize>, max_messages: usize, max_bytes: usize) -> usize {
     let mut total = 0;
     let fits = |(index, size): &(usize, usize)| {
         total += size;
-        total <= bytes || *index == 0
+        total <= max_bytes || *index == 0
     };
-    sizes.take(most).enumerate().take_while(fits).count()
+    sizes.take(max_messages).enumerate().take_while(fits).count()
 }
 
 /// The index or table in which a message is found by its place.
@@ -288,9 +288,9 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    fn durable(&mut self) -> Result<(), Error> {
+    fn find_durable(&mut self) -> Result<(), Error> {
         let Query { position, names, .. } = *self.query;
-        let Some(names) = names.filter(|names| names.len() <= MAX_INDEXED) else {
+        let Some(names) = names.filter(|names| names.len() <= MAX_INDEXED_CHANNELS) else {
             let end =
                 self.scan_all(Source::Durable, select_keys!("message WHERE server = 0"), position, &[])?;
             self.stop_at(end);
@@ -308,7 +308,7 @@ impl Search<'_> {
         Ok(())
     }
 
-    fn write_behind(&mut self, after: u64) -> Result<(), Error> {
+    fn find_write_behind(&mut self, after: u64) -> Result<(), Error> {
         let names =
             self.query.names.map(|names| names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>());
         if let Some(names) = &names {
@@ -316,13 +316,13 @@ impl Search<'_> {
             let ids = self.sql.query(select, &[names, &after])?;
             self.scan_channels(after, &ids.iter().map(|row| row.get(0)).collect::<Result<Vec<_>, _>>()?)?;
         } else {
-            let known = self.keys.len();
+            let previous_len = self.keys.len();
             let end =
                 self.scan_all(Source::WriteBehind, select_keys!("message WHERE server <> 0"), after, &[])?;
-            if end.is_none() || self.keys.len() - known > SCAN_FACTOR + self.query.most / 16 {
+            if end.is_none() || self.keys.len() - previous_len > SCAN_FACTOR + self.query.max_messages / 16 {
                 self.stop_at(end);
             } else {
-                self.keys.truncate(known);
+                self.keys.truncate(previous_len);
                 let ids = self.accepted_channels(after)?;
                 self.scan_channels(after, &ids)?;
             }
@@ -365,20 +365,20 @@ impl Search<'_> {
             "SELECT id, (SELECT place FROM message WHERE message.channel = channel.id AND server + 0 <> 0
                 AND place > $2 AND place <= write_behind_place ORDER BY place LIMIT 1 OFFSET $3)
             FROM channel WHERE id = ANY($1)";
-        let limit = self.query.most + 1;
+        let limit = self.query.max_messages + 1;
         let (mut busiest, mut n) = (ids.to_vec(), limit.div_ceil(ids.len().max(1)));
         while !busiest.is_empty() && n < limit * SCAN_FACTOR {
-            let mut places: Vec<(u64, i64)> = Vec::new();
+            let mut hlcs: Vec<(u64, i64)> = Vec::new();
             for chunk in busiest.chunks(MAX_CHANNELS) {
                 for row in self.sql.query(nth, &[&chunk, &after, &(n - 1)])? {
-                    places.extend(row.get::<Option<u64>>(1)?.zip(Some(row.get(0)?)));
+                    hlcs.extend(row.get::<Option<u64>>(1)?.zip(Some(row.get(0)?)));
                 }
             }
-            places.sort_unstable();
+            hlcs.sort_unstable();
 
             let k = limit.div_ceil(n);
-            self.stop_at(places.get(k - 1).map(|(place, _)| *place));
-            busiest = places.iter().take(k).map(|(_, id)| *id).collect();
+            self.stop_at(hlcs.get(k - 1).map(|(hlc, _)| *hlc));
+            busiest = hlcs.iter().take(k).map(|(_, id)| *id).collect();
             n *= SCAN_FACTOR;
         }
 
@@ -398,11 +398,11 @@ impl Search<'_> {
         mut after: u64,
         params: &[&dyn ToParam],
     ) -> Result<Option<u64>, Error> {
-        let enough = self.keys.len() + self.query.most;
+        let target_len = self.keys.len() + self.query.max_messages;
         for _ in 0..SCAN_FACTOR {
             let Some(last) = self.scan(source, select, after, params)? else { return Ok(None) };
             after = last;
-            if self.keys.len() > enough {
+            if self.keys.len() > target_len {
                 break;
             }
         }
@@ -417,7 +417,7 @@ impl Search<'_> {
         after: u64,
         params: &[&dyn ToParam],
     ) -> Result<Option<u64>, Error> {
-        let (until, limit) = (self.end.unwrap_or(u64::MAX), self.query.most + 1);
+        let (until, limit) = (self.end.unwrap_or(u64::MAX), self.query.max_messages + 1);
         let rows = self.sql.query(select, &[&[&after as &dyn ToParam, &until, &limit], params].concat())?;
         for (count, row) in (1..).zip(&rows) {
             if row.get::<Option<&str>>(2)?.is_some_and(self.query.accept) {
@@ -436,9 +436,9 @@ impl Search<'_> {
 
     /// Reads the messages at the first places that were found.
     fn fetch(mut self, Expiry { now_ms, max_age_ms }: Expiry) -> Result<Page, Error> {
-        let Query { accept, most, bytes, .. } = *self.query;
+        let Query { accept, max_messages, max_bytes, .. } = *self.query;
         self.keys.sort_unstable();
-        let count = fitting(self.keys.iter().map(|(_, size, _)| *size), most.max(1), bytes);
+        let count = count_fitting(self.keys.iter().map(|(_, size, _)| *size), max_messages.max(1), max_bytes);
         if count < self.keys.len() {
             self.stop_at(Some(self.keys[count - 1].0));
         }
@@ -454,11 +454,11 @@ impl Search<'_> {
         ] {
             let keys =
                 self.keys.iter().filter(|key| key.2 == source && self.end.is_none_or(|end| key.0 <= end));
-            let places: Vec<i64> = keys.map(|key| key.0 as i64).collect();
-            if places.is_empty() {
+            let hlcs: Vec<i64> = keys.map(|key| key.0 as i64).collect();
+            if hlcs.is_empty() {
                 continue;
             }
-            for row in self.sql.query(select, &[&places, &now_ms, &max_age_ms])? {
+            for row in self.sql.query(select, &[&hlcs, &now_ms, &max_age_ms])? {
                 if row.get::<Option<&str>>(0)?.is_some_and(accept) {
                     page.push(row)?;
                 }

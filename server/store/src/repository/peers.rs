@@ -20,7 +20,7 @@ pub struct Peer {
     pub id: String,
     /// Its name.
     pub name: String,
-    /// Its peer address, as `IP:PORT`.
+    /// Its peer address, as `IP:DEFAULT_PORT`.
     pub address: String,
     /// When it last renewed its row, in milliseconds since the Unix epoch. [`register`] ignores it.
     pub renewed_ms: i64,

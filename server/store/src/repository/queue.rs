@@ -176,7 +176,7 @@ pub fn claim(sql: &mut dyn Sql, queue: QueueId, claim: Claim) -> Result<Vec<Job>
 
 /// Deletes completed jobs. Returns for each lease whether it was still valid.
 pub fn ack(sql: &mut dyn Sql, leases: &[Lease]) -> Result<Vec<bool>, Error> {
-    for_leases(sql, "DELETE FROM job WHERE id = $1 AND fence = $2", leases, None)
+    execute_per_lease(sql, "DELETE FROM job WHERE id = $1 AND fence = $2", leases, None)
 }
 
 /// Ends leases after a failed attempt. The jobs are due after `delay`, or regain their position if it is zero.
@@ -185,7 +185,7 @@ pub fn nack(sql: &mut dyn Sql, leases: &[Lease], delay: Duration) -> Result<Vec<
     let update = "UPDATE job SET is_leased = false, fence = fence + 1,
             due_ms = CASE WHEN CAST($3 AS BIGINT) > 0 THEN now_ms() + $3 ELSE created_ms END
         WHERE id = $1 AND fence = $2";
-    for_leases(sql, update, leases, Some(delay))
+    execute_per_lease(sql, update, leases, Some(delay))
 }
 
 /// Ends leases without counting an attempt. Returns for each lease whether it was still valid.
@@ -193,7 +193,7 @@ pub fn release(sql: &mut dyn Sql, leases: &[Lease]) -> Result<Vec<bool>, Error> 
     let update =
         "UPDATE job SET is_leased = false, fence = fence + 1, attempts = attempts - 1, due_ms = created_ms
         WHERE id = $1 AND fence = $2";
-    for_leases(sql, update, leases, None)
+    execute_per_lease(sql, update, leases, None)
 }
 
 /// Renews leases for `duration` from now, with one statement per distinct fencing token. Returns how many were still valid.
@@ -274,7 +274,7 @@ pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<u64,
     sql.execute("DELETE FROM job WHERE channel = $1", &[&channel])
 }
 
-fn for_leases(
+fn execute_per_lease(
     sql: &mut dyn Sql,
     statement: &'static str,
     leases: &[Lease],

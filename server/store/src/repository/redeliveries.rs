@@ -28,22 +28,22 @@ pub fn add(
         CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage";
     let row = sql.query_one(select, &[&owner])?;
     let (owner_bytes, total_bytes) = (row.get(0)?, row.get(1)?);
-    let mut now = Occupancy { owner, is_attached: false, queue: Usage::default(), owner_bytes, total_bytes };
+    let mut occupancy = Occupancy { owner, is_attached: false, queue: Usage::default(), owner_bytes, total_bytes };
 
     let prefix = prefix(principal);
     let metadata: Vec<_> = jobs.iter().map(|job| job.metadata.replacen('{', &prefix, 1)).collect();
     let mut admitted = Vec::new();
     for (job, metadata) in jobs.iter().zip(&metadata) {
         let job = NewJob { key: None, owner: Some(owner), metadata, ..*job };
-        if admit(&now, job.bytes()) {
-            now.grow(job.bytes());
+        if admit(&occupancy, job.bytes()) {
+            occupancy.grow(job.bytes());
             admitted.push(job);
         }
     }
 
     let id = queue::open(sql, QUEUE)?;
     queue::enqueue(sql, id, &admitted)?;
-    charge(sql, owner, now.queue.bytes as i64)?;
+    charge(sql, owner, occupancy.queue.bytes as i64)?;
     Ok(admitted.len())
 }
 
@@ -68,7 +68,7 @@ pub fn ack(sql: &mut dyn Sql, leases: &[Lease]) -> Result<(), Error> {
 }
 
 /// Moves the [`REDELIVERABLE`] jobs of a session here, and returns their bytes. The caller leaves these charged to `owner`.
-pub(super) fn adopt(
+pub(super) fn move_from_session(
     sql: &mut dyn Sql,
     session: SessionId,
     owner: &str,
@@ -84,7 +84,7 @@ pub(super) fn adopt(
 }
 
 /// Credits the owners of the jobs that are about to be deleted with a channel.
-pub(super) fn discount_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
+pub(super) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
     let select =
         "SELECT job.owner, CAST(sum(job.bytes) AS BIGINT) FROM job JOIN queue ON queue.id = job.queue
         WHERE job.channel = $1 AND queue.name = $2 AND job.owner IS NOT NULL GROUP BY job.owner";

@@ -39,7 +39,7 @@ pub struct Update<'a> {
 
 /// The result of [`save`].
 #[derive(Debug)]
-pub struct Saved {
+pub struct SaveOutcome {
     /// The versions of the table before and after.
     pub versions: Range<i64>,
     /// The database clock, in milliseconds since the Unix epoch.
@@ -64,7 +64,7 @@ pub struct Summary {
 }
 
 /// Applies updates of distinct channels. Skips those whose channel has a later one.
-pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<Saved, Error> {
+pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<SaveOutcome, Error> {
     lock_hub(sql)?;
     let now = Instant::now();
     let version = feed::advance(sql, FEED)?;
@@ -75,10 +75,10 @@ pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<Saved, Error> {
     };
 
     let channels: Vec<String> = updates.iter().map(|update| update.channel.to_owned()).collect();
-    let known = last_updates(sql, &channels)?;
+    let last_updated = last_updates(sql, &channels)?;
     // A time in the future means that the database clock was set back.
     let (superseded, current): (Vec<_>, Vec<_>) = updates.iter().partition(|update| {
-        known
+        last_updated
             .get(update.channel)
             .is_some_and(|at_ms| (published_ms(update) + 1..=version.now_ms).contains(at_ms))
     });
@@ -91,7 +91,7 @@ pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<Saved, Error> {
         let row = sql.query_opt(select, &[&update.channel])?;
         Ok((update.channel.to_owned(), row.as_ref().map(decode).transpose()?))
     };
-    Ok(Saved {
+    Ok(SaveOutcome {
         versions: version.number - 1..version.number,
         now_ms: version.now_ms,
         published_ms: updates.iter().map(published_ms).collect(),
@@ -102,7 +102,7 @@ pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<Saved, Error> {
 /// Applies the state that a channel had at `at_ms`, unless a later one is stored.
 pub fn import(sql: &mut dyn Sql, channel: &str, message: Option<&Retained>, at_ms: i64) -> Result<(), Error> {
     let version = feed::advance(sql, FEED)?;
-    if last_updates(sql, &[channel.to_owned()])?.get(channel).is_some_and(|known_ms| *known_ms > at_ms) {
+    if last_updates(sql, &[channel.to_owned()])?.get(channel).is_some_and(|stored_ms| *stored_ms > at_ms) {
         return Ok(());
     }
     write(sql, version, &[(channel, message, at_ms)])

@@ -15,7 +15,7 @@ const MAX_SKEW_MS: i64 = 2_000;
 /// once writes far fewer pages.
 const EXPIRY_STEPS: i64 = 720;
 /// How long the row of a deleted channel remains, in milliseconds: a server may be away for a month.
-const DELETED_MS: i64 = 30 * 86_400_000;
+const TOMBSTONE_TTL_MS: i64 = 30 * 86_400_000;
 /// Messages that [`trim`] deletes at a time. The rest goes with the next call.
 const MAX_TRIMMED: usize = 25_000;
 /// Channels in one transaction. A guess: their publishers wait for it.
@@ -27,20 +27,20 @@ const PAGE_BYTES: i64 = 4_096;
 
 /// A measure of size: the weights of a byte and of a message.
 #[derive(Clone, Copy)]
-struct Measure(i64, i64);
+struct SizeMetric(i64, i64);
 
-const BYTES: Measure = Measure(1, 0);
-const MESSAGES: Measure = Measure(0, 1);
+const BYTES: SizeMetric = SizeMetric(1, 0);
+const MESSAGES: SizeMetric = SizeMetric(0, 1);
 /// The disk budget also counts the other columns of a message, and its index entries. Measured.
-const DISK: Measure = Measure(1, 100);
+const DISK: SizeMetric = SizeMetric(1, 100);
 
-impl Measure {
-    fn of(self, bytes: i64, messages: i64) -> i64 {
+impl SizeMetric {
+    fn size(self, bytes: i64, messages: i64) -> i64 {
         self.0 * bytes + self.1 * messages
     }
 }
 
-/// Selects the columns of [`Channel::decode`].
+/// Selects the columns of [`LockedChannel::decode`].
 macro_rules! select_channel {
     ($condition:literal) => {
         concat!("SELECT id, name IS NULL, kept, keep_ms, keep_bytes, messages, bytes, oldest_ms FROM channel WHERE ", $condition)
@@ -101,7 +101,7 @@ pub(crate) fn needs_trim(channel: ChannelState, (messages, bytes): (u64, u64)) -
 pub(crate) fn trim_now(sql: &mut dyn Sql, name: &str, (messages, bytes): (u64, u64)) -> Result<(), Error> {
     let select = select_channel!("name = $1 AND NOT kept AND (messages > $2 OR bytes > $3)");
     let Some(row) = sql.query_opt(select, &[&name, &messages, &bytes])? else { return Ok(()) };
-    let (mut channel, mut deleter) = (Channel::decode(&row)?, Deleter { sql, work: MAX_TRIMMED });
+    let (mut channel, mut deleter) = (LockedChannel::decode(&row)?, Deleter { sql, remaining: MAX_TRIMMED });
     deleter.shrink(&mut channel, MESSAGES, messages as i64)?;
     deleter.shrink(&mut channel, BYTES, bytes as i64)?;
     channel.store(sql)
@@ -110,7 +110,7 @@ pub(crate) fn trim_now(sql: &mut dyn Sql, name: &str, (messages, bytes): (u64, u
 /// The deletions that one server has planned.
 #[derive(Debug, Default)]
 pub(crate) struct Cleaner {
-    keys: KeyExpiry,
+    key_expiry: KeyExpiry,
     /// The budget, if a sweep is pending.
     pub sweep: Option<Budget>,
     /// The channels that the last sweep has found too large. Non-durable ones are ordered by size, the largest first.
@@ -122,21 +122,21 @@ pub(crate) struct Cleaner {
 
 impl Cleaner {
     /// Deletes about `most` idempotency keys, and as many messages or fewer large ones. Returns whether there is more to do.
-    pub fn clean(&mut self, sql: &mut dyn Sql, expiry: Expiry, most: usize) -> Result<bool, Error> {
+    pub fn clean(&mut self, sql: &mut dyn Sql, expiry: Expiry, limit: usize) -> Result<bool, Error> {
         let delete = "DELETE FROM once
             WHERE at_ms <= (SELECT max(at_ms) FROM (SELECT at_ms FROM once WHERE at_ms < $1 ORDER BY at_ms LIMIT $2) AS oldest)";
-        let keys = sql.execute(delete, &[&self.keys.cutoff_ms(expiry.now_ms), &most])?;
-        Ok(self.clean_messages(sql, expiry, most)? || keys >= most as u64)
+        let deleted_keys = sql.execute(delete, &[&self.key_expiry.cutoff_ms(expiry.now_ms), &limit])?;
+        Ok(self.clean_messages(sql, expiry, limit)? || deleted_keys >= limit as u64)
     }
 
-    fn clean_messages(&mut self, sql: &mut dyn Sql, expiry: Expiry, most: usize) -> Result<bool, Error> {
+    fn clean_messages(&mut self, sql: &mut dyn Sql, expiry: Expiry, limit: usize) -> Result<bool, Error> {
         let is_idle = self.oversized.is_empty();
         if let Some(budget) = self.sweep.take_if(|_| is_idle) {
-            let evicted_place = purge_channels(sql, expiry.now_ms, budget.channels)?;
+            let evicted_hlc = purge_channels(sql, expiry.now_ms, budget.channels)?;
             self.plan(sql, budget)?;
-            if evicted_place > 0 {
+            if evicted_hlc > 0 {
                 // The rest locks channels, so it needs another transaction.
-                return raise_watermark(sql, evicted_place).map(|()| true);
+                return raise_watermark(sql, evicted_hlc).map(|()| true);
             }
         }
 
@@ -158,10 +158,10 @@ impl Cleaner {
 
         let mut channels = HashMap::new();
         for row in sql.query(select_channel!("id = ANY($1) ORDER BY id FOR UPDATE"), &[&ids])? {
-            channels.insert(row.get::<i64>(0)?, Channel::decode(&row)?);
+            channels.insert(row.get::<i64>(0)?, LockedChannel::decode(&row)?);
         }
 
-        let mut deleter = Deleter { sql, work: most };
+        let mut deleter = Deleter { sql, remaining: limit };
         for id in &ids {
             if let Some(channel) = channels.remove(id) {
                 let cutoff_ms = if channel.is_durable {
@@ -214,7 +214,7 @@ impl Cleaner {
     fn clean_channel(
         &mut self,
         deleter: &mut Deleter<'_>,
-        mut channel: Channel,
+        mut channel: LockedChannel,
         cutoff_ms: Option<i64>,
     ) -> Result<bool, Error> {
         if channel.is_deleted {
@@ -247,9 +247,9 @@ impl Cleaner {
 
 /// Deletes the empty rows of channels that were deleted long ago, and beyond three quarters of `max` those unused for longest.
 ///
-/// Returns the greatest `evicted_place` of these rows, or 0.
+/// Returns the greatest `evicted_hlc` of these rows, or 0.
 fn purge_channels(sql: &mut dyn Sql, now_ms: i64, max: usize) -> Result<u64, Error> {
-    let (max, mut evicted_place) = (max - max / 4, 0);
+    let (max, mut evicted_hlc) = (max - max / 4, 0);
     if exceeds_channels(sql, max)? {
         let excess = sql.query_one("SELECT count(*) FROM channel", &[])?.get::<usize>(0)?.saturating_sub(max);
         let delete = "DELETE FROM channel WHERE id IN (
@@ -257,17 +257,17 @@ fn purge_channels(sql: &mut dyn Sql, now_ms: i64, max: usize) -> Result<u64, Err
                 AND id NOT IN (SELECT channel FROM staged_message)
             ORDER BY last_place LIMIT $1 FOR UPDATE SKIP LOCKED) RETURNING evicted_place";
         for row in sql.query(delete, &[&excess.min(MAX_SWEPT)])? {
-            evicted_place = row.get::<u64>(0)?.max(evicted_place);
+            evicted_hlc = row.get::<u64>(0)?.max(evicted_hlc);
         }
     }
 
     let delete = "DELETE FROM channel WHERE deleted_ms < $1 AND last_place >> 13 < $1 AND evicted_place = 0
         AND messages = 0 AND NOT stays AND NOT kept";
-    sql.execute(delete, &[&(now_ms - DELETED_MS)]).map(|_| evicted_place)
+    sql.execute(delete, &[&(now_ms - TOMBSTONE_TTL_MS)]).map(|_| evicted_hlc)
 }
 
 /// The locked row of a channel.
-struct Channel {
+struct LockedChannel {
     id: i64,
     is_deleted: bool,
     is_durable: bool,
@@ -277,12 +277,12 @@ struct Channel {
     bytes: i64,
     oldest_ms: Option<i64>,
     /// The greatest place that was deleted since the row was read.
-    evicted_place: i64,
+    evicted_hlc: i64,
 }
 
-impl Channel {
-    fn decode(row: &Row) -> Result<Channel, Error> {
-        Ok(Channel {
+impl LockedChannel {
+    fn decode(row: &Row) -> Result<LockedChannel, Error> {
+        Ok(LockedChannel {
             id: row.get(0)?,
             is_deleted: row.get(1)?,
             is_durable: row.get(2)?,
@@ -291,19 +291,19 @@ impl Channel {
             messages: row.get(5)?,
             bytes: row.get(6)?,
             oldest_ms: row.get(7)?,
-            evicted_place: 0,
+            evicted_hlc: 0,
         })
     }
 
     fn store(&self, sql: &mut dyn Sql) -> Result<(), Error> {
         let update = "UPDATE channel SET messages = $2, bytes = $3, oldest_ms = $4,
             evicted_place = CASE WHEN evicted_place < $5 THEN $5 ELSE evicted_place END WHERE id = $1";
-        sql.execute(update, &[&self.id, &self.messages, &self.bytes, &self.oldest_ms, &self.evicted_place])
+        sql.execute(update, &[&self.id, &self.messages, &self.bytes, &self.oldest_ms, &self.evicted_hlc])
             .map(drop)
     }
 
-    fn size(&self, measure: Measure) -> i64 {
-        measure.of(self.bytes, self.messages)
+    fn size(&self, metric: SizeMetric) -> i64 {
+        metric.size(self.bytes, self.messages)
     }
 }
 
@@ -311,70 +311,70 @@ impl Channel {
 struct Deleter<'a> {
     sql: &'a mut dyn Sql,
     /// How many more short messages it may delete.
-    work: usize,
+    remaining: usize,
 }
 
 /// Selects the first `$4` messages of a channel that precede a place and a timestamp.
-const FIRST: &str =
+const SELECT_OLDEST: &str =
     "SELECT place, message.bytes FROM message WHERE channel = $1 AND place < $2 AND at_ms < $3 ORDER BY place LIMIT $4";
 
 impl Deleter<'_> {
     /// Deletes the messages with a timestamp before `cutoff_ms`.
-    fn expire(&mut self, channel: &mut Channel, cutoff_ms: i64) -> Result<bool, Error> {
-        let skewed = "SELECT place, message.bytes FROM message
+    fn expire(&mut self, channel: &mut LockedChannel, cutoff_ms: i64) -> Result<bool, Error> {
+        let select_skewed = "SELECT place, message.bytes FROM message
             WHERE channel = $1 AND abs(at_ms - (place >> 13)) > 2000 AND at_ms < $2 ORDER BY at_ms LIMIT $3";
-        let before = MessageId::place_at(cutoff_ms.saturating_add(MAX_SKEW_MS));
+        let before = MessageId::hlc_at(cutoff_ms.saturating_add(MAX_SKEW_MS));
 
-        let first = self.sql.query(FIRST, &[&channel.id, &before, &cutoff_ms, &self.work])?;
-        self.delete(channel, &first, cutoff_ms)?;
-        let others = self.sql.query(skewed, &[&channel.id, &cutoff_ms, &self.work])?;
-        self.delete(channel, &others, cutoff_ms)?;
-        Ok(self.work > 0)
+        let oldest = self.sql.query(SELECT_OLDEST, &[&channel.id, &before, &cutoff_ms, &self.remaining])?;
+        self.delete(channel, &oldest, cutoff_ms)?;
+        let skewed = self.sql.query(select_skewed, &[&channel.id, &cutoff_ms, &self.remaining])?;
+        self.delete(channel, &skewed, cutoff_ms)?;
+        Ok(self.remaining > 0)
     }
 
     /// Deletes the first messages until the channel's size is at most `max`.
-    fn shrink(&mut self, channel: &mut Channel, measure: Measure, max: i64) -> Result<bool, Error> {
-        while channel.size(measure) > max && self.work > 0 {
-            let mut excess = channel.size(measure) - max;
-            let average = (channel.size(measure) / channel.messages.max(1)).max(1);
-            let limit = self.work.min((excess / average) as usize + 1);
-            let mut first = self.sql.query(FIRST, &[&channel.id, &i64::MAX, &i64::MAX, &limit])?;
-            if first.is_empty() {
+    fn shrink(&mut self, channel: &mut LockedChannel, metric: SizeMetric, max: i64) -> Result<bool, Error> {
+        while channel.size(metric) > max && self.remaining > 0 {
+            let mut excess = channel.size(metric) - max;
+            let average = (channel.size(metric) / channel.messages.max(1)).max(1);
+            let limit = self.remaining.min((excess / average) as usize + 1);
+            let mut oldest = self.sql.query(SELECT_OLDEST, &[&channel.id, &i64::MAX, &i64::MAX, &limit])?;
+            if oldest.is_empty() {
                 // Somebody has deleted rows by hand.
                 (channel.messages, channel.bytes) = (0, 0);
             }
 
             let mut count = 0;
-            while count < first.len() && excess > 0 {
-                excess -= measure.of(first[count].get(1)?, 1);
+            while count < oldest.len() && excess > 0 {
+                excess -= metric.size(oldest[count].get(1)?, 1);
                 count += 1;
             }
-            first.truncate(count);
-            self.delete(channel, &first, i64::MAX)?;
+            oldest.truncate(count);
+            self.delete(channel, &oldest, i64::MAX)?;
         }
-        Ok(channel.size(measure) <= max)
+        Ok(channel.size(metric) <= max)
     }
 
     /// Deletes the messages in `rows`, which have their places and bytes, as far as the work lasts.
-    fn delete(&mut self, channel: &mut Channel, rows: &[Row], cutoff_ms: i64) -> Result<(), Error> {
-        let mut places: Vec<i64> = Vec::new();
+    fn delete(&mut self, channel: &mut LockedChannel, rows: &[Row], cutoff_ms: i64) -> Result<(), Error> {
+        let mut hlcs: Vec<i64> = Vec::new();
         for row in rows {
-            if self.work > 0 {
-                places.push(row.get(0)?);
-                self.work = self.work.saturating_sub(1 + (row.get::<i64>(1)? / PAGE_BYTES) as usize);
+            if self.remaining > 0 {
+                hlcs.push(row.get(0)?);
+                self.remaining = self.remaining.saturating_sub(1 + (row.get::<i64>(1)? / PAGE_BYTES) as usize);
             }
         }
-        if places.is_empty() {
+        if hlcs.is_empty() {
             return Ok(());
         }
 
         // Several servers may have used a place.
         let delete = "DELETE FROM message WHERE channel = $1 AND place = ANY($2) AND at_ms < $3 RETURNING message.bytes";
-        for row in self.sql.query(delete, &[&channel.id, &places, &cutoff_ms])? {
+        for row in self.sql.query(delete, &[&channel.id, &hlcs, &cutoff_ms])? {
             channel.messages = (channel.messages - 1).max(0);
             channel.bytes = (channel.bytes - row.get::<i64>(0)?).max(0);
         }
-        channel.evicted_place = places.into_iter().fold(channel.evicted_place, i64::max);
+        channel.evicted_hlc = hlcs.into_iter().fold(channel.evicted_hlc, i64::max);
         Ok(())
     }
 }
@@ -384,7 +384,7 @@ fn oldest_ms(sql: &mut dyn Sql, channel: i64, cutoff_ms: i64) -> Result<Option<i
     let select =
         "SELECT (SELECT place >> 13 FROM message WHERE channel = $1 AND place >= $2 ORDER BY place LIMIT 1),
         (SELECT min(at_ms) FROM message WHERE channel = $1 AND abs(at_ms - (place >> 13)) > 2000)";
-    let row = sql.query_one(select, &[&channel, &MessageId::place_at(cutoff_ms - MAX_SKEW_MS)])?;
-    let by_place = row.get::<Option<i64>>(0)?.map(|ms| (ms - MAX_SKEW_MS).max(cutoff_ms));
-    Ok([by_place, row.get(1)?].into_iter().flatten().min())
+    let row = sql.query_one(select, &[&channel, &MessageId::hlc_at(cutoff_ms - MAX_SKEW_MS)])?;
+    let by_hlc = row.get::<Option<i64>>(0)?.map(|ms| (ms - MAX_SKEW_MS).max(cutoff_ms));
+    Ok([by_hlc, row.get(1)?].into_iter().flatten().min())
 }

@@ -56,9 +56,9 @@ pub fn write(
     writes: &BTreeMap<QueueId, Writes<'_>>,
     mut admit: impl FnMut(QueueId, &Occupancy<'_>, &NewJob<'_>) -> bool,
 ) -> Result<HashSet<QueueId>, Error> {
-    let mut gone: HashSet<QueueId> = writes.keys().copied().collect();
+    let mut missing: HashSet<QueueId> = writes.keys().copied().collect();
     if writes.is_empty() {
-        return Ok(gone);
+        return Ok(missing);
     }
     lock_hub(sql)?;
     let select = "SELECT id, mqtt_session.owner, holder IS NOT NULL, queued, queued_bytes, last_position,
@@ -69,10 +69,10 @@ pub fn write(
     let (mut growth, mut total_growth, mut counters) = (HashMap::<&str, i64>::new(), 0, Vec::new());
     for row in &sessions {
         let (id, owner, mut position): (i64, &str, i64) = (row.get(0)?, row.get(1)?, row.get(5)?);
-        gone.remove(&id);
+        missing.remove(&id);
         let (Writes { add, update, remove }, owner_growth) = (&writes[&id], growth.entry(owner).or_default());
         let before = Usage { jobs: row.get(3)?, bytes: row.get(4)? };
-        let mut now = Occupancy {
+        let mut occupancy = Occupancy {
             owner,
             is_attached: row.get(2)?,
             queue: before,
@@ -82,9 +82,9 @@ pub fn write(
 
         let (mut jobs, floor) = (Vec::new(), row.get::<i64>(8)? * POSITIONS_PER_MS);
         for job in add {
-            if admit(id, &now, job) {
+            if admit(id, &occupancy, job) {
                 position = floor.max(position + 1);
-                now.grow(job.bytes());
+                occupancy.grow(job.bytes());
                 jobs.push(NewJob { due_ms: Some(position), ..*job });
             }
         }
@@ -98,7 +98,7 @@ pub fn write(
             "UPDATE job SET metadata = $3 WHERE queue = $1 AND key = $2",
             &rows.collect::<Vec<_>>(),
         )?;
-        let (mut queued, mut bytes) = (now.queue.jobs as i64, now.queue.bytes as i64);
+        let (mut queued, mut bytes) = (occupancy.queue.jobs as i64, occupancy.queue.bytes as i64);
         if !remove.is_empty() {
             let delete = "DELETE FROM job WHERE queue = $1 AND key = ANY($2) RETURNING bytes";
             for removed in sql.query(delete, &[&id, remove])? {
@@ -116,7 +116,7 @@ pub fn write(
     let update = "UPDATE mqtt_session SET queued = $2, queued_bytes = $3, last_position = $4 WHERE id = $1";
     sql.execute_many(update, &counters)?;
     growth.into_iter().try_for_each(|(owner, bytes)| charge(sql, owner, bytes))?;
-    Ok(gone)
+    Ok(missing)
 }
 
 /// Returns a session's jobs after a position, in order. [`Job::due_ms`] is the position of each.
@@ -151,7 +151,7 @@ pub fn record_overflow(sql: &mut dyn Sql, session: QueueId) -> Result<(), Error>
 }
 
 /// Updates the counters of the sessions whose jobs are about to be deleted with a channel.
-pub(super) fn discount_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
+pub(crate) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
     lock_hub(sql)?;
     let select = "SELECT mqtt_session.id, mqtt_session.owner, count(*), CAST(sum(bytes) AS BIGINT)
         FROM job JOIN mqtt_session ON mqtt_session.id = job.queue WHERE channel = $1
@@ -162,7 +162,7 @@ pub(super) fn discount_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), E
         sql.execute(update, &[&row.0[0], &row.0[2], &row.0[3]])?;
         charge(sql, row.get(1)?, -row.get::<i64>(3)?)?;
     }
-    redeliveries::discount_channel(sql, channel)
+    redeliveries::release_channel_usage(sql, channel)
 }
 
 /// Recounts a session's queue, and charges it to `owner`. A write that is repeated after an unconfirmed commit counts twice

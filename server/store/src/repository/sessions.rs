@@ -71,7 +71,7 @@ pub struct Session {
 
 /// A session that has changed.
 #[derive(Debug)]
-pub struct Changed {
+pub struct SessionUpdate {
     /// Its current state.
     pub session: Session,
     /// The numbers of its deleted subscriptions, if `session` has only the new and changed ones. Apply these deletions first.
@@ -133,7 +133,7 @@ impl Change {
 
 /// A connection's claim on a session.
 #[derive(Debug, Clone)]
-pub struct Attach {
+pub struct AttachRequest {
     /// The new connection.
     pub identity: Identity,
     /// The stored session on which the caller has based its decision.
@@ -146,7 +146,7 @@ pub struct Attach {
 
 /// The result of [`attach`].
 #[derive(Debug, Default)]
-pub struct Attached {
+pub struct AttachOutcome {
     /// The new token, unless the connection needs no stored session.
     pub fence: Option<Fence>,
     /// Whether an earlier session was resumed.
@@ -160,45 +160,45 @@ pub struct Attached {
 }
 
 /// Creates, resumes or discards a session for a new connection. Returns `None` if the stored one is not as expected.
-pub fn attach(sql: &mut dyn Sql, claim: &Attach) -> Result<Option<Attached>, Error> {
-    let (version, new) = (feed::advance(sql, FEED)?, &claim.identity);
+pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<AttachOutcome>, Error> {
+    let (version, identity) = (feed::advance(sql, FEED)?, &request.identity);
     let select = "SELECT id, token, coalesce(left_ms + 1000 * expiry_s <= now_ms(), false)
         FROM mqtt_session WHERE key = $1";
-    let row = sql.query_opt(select, &[&new.key])?;
-    let found = row.as_ref().map(fence).transpose()?;
-    if found.is_some() && found != claim.expected {
+    let row = sql.query_opt(select, &[&identity.key])?;
+    let stored = row.as_ref().map(decode_fence).transpose()?;
+    if stored.is_some() && stored != request.expected {
         return Ok(None);
     }
 
-    let is_over = claim.is_clean
-        || row.map_or(Ok(true), |row| row.get(2).map(|is_due: bool| is_due && claim.may_expire))?;
+    let starts_fresh = request.is_clean
+        || row.map_or(Ok(true), |row| row.get(2).map(|is_due: bool| is_due && request.may_expire))?;
     let wills = queue::open(sql, WILLS)?;
-    let will = queue::get(sql, wills, &new.key)?;
-    queue::cancel(sql, wills, &new.key)?;
-    let mut attached =
-        Attached { will: will.filter(|_| is_over).map(|job| job.metadata), ..Attached::default() };
+    let will = queue::get(sql, wills, &identity.key)?;
+    queue::cancel(sql, wills, &identity.key)?;
+    let mut outcome =
+        AttachOutcome { will: will.filter(|_| starts_fresh).map(|job| job.metadata), ..AttachOutcome::default() };
 
-    let id = match found.filter(|_| !is_over) {
+    let id = match stored.filter(|_| !starts_fresh) {
         Some(Fence { session, .. }) => {
             cancel_expiry(sql, session)?;
             let select = "SELECT number, filter, options, identifier, lacks_retained FROM mqtt_subscription
                 WHERE session = $1 ORDER BY number";
-            attached.subscriptions =
-                sql.query(select, &[&session])?.iter().map(subscription).collect::<Result<_, _>>()?;
+            outcome.subscriptions =
+                sql.query(select, &[&session])?.iter().map(decode_subscription).collect::<Result<_, _>>()?;
             let received = sql.query("SELECT packet FROM mqtt_received WHERE session = $1", &[&session])?;
-            attached.received = received.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
-            attached.is_resumed = true;
-            session_queue::recount(sql, session, &new.owner)?;
+            outcome.received = received.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
+            outcome.is_resumed = true;
+            session_queue::recount(sql, session, &identity.owner)?;
             session
         }
         None => {
-            if let Some(old) = found {
+            if let Some(old) = stored {
                 remove(sql, version, old.session)?;
             }
-            if new.expiry_s == 0 {
-                return Ok(Some(attached));
+            if identity.expiry_s == 0 {
+                return Ok(Some(outcome));
             }
-            queue::open(sql, &format!("mqtt/session/{}", new.key))?
+            queue::open(sql, &format!("mqtt/session/{}", identity.key))?
         }
     };
 
@@ -207,15 +207,15 @@ pub fn attach(sql: &mut dyn Sql, claim: &Attach) -> Result<Option<Attached>, Err
         VALUES ($1, $2, $3, $3, $4, $5, $6, $7, $8, $9, $10) ON CONFLICT (id) DO UPDATE
         SET version = $3, token = $3, client_id = $4, name = $5, principal = $6, owner = $7, extra_bytes = $8,
             holder = $9, expiry_s = $10, left_ms = NULL";
-    let Identity { key, client_id, name, principal, owner, extra_bytes, holder, expiry_s } = new;
-    let extra_bytes = extra_bytes + PACKET_BYTES * attached.received.len();
+    let Identity { key, client_id, name, principal, owner, extra_bytes, holder, expiry_s } = identity;
+    let extra_bytes = extra_bytes + PACKET_BYTES * outcome.received.len();
     let number = version.number;
     sql.execute(
         upsert,
         &[&id, key, &number, client_id, name, principal, owner, &extra_bytes, holder, expiry_s],
     )?;
-    attached.fence = Some(Fence { session: id, token: number });
-    Ok(Some(attached))
+    outcome.fence = Some(Fence { session: id, token: number });
+    Ok(Some(outcome))
 }
 
 /// Applies changes in order. Returns false, and changes nothing, if the token is stale or the session is gone.
@@ -301,7 +301,7 @@ pub fn delete(sql: &mut dyn Sql, session: SessionId) -> Result<bool, Error> {
 /// Returns the id and the token of the session with a key, and when its client left.
 pub fn find(sql: &mut dyn Sql, key: &str) -> Result<Option<(Fence, Option<i64>)>, Error> {
     let row = sql.query_opt("SELECT id, token, left_ms FROM mqtt_session WHERE key = $1", &[&key])?;
-    row.map(|row| Ok((fence(&row)?, row.get(2)?))).transpose()
+    row.map(|row| Ok((decode_fence(&row)?, row.get(2)?))).transpose()
 }
 
 /// Moves the end of a detached session's last connection, and its timers, to an earlier time.
@@ -332,14 +332,14 @@ macro_rules! select_sessions {
 ///
 /// A session comes with all its subscriptions only if a connection has claimed it since. So the cost of a `SUBSCRIBE` does
 /// not depend on the earlier ones.
-pub fn changes(sql: &mut dyn Reader, since: FeedCursor) -> Result<Changes<Changed>, Error> {
+pub fn changes(sql: &mut dyn Reader, since: FeedCursor) -> Result<Changes<SessionUpdate>, Error> {
     let mut changes = feed::changes(sql, FEED, since, |sql, after| {
         let rows = sql.query(select_sessions!("WHERE version > $1"), &[&after])?;
-        let (known, claimed): (Vec<_>, Vec<_>) =
-            rows.into_iter().partition(|row| fence(row).is_ok_and(|fence| fence.token <= after));
-        let partial = with_subscriptions(sql, &known, after)?.into_iter().map(|it| (it, Some(Vec::new())));
-        let whole = with_subscriptions(sql, &claimed, ALL_VERSIONS)?.into_iter().map(|it| (it, None));
-        Ok(partial.chain(whole).map(|(session, unsubscribed)| Changed { session, unsubscribed }).collect())
+        let (updated, reattached): (Vec<_>, Vec<_>) =
+            rows.into_iter().partition(|row| decode_fence(row).is_ok_and(|fence| fence.token <= after));
+        let partial = with_subscriptions(sql, &updated, after)?.into_iter().map(|session| (session, Some(Vec::new())));
+        let full = with_subscriptions(sql, &reattached, ALL_VERSIONS)?.into_iter().map(|session| (session, None));
+        Ok(partial.chain(full).map(|(session, unsubscribed)| SessionUpdate { session, unsubscribed }).collect())
     })?;
 
     let mut unsubscribed = HashMap::<String, Vec<u64>>::new();
@@ -400,14 +400,14 @@ fn remove(sql: &mut dyn Sql, version: Version, id: SessionId) -> Result<bool, Er
     let delete = "DELETE FROM mqtt_session WHERE id = $1 RETURNING key, owner, queued_bytes, principal";
     let Some(row) = sql.query_opt(delete, &[&id])? else { return Ok(false) };
     let key: &str = row.get(0)?;
-    let moved = redeliveries::adopt(sql, id, row.get(1)?, row.get(3)?)?;
+    let moved = redeliveries::move_from_session(sql, id, row.get(1)?, row.get(3)?)?;
     session_queue::charge(sql, row.get(1)?, moved - row.get::<i64>(2)?)?;
     queue::delete(sql, id)?;
 
     cancel_expiry(sql, id)?;
-    let hasten = "UPDATE job SET due_ms = now_ms() WHERE queue = $1 AND key = $2 AND NOT is_leased";
+    let make_due = "UPDATE job SET due_ms = now_ms() WHERE queue = $1 AND key = $2 AND NOT is_leased";
     let wills = queue::open(sql, WILLS)?;
-    sql.execute(hasten, &[&wills, &key])?;
+    sql.execute(make_due, &[&wills, &key])?;
     version.log_deletions(sql, &[(key, version.now_ms)])?;
     Ok(true)
 }
@@ -422,14 +422,14 @@ fn with_subscriptions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec
         WHERE session = ANY($1) AND version > $2";
     let mut subscriptions = HashMap::<i64, Vec<Subscription>>::new();
     for row in sql.query(select, &[&ids, &after])? {
-        subscriptions.entry(row.get(5)?).or_default().push(subscription(&row)?);
+        subscriptions.entry(row.get(5)?).or_default().push(decode_subscription(&row)?);
     }
     // `ORDER BY` could make the database prefer the primary key, and read all of them.
     subscriptions.values_mut().for_each(|all| all.sort_by_key(|subscription| subscription.number));
 
     let session = |row: &Row| {
         Ok(Session {
-            fence: fence(row)?,
+            fence: decode_fence(row)?,
             version: row.get(2)?,
             identity: Identity {
                 key: row.get(3)?,
@@ -449,11 +449,11 @@ fn with_subscriptions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec
     rows.iter().map(session).collect()
 }
 
-fn fence(row: &Row) -> Result<Fence, Error> {
+fn decode_fence(row: &Row) -> Result<Fence, Error> {
     Ok(Fence { session: row.get(0)?, token: row.get(1)? })
 }
 
-fn subscription(row: &Row) -> Result<Subscription, Error> {
+fn decode_subscription(row: &Row) -> Result<Subscription, Error> {
     Ok(Subscription {
         number: row.get(0)?,
         filter: row.get(1)?,

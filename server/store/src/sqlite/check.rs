@@ -2,16 +2,16 @@
 
 use super::database::check_consistency;
 use super::files::Files;
-use super::transaction::BYTES;
+use super::transaction::MESSAGE_BYTES_SQL;
 use super::SqliteReader;
-use crate::{Error, Kind};
+use crate::{Error, ErrorKind};
 use hubbub_shared::message_id::MessageId;
 use rusqlite::Connection;
 use std::path::Path;
 
 /// What is in a database, and what is wrong with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct CheckReport {
     /// Channels that exist.
     pub channels: u64,
     /// Their messages.
@@ -23,13 +23,13 @@ pub struct Report {
     /// The time of the newest message.
     pub newest_ms: Option<i64>,
     /// The reasons why the server would refuse to start, one sentence each. SQLite reports at most a hundred.
-    pub damage: Vec<String>,
+    pub corruption: Vec<String>,
     /// What does not fit together, such as after changes by hand. The server works with it.
-    pub oddities: Vec<String>,
+    pub inconsistencies: Vec<String>,
 }
 
 /// Statements that each return sentences about what does not fit together.
-const ODDITIES: &[&str] = &[
+const CONSISTENCY_CHECKS: &[&str] = &[
     "SELECT format('%s has %d messages of %d bytes, but counts %d of %d', name,
         ifnull(found, 0), ifnull(size, 0), messages, bytes)
      FROM channel LEFT JOIN temp.found ON channel.id = found.channel
@@ -41,28 +41,28 @@ const ODDITIES: &[&str] = &[
 ];
 
 /// Reads the whole database of a folder, and reports what is in it and what is damaged.
-pub fn check(folder: &Path) -> Result<Report, Error> {
-    let mut report = Report::default();
-    let result = SqliteReader::open(folder).and_then(|reader| {
-        reader.read(|connection| read(connection, &mut report))?;
+pub fn check(dir: &Path) -> Result<CheckReport, Error> {
+    let mut report = CheckReport::default();
+    let result = SqliteReader::open(dir).and_then(|reader| {
+        reader.read(|connection| scan(connection, &mut report))?;
         reader.read(|connection| Ok(check_consistency(connection)))?
     });
     match result {
-        Err(error) if error.kind == Kind::Damaged => report.damage.push(error.message),
+        Err(error) if error.kind == ErrorKind::Corrupt => report.corruption.push(error.message),
         other => other?,
     }
-    if let Some(first) = report.damage.first() {
-        Files::new(folder).suspect(first);
+    if let Some(first) = report.corruption.first() {
+        Files::new(dir).mark_suspect(first);
     }
     Ok(report)
 }
 
-fn read(connection: &Connection, report: &mut Report) -> rusqlite::Result<()> {
-    report.damage = sentences(connection, "PRAGMA integrity_check")?;
-    report.damage.retain(|sentence| sentence != "ok");
+fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<()> {
+    report.corruption = query_strings(connection, "PRAGMA integrity_check")?;
+    report.corruption.retain(|line| line != "ok");
     // The file may be of an earlier version.
     let has_bytes = connection.column_exists(None, "message", "payload_bytes")?;
-    let size = if has_bytes { BYTES.to_owned() } else { BYTES.replace("payload_bytes", "NULL") };
+    let size = if has_bytes { MESSAGE_BYTES_SQL.to_owned() } else { MESSAGE_BYTES_SQL.replace("payload_bytes", "NULL") };
     connection.execute_batch(&format!(
         "CREATE TEMP TABLE found AS
          SELECT channel, count(*) AS found, sum({size}) AS size, min(place) AS oldest, max(place) AS newest
@@ -74,9 +74,9 @@ fn read(connection: &Connection, report: &mut Report) -> rusqlite::Result<()> {
         WHERE name IS NOT NULL AND (stays OR published OR found)";
     connection.query_row(select, [], |row| {
         let time = |column| {
-            let place = row.get::<_, Option<i64>>(column)?;
+            let hlc = row.get::<_, Option<i64>>(column)?;
             Ok::<_, rusqlite::Error>(
-                place.map(|place| MessageId { place: place as u64, server: 0 }.unix_ms()),
+                hlc.map(|hlc| MessageId { hlc: hlc as u64, server: 0 }.unix_ms()),
             )
         };
         report.channels = row.get::<_, i64>(0)? as u64;
@@ -93,13 +93,13 @@ fn read(connection: &Connection, report: &mut Report) -> rusqlite::Result<()> {
         report.bytes += bytes as u64;
         report.newest_ms = report.newest_ms.max(newest_ms);
     }
-    for select in ODDITIES {
-        report.oddities.extend(sentences(connection, select)?);
+    for select in CONSISTENCY_CHECKS {
+        report.inconsistencies.extend(query_strings(connection, select)?);
     }
     Ok(())
 }
 
 /// The first hundred rows of a statement.
-fn sentences(connection: &Connection, select: &str) -> rusqlite::Result<Vec<String>> {
+fn query_strings(connection: &Connection, select: &str) -> rusqlite::Result<Vec<String>> {
     connection.prepare(select)?.query_map([], |row| row.get(0))?.take(100).collect()
 }

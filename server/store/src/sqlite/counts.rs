@@ -10,7 +10,7 @@ const MAX_CHANNELS: usize = 12_000;
 
 /// The counts of one channel.
 #[derive(Debug, Clone, Default)]
-pub struct Counts {
+pub struct CachedChannel {
     pub id: i64,
     pub last_seq: u64,
     /// The last number that all servers have assigned together, or 0.
@@ -23,53 +23,53 @@ pub struct Counts {
     /// Messages in the database, and their bytes.
     pub messages: u64,
     pub bytes: u64,
-    pub last_place: u64,
+    pub last_hlc: u64,
     /// The place of the last message whose server number is not 0.
-    pub write_behind_place: u64,
+    pub write_behind_hlc: u64,
     /// A lower bound of the timestamps of its messages, if it has any. It is written at once.
     pub oldest_ms: Option<i64>,
     /// The numbers as they are in the database.
-    written: [u64; 7],
+    stored_counters: [u64; 7],
     /// Whether the numbers may have changed.
-    is_used: bool,
+    is_dirty: bool,
 }
 
-impl Counts {
+impl CachedChannel {
     pub fn state(&self) -> ChannelState {
-        let Counts { is_durable, deleted_version, messages, bytes, .. } = *self;
+        let CachedChannel { is_durable, deleted_version, messages, bytes, .. } = *self;
         ChannelState { is_durable, deleted_version, messages, bytes }
     }
 
-    fn numbers(&self) -> [u64; 7] {
+    fn counters(&self) -> [u64; 7] {
         [
             self.last_seq,
             self.published,
             self.messages,
             self.bytes,
-            self.last_place,
+            self.last_hlc,
             self.durable_seq,
-            self.write_behind_place,
+            self.write_behind_hlc,
         ]
     }
 }
 
 /// The remembered channels.
 #[derive(Debug, Default)]
-pub struct Channels {
+pub struct ChannelCache {
     by_name: HashMap<Box<str>, usize>,
-    counts: Vec<Counts>,
-    used: Vec<usize>,
+    entries: Vec<CachedChannel>,
+    dirty: Vec<usize>,
 }
 
-impl Channels {
+impl ChannelCache {
     /// Forgets everything: after a rollback or the commit of another process, or to free the memory.
     pub fn clear(&mut self) {
-        *self = Channels::default();
+        *self = ChannelCache::default();
     }
 
     /// Frees memory if it is much. Only between transactions.
-    pub fn limit(&mut self) {
-        if self.counts.len() > MAX_CHANNELS {
+    pub fn clear_if_full(&mut self) {
+        if self.entries.len() > MAX_CHANNELS {
             self.clear();
         }
     }
@@ -77,101 +77,101 @@ impl Channels {
     /// Forgets one channel, because it is deleted or gets another row.
     pub fn remove(&mut self, name: &str) {
         if let Some(index) = self.by_name.remove(name) {
-            self.counts[index] = Counts::default();
-            self.used.retain(|used| *used != index);
+            self.entries[index] = CachedChannel::default();
+            self.dirty.retain(|other| *other != index);
         }
     }
 
     /// The counts of a channel, if it exists. The caller may change them.
-    pub fn find(&mut self, connection: &Connection, name: &str) -> Result<Option<&mut Counts>> {
+    pub fn find(&mut self, connection: &Connection, name: &str) -> Result<Option<&mut CachedChannel>> {
         let index = match self.by_name.get(name) {
             Some(index) => *index,
-            None => match read(connection, name)? {
-                Some(counts) => self.add(name, counts),
+            None => match load(connection, name)? {
+                Some(channel) => self.add(name, channel),
                 None => return Ok(None),
             },
         };
-        Ok(Some(self.at(index)))
+        Ok(Some(self.entry_mut(index)))
     }
 
     /// The same, and creates the channel if it does not exist.
-    pub fn get(&mut self, connection: &Connection, name: &str, now_ms: i64) -> Result<&mut Counts> {
+    pub fn find_or_create(&mut self, connection: &Connection, name: &str, now_ms: i64) -> Result<&mut CachedChannel> {
         let index = match self.by_name.get(name) {
             Some(index) => *index,
             None => {
-                let counts = match read(connection, name)? {
-                    Some(counts) => counts,
+                let channel = match load(connection, name)? {
+                    Some(channel) => channel,
                     None => {
                         let insert = "INSERT INTO channel (name, created_ms) VALUES (?1, ?2)";
                         connection.prepare_cached(insert)?.execute(params![name, now_ms])?;
-                        Counts { id: connection.last_insert_rowid(), ..Counts::default() }
+                        CachedChannel { id: connection.last_insert_rowid(), ..CachedChannel::default() }
                     }
                 };
-                self.add(name, counts)
+                self.add(name, channel)
             }
         };
-        Ok(self.at(index))
+        Ok(self.entry_mut(index))
     }
 
-    fn add(&mut self, name: &str, counts: Counts) -> usize {
-        self.counts.push(counts);
-        self.by_name.insert(name.into(), self.counts.len() - 1);
-        self.counts.len() - 1
+    fn add(&mut self, name: &str, channel: CachedChannel) -> usize {
+        self.entries.push(channel);
+        self.by_name.insert(name.into(), self.entries.len() - 1);
+        self.entries.len() - 1
     }
 
-    fn at(&mut self, index: usize) -> &mut Counts {
-        let counts = &mut self.counts[index];
-        if !counts.is_used {
-            counts.is_used = true;
-            self.used.push(index);
+    fn entry_mut(&mut self, index: usize) -> &mut CachedChannel {
+        let channel = &mut self.entries[index];
+        if !channel.is_dirty {
+            channel.is_dirty = true;
+            self.dirty.push(index);
         }
-        counts
+        channel
     }
 
     /// Writes what has changed.
-    pub fn write(&mut self, connection: &Connection) -> Result<()> {
+    pub fn flush(&mut self, connection: &Connection) -> Result<()> {
         let mut update = connection.prepare_cached(
             "UPDATE channel SET last_seq = ?2, published = ?3, messages = ?4, bytes = ?5, last_place = ?6,
              durable_seq = ?7, write_behind_place = ?8 WHERE id = ?1",
         )?;
-        for index in self.used.drain(..) {
-            let counts = &mut self.counts[index];
-            counts.is_used = false;
-            let numbers = counts.numbers();
-            if numbers == counts.written {
+        for index in self.dirty.drain(..) {
+            let channel = &mut self.entries[index];
+            channel.is_dirty = false;
+            let counters = channel.counters();
+            if counters == channel.stored_counters {
                 continue;
             }
-            counts.written = numbers;
+            channel.stored_counters = counters;
             update.execute(params_from_iter(
-                [counts.id].into_iter().chain(numbers.map(|number| number as i64)),
+                [channel.id].into_iter().chain(counters.map(|number| number as i64)),
             ))?;
         }
         Ok(())
     }
 }
 
-fn read(connection: &Connection, name: &str) -> Result<Option<Counts>> {
+fn load(connection: &Connection, name: &str) -> Result<Option<CachedChannel>> {
     let select =
         "SELECT id, last_seq, published, messages, bytes, last_place, write_behind_place, durable_seq, kept,
         deleted_version, oldest_ms FROM channel WHERE name = ?1";
-    let read = |row: &rusqlite::Row<'_>| {
+    let decode = |row: &rusqlite::Row<'_>| {
         let number = |column| row.get::<_, i64>(column).map(|number| number as u64);
-        let mut counts = Counts {
+        let mut channel = CachedChannel {
             id: row.get(0)?,
             last_seq: number(1)?,
             published: number(2)?,
             messages: number(3)?,
             bytes: number(4)?,
-            last_place: number(5)?,
-            write_behind_place: number(6)?,
+            last_hlc: number(5)?,
+            write_behind_hlc: number(6)?,
             durable_seq: number(7)?,
             is_durable: row.get(8)?,
             deleted_version: row.get(9)?,
             oldest_ms: row.get(10)?,
-            ..Counts::default()
+            ..CachedChannel::default()
         };
-        counts.written = counts.numbers();
-        Ok(counts)
+        channel.stored_counters = channel.counters();
+        Ok(channel)
     };
-    connection.prepare_cached(select)?.query_row([name], read).optional()
+    connection.prepare_cached(select)?.query_row([name], decode).optional()
 }

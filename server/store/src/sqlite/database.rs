@@ -3,12 +3,12 @@
 use super::dialect::CACHED_STATEMENTS;
 use super::files::Files;
 use super::lock::{Slot, WriteGuard, WriteLock};
-use super::schema::{self, APPLICATION_ID, LATEST};
+use super::schema::{self, APPLICATION_ID, LATEST_VERSION};
 use super::space::Purpose;
-use super::transaction::Memory;
+use super::transaction::WriterState;
 use super::{staging, SqliteReader, SqliteTransaction};
 use crate::repository::retention::Cleaner;
-use crate::{Adds, Budget, Database, Durability, Error, Expiry, Kind, Reader, Transaction, Watch};
+use crate::{WriteIntent, Budget, Database, Durability, Error, Expiry, ErrorKind, Reader, Transaction, Watch};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, OptionalExtension};
 use std::path::Path;
@@ -35,7 +35,7 @@ pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct Sqlite {
     pub(super) connection: Connection,
-    pub(super) memory: Memory,
+    pub(super) writer: WriterState,
     cleaner: Cleaner,
     origin: String,
     durability: Durability,
@@ -48,18 +48,18 @@ impl Sqlite {
     ///
     /// # Errors
     ///
-    /// [`Kind::Damaged`] if the integrity check fails, which leaves the file unchanged. The check covers the whole file if
+    /// [`ErrorKind::Corrupt`] if the integrity check fails, which leaves the file unchanged. The check covers the whole file if
     /// it is small or damage was reported before, and otherwise the access records.
-    pub fn open(folder: &Path) -> Result<Sqlite, Error> {
-        Sqlite::open_with(folder, true)
+    pub fn open(dir: &Path) -> Result<Sqlite, Error> {
+        Sqlite::open_with(dir, true)
     }
 
-    /// Like [`Sqlite::open`], but fails with [`Kind::Damaged`] if the database is missing or empty.
-    pub fn open_existing(folder: &Path) -> Result<Sqlite, Error> {
-        Sqlite::open_with(folder, false)
+    /// Like [`Sqlite::open`], but fails with [`ErrorKind::Corrupt`] if the database is missing or empty.
+    pub fn open_existing(dir: &Path) -> Result<Sqlite, Error> {
+        Sqlite::open_with(dir, false)
     }
 
-    /// Creates a database in memory, which lasts until it and its readers are dropped. Writes fail with [`Kind::Full`]
+    /// Creates a database in memory, which lasts until it and its readers are dropped. Writes fail with [`ErrorKind::Full`]
     /// once it has `max_bytes`.
     pub fn in_memory(max_bytes: usize) -> Result<Sqlite, Error> {
         let files = Files::in_memory();
@@ -69,23 +69,23 @@ impl Sqlite {
         schema::upgrade(&connection, &schema::migrations())?;
         connection.pragma_update(None, "foreign_keys", true)?;
         connection.pragma_update(None, "max_page_count", (max_bytes / 4096) as i64)?;
-        Sqlite::with(connection, files, None)
+        Sqlite::from_connection(connection, files, None)
     }
 
     /// Returns whether the file in a directory was written by a version whose servers had one file each.
-    pub fn is_legacy(folder: &Path) -> Result<bool, Error> {
-        let version = SqliteReader::open(folder)?.read(schema::version)?;
-        Ok(version < schema::FIRST_SHARED)
+    pub fn is_legacy(dir: &Path) -> Result<bool, Error> {
+        let version = SqliteReader::open(dir)?.read(schema::version)?;
+        Ok(version < schema::FIRST_SHARED_VERSION)
     }
 
     /// Keeps servers of any version from opening the file in a directory, until the result is dropped. Does not change it.
     ///
     /// # Errors
-    /// [`Kind::InUse`] if a server has it open.
-    pub fn lock_stopped(folder: &Path) -> Result<impl Sized, Error> {
-        let files = Files::new(folder);
+    /// [`ErrorKind::InUse`] if a server has it open.
+    pub fn lock_exclusive(dir: &Path) -> Result<impl Sized, Error> {
+        let files = Files::new(dir);
         let in_use =
-            || Error::new(Kind::InUse, format!("a running server uses {}", files.database.display()));
+            || Error::new(ErrorKind::InUse, format!("a running server uses {}", files.database.display()));
         let guard = WriteLock::open(&files)?.acquire(Duration::ZERO).map_err(|_| in_use())?;
         let slot = Slot::acquire(&files, &guard)?;
         if !slot.is_alone(&files, &guard) {
@@ -94,17 +94,17 @@ impl Sqlite {
         Ok(guard)
     }
 
-    /// Returns whether no other process has the database open. Fails with [`Kind::Away`] if the write lock is not free.
+    /// Returns whether no other process has the database open. Fails with [`ErrorKind::Away`] if the write lock is not free.
     pub fn is_alone(&mut self) -> Result<bool, Error> {
         let Some((lock, slot)) = &mut self.locks else { return Ok(true) };
-        Ok(slot.is_alone(&self.memory.files, &lock.acquire(BUSY_TIMEOUT)?))
+        Ok(slot.is_alone(&self.writer.files, &lock.acquire(BUSY_TIMEOUT)?))
     }
 
-    fn open_with(folder: &Path, may_create: bool) -> Result<Sqlite, Error> {
-        let files = Files::new(folder);
+    fn open_with(dir: &Path, may_create: bool) -> Result<Sqlite, Error> {
+        let files = Files::new(dir);
         // Checked first: SQLite deletes the write-ahead log of an empty file, and a lock file marks the folder as used.
         if !may_create && !files.database.metadata().is_ok_and(|file| file.len() > 0) {
-            return Err(missing(&files));
+            return Err(missing_error(&files));
         }
         let mut lock = WriteLock::open(&files)?;
         let connection = connect(&files, may_create, lock.acquire(BUSY_TIMEOUT)?)?;
@@ -115,14 +115,14 @@ impl Sqlite {
             // Rows of crashed servers. They only delay the start, so a full disk need not prevent it.
             let _ = connection.execute("DELETE FROM peer WHERE true", []);
         }
-        let mut database = Sqlite::with(connection, files, Some((lock, slot)))?;
+        let mut database = Sqlite::from_connection(connection, files, Some((lock, slot)))?;
         drop(guard);
         // The counts of channels are restored from their rows.
         database.merge_staged(None);
         Ok(database)
     }
 
-    fn with(connection: Connection, files: Files, locks: Option<(WriteLock, Slot)>) -> Result<Sqlite, Error> {
+    fn from_connection(connection: Connection, files: Files, locks: Option<(WriteLock, Slot)>) -> Result<Sqlite, Error> {
         let slot = locks.as_ref().map_or(0, |(_, slot)| slot.index);
         let select = "SELECT number, origin,
             max((SELECT max(last_place) FROM server), (SELECT ifnull(max(last_place), 0) FROM channel),
@@ -132,71 +132,71 @@ impl Sqlite {
             "INSERT INTO server SELECT number, 0, ?1 FROM (SELECT random() & 65535 AS number LIMIT 1)
             WHERE number <> 0 AND number NOT IN (SELECT number FROM server UNION SELECT server FROM merged_file)";
         loop {
-            let read = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get::<_, i64>(2)? as u64));
-            let found = connection
-                .query_row(select, [slot], read)
+            let decode = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get::<_, i64>(2)? as u64));
+            let row = connection
+                .query_row(select, [slot], decode)
                 .optional()
-                .map_err(|error| files.explain(error))?;
-            if let Some((server, origin, last_place)) = found {
-                let memory = Memory::new(files, server, slot == 0, last_place);
+                .map_err(|error| files.convert_error(error))?;
+            if let Some((server, origin, last_hlc)) = row {
+                let writer = WriterState::new(files, server, slot == 0, last_hlc);
                 return Ok(Sqlite {
                     connection,
-                    memory,
+                    writer,
                     cleaner: Cleaner::default(),
                     origin,
-                    durability: Durability::Disk,
+                    durability: Durability::Sync,
                     locks,
                 });
             }
-            connection.execute(insert, [slot]).map_err(|error| files.explain(error))?;
+            connection.execute(insert, [slot]).map_err(|error| files.convert_error(error))?;
         }
     }
 
-    pub(super) fn write(
+    pub(super) fn begin_write(
         &mut self,
         durability: Durability,
         purpose: Purpose,
     ) -> Result<SqliteTransaction<'_>, Error> {
         let guard = self.locks.as_mut().map(|(lock, _)| lock.acquire(BUSY_TIMEOUT)).transpose()?;
-        let files = self.memory.files.clone();
-        let begun = self
-            .prepare(durability)
+        let files = self.writer.files.clone();
+        let result = self
+            .prepare_write(durability)
             .and_then(|()| {
-                self.memory.space.measure(&files);
-                self.memory.space.apply(&self.connection, purpose)
+                self.writer.space.measure(&files);
+                self.writer.space.apply(&self.connection, purpose)
             })
-            .and_then(|()| SqliteTransaction::begin(&self.connection, &mut self.memory, guard));
-        begun.map_err(|error| files.explain(error))
+            .and_then(|()| SqliteTransaction::begin(&self.connection, &mut self.writer, guard));
+        result.map_err(|error| files.convert_error(error))
     }
 
     /// Merges the staged messages, or with an `expiry`, only if they are old. They stay readable if that fails, as on a full disk.
     fn merge_staged(&mut self, expiry: Option<Expiry>) {
-        if staging::is_due(&self.connection, expiry) == Ok(true) {
-            let merged = self.write(Durability::Soon, Purpose::Messages).and_then(|mut transaction| {
-                transaction.part(|transaction| transaction.merge_staged(None))?;
+        if staging::needs_merge(&self.connection, expiry) == Ok(true) {
+            let result = self.begin_write(Durability::Relaxed, Purpose::Messages).and_then(|mut transaction| {
+                transaction.run(|transaction| transaction.merge_staged(None))?;
                 Box::new(transaction).commit()
             });
-            if let Err(error) = merged {
+            if let Err(error) = result {
                 log::debug!("cannot merge the staged messages: {error}");
             }
         }
     }
 
-    fn prepare(&mut self, durability: Durability) -> rusqlite::Result<()> {
-        if self.memory.has_failed {
+    fn prepare_write(&mut self, durability: Durability) -> rusqlite::Result<()> {
+        if self.writer.needs_wal_reset {
             // The system may have dropped parts of the log that it could not write. They are still in its cache: copy
             // everything into the database and begin the log anew, or a power cut loses what comes after the hole.
             let restart = "PRAGMA wal_checkpoint(TRUNCATE)";
             let is_busy: bool = self.connection.query_row(restart, [], |row| row.get(0))?;
-            if is_busy && durability == Durability::Disk {
+            if is_busy && durability == Durability::Sync {
                 let busy = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_BUSY);
                 let message = "a long read keeps the log from being written anew after the disk failed";
                 return Err(rusqlite::Error::SqliteFailure(busy, Some(message.to_owned())));
             }
-            self.memory.has_failed = is_busy;
+            self.writer.needs_wal_reset = is_busy;
         }
         if self.durability != durability {
-            let synchronous = if durability == Durability::Disk { "FULL" } else { "NORMAL" };
+            let synchronous = if durability == Durability::Sync { "FULL" } else { "NORMAL" };
             self.connection.pragma_update(None, "synchronous", synchronous)?;
             self.durability = durability;
         }
@@ -206,15 +206,15 @@ impl Sqlite {
 
 impl Database for Sqlite {
     fn server(&self) -> u16 {
-        self.memory.server
+        self.writer.server
     }
 
-    fn last_place(&self) -> u64 {
-        self.memory.last_place
+    fn last_hlc(&self) -> u64 {
+        self.writer.last_hlc
     }
 
     fn reader(&self) -> Result<Box<dyn Reader>, Error> {
-        Ok(Box::new(SqliteReader::connect(self.memory.files.clone(), Some(self.memory.server))?))
+        Ok(Box::new(SqliteReader::connect(self.writer.files.clone(), Some(self.writer.server))?))
     }
 
     fn origin(&self) -> &str {
@@ -222,32 +222,32 @@ impl Database for Sqlite {
     }
 
     fn watch(&self) -> Result<Box<dyn Watch>, Error> {
-        Ok(Box::new(SqliteReader::connect(self.memory.files.clone(), None)?))
+        Ok(Box::new(SqliteReader::connect(self.writer.files.clone(), None)?))
     }
 
     fn begin<'a>(
         &'a mut self,
         durability: Durability,
-        adds: &[Adds],
+        intents: &[WriteIntent],
     ) -> Result<Box<dyn Transaction + 'a>, Error> {
-        let purpose = if adds.is_empty() { Purpose::Other } else { Purpose::Messages };
-        Ok(Box::new(self.write(durability, purpose)?))
+        let purpose = if intents.is_empty() { Purpose::Other } else { Purpose::Messages };
+        Ok(Box::new(self.begin_write(durability, purpose)?))
     }
 
     fn sync(&mut self) -> Result<(), Error> {
-        let mut transaction = self.write(Durability::Disk, Purpose::Other)?;
+        let mut transaction = self.begin_write(Durability::Sync, Purpose::Other)?;
         // Without a change, SQLite would have nothing to write.
         transaction.touch()?;
         Box::new(transaction).commit()
     }
 
     fn is_nearly_full(&self) -> bool {
-        self.memory.space.is_reached(&self.connection).unwrap_or(false)
+        self.writer.space.is_reached(&self.connection).unwrap_or(false)
     }
 
     fn checkpoint(&mut self) -> Result<(), Error> {
         let result = self.connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()));
-        result.map_err(|error| self.memory.files.explain(error))
+        result.map_err(|error| self.writer.files.convert_error(error))
     }
 
     fn finish(&mut self) -> Result<(), Error> {
@@ -257,17 +257,17 @@ impl Database for Sqlite {
         }
         let finish = |_: &rusqlite::Row<'_>| Ok(());
         let finished = self.connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], finish);
-        finished.map_err(|error| self.memory.files.explain(error))
+        finished.map_err(|error| self.writer.files.convert_error(error))
     }
 
-    fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, most: usize) -> Result<bool, Error> {
+    fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, limit: usize) -> Result<bool, Error> {
         self.merge_staged(Some(expiry));
         // After an error, the plan is dropped.
         let mut cleaner = std::mem::take(&mut self.cleaner);
         cleaner.sweep = budget.or(cleaner.sweep);
-        let mut transaction = self.write(Durability::Soon, Purpose::Deletion)?;
-        transaction.memory.channels.clear();
-        let has_more = cleaner.clean(&mut transaction, expiry, most)?;
+        let mut transaction = self.begin_write(Durability::Relaxed, Purpose::Deletion)?;
+        transaction.writer.channels.clear();
+        let has_more = cleaner.clean(&mut transaction, expiry, limit)?;
 
         Box::new(transaction).commit()?;
         self.cleaner = cleaner;
@@ -285,23 +285,23 @@ fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connect
     let connection = Connection::open_with_flags(&files.database, flags)?;
     if connection.is_readonly("main")? {
         let message = format!("this user may not write {}", files.database.display());
-        return Err(Error::new(Kind::Io, message));
+        return Err(Error::new(ErrorKind::Io, message));
     }
     connection.busy_timeout(BUSY_TIMEOUT)?;
     // A damaged file must stay unchanged for recovery.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
-    let version = check_owner(&connection, files)?;
+    let version = check_compatibility(&connection, files)?;
     // Other servers must not wait for an integrity check.
-    let _guard = (version < LATEST).then_some(guard);
+    let _guard = (version < LATEST_VERSION).then_some(guard);
     let is_new = version == 0;
     if is_new && !may_create {
-        return Err(missing(files));
+        return Err(missing_error(files));
     }
-    let bytes = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
-    let bytes: i64 = connection.query_row(bytes, [], |row| row.get(0))?;
+    let select_size = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
+    let bytes: i64 = connection.query_row(select_size, [], |row| row.get(0))?;
     if !is_new && (files.is_suspect() || bytes as u64 <= MAX_CHECKED_BYTES) {
         check_integrity(&connection, "PRAGMA integrity_check(1)")?;
-        files.trust();
+        files.clear_suspect();
     }
     connection.execute_batch(SETTINGS)?;
     connection.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
@@ -317,13 +317,13 @@ fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connect
     Ok(connection)
 }
 
-fn missing(files: &Files) -> Error {
-    Error::new(Kind::Damaged, format!("{} is missing or empty", files.database.display()))
+fn missing_error(files: &Files) -> Error {
+    Error::new(ErrorKind::Corrupt, format!("{} is missing or empty", files.database.display()))
 }
 
-/// Fails with [`Kind::Damaged`] and a remedy if rows are missing that the server relies on, as after a salvage.
+/// Fails with [`ErrorKind::Corrupt`] and a remedy if rows are missing that the server relies on, as after a salvage.
 pub(super) fn check_consistency(connection: &Connection) -> Result<(), Error> {
-    if schema::version(connection)? >= schema::FIRST_SHARED {
+    if schema::version(connection)? >= schema::FIRST_SHARED_VERSION {
         for (table, row) in [
             ("hub", "(origin) VALUES ('hub-repaired')"),
             ("cluster_secret", "VALUES (hex(randomblob(32)), 0)"),
@@ -331,7 +331,7 @@ pub(super) fn check_consistency(connection: &Connection) -> Result<(), Error> {
             let select = format!("SELECT EXISTS (SELECT * FROM {table})");
             if !connection.query_row(&select, [], |row| row.get::<_, bool>(0))? {
                 let message = format!("the table {table} is empty; repair it with INSERT INTO {table} {row}");
-                return Err(Error::new(Kind::Damaged, message));
+                return Err(Error::new(ErrorKind::Corrupt, message));
             }
         }
     }
@@ -344,35 +344,35 @@ pub(super) fn check_consistency(connection: &Connection) -> Result<(), Error> {
             "the channels of at least {orphans} messages are lost; copy what you need from the table message, then \
              discard them for good with DELETE FROM message WHERE channel NOT IN (SELECT id FROM channel)"
         );
-        return Err(Error::new(Kind::Damaged, message));
+        return Err(Error::new(ErrorKind::Corrupt, message));
     }
     Ok(())
 }
 
 fn check_integrity(connection: &Connection, pragma: &str) -> Result<(), Error> {
-    let found: String = connection.query_row(pragma, [], |row| row.get(0))?;
-    if found != "ok" {
-        return Err(Error::new(Kind::Damaged, format!("the database is damaged: {found}")));
+    let result: String = connection.query_row(pragma, [], |row| row.get(0))?;
+    if result != "ok" {
+        return Err(Error::new(ErrorKind::Corrupt, format!("the database is damaged: {result}")));
     }
     Ok(())
 }
 
 /// Refuses files of other programs and of newer versions, and leaves them as they are. Returns the version.
-pub(crate) fn check_owner(connection: &Connection, files: &Files) -> Result<usize, Error> {
+pub(crate) fn check_compatibility(connection: &Connection, files: &Files) -> Result<usize, Error> {
     let path = files.database.display();
     let version = schema::version(connection)?;
     let application: i32 = connection.query_row("PRAGMA application_id", [], |row| row.get(0))?;
     let tables: i64 = connection.query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0))?;
     if application != APPLICATION_ID && (application != 0 || version != 0 || tables != 0) {
         let message = format!("{path} belongs to another program: move it, or choose another data folder");
-        return Err(Error::new(Kind::Other, message));
+        return Err(Error::new(ErrorKind::Other, message));
     }
-    if version > LATEST {
+    if version > LATEST_VERSION {
         let message = format!(
             "{path} was written by a newer Hubbub (its version is {version}, this server knows {}): install that one",
-            LATEST
+            LATEST_VERSION
         );
-        return Err(Error::new(Kind::Other, message));
+        return Err(Error::new(ErrorKind::Other, message));
     }
     Ok(version)
 }

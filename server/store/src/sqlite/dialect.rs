@@ -40,11 +40,11 @@ pub(super) fn execute_many(
         return Ok(Vec::new());
     }
     let mut statement = prepare(connection, sql)?;
-    let run = |row: &Vec<Param<'_>>| {
+    let execute_one = |row: &Vec<Param<'_>>| {
         set_params(&mut statement, row.iter().copied())?;
         Ok(statement.raw_execute()? as u64)
     };
-    rows.iter().map(run).collect()
+    rows.iter().map(execute_one).collect()
 }
 
 fn bind<'c>(
@@ -61,7 +61,7 @@ fn bind<'c>(
 fn prepare<'c>(connection: &'c Connection, sql: &'static str) -> Result<CachedStatement<'c>> {
     thread_local!(static TRANSLATED: RefCell<HashMap<*const str, String>> = RefCell::default());
     TRANSLATED
-        .with_borrow_mut(|all| connection.prepare_cached(all.entry(sql).or_insert_with(|| translate(sql))))
+        .with_borrow_mut(|cache| connection.prepare_cached(cache.entry(sql).or_insert_with(|| translate(sql))))
 }
 
 fn set_params<'a>(
@@ -87,7 +87,7 @@ fn translate(sql: &str) -> String {
         .replace("FOR UPDATE SKIP LOCKED", "")
         .replace("FOR UPDATE", "")
         .replace(r#"COLLATE "C""#, "COLLATE BINARY")
-        .replace("message.bytes", super::transaction::BYTES)
+        .replace("message.bytes", super::transaction::MESSAGE_BYTES_SQL)
         .replace("now_ms()", "CAST(unixepoch('subsec') * 1000 AS INTEGER)");
 
     let mut parts = sql.split('$');

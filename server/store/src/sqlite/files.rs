@@ -1,7 +1,7 @@
 //! The files of a database: their names and permissions. Never opens an existing database file: if this process
 //! closed it, the locks of SQLite on it would be gone.
 
-use crate::{Error, Kind};
+use crate::{Error, ErrorKind};
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -17,8 +17,8 @@ pub struct Files {
 }
 
 impl Files {
-    pub fn new(folder: &Path) -> Files {
-        Files { database: folder.join("hubbub.db") }
+    pub fn new(dir: &Path) -> Files {
+        Files { database: dir.join("hubbub.db") }
     }
 
     /// Names a new database in memory. All connections of this process can open it.
@@ -28,25 +28,25 @@ impl Files {
     }
 
     /// Returns the path of a companion file.
-    pub fn beside(&self, suffix: &str) -> PathBuf {
+    pub fn companion(&self, suffix: &str) -> PathBuf {
         with_suffix(&self.database, suffix)
     }
 
     /// Turns an error of SQLite into one for the caller. If the file is damaged, the next start is told to check it.
-    pub fn explain(&self, error: rusqlite::Error) -> Error {
+    pub fn convert_error(&self, error: rusqlite::Error) -> Error {
         let error = Error::from(error);
-        if error.kind == Kind::Damaged {
-            self.suspect(&error.message);
+        if error.kind == ErrorKind::Corrupt {
+            self.mark_suspect(&error.message);
         }
         error
     }
 
     /// Tells the next start to read the whole file.
-    pub fn suspect(&self, why: &str) {
-        if let Err(error) = private()
+    pub fn mark_suspect(&self, reason: &str) {
+        if let Err(error) = private_file_options()
             .truncate(true)
-            .open(self.beside(".suspect"))
-            .and_then(|mut file| file.write_all(why.as_bytes()))
+            .open(self.companion(".suspect"))
+            .and_then(|mut file| file.write_all(reason.as_bytes()))
         {
             log::warn!("cannot note that the database is damaged: {error}");
         }
@@ -54,27 +54,27 @@ impl Files {
 
     /// Whether somebody found damage.
     pub fn is_suspect(&self) -> bool {
-        self.beside(".suspect").exists()
+        self.companion(".suspect").exists()
     }
 
     /// The file is good, or gone.
-    pub fn trust(&self) {
+    pub fn clear_suspect(&self) {
         // It is rarely there.
-        let _ = fs::remove_file(self.beside(".suspect"));
+        let _ = fs::remove_file(self.companion(".suspect"));
     }
 
     /// Creates an empty database file unless it exists. SQLite copies its permissions to the `-wal` and `-shm` files.
     pub fn create(&self) -> Result<(), Error> {
         if !self.database.exists() {
-            let cannot = |error| Error::io(format!("cannot create {}", self.database.display()), error);
-            private().open(&self.database).map_err(cannot)?;
+            let create_error = |error| Error::io(format!("cannot create {}", self.database.display()), error);
+            private_file_options().open(&self.database).map_err(create_error)?;
         }
         Ok(())
     }
 }
 
 /// Options that open a file for writing, and create it with access for its owner only.
-pub fn private() -> OpenOptions {
+pub fn private_file_options() -> OpenOptions {
     let mut options = File::options();
     options.write(true).create(true).truncate(false).mode(0o600);
     options

@@ -3,8 +3,8 @@
 //! SQLite's own busy handler polls, which starves a writer for up to a second. Writers therefore queue in the kernel, on
 //! `flock` of a separate file.
 
-use super::files::{private, Files};
-use crate::{Error, Kind};
+use super::files::{private_file_options, Files};
+use crate::{Error, ErrorKind};
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -32,8 +32,8 @@ struct Shared {
 /// The state of the thread that blocks in `flock`, which has no timeout of its own.
 #[derive(Debug)]
 enum Waiter {
-    None,
-    Wanted,
+    Idle,
+    Waiting,
     /// The caller has timed out. The thread releases the lock as soon as it gets it.
     Abandoned,
     Done(io::Result<()>),
@@ -51,35 +51,35 @@ impl Drop for WriteGuard {
 
 impl WriteLock {
     pub(super) fn open(files: &Files) -> Result<WriteLock, Error> {
-        let path = files.beside(".lock");
-        let file = private().open(&path).map_err(|error| cannot_lock(&path, error))?;
-        let shared = Arc::new(Shared { file, waiter: Mutex::new(Waiter::None), acquired: Condvar::new() });
+        let path = files.companion(".lock");
+        let file = private_file_options().open(&path).map_err(|error| lock_error(&path, error))?;
+        let shared = Arc::new(Shared { file, waiter: Mutex::new(Waiter::Idle), acquired: Condvar::new() });
         Ok(WriteLock { path, shared })
     }
 
-    /// Waits for the lock. Fails with [`Kind::Away`] and the holder's pid after `timeout`.
+    /// Waits for the lock. Fails with [`ErrorKind::Unavailable`] and the holder's pid after `timeout`.
     pub(super) fn acquire(&mut self, timeout: Duration) -> Result<WriteGuard, Error> {
         let mut waiter = self.shared.waiter.lock().unwrap_or_else(PoisonError::into_inner);
-        if matches!(*waiter, Waiter::None) {
+        if matches!(*waiter, Waiter::Idle) {
             match self.shared.file.try_lock() {
                 Ok(()) => return Ok(WriteGuard(self.shared.clone())),
-                Err(TryLockError::Error(error)) => return Err(cannot_lock(&self.path, error)),
+                Err(TryLockError::Error(error)) => return Err(lock_error(&self.path, error)),
                 Err(TryLockError::WouldBlock) => {}
             }
             let shared = self.shared.clone();
             let thread = std::thread::Builder::new().name("lock".to_owned());
-            thread.spawn(move || shared.block()).map_err(|error| cannot_lock(&self.path, error))?;
+            thread.spawn(move || shared.wait_for_lock()).map_err(|error| lock_error(&self.path, error))?;
         }
-        *waiter = Waiter::Wanted;
+        *waiter = Waiter::Waiting;
 
-        let waited =
-            self.shared.acquired.wait_timeout_while(waiter, timeout, |it| matches!(it, Waiter::Wanted));
-        let (mut waiter, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let wait_result =
+            self.shared.acquired.wait_timeout_while(waiter, timeout, |state| matches!(state, Waiter::Waiting));
+        let (mut waiter, _) = wait_result.unwrap_or_else(PoisonError::into_inner);
         if let Waiter::Done(result) = std::mem::replace(&mut *waiter, Waiter::Abandoned) {
-            *waiter = Waiter::None;
+            *waiter = Waiter::Idle;
             return result
                 .map(|()| WriteGuard(self.shared.clone()))
-                .map_err(|error| cannot_lock(&self.path, error));
+                .map_err(|error| lock_error(&self.path, error));
         }
 
         let holder =
@@ -89,7 +89,7 @@ impl WriteLock {
             self.path.display(),
             timeout.as_secs()
         );
-        Err(Error::new(Kind::Away, message))
+        Err(Error::new(ErrorKind::Unavailable, message))
     }
 
     /// Looks up the holder's pid. A line is `1: FLOCK ADVISORY WRITE PID MAJOR:MINOR:INODE 0 EOF`; see proc_locks(5).
@@ -105,7 +105,7 @@ impl WriteLock {
 }
 
 impl Shared {
-    fn block(&self) {
+    fn wait_for_lock(&self) {
         let result = loop {
             match self.file.lock() {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -114,12 +114,12 @@ impl Shared {
         };
 
         let mut waiter = self.waiter.lock().unwrap_or_else(PoisonError::into_inner);
-        if matches!(*waiter, Waiter::Wanted) {
+        if matches!(*waiter, Waiter::Waiting) {
             *waiter = Waiter::Done(result);
             self.acquired.notify_one();
         } else {
             let _ = self.file.unlock();
-            *waiter = Waiter::None;
+            *waiter = Waiter::Idle;
         }
     }
 }
@@ -135,23 +135,23 @@ impl Slot {
     /// Takes the lowest free slot.
     pub(super) fn acquire(files: &Files, _: &WriteGuard) -> Result<Slot, Error> {
         let free = (0..MAX_SLOTS).find_map(|index| Slot::try_acquire(files, index).transpose());
-        free.unwrap_or_else(|| Err(Error::new(Kind::InUse, format!("{MAX_SLOTS} servers use this database"))))
+        free.unwrap_or_else(|| Err(Error::new(ErrorKind::InUse, format!("{MAX_SLOTS} servers use this database"))))
     }
 
     /// Returns whether all other slots are free. The guard keeps the probing from displacing a starting process.
     pub(super) fn is_alone(&self, files: &Files, _: &WriteGuard) -> bool {
-        let used = (0..MAX_SLOTS).take_while(|index| path(files, *index).exists());
+        let used = (0..MAX_SLOTS).take_while(|index| slot_path(files, *index).exists());
         used.filter(|index| *index != self.index)
             .all(|index| matches!(Slot::try_acquire(files, index), Ok(Some(_))))
     }
 
     fn try_acquire(files: &Files, index: u16) -> Result<Option<Slot>, Error> {
-        let path = path(files, index);
-        let file = private().open(&path).map_err(|error| cannot_lock(&path, error))?;
+        let path = slot_path(files, index);
+        let file = private_file_options().open(&path).map_err(|error| lock_error(&path, error))?;
         match file.try_lock() {
             Ok(()) => Ok(Some(Slot { index, file })),
             Err(TryLockError::WouldBlock) => Ok(None),
-            Err(TryLockError::Error(error)) => Err(cannot_lock(&path, error)),
+            Err(TryLockError::Error(error)) => Err(lock_error(&path, error)),
         }
     }
 }
@@ -163,11 +163,11 @@ impl Drop for Slot {
     }
 }
 
-fn path(files: &Files, slot: u16) -> PathBuf {
-    files.beside(&format!(".slot-{slot}"))
+fn slot_path(files: &Files, slot: u16) -> PathBuf {
+    files.companion(&format!(".slot-{slot}"))
 }
 
-fn cannot_lock(path: &std::path::Path, error: io::Error) -> Error {
+fn lock_error(path: &std::path::Path, error: io::Error) -> Error {
     Error::io(format!("cannot lock {}", path.display()), error)
 }
 
@@ -176,28 +176,28 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     #[test]
-    fn a_timeout_names_the_holder_and_leaves_the_lock_usable() {
+    fn timeout_names_holder_and_leaves_lock_usable() {
         let directory = tempfile::tempdir().unwrap();
         let [mut first, mut second] =
             [(); 2].map(|()| WriteLock::open(&Files::new(directory.path())).unwrap());
-        let guard = first.acquire(PATIENCE).unwrap();
+        let guard = first.acquire(TIMEOUT).unwrap();
 
         let error = second.acquire(Duration::from_millis(10)).unwrap_err();
         assert!(error.message.starts_with(&format!("process {} ", std::process::id())), "{error}");
 
         drop(guard);
-        drop(first.acquire(PATIENCE).unwrap());
-        drop(second.acquire(PATIENCE).unwrap());
+        drop(first.acquire(TIMEOUT).unwrap());
+        drop(second.acquire(TIMEOUT).unwrap());
     }
 
     #[test]
-    fn the_lowest_free_slot_is_reused() {
+    fn lowest_free_slot_is_reused() {
         let directory = tempfile::tempdir().unwrap();
         let files = Files::new(directory.path());
-        let guard = WriteLock::open(&files).unwrap().acquire(PATIENCE).unwrap();
+        let guard = WriteLock::open(&files).unwrap().acquire(TIMEOUT).unwrap();
         let [first, second] = [(); 2].map(|()| Slot::acquire(&files, &guard).unwrap());
         assert!(!second.is_alone(&files, &guard));
 

@@ -1,10 +1,10 @@
 //! Merges the file of a server of an earlier version into the shared one, for `hubbubd migrate`.
 
 use super::space::Purpose;
-use super::transaction::BYTES;
+use super::transaction::MESSAGE_BYTES_SQL;
 use super::{Sqlite, SqliteReader};
 use crate::migrations::TABLES;
-use crate::{Durability, Error, Kind, Sql, Transaction};
+use crate::{Durability, Error, ErrorKind, Sql, Transaction};
 use std::fs;
 use std::path::Path;
 
@@ -18,17 +18,17 @@ impl Sqlite {
     /// The merge is one transaction. Returns false if the file was merged before.
     ///
     /// # Errors
-    /// [`Kind::Other`] if the source was already upgraded and has more than history, or is a copy of a merged file.
+    /// [`ErrorKind::Other`] if the source was already upgraded and has more than history, or is a copy of a merged file.
     pub fn merge(&mut self, source: &Path) -> Result<bool, Error> {
         // The schema migrations run on a copy.
-        let scratch = self.memory.files.beside(".merging");
+        let scratch = self.writer.files.companion(".merging");
         let _ = fs::remove_dir_all(&scratch);
         fs::create_dir(&scratch)
             .map_err(|error| Error::io(format!("cannot create {}", scratch.display()), error))?;
-        let merged = self.merge_copy(source, &scratch);
+        let result = self.merge_copy(source, &scratch);
         let _ = self.connection.execute_batch("DETACH source");
         let _ = fs::remove_dir_all(&scratch);
-        merged
+        result
     }
 
     fn merge_copy(&mut self, source: &Path, scratch: &Path) -> Result<bool, Error> {
@@ -41,13 +41,13 @@ impl Sqlite {
                     "it was already upgraded, and has rows in the table {table}, which cannot be merged. Make it the target \
                      with --data-dir, or merge a backup from before the upgrade"
                 );
-                return Err(Error::new(Kind::Other, message));
+                return Err(Error::new(ErrorKind::Other, message));
             }
         }
         drop(copy);
 
         self.connection.execute("ATTACH ?1 AS source", [file.to_string_lossy()])?;
-        let mut transaction = self.write(Durability::Disk, Purpose::Other)?;
+        let mut transaction = self.begin_write(Durability::Sync, Purpose::Other)?;
         let path = &*source.to_string_lossy();
         let merged_from = "SELECT path FROM source.server JOIN main.merged_file ON merged_file.server = number WHERE slot = 0";
         if let Some(row) = transaction.query_opt(merged_from, &[])? {
@@ -58,16 +58,16 @@ impl Sqlite {
                 "it has the same server number as the file from {earlier}, so one is probably a copy of the other, and \
                  their message ids would collide. Move its channels with `hubbub history --export` and `hubbub import`"
             );
-            return Err(Error::new(Kind::Other, message));
+            return Err(Error::new(ErrorKind::Other, message));
         }
         transaction.execute(
             "INSERT OR IGNORE INTO main.merged_file SELECT number, $1 FROM source.server",
             &[&path],
         )?;
-        let script = include_str!("merge.sql").replace("{BYTES}", BYTES);
-        transaction.part(|transaction| {
-            transaction.memory.channels.clear();
-            transaction.memory.versions = None;
+        let script = include_str!("merge.sql").replace("{BYTES}", MESSAGE_BYTES_SQL);
+        transaction.run(|transaction| {
+            transaction.writer.channels.clear();
+            transaction.writer.versions = None;
             transaction.connection.execute_batch(&script)
         })?;
         Box::new(transaction).commit().map(|()| true)

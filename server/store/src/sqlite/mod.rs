@@ -14,7 +14,7 @@ mod staging;
 mod transaction;
 mod watch;
 
-pub use check::{check, Report};
+pub use check::{check, CheckReport};
 pub use database::Sqlite;
 pub use reader::SqliteReader;
 pub use transaction::SqliteTransaction;

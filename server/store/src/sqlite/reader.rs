@@ -1,10 +1,10 @@
 //! Reads beside the writer, from any thread. Each call sees one moment of the database and ends quickly.
 
-use super::database::{check_owner, BUSY_TIMEOUT};
+use super::database::{check_compatibility, BUSY_TIMEOUT};
 use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
-use crate::{Channel, Error, Expiry, Keep, Kind, Reader, Sql, ToParam};
-use rusqlite::{Connection, OpenFlags, Result as Done};
+use crate::{ChannelRow, Error, Expiry, RetentionLimits, ErrorKind, Reader, Sql, ToParam};
+use rusqlite::{Connection, OpenFlags, Result as SqliteResult};
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
@@ -21,10 +21,10 @@ pub struct SqliteReader {
 
 impl SqliteReader {
     /// Opens the database of a folder for reading, also while another process writes.
-    pub fn open(folder: &Path) -> Result<SqliteReader, Error> {
-        let reader = SqliteReader::connect(Files::new(folder), None)?;
-        if check_owner(&reader.connection, &reader.files)? == 0 {
-            return Err(Error::new(Kind::Other, format!("{} is empty", reader.files.database.display())));
+    pub fn open(dir: &Path) -> Result<SqliteReader, Error> {
+        let reader = SqliteReader::connect(Files::new(dir), None)?;
+        if check_compatibility(&reader.connection, &reader.files)? == 0 {
+            return Err(Error::new(ErrorKind::Other, format!("{} is empty", reader.files.database.display())));
         }
         Ok(reader)
     }
@@ -43,40 +43,40 @@ impl SqliteReader {
     }
 
     /// Does something with one moment of the database.
-    pub(crate) fn read<T>(&self, work: impl FnOnce(&Connection) -> Done<T>) -> Result<T, Error> {
+    pub(crate) fn read<T>(&self, work: impl FnOnce(&Connection) -> SqliteResult<T>) -> Result<T, Error> {
         let work = || {
             // Only read, so it makes no difference how it ends.
             let transaction = self.connection.unchecked_transaction()?;
             work(&transaction)
         };
-        work().map_err(|error| self.files.explain(error))
+        work().map_err(|error| self.files.convert_error(error))
     }
 
     /// Writes a consistent copy to a new file while the writer goes on. Refuses a path that exists.
-    pub fn backup(&self, to: &Path) -> Result<(), Error> {
-        let cannot = |error| Error::io(format!("cannot write {}", to.display()), error);
+    pub fn backup(&self, target: &Path) -> Result<(), Error> {
+        let write_error = |error| Error::io(format!("cannot write {}", target.display()), error);
         // SQLite fills an empty file. Only the owner may read it, as in the data folder.
-        File::options().write(true).create_new(true).mode(0o600).open(to).map_err(cannot)?;
-        let written = (|| {
-            let path = to.to_str().ok_or_else(|| Error::new(Kind::Other, "the path is not UTF-8"))?;
-            self.connection.execute("VACUUM INTO ?1", [path]).map_err(|error| self.files.explain(error))?;
-            File::open(to).and_then(|file| file.sync_all()).map_err(cannot)
+        File::options().write(true).create_new(true).mode(0o600).open(target).map_err(write_error)?;
+        let result = (|| {
+            let path = target.to_str().ok_or_else(|| Error::new(ErrorKind::Other, "the path is not UTF-8"))?;
+            self.connection.execute("VACUUM INTO ?1", [path]).map_err(|error| self.files.convert_error(error))?;
+            File::open(target).and_then(|file| file.sync_all()).map_err(write_error)
         })();
-        if written.is_err() {
+        if result.is_err() {
             // It is not complete.
-            let _ = std::fs::remove_file(to);
+            let _ = std::fs::remove_file(target);
         }
-        written
+        result
     }
 }
 
 impl Sql for SqliteReader {
     fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<crate::Row>, Error> {
-        dialect::query(&self.connection, sql, params).map_err(|error| self.files.explain(error))
+        dialect::query(&self.connection, sql, params).map_err(|error| self.files.convert_error(error))
     }
 
     fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
-        dialect::execute(&self.connection, sql, params).map_err(|error| self.files.explain(error))
+        dialect::execute(&self.connection, sql, params).map_err(|error| self.files.convert_error(error))
     }
 }
 
@@ -95,7 +95,7 @@ impl Reader for SqliteReader {
         self.expiry
     }
 
-    fn channels(&mut self, each: &mut dyn FnMut(Channel<'_>)) -> Result<(), Error> {
+    fn channels(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
         let select = "SELECT name, created_ms, last_seq,
                 CASE WHEN EXISTS (SELECT 1 FROM server WHERE number = ?1 AND slot > 0) THEN 0 ELSE published END,
                 stays, kept, keep_ms, keep_bytes, messages > 0
@@ -107,14 +107,14 @@ impl Reader for SqliteReader {
                 let number = |column| {
                     row.get::<_, Option<i64>>(column).map(|number| number.map(|number| number as u64))
                 };
-                let keep = Keep { ms: number(6)?, bytes: number(7)? };
-                each(Channel {
+                let retention = RetentionLimits { max_age_ms: number(6)?, max_bytes: number(7)? };
+                visit(ChannelRow {
                     name: row.get_ref(0)?.as_str()?,
                     created_ms: row.get(1)?,
                     last_seq: number(2)?.unwrap_or_default(),
                     published: number(3)?.unwrap_or_default(),
-                    stays: row.get(4)?,
-                    keep: row.get::<_, bool>(5)?.then_some(keep),
+                    is_permanent: row.get(4)?,
+                    retention: row.get::<_, bool>(5)?.then_some(retention),
                     has_messages: row.get(8)?,
                 });
             }

@@ -1,7 +1,7 @@
 //! The tables, and how files of older versions get them. Called when the writer opens a file.
 
 use super::dialect::{self, translate_migration};
-use crate::migrations::{respells_names, shared, SHARED};
+use crate::migrations::{needs_name_conversion, shared, SHARED};
 use crate::{respell, Error, Row, Sql, ToParam};
 use rusqlite::{Connection, Result};
 
@@ -9,7 +9,7 @@ use rusqlite::{Connection, Result};
 pub const APPLICATION_ID: i32 = 0x4875_6262;
 
 /// The migrations that precede [`SHARED`].
-const OWN: &[&str] = &[
+const SQLITE_MIGRATIONS: &[&str] = &[
     include_str!("../../migrations/sqlite/v1.sql"),
     include_str!("../../migrations/sqlite/v2.sql"),
     include_str!("../../migrations/sqlite/v3.sql"),
@@ -18,14 +18,14 @@ const OWN: &[&str] = &[
 ];
 
 /// The first version that several servers can share.
-pub const FIRST_SHARED: usize = 5;
+pub const FIRST_SHARED_VERSION: usize = 5;
 
 /// The version of a file with all migrations.
-pub const LATEST: usize = OWN.len() + SHARED.len();
+pub const LATEST_VERSION: usize = SQLITE_MIGRATIONS.len() + SHARED.len();
 
 /// Returns all migrations, in order.
 pub fn migrations() -> Vec<String> {
-    OWN.iter()
+    SQLITE_MIGRATIONS.iter()
         .map(|&sql| sql.to_owned())
         .chain(shared("sqlite").map(|sql| translate_migration(&sql)))
         .collect()
@@ -43,8 +43,8 @@ pub fn upgrade(connection: &Connection, steps: &[String]) -> Result<(), Error> {
     for (version, step) in steps.iter().enumerate().skip(version(connection)?) {
         let transaction = connection.unchecked_transaction()?;
         transaction.execute_batch(step)?;
-        if respells_names(step) {
-            respell::run(&mut Migrating(connection), false)?;
+        if needs_name_conversion(step) {
+            respell::run(&mut MigrationSql(connection), false)?;
         }
         transaction.pragma_update(None, "user_version", version as u32 + 1)?;
         transaction.pragma_update(None, "application_id", APPLICATION_ID)?;
@@ -54,9 +54,9 @@ pub fn upgrade(connection: &Connection, steps: &[String]) -> Result<(), Error> {
 }
 
 /// A connection inside the transaction of a migration.
-struct Migrating<'a>(&'a Connection);
+struct MigrationSql<'a>(&'a Connection);
 
-impl Sql for Migrating<'_> {
+impl Sql for MigrationSql<'_> {
     fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error> {
         Ok(dialect::query(self.0, sql, params)?)
     }
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     /// What the next version may do.
-    const NEXT: &str = "
+    const FUTURE_MIGRATION: &str = "
         ALTER TABLE channel ADD COLUMN colour TEXT;
         DROP VIEW history;
         CREATE VIEW history AS SELECT payload AS message FROM message;";
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn delayed_wills_move_to_their_own_queue() {
+    fn delayed_wills_move_to_dedicated_queue() {
         let (connection, steps) = (Connection::open_in_memory().unwrap(), migrations());
         let with_sessions = steps.iter().position(|step| step.contains("CREATE TABLE mqtt_session")).unwrap();
         upgrade(&connection, &steps[..=with_sessions]).unwrap();
@@ -100,9 +100,9 @@ mod tests {
     }
 
     #[test]
-    fn channels_whose_new_spellings_collide_stay_apart_and_protected() {
+    fn colliding_channel_names_stay_distinct_and_protected() {
         let (connection, steps) = (Connection::open_in_memory().unwrap(), migrations());
-        upgrade(&connection, &steps[..steps.iter().position(|step| respells_names(step)).unwrap()]).unwrap();
+        upgrade(&connection, &steps[..steps.iter().position(|step| needs_name_conversion(step)).unwrap()]).unwrap();
         let old = "INSERT INTO channel (name, created_ms) VALUES ('50%', 0), ('50%25', 0);
             INSERT INTO acl_rule VALUES ('everyone', '50%25', 'none', NULL);";
         connection.execute_batch(old).unwrap();
@@ -114,14 +114,14 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_version_1_is_upgraded_and_keeps_its_messages() {
+    fn upgrade_from_version_1_preserves_messages() {
         let connection = Connection::open_in_memory().unwrap();
         upgrade(&connection, &migrations()[..1]).unwrap();
         let old = "INSERT INTO channel (id, name, created_ms) VALUES (1, 'ops', 5);
             INSERT INTO origin (id, name) VALUES (1, 'alpha-1');
             INSERT INTO message VALUES (1, 8192, 1, 1, 1, 'ann', NULL, NULL, 0, 'hello');";
         connection.execute_batch(old).unwrap();
-        let steps = [migrations(), vec![NEXT.to_owned()]].concat();
+        let steps = [migrations(), vec![FUTURE_MIGRATION.to_owned()]].concat();
         upgrade(&connection, &steps).unwrap();
         upgrade(&connection, &steps).unwrap();
         assert_eq!(
@@ -131,11 +131,11 @@ mod tests {
     }
 
     #[test]
-    fn a_step_that_fails_changes_nothing() {
+    fn failed_migration_is_rolled_back() {
         let connection = Connection::open_in_memory().unwrap();
         upgrade(&connection, &migrations()).unwrap();
         let steps = [migrations(), vec!["DROP VIEW history; DROP TABLE absent".to_owned()]].concat();
         assert!(upgrade(&connection, &steps).is_err());
-        assert_eq!((version(&connection), messages(&connection)), (Ok(LATEST), vec![]));
+        assert_eq!((version(&connection), messages(&connection)), (Ok(LATEST_VERSION), vec![]));
     }
 }

@@ -11,13 +11,13 @@ const PAGE_BYTES: u64 = 4_096;
 /// The space that is left to the log: twice its length at a checkpoint, or a quarter of a small disk.
 const MAX_RESERVE: u64 = 2 * MAX_LOG_PAGES * PAGE_BYTES;
 const MAX_LOG_PAGES: u64 = 4_000;
-/// This much space cannot be used up within [`PLENTY_LASTS`].
-const PLENTY: u64 = 4 << 30;
-const PLENTY_LASTS: Duration = Duration::from_millis(100);
+/// This much space cannot be used up within [`RECHECK_INTERVAL`].
+const AMPLE_FREE_BYTES: u64 = 4 << 30;
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// SQLite's largest `max_page_count`.
 const UNLIMITED: u64 = 0xffff_fffe;
 /// A full database has room again once this many pages are available, so that its state does not flap.
-const ROOMY_PAGES: u64 = 128;
+const MIN_FREE_PAGES: u64 = 128;
 
 /// What a transaction is for. Later variants may use more of the reserve.
 #[derive(Debug, Clone, Copy)]
@@ -39,7 +39,7 @@ pub(super) struct SpaceLimit {
 impl SpaceLimit {
     /// Measures the disk. A database in memory has none.
     pub(super) fn measure(&mut self, files: &Files) {
-        if self.pages.is_none() && self.measured_at.is_some_and(|at| at.elapsed() < PLENTY_LASTS) {
+        if self.pages.is_none() && self.measured_at.is_some_and(|at| at.elapsed() < RECHECK_INTERVAL) {
             return;
         }
         self.measured_at = Some(Instant::now());
@@ -48,10 +48,10 @@ impl SpaceLimit {
         self.pages = rustix::fs::statvfs(&files.database).ok().and_then(|disk| {
             let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
             // Some file systems report no size.
-            (free < PLENTY && total > 0).then(|| {
+            (free < AMPLE_FREE_BYTES && total > 0).then(|| {
                 let reserve = MAX_RESERVE.min(total / 4);
                 let usable =
-                    length(files.database.clone()) + length(files.beside("-wal")).min(reserve / 2) + free;
+                    length(files.database.clone()) + length(files.companion("-wal")).min(reserve / 2) + free;
                 (usable.saturating_sub(reserve) / PAGE_BYTES, reserve / PAGE_BYTES)
             })
         });
@@ -79,7 +79,7 @@ impl SpaceLimit {
     pub(super) fn is_reached(&self, connection: &Connection) -> Result<bool> {
         let Some((pages, _)) = self.pages else { return Ok(false) };
         let unused = pages.saturating_sub(page_count(connection, "PRAGMA page_count")?);
-        Ok(unused + page_count(connection, "PRAGMA freelist_count")? < ROOMY_PAGES)
+        Ok(unused + page_count(connection, "PRAGMA freelist_count")? < MIN_FREE_PAGES)
     }
 }
 

@@ -5,7 +5,7 @@
 //! one page. Its rows are merged into `message` by the thousands. Until then readers scan them, and the row of a channel does not
 //! count them.
 
-use super::transaction::BYTES;
+use super::transaction::MESSAGE_BYTES_SQL;
 use super::SqliteTransaction;
 use crate::page::to_columns;
 use crate::repository::retention::{needs_trim, trim_now};
@@ -20,7 +20,7 @@ const MAX_BYTES: u64 = 1_024;
 const MAX_AGE_MS: i64 = 86_400_000;
 
 /// Returns whether the table has a row, and with an `expiry`, whether that has been staged for too long.
-pub(super) fn is_due(connection: &Connection, expiry: Option<Expiry>) -> Result<bool> {
+pub(super) fn needs_merge(connection: &Connection, expiry: Option<Expiry>) -> Result<bool> {
     let mut select = connection.prepare_cached("SELECT at_ms FROM staged_message ORDER BY id LIMIT 1")?;
     let Some(at_ms) = select.query_row([], |row| row.get::<_, i64>(0)).optional()? else { return Ok(false) };
     // The timestamp may be from a clock that was ahead.
@@ -39,51 +39,51 @@ impl SqliteTransaction<'_> {
     ) -> Result<bool, Error> {
         let bytes: u64 = records.iter().map(Record::bytes).sum();
         let Some(last) = records.last().filter(|_| bytes <= MAX_BYTES) else { return Ok(false) };
-        let counts = self.part(|this| Ok(this.memory.channels.find(this.connection, channel)?.cloned()))?;
-        let Some(counts) = counts else { return Ok(false) };
+        let cached = self.run(|this| Ok(this.writer.channels.find(this.connection, channel)?.cloned()))?;
+        let Some(cached) = cached else { return Ok(false) };
 
         // The row must go on showing that the channel has messages, so one of these must outlive the merge.
         let is_current =
-            counts.messages > 0 && last.place.saturating_sub(counts.last_place) >> 13 < MAX_AGE_MS as u64;
-        if counts.is_durable || !is_current || needs_trim(counts.state(), limits) {
+            cached.messages > 0 && last.hlc.saturating_sub(cached.last_hlc) >> 13 < MAX_AGE_MS as u64;
+        if cached.is_durable || !is_current || needs_trim(cached.state(), limits) {
             return Ok(false);
         }
 
         // Staged messages are not trimmed, so they get a quarter of the limits.
         let capacity = max_messages.min(max_bytes / last.bytes().max(1)) / 4;
-        let is_channel_full = last.seq.saturating_sub(counts.last_seq) > capacity;
+        let is_channel_full = last.seq.saturating_sub(cached.last_seq) > capacity;
         if is_channel_full
             || self.query_one("SELECT count(*) FROM staged_message", &[])?.get::<i64>(0)? >= MAX_ROWS
         {
             // All channels at once, because they share the pages of the index of places.
-            for name in self.part(|this| this.merge_staged(None))? {
+            for name in self.run(|this| this.merge_staged(None))? {
                 trim_now(self, &name, limits)?;
             }
             return Ok(false);
         }
 
-        self.part(|this| this.insert_staged(counts.id, records, published))?;
-        self.last_place = self.last_place.max(last.place);
+        self.run(|this| this.insert_staged(cached.id, records, published))?;
+        self.last_hlc = self.last_hlc.max(last.hlc);
         Ok(true)
     }
 
-    fn insert_staged(&mut self, id: i64, records: &[Record<'_>], published: u64) -> Result<()> {
+    fn insert_staged(&mut self, channel_id: i64, records: &[Record<'_>], published: u64) -> Result<()> {
         let mut insert = self.connection.prepare_cached(
             "INSERT INTO staged_message
                 (id, published, channel, place, server, seq, origin, at_ms, sender, headers, reply, is_json, payload, payload_bytes)
             VALUES (max(?3, (SELECT ifnull(max(id), 0) + 1 FROM staged_message)), ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13)",
         )?;
-        let published = if self.memory.stores_counts { published as i64 } else { 0 };
+        let published = if self.writer.stores_counts { published as i64 } else { 0 };
         for record in records {
-            let Record { place, seq, at_ms, from, headers, reply, .. } = *record;
-            let origin = self.memory.origin(self.connection, record.origin)?;
+            let Record { hlc, seq, at_ms, from, headers, reply, .. } = *record;
+            let origin = self.writer.origin_id(self.connection, record.origin)?;
             let (server, (is_json, payload, payload_bytes)) =
-                (record.server.unwrap_or(self.memory.server), to_columns(record.payload));
-            let (place, seq) = (place as i64, seq as i64);
+                (record.server.unwrap_or(self.writer.server), to_columns(record.payload));
+            let (hlc, seq) = (hlc as i64, seq as i64);
             insert.execute(params![
                 published,
-                id,
-                place,
+                channel_id,
+                hlc,
                 server,
                 seq,
                 origin,
@@ -101,10 +101,10 @@ impl SqliteTransaction<'_> {
 
     /// Moves the staged messages of one channel, or of all, to the table `message`. Returns the channels that had any.
     pub(super) fn merge_staged(&mut self, channel: Option<&str>) -> Result<Vec<String>> {
-        if !is_due(self.connection, None)? {
+        if !needs_merge(self.connection, None)? {
             return Ok(Vec::new());
         }
-        self.memory.channels.write(self.connection)?;
+        self.writer.channels.flush(self.connection)?;
 
         let staged = "staged_message WHERE ?1 IS NULL OR channel = (SELECT id FROM channel WHERE name = ?1)";
         let update = format!(
@@ -112,7 +112,7 @@ impl SqliteTransaction<'_> {
                 published = max(published, new.total), last_place = max(last_place, new.place),
                 write_behind_place = max(write_behind_place, new.place), oldest_ms = min(ifnull(oldest_ms, new.at_ms), new.at_ms)
             FROM (
-                SELECT channel, count(*) AS count, sum({BYTES}) AS size, max(seq) AS seq, max(published) AS total,
+                SELECT channel, count(*) AS count, sum({MESSAGE_BYTES_SQL}) AS size, max(seq) AS seq, max(published) AS total,
                     max(place) AS place, min(at_ms) AS at_ms
                 FROM {staged} GROUP BY channel
             ) AS new WHERE id = new.channel RETURNING name"
@@ -132,7 +132,7 @@ impl SqliteTransaction<'_> {
             // Without a condition, SQLite frees the pages instead of rewriting them.
             None => self.connection.execute("DELETE FROM staged_message", [])?,
         };
-        self.memory.channels.clear();
+        self.writer.channels.clear();
         Ok(names)
     }
 }

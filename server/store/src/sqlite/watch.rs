@@ -1,13 +1,13 @@
 //! The [`Watch`] of an SQLite file.
 
 use super::SqliteReader;
-use crate::{Error, Promise, Watch};
+use crate::{Error, Replication, Watch};
 use std::time::Duration;
 
 /// Applications cannot publish through an SQLite file, and it has no replicas.
 impl Watch for SqliteReader {
-    fn wait(&mut self, most: Duration) -> Result<(), Error> {
-        std::thread::sleep(most);
+    fn wait(&mut self, timeout: Duration) -> Result<(), Error> {
+        std::thread::sleep(timeout);
         Ok(())
     }
 
@@ -15,7 +15,7 @@ impl Watch for SqliteReader {
         Ok(Vec::new())
     }
 
-    fn promise(&mut self) -> Result<Promise, Error> {
-        Ok(Promise::LocalFile)
+    fn replication(&mut self) -> Result<Replication, Error> {
+        Ok(Replication::LocalFile)
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::command::Op;
 use crate::encoding::PublishedRef;
-use crate::encoding::{Encoding, Out};
+use crate::encoding::{Encoding, Outgoing};
 use crate::message_id::MessageId;
 use crate::names::{ChannelName, ClientName};
 use crate::reply::{HelpReply, TextReply, TopicReply};
@@ -12,7 +12,7 @@ use serde_json::json;
 
 fn args(line: &str) -> Vec<(&'static str, &str)> {
     let command = parse(line).expect(line);
-    let named = command.verb.args.iter().zip(command.values);
+    let named = command.spec.args.iter().zip(command.values);
     named
         .filter_map(|(arg, value)| match value {
             Some(Value::Text(text)) => Some((arg.name, text)),
@@ -22,7 +22,7 @@ fn args(line: &str) -> Vec<(&'static str, &str)> {
 }
 
 #[test]
-fn arguments_are_taken_in_their_order() {
+fn arguments_are_parsed_in_order() {
     assert_eq!(args("publish ops  Build 512 failed "), [("channel", "ops"), ("data", " Build 512 failed ")]);
     assert_eq!(args("/JOIN a b.* group=g"), [("channels", "a b.* "), ("group", "g")]);
     assert_eq!(args("sub group=g a"), [("channels", "a"), ("group", "g")]);
@@ -34,31 +34,31 @@ fn arguments_are_taken_in_their_order() {
 }
 
 #[test]
-fn a_refusal_says_what_would_have_been_right() {
-    let refused = |line: &str| parse(line).expect_err(line).to_string();
-    assert_eq!(refused("publish ops"), "bad-argument: publish needs data: publish CHANNEL TEXT…");
-    assert!(refused("ping 3").starts_with("bad-argument: \"3\" is more than ping takes"));
-    assert!(refused("hello bob").starts_with("bad-command: hello is for JSON"));
-    assert!(refused("quiet maybe off").starts_with("bad-argument"));
-    assert!(parse("QUIET off").is_ok_and(|c| c.verb.op == Op::Quiet));
+fn parse_errors_describe_correct_usage() {
+    let parse_error = |line: &str| parse(line).expect_err(line).to_string();
+    assert_eq!(parse_error("publish ops"), "bad-argument: publish needs data: publish CHANNEL TEXT…");
+    assert!(parse_error("ping 3").starts_with("bad-argument: \"3\" is more than ping takes"));
+    assert!(parse_error("hello bob").starts_with("bad-command: hello is for JSON"));
+    assert!(parse_error("quiet maybe off").starts_with("bad-argument"));
+    assert!(parse("QUIET off").is_ok_and(|c| c.spec.op == Op::Quiet));
 }
 
 #[test]
 fn help_fits_into_80_columns() {
-    let row = |verb: &Verb| HelpRow {
-        name: verb.name.to_owned(),
+    let row = |spec: &CommandSpec| CommandHelp {
+        name: spec.name.to_owned(),
         aliases: Vec::new(),
-        usage: verb.usage.to_owned(),
-        about: verb.about.to_owned(),
+        usage: spec.usage.to_owned(),
+        about: spec.about.to_owned(),
         arguments: Vec::new(),
     };
-    let all: Vec<HelpRow> = crate::command::VERBS.iter().map(row).collect();
-    let shown = |commands: &[HelpRow]| {
+    let all: Vec<CommandHelp> = crate::command::COMMANDS.iter().map(row).collect();
+    let render = |commands: &[CommandHelp]| {
         let mut out = Vec::new();
         push_ok(&Reply::Help(HelpReply { commands: commands.to_vec() }), &mut out);
         String::from_utf8(out).expect("UTF-8")
     };
-    let list = shown(&all);
+    let list = render(&all);
     assert!(list.lines().all(|line| line.chars().count() <= 80 && line.trim_end() == line), "{list}");
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     for help in &all {
@@ -66,21 +66,21 @@ fn help_fits_into_80_columns() {
             words(&list).contains(&words(&format!("{} {} {}", help.name, help.usage, help.about))),
             "{list}"
         );
-        assert!(shown(std::slice::from_ref(help)).lines().all(|line| line.chars().count() <= 80));
+        assert!(render(std::slice::from_ref(help)).lines().all(|line| line.chars().count() <= 80));
     }
     assert!(list.contains("\n  ping                       ask for a sign of life\n"), "{list}");
 }
 
 /// The kind of a line, as a script can tell it: by its start.
 fn kind(line: &str) -> &'static str {
-    const STARTS: [&str; 8] = ["[", "<", "request ", "* closing: ", "* ", "  ", "ok", "error "];
-    STARTS.into_iter().find(|start| line.starts_with(start)).unwrap_or("unknown")
+    const PREFIXES: [&str; 8] = ["[", "<", "request ", "* closing: ", "* ", "  ", "ok", "error "];
+    PREFIXES.into_iter().find(|prefix| line.starts_with(prefix)).unwrap_or("unknown")
 }
 
 /// The kinds of the lines that a text client gets.
-fn kinds(what: &Out<'_>) -> Vec<&'static str> {
+fn kinds(item: &Outgoing<'_>) -> Vec<&'static str> {
     let mut out = Vec::new();
-    Encoding::Text.push(what, &mut out);
+    Encoding::Text.push(item, &mut out);
     String::from_utf8(out).expect("UTF-8").lines().map(kind).collect()
 }
 
@@ -91,7 +91,7 @@ fn reply<T: serde::de::DeserializeOwned>(key: &str, row: serde_json::Value) -> T
 }
 
 #[test]
-fn a_title_comes_before_the_text() {
+fn title_precedes_payload() {
     let line = |headers| {
         let message = MessageRef {
             channel: "ops",
@@ -118,28 +118,28 @@ fn a_title_comes_before_the_text() {
 }
 
 #[test]
-fn lines_are_broken_between_words() {
-    assert_eq!(wrapped("a bc def", 4), ["a bc", "def"]);
-    assert_eq!(wrapped("grüße abcdefgh i", 5), ["grüße", "abcdefgh", "i"]);
-    assert_eq!(wrapped("", 5), [""]);
+fn text_wraps_at_word_boundaries() {
+    assert_eq!(wrap_words("a bc def", 4), ["a bc", "def"]);
+    assert_eq!(wrap_words("grüße abcdefgh i", 5), ["grüße", "abcdefgh", "i"]);
+    assert_eq!(wrap_words("", 5), [""]);
 }
 
 proptest! {
     #[test]
-    fn no_line_panics(line in "(/?[a-z]{0,9})( [a-z=#*>.]{0,6}){0,4}|\\PC{0,60}") {
+    fn parse_never_panics(line in "(/?[a-z]{0,9})( [a-z=#*>.]{0,6}){0,4}|\\PC{0,60}") {
         if !line.trim().is_empty() {
             let _ = parse(&line);
         }
     }
     /// Whatever clients write, a line starts as its kind does, and there are no more lines than there should be.
     #[test]
-    fn nothing_that_clients_write_makes_a_line_look_like_another_kind(
+    fn client_input_cannot_forge_lines(
         text in "(\r?\n)?(ok |error |request 1 upper |\\[ops\\] |<bob> |\\* |\\* closing: |closing: |  )?(\\PC|[\r\n\t\x1b]){0,9}",
         name in "ok|error|request|closing|[A-Za-z0-9_][A-Za-z0-9_.\\[\\]{}^|-]{0,9}",
         channel in "ok|error|request|closing:|[$]?[A-Za-z0-9_+=@:/~-]{1,9}",
     ) {
         prop_assert!(ClientName::parse(&name).is_ok() && ChannelName::parse(&channel).is_ok());
-        let (json, why) = (json!(text).to_string(), Refusal::new(Code::Internal, text.clone()));
+        let (json, error) = (json!(text).to_string(), ProtocolError::new(Code::Internal, text.clone()));
         for payload in [Payload::Text(&text), Payload::Json(&json)] {
             let (origin, at, from) = ("alpha-1", "2026", &*name);
             let mut line = Vec::new();
@@ -147,15 +147,15 @@ proptest! {
             let (channel, via, headers, reply) = (&*channel, None, Some(&*titled), None);
             push_message(&MessageRef { channel, from, seq: 1, id: None, origin, at, payload, via, headers, reply }, &mut line);
             prop_assert!(line.starts_with(b"[") && memchr::memchr(b'\n', &line) == Some(line.len() - 1));
-            prop_assert_eq!(kinds(&Out::Direct(Direct { from, origin, at, payload })), ["<"]);
-            prop_assert_eq!(kinds(&Out::Request("1", channel, from, payload)), ["request "]);
-            prop_assert_eq!(kinds(&Out::Answered(None, channel, payload)), ["ok"]);
+            prop_assert_eq!(kinds(&Outgoing::Direct(DirectRef { from, origin, at, payload })), ["<"]);
+            prop_assert_eq!(kinds(&Outgoing::Request("1", channel, from, payload)), ["request "]);
+            prop_assert_eq!(kinds(&Outgoing::Response(None, channel, payload)), ["ok"]);
         }
-        prop_assert_eq!(kinds(&Out::Notice("welcome", &text)), ["* "]);
-        prop_assert_eq!(kinds(&Out::Closing(&why, 0, &[])), ["* closing: "]);
-        prop_assert_eq!(kinds(&Out::Error(None, &why)), ["error "]);
+        prop_assert_eq!(kinds(&Outgoing::Notice("welcome", &text)), ["* "]);
+        prop_assert_eq!(kinds(&Outgoing::Closing(&error, 0, &[])), ["* closing: "]);
+        prop_assert_eq!(kinds(&Outgoing::Error(None, &error)), ["error "]);
         let published = PublishedRef { origin: "alpha-1", seq: 1, id: MessageId::default(), subscribers: 1 };
-        prop_assert_eq!(kinds(&Out::Published(None, &channel, published)), ["ok"]);
+        prop_assert_eq!(kinds(&Outgoing::Published(None, &channel, published)), ["ok"]);
 
         let client = json!({
             "client_id": "c", "name": name, "ip": "::1", "port": 1, "connected_at": "2026", "duration_s": 1.0,
@@ -176,14 +176,14 @@ proptest! {
             Reply::Services(reply("services", service)),
             Reply::Channels(reply("channels", topic)),
         ] {
-            prop_assert_eq!(kinds(&Out::Ok(None, &list)), ["  ", "ok"]);
+            prop_assert_eq!(kinds(&Outgoing::Ok(None, &list)), ["  ", "ok"]);
         }
         let whois = Reply::Whoami(serde_json::from_value(client).expect("a client"));
-        let rows = kinds(&Out::Ok(None, &whois));
+        let rows = kinds(&Outgoing::Ok(None, &whois));
         prop_assert!(rows.len() == 10 && rows[..9].iter().all(|row| *row == "  ") && rows[9] == "ok");
         let topic = TopicReply { channel, topic: text.clone(), set_by: Some(name), set_at: None };
-        for one in [Reply::Topic(topic), Reply::Text(TextReply { text })] {
-            prop_assert_eq!(kinds(&Out::Ok(None, &one)), ["ok"]);
+        for single_line in [Reply::Topic(topic), Reply::Text(TextReply { text })] {
+            prop_assert_eq!(kinds(&Outgoing::Ok(None, &single_line)), ["ok"]);
         }
     }
 }

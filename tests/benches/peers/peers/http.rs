@@ -1,45 +1,45 @@
 //! Streams over HTTP: the hub's and nchan's, as server-sent events and over a WebSocket. Both publish with `POST
 //! /CHANNEL`. Where streams are is the same for both, because nginx is told so.
 
-use super::{hubbub, Feature, Peer, Place, Protocol, Role};
+use super::{hubbub, Feature, Peer, Launch, Protocol, Role};
 use crate::count::Framing;
 use memchr::{memchr2, memmem};
 use std::io;
 use std::process::Command;
 
-pub const HUB_EVENTS: Peer = Peer {
+pub const HUB_SSE: Peer = Peer {
     key: "hubbub-sse",
     title: "hubbubd, SSE",
     features: &[Feature::Http],
-    protocol: &Http { stream: "sse", mark: br#""message":""# },
+    protocol: &Http { stream: "sse", payload_prefix: br#""message":""# },
     ..hubbub::TEXT_PEER
 };
 
-pub const HUB_SOCKETS: Peer =
-    Peer { key: "hubbub-ws", title: "hubbubd, WebSocket", protocol: &Socket, ..HUB_EVENTS };
+pub const HUB_WEBSOCKET: Peer =
+    Peer { key: "hubbub-ws", title: "hubbubd, WebSocket", protocol: &WebSocket, ..HUB_SSE };
 
-pub const NCHAN_EVENTS: Peer = Peer {
+pub const NCHAN_SSE: Peer = Peer {
     key: "nchan-sse",
     title: "nchan, SSE",
-    role: Role::Rival,
+    role: Role::Competitor,
     program: "nginx",
     install: "apt install libnginx-mod-nchan",
     version: &["-v"],
     configure: configure_nchan,
     features: &[Feature::Http],
-    since: [0, 0],
-    protocol: &Http { stream: "sse", mark: b"data: " },
+    min_version: [0, 0],
+    protocol: &Http { stream: "sse", payload_prefix: b"data: " },
 };
 
-pub const NCHAN_SOCKETS: Peer = Peer {
+pub const NCHAN_WEBSOCKET: Peer = Peer {
     key: "nchan-ws",
     title: "nchan, WebSocket",
-    protocol: &Http { stream: "ws", mark: b"" },
-    ..NCHAN_EVENTS
+    protocol: &Http { stream: "ws", payload_prefix: b"" },
+    ..NCHAN_SSE
 };
 
 /// What asks for server-sent events, after the path.
-const EVENTS: &str = " HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n";
+const SSE_REQUEST: &str = " HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n";
 
 /// What asks for a WebSocket, after the path.
 pub const UPGRADE: &str = " HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
@@ -47,11 +47,11 @@ pub const UPGRADE: &str = " HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\
 
 /// One worker, as there is one core, and no log, as the hub has none at this level. Messages in flight must fit the buffer,
 /// or slower subscribers would miss some.
-fn configure_nchan(command: &mut Command, place: &Place<'_>) -> io::Result<()> {
-    let Place { dir, port, .. } = place;
+fn configure_nchan(command: &mut Command, launch: &Launch<'_>) -> io::Result<()> {
+    let Launch { dir, port, .. } = launch;
     let config = dir.join("nginx.conf");
-    let location = |path, what| {
-        format!("  location ~ ^/(\\w+){path}$ {{ {what}; nchan_channel_id $1; nchan_message_buffer_length 1000; }}\n")
+    let location = |path, directive| {
+        format!("  location ~ ^/(\\w+){path}$ {{ {directive}; nchan_channel_id $1; nchan_message_buffer_length 1000; }}\n")
     };
     let text = format!(
         "load_module /usr/lib/nginx/modules/ngx_nchan_module.so;\n\
@@ -70,12 +70,12 @@ fn configure_nchan(command: &mut Command, place: &Place<'_>) -> io::Result<()> {
 
 /// The hub's streams over a WebSocket, with publishers that speak its protocol over a WebSocket too, as those of nats-server
 /// do.
-struct Socket;
+struct WebSocket;
 
-const STREAMS: Http = Http { stream: "ws", mark: br#""message":""# };
+const STREAMS: Http = Http { stream: "ws", payload_prefix: br#""message":""# };
 
-impl Protocol for Socket {
-    fn opening(&self, name: &str, out: &mut Vec<u8>) {
+impl Protocol for WebSocket {
+    fn handshake(&self, name: &str, out: &mut Vec<u8>) {
         if name.starts_with('p') {
             out.extend_from_slice(format!("GET /v1/connect{UPGRADE}").as_bytes());
         }
@@ -96,11 +96,11 @@ impl Protocol for Socket {
     fn is_barrier(&self, unit: &[u8]) -> bool {
         [&br#""event":"open""#[..], br#"{"re":"barrier","ok""#]
             .iter()
-            .any(|has| memmem::find(unit, has).is_some())
+            .any(|needle| memmem::find(unit, needle).is_some())
     }
 
-    fn unit(&self, unread: &[u8]) -> Option<usize> {
-        STREAMS.unit(unread)
+    fn unit_len(&self, unread: &[u8]) -> Option<usize> {
+        STREAMS.unit_len(unread)
     }
 
     fn publish(&self, channel: &str, payload: &[u8], out: &mut Vec<u8>) {
@@ -130,14 +130,14 @@ struct Http {
     /// The last part of a stream's path.
     stream: &'static str,
     /// What stands before the payload in a message.
-    mark: &'static [u8],
+    payload_prefix: &'static [u8],
 }
 
 impl Protocol for Http {
     fn hello(&self, _name: &str, _out: &mut Vec<u8>) {}
 
     fn subscribe(&self, channels: &[String], out: &mut Vec<u8>) {
-        let end = if self.stream == "ws" { UPGRADE } else { EVENTS };
+        let end = if self.stream == "ws" { UPGRADE } else { SSE_REQUEST };
         out.extend_from_slice(format!("GET /{}/{}{end}", channels.join(","), self.stream).as_bytes());
     }
 
@@ -152,14 +152,14 @@ impl Protocol for Http {
         let is_stream = || memmem::find(unit, b"text/event-stream").is_some();
         unit.starts_with(b"HTTP/1.1 404")
             || unit.starts_with(b"HTTP/1.1 101")
-            || is_answer(unit) && is_stream()
+            || is_response(unit) && is_stream()
     }
 
-    fn unit(&self, unread: &[u8]) -> Option<usize> {
-        if is_answer(unread) {
-            answer(unread)
+    fn unit_len(&self, unread: &[u8]) -> Option<usize> {
+        if is_response(unread) {
+            response_len(unread)
         } else if self.stream == "ws" {
-            frame(unread)
+            frame_len(unread)
         } else {
             memmem::find(unread, b"\n\n").map(|at| at + 2)
         }
@@ -177,31 +177,31 @@ impl Protocol for Http {
     }
 
     fn payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        if is_answer(unit) {
+        if is_response(unit) {
             return None;
         }
         let message = &unit[if self.stream == "ws" { frame_head(unit)?.0 } else { 0 }..];
-        let payload = &message[memmem::find(message, self.mark)? + self.mark.len()..];
+        let payload = &message[memmem::find(message, self.payload_prefix)? + self.payload_prefix.len()..];
         Some(&payload[..memchr2(b'"', b'\n', payload).unwrap_or(payload.len())])
     }
 
-    fn answers_publish(&self) -> bool {
+    fn acks_publish(&self) -> bool {
         true
     }
 }
 
 /// Whether a unit is the answer to a request. No frame and no event starts like that.
-pub fn is_answer(unit: &[u8]) -> bool {
+pub fn is_response(unit: &[u8]) -> bool {
     unit.starts_with(b"HTTP/")
 }
 
 /// The length of an answer.
-pub fn answer(unread: &[u8]) -> Option<usize> {
+pub fn response_len(unread: &[u8]) -> Option<usize> {
     let head = memmem::find(unread, b"\r\n\r\n")? + 4;
     let name = b"Content-Length: ";
     let body = memmem::find(&unread[..head], name).map_or(Some(0), |at| {
         let digits = unread[at + name.len()..].split(|byte| *byte == b'\r').next()?;
-        super::number(digits)
+        super::parse_number(digits)
     })?;
     (unread.len() >= head + body).then_some(head + body)
 }
@@ -216,7 +216,7 @@ pub fn frame_head(unread: &[u8]) -> Option<(usize, usize)> {
     }
 }
 
-fn frame(unread: &[u8]) -> Option<usize> {
+fn frame_len(unread: &[u8]) -> Option<usize> {
     let (start, length) = frame_head(unread)?;
     (unread.len() >= start + length).then_some(start + length)
 }

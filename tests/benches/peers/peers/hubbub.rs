@@ -1,7 +1,7 @@
 //! hubbubd in its three encodings. Publishers say nothing that asks for an answer: text ones say
 //! `quiet on`, the others send no `id`, except where they wait until a message is stored.
 
-use super::{line, Calls, Feature, Peer, Place, Protocol, Role, Stores, SERVICE, STORED};
+use super::{line_len, RequestReply, Feature, Peer, Launch, Protocol, Role, DurablePublish, SERVICE, DURABLE_PREFIX};
 use crate::count::Framing;
 use memchr::memmem;
 use std::io;
@@ -13,20 +13,20 @@ pub const FRAME_PEER: Peer = peer("hubbub-frame", "hubbubd, frames", &Json { fra
 pub const POSTGRES_PEER: Peer = Peer {
     key: "hubbub-postgres",
     title: "hubbubd, PostgreSQL",
-    features: &[Feature::Stores, Feature::Postgres],
+    features: &[Feature::Durable, Feature::Postgres],
     ..JSON_PEER
 };
 
 pub const MQTT_PEER: Peer = Peer {
-    features: &[Feature::Relays, Feature::Binary, Feature::Stores, Feature::Sessions],
+    features: &[Feature::PubSub, Feature::Binary, Feature::Durable, Feature::Sessions],
     ..peer("hubbub-mqtt", "hubbubd, MQTT", super::mosquitto::PEER.protocol)
 };
 pub const NATS_PEER: Peer = Peer {
-    configure: |command, place| {
-        command.args(["--nats", &format!("127.0.0.1:{}", place.port)]);
-        configure(command, &Place { port: 0, ..*place })
+    configure: |command, launch| {
+        command.args(["--nats", &format!("127.0.0.1:{}", launch.port)]);
+        configure(command, &Launch { port: 0, ..*launch })
     },
-    features: &[Feature::Relays, Feature::Binary, Feature::Clusters],
+    features: &[Feature::PubSub, Feature::Binary, Feature::Cluster],
     ..peer("hubbub-nats", "hubbubd, NATS", super::nats::PEER.protocol)
 };
 
@@ -39,22 +39,22 @@ const fn peer(key: &'static str, title: &'static str, protocol: &'static dyn Pro
         install: "cargo build --release -p hubbub-server",
         version: &["--version"],
         configure,
-        features: &[Feature::Relays, Feature::Clusters, Feature::Stores, Feature::Tls],
-        since: [0, 0],
+        features: &[Feature::PubSub, Feature::Cluster, Feature::Durable, Feature::Tls],
+        min_version: [0, 0],
         protocol,
     }
 }
 
 /// The defaults, except that a text line may hold the largest payload of the table, and that it finds
 /// no other hub of this machine but the one that it is to find.
-fn configure(command: &mut Command, place: &Place<'_>) -> io::Result<()> {
-    let Place { dir, port, certificate, pair } = place;
+fn configure(command: &mut Command, launch: &Launch<'_>) -> io::Result<()> {
+    let Launch { dir, port, certificate, pair } = launch;
     command.args(["--listen", &format!("127.0.0.1:{port}"), "--log-level", "warn", "--max-line", "128KiB"]);
     // Older builds have no such option, and ignore the variable.
-    command.env("HUBBUB_KEEP", format!("{STORED}>=forever"));
+    command.env("HUBBUB_KEEP", format!("{DURABLE_PREFIX}>=forever"));
     command.arg("--data-dir").arg(dir.join("data"));
-    let run = pair.as_ref().map_or(*dir, |pair| pair.shared).join("run");
-    command.arg("--run-dir").arg(run);
+    let run_dir = pair.as_ref().map_or(*dir, |pair| pair.shared).join("run");
+    command.arg("--run-dir").arg(run_dir);
     if let Some(pair) = pair {
         command.args(["--name", pair.name]);
     }
@@ -87,8 +87,8 @@ impl Protocol for Text {
         unit == b"ok pong\n"
     }
 
-    fn unit(&self, unread: &[u8]) -> Option<usize> {
-        line(unread)
+    fn unit_len(&self, unread: &[u8]) -> Option<usize> {
+        line_len(unread)
     }
 
     fn publish(&self, channel: &str, payload: &[u8], out: &mut Vec<u8>) {
@@ -103,15 +103,15 @@ impl Protocol for Text {
 
     fn payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
         let start = memmem::find(unit.strip_prefix(b"[")?, b"] ")? + 3;
-        after(&unit[start..], b": ")
+        text_after(&unit[start..], b": ")
     }
 
-    fn calls(&self) -> Option<&dyn Calls> {
+    fn request_reply(&self) -> Option<&dyn RequestReply> {
         Some(self)
     }
 }
 
-impl Calls for Text {
+impl RequestReply for Text {
     fn serve(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(format!("serve {SERVICE}\n").as_bytes());
     }
@@ -126,12 +126,12 @@ impl Calls for Text {
         out.push(b'\n');
     }
 
-    fn answer(&self, unit: &[u8], out: &mut Vec<u8>) -> bool {
+    fn respond(&self, unit: &[u8], out: &mut Vec<u8>) -> bool {
         // request ID bench p000: payload
         if !unit.starts_with(b"request ") {
             return false;
         }
-        let (Some(id), Some(payload)) = (unit.split(|b| *b == b' ').nth(1), after(unit, b": ")) else {
+        let (Some(id), Some(payload)) = (unit.split(|b| *b == b' ').nth(1), text_after(unit, b": ")) else {
             return false;
         };
         out.extend_from_slice(b"respond ");
@@ -142,8 +142,8 @@ impl Calls for Text {
         true
     }
 
-    fn answered<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        unit.starts_with(b"ok bench: ").then(|| after(unit, b": ")).flatten()
+    fn response_payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
+        unit.starts_with(b"ok bench: ").then(|| text_after(unit, b": ")).flatten()
     }
 }
 
@@ -196,12 +196,12 @@ impl Protocol for Json {
         self.object(unit).starts_with(br#"{"re":"barrier","ok""#)
     }
 
-    fn unit(&self, unread: &[u8]) -> Option<usize> {
+    fn unit_len(&self, unread: &[u8]) -> Option<usize> {
         if !self.frames {
-            return line(unread);
+            return line_len(unread);
         }
-        let whole = 4 + u32::from_be_bytes(*unread.first_chunk::<4>()?) as usize;
-        (unread.len() >= whole).then_some(whole)
+        let length = 4 + u32::from_be_bytes(*unread.first_chunk::<4>()?) as usize;
+        (unread.len() >= length).then_some(length)
     }
 
     fn publish(&self, channel: &str, payload: &[u8], out: &mut Vec<u8>) {
@@ -219,19 +219,19 @@ impl Protocol for Json {
     }
 
     fn payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        self.object(unit).starts_with(br#"{"event":"message""#).then(|| value(unit, br#""data":""#)).flatten()
+        self.object(unit).starts_with(br#"{"event":"message""#).then(|| string_value(unit, br#""data":""#)).flatten()
     }
 
-    fn calls(&self) -> Option<&dyn Calls> {
+    fn request_reply(&self) -> Option<&dyn RequestReply> {
         Some(self)
     }
 
-    fn stores(&self) -> Option<&dyn Stores> {
+    fn durable_publish(&self) -> Option<&dyn DurablePublish> {
         Some(self)
     }
 }
 
-impl Stores for Json {
+impl DurablePublish for Json {
     fn store(&self, _client: usize, channel: &str, payload: &[u8], out: &mut Vec<u8>) {
         let head = format!(r#"{{"op":"publish","id":1,"channel":"{channel}","data":""#);
         self.push(&[head.as_bytes(), payload, br#""}"#], out);
@@ -242,7 +242,7 @@ impl Stores for Json {
     }
 }
 
-impl Calls for Json {
+impl RequestReply for Json {
     fn serve(&self, out: &mut Vec<u8>) {
         self.push(&[format!(r#"{{"op":"serve","service":"{SERVICE}"}}"#).as_bytes()], out);
     }
@@ -254,8 +254,8 @@ impl Calls for Json {
         self.push(&[head.as_bytes(), payload, br#""}"#], out);
     }
 
-    fn answer(&self, unit: &[u8], out: &mut Vec<u8>) -> bool {
-        let (Some(id), Some(payload)) = (value(unit, br#""request_id":""#), value(unit, br#""data":""#))
+    fn respond(&self, unit: &[u8], out: &mut Vec<u8>) -> bool {
+        let (Some(id), Some(payload)) = (string_value(unit, br#""request_id":""#), string_value(unit, br#""data":""#))
         else {
             return false;
         };
@@ -263,18 +263,18 @@ impl Calls for Json {
         true
     }
 
-    fn answered<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        self.object(unit).starts_with(br#"{"re":"#).then(|| value(unit, br#""data":""#)).flatten()
+    fn response_payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
+        self.object(unit).starts_with(br#"{"re":"#).then(|| string_value(unit, br#""data":""#)).flatten()
     }
 }
 
 /// What follows a mark on a line, up to the line's end.
-fn after<'a>(line: &'a [u8], mark: &[u8]) -> Option<&'a [u8]> {
-    line.strip_suffix(b"\n")?.get(memmem::find(line, mark)? + mark.len()..)
+fn text_after<'a>(line: &'a [u8], marker: &[u8]) -> Option<&'a [u8]> {
+    line.strip_suffix(b"\n")?.get(memmem::find(line, marker)? + marker.len()..)
 }
 
 /// A string of an object; the generator's own strings hold no escapes.
-fn value<'a>(object: &'a [u8], key: &[u8]) -> Option<&'a [u8]> {
+fn string_value<'a>(object: &'a [u8], key: &[u8]) -> Option<&'a [u8]> {
     let value = object.get(memmem::find(object, key)? + key.len()..)?;
     value.get(..memchr::memchr(b'"', value)?)
 }

@@ -2,7 +2,7 @@
 //! Its messages have the length of those of the hub's text encoding, and are delivered in the
 //! bytes that published them, so that it has nothing to parse or to write.
 
-use super::{Calls, Feature, Peer, Place, Protocol, Role};
+use super::{RequestReply, Feature, Peer, Launch, Protocol, Role};
 use crate::count::Framing;
 use std::io;
 use std::ops::Range;
@@ -16,8 +16,8 @@ pub const PEER: Peer = Peer {
     install: "part of this benchmark",
     version: &["--version"],
     configure,
-    features: &[Feature::Relays],
-    since: [0, 0],
+    features: &[Feature::PubSub],
+    min_version: [0, 0],
     protocol: &Kernel,
 };
 
@@ -25,10 +25,10 @@ pub const PEER: Peer = Peer {
 pub const BARRIER: &[u8; 8] = b"\0BARRIER";
 
 /// Bytes before the payload: `[c000000] p000: `.
-const HEADER: usize = 16;
+const HEADER_LEN: usize = 16;
 
-fn configure(command: &mut Command, place: &Place<'_>) -> io::Result<()> {
-    command.args(["--relay-port", &place.port.to_string()]);
+fn configure(command: &mut Command, launch: &Launch<'_>) -> io::Result<()> {
+    command.args(["--relay-port", &launch.port.to_string()]);
     Ok(())
 }
 
@@ -44,7 +44,7 @@ impl Protocol for Kernel {
         }
     }
 
-    fn subscribe_wild(&self, _numbers: Range<usize>, _out: &mut Vec<u8>) {}
+    fn subscribe_wildcards(&self, _numbers: Range<usize>, _out: &mut Vec<u8>) {}
 
     fn barrier(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(BARRIER);
@@ -54,10 +54,10 @@ impl Protocol for Kernel {
         unit == BARRIER
     }
 
-    fn unit(&self, unread: &[u8]) -> Option<usize> {
+    fn unit_len(&self, unread: &[u8]) -> Option<usize> {
         match unread.first()? {
             0 => (unread.len() >= BARRIER.len()).then_some(BARRIER.len()),
-            _ => super::line(unread),
+            _ => super::line_len(unread),
         }
     }
 
@@ -68,19 +68,19 @@ impl Protocol for Kernel {
     }
 
     fn framing(&self, _channel: &str, payload: usize) -> Framing {
-        Framing::Fixed(HEADER + payload + 1)
+        Framing::Fixed(HEADER_LEN + payload + 1)
     }
 
     fn payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        unit.get(HEADER..unit.len().checked_sub(1)?)
+        unit.get(HEADER_LEN..unit.len().checked_sub(1)?)
     }
 
-    fn calls(&self) -> Option<&dyn Calls> {
+    fn request_reply(&self) -> Option<&dyn RequestReply> {
         Some(self)
     }
 }
 
-impl Calls for Kernel {
+impl RequestReply for Kernel {
     fn serve(&self, out: &mut Vec<u8>) {
         out.push(b'V');
     }
@@ -93,15 +93,15 @@ impl Calls for Kernel {
         self.publish("c000000", payload, out);
     }
 
-    fn answer(&self, unit: &[u8], out: &mut Vec<u8>) -> bool {
-        let request = self.payload(unit).is_some();
-        if request {
+    fn respond(&self, unit: &[u8], out: &mut Vec<u8>) -> bool {
+        let is_request = self.payload(unit).is_some();
+        if is_request {
             out.extend_from_slice(unit);
         }
-        request
+        is_request
     }
 
-    fn answered<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
+    fn response_payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
         self.payload(unit)
     }
 }

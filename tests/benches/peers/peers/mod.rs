@@ -32,11 +32,11 @@ pub struct Peer {
     /// The arguments that print the version.
     pub version: &'static [&'static str],
     /// Completes the command.
-    pub configure: fn(&mut Command, &Place<'_>) -> std::io::Result<()>,
+    pub configure: fn(&mut Command, &Launch<'_>) -> std::io::Result<()>,
     /// The works that it can do.
     pub features: &'static [Feature],
     /// The oldest version that can do them.
-    pub since: [u32; 2],
+    pub min_version: [u32; 2],
     /// Its protocol.
     pub protocol: &'static dyn Protocol,
 }
@@ -45,13 +45,13 @@ pub struct Peer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
     /// It passes messages on.
-    Relays,
+    PubSub,
     /// It does so with payloads that are not UTF-8.
     Binary,
     /// Two of its servers do so as one.
-    Clusters,
+    Cluster,
     /// It answers a publish when the message is stored.
-    Stores,
+    Durable,
     /// It delivers to persistent sessions, which acknowledge each message.
     Sessions,
     /// It stores messages in PostgreSQL, with a synchronous replica.
@@ -63,7 +63,7 @@ pub enum Feature {
 }
 
 /// Where one server is to live.
-pub struct Place<'a> {
+pub struct Launch<'a> {
     /// Empty, and its own.
     pub dir: &'a Path,
     /// A free port, for clients.
@@ -84,7 +84,7 @@ pub struct Pair<'a> {
     /// A free port, for the other server.
     pub port: u16,
     /// The other's port for this one, once it runs.
-    pub other: Option<u16>,
+    pub other_port: Option<u16>,
 }
 
 /// A server's part in the ratios.
@@ -93,13 +93,13 @@ pub enum Role {
     /// What is being judged.
     Hub,
     /// What it is judged against.
-    Rival,
+    Competitor,
     /// What the kernel allows.
     Kernel,
     /// Another build of the hub, to see what a change costs.
-    Before,
+    Baseline,
     /// It promises less, and is only shown.
-    Weaker,
+    WeakerDurability,
 }
 
 /// All of them, in the order of the table.
@@ -117,30 +117,30 @@ pub const PEERS: &[Peer] = &[
     hubbub::POSTGRES_PEER,
     nats::SYNCED_PEER,
     redis::SYNCED_PEER,
-    nats::WEAKER_PEER,
-    redis::WEAKER_PEER,
-    http::HUB_EVENTS,
-    http::HUB_SOCKETS,
-    http::NCHAN_EVENTS,
-    http::NCHAN_SOCKETS,
-    nats::SOCKET_PEER,
+    nats::LAZY_SYNC_PEER,
+    redis::LAZY_SYNC_PEER,
+    http::HUB_SSE,
+    http::HUB_WEBSOCKET,
+    http::NCHAN_SSE,
+    http::NCHAN_WEBSOCKET,
+    nats::WEBSOCKET_PEER,
 ];
 
 /// The hub as another build has it, beside those of [`PEERS`].
-pub const BEFORE: &[Peer] = &[
-    Peer { key: "before-text", title: "before, text", role: Role::Before, ..hubbub::TEXT_PEER },
-    Peer { key: "before-json", title: "before, JSON", role: Role::Before, ..hubbub::JSON_PEER },
-    Peer { key: "before-frame", title: "before, frames", role: Role::Before, ..hubbub::FRAME_PEER },
-    Peer { key: "before-mqtt", title: "before, MQTT", role: Role::Before, ..hubbub::MQTT_PEER },
-    Peer { key: "before-postgres", title: "before, PostgreSQL", role: Role::Before, ..hubbub::POSTGRES_PEER },
-    Peer { key: "before-sse", title: "before, SSE", role: Role::Before, ..http::HUB_EVENTS },
-    Peer { key: "before-ws", title: "before, WebSocket", role: Role::Before, ..http::HUB_SOCKETS },
+pub const BASELINES: &[Peer] = &[
+    Peer { key: "before-text", title: "before, text", role: Role::Baseline, ..hubbub::TEXT_PEER },
+    Peer { key: "before-json", title: "before, JSON", role: Role::Baseline, ..hubbub::JSON_PEER },
+    Peer { key: "before-frame", title: "before, frames", role: Role::Baseline, ..hubbub::FRAME_PEER },
+    Peer { key: "before-mqtt", title: "before, MQTT", role: Role::Baseline, ..hubbub::MQTT_PEER },
+    Peer { key: "before-postgres", title: "before, PostgreSQL", role: Role::Baseline, ..hubbub::POSTGRES_PEER },
+    Peer { key: "before-sse", title: "before, SSE", role: Role::Baseline, ..http::HUB_SSE },
+    Peer { key: "before-ws", title: "before, WebSocket", role: Role::Baseline, ..http::HUB_WEBSOCKET },
 ];
 
 /// The bytes of one protocol. A unit is what the server sends as one piece: a message or a reply.
 pub trait Protocol {
     /// What has to be answered before a connection may say anything else.
-    fn opening(&self, _name: &str, _out: &mut Vec<u8>) {}
+    fn handshake(&self, _name: &str, _out: &mut Vec<u8>) {}
 
     /// What a connection says first. Names are four bytes.
     fn hello(&self, name: &str, out: &mut Vec<u8>);
@@ -149,7 +149,7 @@ pub trait Protocol {
     fn subscribe(&self, channels: &[String], out: &mut Vec<u8>);
 
     /// Subscribes to wildcards that match nothing of what is published: one for each number.
-    fn subscribe_wild(&self, numbers: Range<usize>, out: &mut Vec<u8>) {
+    fn subscribe_wildcards(&self, numbers: Range<usize>, out: &mut Vec<u8>) {
         self.subscribe(&numbers.map(|n| format!("w.{n:06}.*")).collect::<Vec<_>>(), out);
     }
 
@@ -160,7 +160,7 @@ pub trait Protocol {
     fn is_barrier(&self, unit: &[u8]) -> bool;
 
     /// Bytes of the first unit of what is unread; `None` while it is not whole.
-    fn unit(&self, unread: &[u8]) -> Option<usize>;
+    fn unit_len(&self, unread: &[u8]) -> Option<usize>;
 
     /// Publishes a payload of printable ASCII, or any bytes with [`Feature::Binary`].
     fn publish(&self, channel: &str, payload: &[u8], out: &mut Vec<u8>);
@@ -172,28 +172,28 @@ pub trait Protocol {
     fn payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]>;
 
     /// Whether a publish is answered with a line of its own that has to be read.
-    fn answers_publish(&self) -> bool {
+    fn acks_publish(&self) -> bool {
         false
     }
 
     /// Requests and replies, where the protocol has them.
-    fn calls(&self) -> Option<&dyn Calls> {
+    fn request_reply(&self) -> Option<&dyn RequestReply> {
         None
     }
 
     /// Publishes that are answered when the message is stored, where the protocol has them.
-    fn stores(&self) -> Option<&dyn Stores> {
+    fn durable_publish(&self) -> Option<&dyn DurablePublish> {
         None
     }
 
     /// Persistent sessions, where the protocol has them.
-    fn sessions(&self) -> Option<&dyn Sessions> {
+    fn persistent_session(&self) -> Option<&dyn PersistentSession> {
         None
     }
 }
 
 /// The bytes of requests and replies.
-pub trait Calls {
+pub trait RequestReply {
     /// Offers the service.
     fn serve(&self, out: &mut Vec<u8>);
 
@@ -204,14 +204,14 @@ pub trait Calls {
     fn request(&self, seq: u64, payload: &[u8], out: &mut Vec<u8>);
 
     /// Answers a request with its own payload; whether the unit was one.
-    fn answer(&self, unit: &[u8], out: &mut Vec<u8>) -> bool;
+    fn respond(&self, unit: &[u8], out: &mut Vec<u8>) -> bool;
 
     /// The payload of an answer; `None` for any other unit.
-    fn answered<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]>;
+    fn response_payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]>;
 }
 
 /// The bytes of publishes that are answered when the message is stored. A client has one open at a time.
-pub trait Stores {
+pub trait DurablePublish {
     /// What has to be said once to a fresh server, by its client 0, and is answered like a publish.
     fn create(&self, _out: &mut Vec<u8>) {}
 
@@ -225,30 +225,30 @@ pub trait Stores {
     fn is_stored(&self, unit: &[u8]) -> bool;
 }
 
-/// The bytes of a persistent session. Its connection has the name [`SESSION`].
-pub trait Sessions: Stores {
+/// The bytes of a persistent session. Its connection has the name [`SESSION_NAME`].
+pub trait PersistentSession: DurablePublish {
     /// Subscribes to all channels that start with `prefix`, with acknowledgement.
-    fn subscribe_below(&self, prefix: &str, out: &mut Vec<u8>);
+    fn subscribe_prefix(&self, prefix: &str, out: &mut Vec<u8>);
 
     /// Acknowledges a delivery. Returns false for any other unit.
     fn acknowledge(&self, unit: &[u8], out: &mut Vec<u8>) -> bool;
 }
 
 /// The name of the client with a persistent session.
-pub const SESSION: &str = "sess";
+pub const SESSION_NAME: &str = "sess";
 
 /// What the names of channels start with whose messages are stored.
-pub const STORED: &str = "stored.";
+pub const DURABLE_PREFIX: &str = "stored.";
 
 /// The service of the request row.
 pub const SERVICE: &str = "bench";
 
 /// A line with its line end.
-fn line(unread: &[u8]) -> Option<usize> {
+fn line_len(unread: &[u8]) -> Option<usize> {
     memchr::memchr(b'\n', unread).map(|at| at + 1)
 }
 
 /// The number that some ASCII digits are.
-fn number(digits: &[u8]) -> Option<usize> {
+fn parse_number(digits: &[u8]) -> Option<usize> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }

@@ -1,6 +1,6 @@
 //! mosquitto and MQTT 3.1.1, at QoS 0 unless a row waits for acknowledgements. MQTT 3.1.1 has no requests and replies.
 
-use super::{Feature, Peer, Place, Protocol, Role, Sessions, Stores, SESSION};
+use super::{Feature, Peer, Launch, Protocol, Role, PersistentSession, DurablePublish, SESSION_NAME};
 use crate::count::Framing;
 use std::io;
 use std::ops::Range;
@@ -9,18 +9,18 @@ use std::process::Command;
 pub const PEER: Peer = Peer {
     key: "mosquitto",
     title: "mosquitto",
-    role: Role::Rival,
+    role: Role::Competitor,
     program: "mosquitto",
     install: "apt install mosquitto",
     version: &["-h"],
     configure,
-    features: &[Feature::Relays, Feature::Binary, Feature::Sessions],
-    since: [0, 0],
+    features: &[Feature::PubSub, Feature::Binary, Feature::Sessions],
+    min_version: [0, 0],
     protocol: &Mqtt,
 };
 
 /// Nothing is kept on disk and nothing is dropped for a full queue (0: no bound).
-fn configure(command: &mut Command, &Place { dir, port, .. }: &Place<'_>) -> io::Result<()> {
+fn configure(command: &mut Command, &Launch { dir, port, .. }: &Launch<'_>) -> io::Result<()> {
     let config = dir.join("mosquitto.conf");
     let text = format!(
         "listener {port} 127.0.0.1\nallow_anonymous true\npersistence false\nset_tcp_nodelay true\n\
@@ -40,44 +40,44 @@ const CLEAN_SESSION: u8 = 0x02;
 
 impl Protocol for Mqtt {
     fn hello(&self, name: &str, out: &mut Vec<u8>) {
-        let is_persistent = name == SESSION;
+        let is_persistent = name == SESSION_NAME;
         let mut body = b"\x00\x04MQTT\x04".to_vec();
         body.extend([if is_persistent { 0 } else { CLEAN_SESSION }, 0, 0]);
         // An empty client id asks for a fresh one; publishers have names of their own.
-        text(if is_persistent || name.starts_with('p') { name } else { "" }, &mut body);
-        packet(0x10, &[&body], out);
+        push_string(if is_persistent || name.starts_with('p') { name } else { "" }, &mut body);
+        push_packet(0x10, &[&body], out);
     }
 
     fn subscribe(&self, channels: &[String], out: &mut Vec<u8>) {
         let mut body = vec![0, 1];
         for channel in channels {
-            text(channel, &mut body);
+            push_string(channel, &mut body);
             body.push(0);
         }
-        packet(0x82, &[&body], out);
+        push_packet(0x82, &[&body], out);
     }
 
-    fn subscribe_wild(&self, numbers: Range<usize>, out: &mut Vec<u8>) {
+    fn subscribe_wildcards(&self, numbers: Range<usize>, out: &mut Vec<u8>) {
         self.subscribe(&numbers.map(|n| format!("w/{n:06}/+")).collect::<Vec<_>>(), out);
     }
 
     fn barrier(&self, out: &mut Vec<u8>) {
-        packet(0xc0, &[], out);
+        push_packet(0xc0, &[], out);
     }
 
     fn is_barrier(&self, unit: &[u8]) -> bool {
         unit == [0xd0, 0]
     }
 
-    fn unit(&self, unread: &[u8]) -> Option<usize> {
+    fn unit_len(&self, unread: &[u8]) -> Option<usize> {
         let (head, body) = header(unread)?;
         (unread.len() >= head + body).then_some(head + body)
     }
 
     fn publish(&self, channel: &str, payload: &[u8], out: &mut Vec<u8>) {
         let mut topic = Vec::new();
-        text(channel, &mut topic);
-        packet(PUBLISH, &[&topic, payload], out);
+        push_string(channel, &mut topic);
+        push_packet(PUBLISH, &[&topic, payload], out);
     }
 
     fn framing(&self, channel: &str, payload: usize) -> Framing {
@@ -96,20 +96,20 @@ impl Protocol for Mqtt {
         unit.get(head + 2 + topic..)
     }
 
-    fn stores(&self) -> Option<&dyn Stores> {
+    fn durable_publish(&self) -> Option<&dyn DurablePublish> {
         Some(self)
     }
 
-    fn sessions(&self) -> Option<&dyn Sessions> {
+    fn persistent_session(&self) -> Option<&dyn PersistentSession> {
         Some(self)
     }
 }
 
-impl Stores for Mqtt {
+impl DurablePublish for Mqtt {
     fn store(&self, _client: usize, channel: &str, payload: &[u8], out: &mut Vec<u8>) {
         let mut topic = Vec::new();
-        text(&channel.replace('.', "/"), &mut topic);
-        packet(PUBLISH_QOS_1, &[&topic, &[0, 1], payload], out);
+        push_string(&channel.replace('.', "/"), &mut topic);
+        push_packet(PUBLISH_QOS_1, &[&topic, &[0, 1], payload], out);
     }
 
     fn is_stored(&self, unit: &[u8]) -> bool {
@@ -117,11 +117,11 @@ impl Stores for Mqtt {
     }
 }
 
-impl Sessions for Mqtt {
-    fn subscribe_below(&self, prefix: &str, out: &mut Vec<u8>) {
+impl PersistentSession for Mqtt {
+    fn subscribe_prefix(&self, prefix: &str, out: &mut Vec<u8>) {
         let mut filter = Vec::new();
-        text(&format!("{}#", prefix.replace('.', "/")), &mut filter);
-        packet(0x82, &[&[0, 1], &filter, &[1]], out);
+        push_string(&format!("{}#", prefix.replace('.', "/")), &mut filter);
+        push_packet(0x82, &[&[0, 1], &filter, &[1]], out);
     }
 
     fn acknowledge(&self, unit: &[u8], out: &mut Vec<u8>) -> bool {
@@ -130,7 +130,7 @@ impl Sessions for Mqtt {
             let topic = usize::from(u16::from_be_bytes(*unit.get(head..)?.first_chunk::<2>()?));
             unit.get(head + 2 + topic..)?.first_chunk::<2>()
         };
-        packet_id().map(|id| packet(PUBACK, &[id], out)).is_some()
+        packet_id().map(|id| push_packet(PUBACK, &[id], out)).is_some()
     }
 }
 
@@ -146,7 +146,7 @@ fn header(unread: &[u8]) -> Option<(usize, usize)> {
     None
 }
 
-fn packet(kind: u8, parts: &[&[u8]], out: &mut Vec<u8>) {
+fn push_packet(kind: u8, parts: &[&[u8]], out: &mut Vec<u8>) {
     out.push(kind);
     let mut length: usize = parts.iter().map(|p| p.len()).sum();
     loop {
@@ -162,7 +162,7 @@ fn packet(kind: u8, parts: &[&[u8]], out: &mut Vec<u8>) {
     }
 }
 
-fn text(text: &str, out: &mut Vec<u8>) {
-    out.extend_from_slice(&(text.len() as u16).to_be_bytes());
-    out.extend_from_slice(text.as_bytes());
+fn push_string(value: &str, out: &mut Vec<u8>) {
+    out.extend_from_slice(&(value.len() as u16).to_be_bytes());
+    out.extend_from_slice(value.as_bytes());
 }

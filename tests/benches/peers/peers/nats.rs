@@ -1,7 +1,7 @@
 //! nats-server and NATS's text protocol, without and with TLS or JetStream, and over a WebSocket.
 
-use super::http::{answer, frame_head, is_answer, push_frame, UPGRADE};
-use super::{line, number, Calls, Feature, Peer, Place, Protocol, Role, Stores, SERVICE, STORED};
+use super::http::{response_len, frame_head, is_response, push_frame, UPGRADE};
+use super::{line_len, parse_number, RequestReply, Feature, Peer, Launch, Protocol, Role, DurablePublish, SERVICE, DURABLE_PREFIX};
 use crate::count::Framing;
 use memchr::memmem;
 use std::fs::OpenOptions;
@@ -11,13 +11,13 @@ use std::process::Command;
 pub const PEER: Peer = Peer {
     key: "nats",
     title: "nats-server",
-    role: Role::Rival,
+    role: Role::Competitor,
     program: "nats-server",
     install: "apt install nats-server",
     version: &["--version"],
     configure,
-    features: &[Feature::Relays, Feature::Binary, Feature::Clusters],
-    since: [0, 0],
+    features: &[Feature::PubSub, Feature::Binary, Feature::Cluster],
+    min_version: [0, 0],
     protocol: &Nats,
 };
 
@@ -25,7 +25,7 @@ pub const TLS_PEER: Peer = Peer {
     key: "nats-tls",
     install: "handshake_first came with nats-server 2.10",
     features: &[Feature::Tls],
-    since: [2, 10],
+    min_version: [2, 10],
     ..PEER
 };
 
@@ -33,25 +33,25 @@ pub const SYNCED_PEER: Peer = Peer {
     key: "jetstream",
     title: "JetStream, sync_interval: always",
     install: "sync_interval came with nats-server 2.10",
-    configure: |command, place| configure_jetstream(command, place, "sync_interval: always"),
-    features: &[Feature::Stores],
-    since: [2, 10],
+    configure: |command, launch| configure_jetstream(command, launch, "sync_interval: always"),
+    features: &[Feature::Durable],
+    min_version: [2, 10],
     ..PEER
 };
 
-pub const WEAKER_PEER: Peer = Peer {
+pub const LAZY_SYNC_PEER: Peer = Peer {
     key: "jetstream-later",
     title: "JetStream, syncs later",
-    role: Role::Weaker,
-    configure: |command, place| configure_jetstream(command, place, ""),
-    features: &[Feature::Stores],
+    role: Role::WeakerDurability,
+    configure: |command, launch| configure_jetstream(command, launch, ""),
+    features: &[Feature::Durable],
     ..PEER
 };
 
-pub const SOCKET_PEER: Peer = Peer {
+pub const WEBSOCKET_PEER: Peer = Peer {
     key: "nats-ws",
     title: "nats-server, WebSocket",
-    configure: |command, Place { dir, port, .. }| {
+    configure: |command, Launch { dir, port, .. }| {
         let config = dir.join("nats.conf");
         let socket = format!("port: {port}\n no_tls: true");
         std::fs::write(&config, format!("listen: 127.0.0.1:-1\n{LIMITS}websocket {{\n {socket}\n}}\n"))?;
@@ -59,15 +59,15 @@ pub const SOCKET_PEER: Peer = Peer {
         Ok(())
     },
     features: &[Feature::Http],
-    protocol: &Socket,
+    protocol: &WebSocket,
     ..PEER
 };
 
 /// No client may be cut for being behind: the generator bounds what is in flight.
 const LIMITS: &str = "max_pending: 1GB\nwrite_deadline: \"60s\"\nmax_connections: 100000\n";
 
-fn configure(command: &mut Command, place: &Place<'_>) -> io::Result<()> {
-    let Place { dir, port, certificate, pair } = place;
+fn configure(command: &mut Command, launch: &Launch<'_>) -> io::Result<()> {
+    let Launch { dir, port, certificate, pair } = launch;
     let config = dir.join("nats.conf");
     let mut text = format!("listen: 127.0.0.1:{port}\n{LIMITS}");
     if let Some(file) = certificate {
@@ -77,17 +77,17 @@ fn configure(command: &mut Command, place: &Place<'_>) -> io::Result<()> {
     command.arg("-c").arg(config);
     if let Some(pair) = pair {
         command.args(["-cluster", &format!("nats://127.0.0.1:{}", pair.port), "-cluster_name", "bench"]);
-        if let Some(other) = pair.other {
+        if let Some(other) = pair.other_port {
             command.args(["-routes", &format!("nats://127.0.0.1:{other}")]);
         }
     }
     Ok(())
 }
 
-fn configure_jetstream(command: &mut Command, place: &Place<'_>, sync: &str) -> io::Result<()> {
-    configure(command, place)?;
-    let mut config = OpenOptions::new().append(true).open(place.dir.join("nats.conf"))?;
-    writeln!(config, "jetstream {{\n store_dir: {:?}\n {sync}\n}}", place.dir.join("data"))
+fn configure_jetstream(command: &mut Command, launch: &Launch<'_>, sync: &str) -> io::Result<()> {
+    configure(command, launch)?;
+    let mut config = OpenOptions::new().append(true).open(launch.dir.join("nats.conf"))?;
+    writeln!(config, "jetstream {{\n store_dir: {:?}\n {sync}\n}}", launch.dir.join("data"))
 }
 
 struct Nats;
@@ -112,13 +112,13 @@ impl Protocol for Nats {
         unit == b"PONG\r\n"
     }
 
-    fn unit(&self, unread: &[u8]) -> Option<usize> {
-        let head = line(unread)?;
+    fn unit_len(&self, unread: &[u8]) -> Option<usize> {
+        let head = line_len(unread)?;
         if !unread.starts_with(b"MSG ") {
             return Some(head);
         }
-        let whole = head + number(unread[..head - 2].rsplit(|b| *b == b' ').next()?)? + 2;
-        (unread.len() >= whole).then_some(whole)
+        let length = head + parse_number(unread[..head - 2].rsplit(|b| *b == b' ').next()?)? + 2;
+        (unread.len() >= length).then_some(length)
     }
 
     fn publish(&self, channel: &str, payload: &[u8], out: &mut Vec<u8>) {
@@ -134,24 +134,24 @@ impl Protocol for Nats {
         if !unit.starts_with(b"MSG ") {
             return None;
         }
-        unit.get(line(unit)?..unit.len() - 2)
+        unit.get(line_len(unit)?..unit.len() - 2)
     }
 
-    fn calls(&self) -> Option<&dyn Calls> {
+    fn request_reply(&self) -> Option<&dyn RequestReply> {
         Some(self)
     }
 
-    fn stores(&self) -> Option<&dyn Stores> {
+    fn durable_publish(&self) -> Option<&dyn DurablePublish> {
         Some(self)
     }
 }
 
 /// The same in the frames of a WebSocket. The server puts several messages into one frame, so the head of a frame is a unit
 /// of its own.
-struct Socket;
+struct WebSocket;
 
-impl Protocol for Socket {
-    fn opening(&self, _name: &str, out: &mut Vec<u8>) {
+impl Protocol for WebSocket {
+    fn handshake(&self, _name: &str, out: &mut Vec<u8>) {
         out.extend_from_slice(format!("GET /{UPGRADE}").as_bytes());
     }
 
@@ -171,12 +171,12 @@ impl Protocol for Socket {
         Nats.is_barrier(unit)
     }
 
-    fn unit(&self, unread: &[u8]) -> Option<usize> {
+    fn unit_len(&self, unread: &[u8]) -> Option<usize> {
         match unread.first()? {
             // The first byte of a frame is no letter.
             0x80.. => frame_head(unread).map(|(start, _)| start),
-            _ if is_answer(unread) => answer(unread),
-            _ => Nats.unit(unread),
+            _ if is_response(unread) => response_len(unread),
+            _ => Nats.unit_len(unread),
         }
     }
 
@@ -199,9 +199,9 @@ fn in_frame(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     push_frame(&[&payload], out);
 }
 
-impl Stores for Nats {
+impl DurablePublish for Nats {
     fn create(&self, out: &mut Vec<u8>) {
-        let stream = format!(r#"{{"name":"bench","subjects":["{STORED}>"],"storage":"file"}}"#);
+        let stream = format!(r#"{{"name":"bench","subjects":["{DURABLE_PREFIX}>"],"storage":"file"}}"#);
         publish("$JS.API.STREAM.CREATE.bench _INBOX.bench.0", stream.as_bytes(), out);
     }
 
@@ -214,11 +214,11 @@ impl Stores for Nats {
     }
 
     fn is_stored(&self, unit: &[u8]) -> bool {
-        self.payload(unit).is_some_and(|answer| memmem::find(answer, br#""error":"#).is_none())
+        self.payload(unit).is_some_and(|ack| memmem::find(ack, br#""error":"#).is_none())
     }
 }
 
-impl Calls for Nats {
+impl RequestReply for Nats {
     fn serve(&self, out: &mut Vec<u8>) {
         self.subscribe(&[SERVICE.to_owned()], out);
     }
@@ -234,7 +234,7 @@ impl Calls for Nats {
         out.extend_from_slice(b"\r\n");
     }
 
-    fn answer(&self, unit: &[u8], out: &mut Vec<u8>) -> bool {
+    fn respond(&self, unit: &[u8], out: &mut Vec<u8>) -> bool {
         let Some(payload) = self.payload(unit) else { return false };
         let mut words = unit[..unit.len() - payload.len()].split(|b| *b == b' ');
         let Some(inbox) = words.nth(3).and_then(|w| std::str::from_utf8(w).ok()) else { return false };
@@ -242,7 +242,7 @@ impl Calls for Nats {
         true
     }
 
-    fn answered<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
+    fn response_payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
         self.payload(unit)
     }
 }

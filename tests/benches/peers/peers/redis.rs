@@ -1,7 +1,7 @@
 //! redis-server and RESP2. Its pub/sub has no requests and replies: a list that is pushed and popped
 //! would be other work, so it has no such row. What is stored are streams.
 
-use super::{line, number, Feature, Peer, Place, Protocol, Role, Stores};
+use super::{line_len, parse_number, Feature, Peer, Launch, Protocol, Role, DurablePublish};
 use crate::count::Framing;
 use std::io;
 use std::ops::Range;
@@ -10,43 +10,43 @@ use std::process::Command;
 pub const PEER: Peer = Peer {
     key: "redis",
     title: "redis-server",
-    role: Role::Rival,
+    role: Role::Competitor,
     program: "redis-server",
     install: "apt install redis-server",
     version: &["--version"],
     configure,
-    features: &[Feature::Relays],
-    since: [0, 0],
+    features: &[Feature::PubSub],
+    min_version: [0, 0],
     protocol: &Redis,
 };
 
 pub const SYNCED_PEER: Peer = Peer {
     key: "redis-always",
     title: "redis-server, appendfsync always",
-    configure: |command, place| configure_log(command, place, "always"),
-    features: &[Feature::Stores],
+    configure: |command, launch| configure_aof(command, launch, "always"),
+    features: &[Feature::Durable],
     ..PEER
 };
 
-pub const WEAKER_PEER: Peer = Peer {
+pub const LAZY_SYNC_PEER: Peer = Peer {
     key: "redis-later",
     title: "redis-server, syncs later",
-    role: Role::Weaker,
-    configure: |command, place| configure_log(command, place, "everysec"),
-    features: &[Feature::Stores],
+    role: Role::WeakerDurability,
+    configure: |command, launch| configure_aof(command, launch, "everysec"),
+    features: &[Feature::Durable],
     ..PEER
 };
 
 /// Nothing is kept on disk, no subscriber is cut, and a storm of connections fits the backlog.
-fn configure(command: &mut Command, &Place { dir, port, .. }: &Place<'_>) -> io::Result<()> {
+fn configure(command: &mut Command, &Launch { dir, port, .. }: &Launch<'_>) -> io::Result<()> {
     command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", "", "--appendonly", "no"]);
     command.args(["--maxclients", "12000", "--tcp-backlog", "4096"]);
     command.args(["--client-output-buffer-limit", "pubsub 0 0 0"]).arg("--dir").arg(dir);
     Ok(())
 }
 
-fn configure_log(command: &mut Command, place: &Place<'_>, sync: &str) -> io::Result<()> {
-    configure(command, place)?;
+fn configure_aof(command: &mut Command, launch: &Launch<'_>, sync: &str) -> io::Result<()> {
+    configure(command, launch)?;
     command.args(["--appendonly", "yes", "--appendfsync", sync]);
     Ok(())
 }
@@ -60,7 +60,7 @@ impl Protocol for Redis {
         subscribe(b"SUBSCRIBE", channels, out);
     }
 
-    fn subscribe_wild(&self, numbers: Range<usize>, out: &mut Vec<u8>) {
+    fn subscribe_wildcards(&self, numbers: Range<usize>, out: &mut Vec<u8>) {
         subscribe(b"PSUBSCRIBE", &numbers.map(|n| format!("w.{n:06}.*")).collect::<Vec<_>>(), out);
     }
 
@@ -73,20 +73,20 @@ impl Protocol for Redis {
         unit == b"$7\r\nbarrier\r\n" || unit == b"*2\r\n$4\r\npong\r\n$7\r\nbarrier\r\n"
     }
 
-    fn unit(&self, unread: &[u8]) -> Option<usize> {
-        let head = line(unread)?;
-        let count = || number(unread.get(1..head - 2)?);
+    fn unit_len(&self, unread: &[u8]) -> Option<usize> {
+        let head = line_len(unread)?;
+        let count = || parse_number(unread.get(1..head - 2)?);
         match unread[0] {
             b'$' => {
-                let whole = head + count()? + 2;
-                (unread.len() >= whole).then_some(whole)
+                let length = head + count()? + 2;
+                (unread.len() >= length).then_some(length)
             }
             b'*' => {
-                let mut at = head;
+                let mut offset = head;
                 for _ in 0..count()? {
-                    at += self.unit(&unread[at..])?;
+                    offset += self.unit_len(&unread[offset..])?;
                 }
-                Some(at)
+                Some(offset)
             }
             _ => Some(head),
         }
@@ -94,8 +94,8 @@ impl Protocol for Redis {
 
     fn publish(&self, channel: &str, payload: &[u8], out: &mut Vec<u8>) {
         out.extend_from_slice(b"*3\r\n$7\r\nPUBLISH\r\n");
-        bulk(channel.as_bytes(), out);
-        bulk(payload, out);
+        push_bulk(channel.as_bytes(), out);
+        push_bulk(payload, out);
     }
 
     fn framing(&self, channel: &str, payload: usize) -> Framing {
@@ -106,23 +106,23 @@ impl Protocol for Redis {
 
     fn payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
         let rest = unit.strip_prefix(b"*3\r\n$7\r\nmessage\r\n")?;
-        let rest = rest.get(self.unit(rest)?..)?;
-        rest.get(line(rest)?..rest.len() - 2)
+        let rest = rest.get(self.unit_len(rest)?..)?;
+        rest.get(line_len(rest)?..rest.len() - 2)
     }
 
-    fn answers_publish(&self) -> bool {
+    fn acks_publish(&self) -> bool {
         true
     }
 
-    fn stores(&self) -> Option<&dyn Stores> {
+    fn durable_publish(&self) -> Option<&dyn DurablePublish> {
         Some(self)
     }
 }
 
-impl Stores for Redis {
+impl DurablePublish for Redis {
     fn store(&self, _client: usize, channel: &str, payload: &[u8], out: &mut Vec<u8>) {
         out.extend_from_slice(b"*5\r\n$4\r\nXADD\r\n");
-        [channel.as_bytes(), b"*", b"data", payload].iter().for_each(|part| bulk(part, out));
+        [channel.as_bytes(), b"*", b"data", payload].iter().for_each(|part| push_bulk(part, out));
     }
 
     fn is_stored(&self, unit: &[u8]) -> bool {
@@ -132,15 +132,15 @@ impl Stores for Redis {
     }
 }
 
-fn subscribe(verb: &[u8], names: &[String], out: &mut Vec<u8>) {
+fn subscribe(command: &[u8], names: &[String], out: &mut Vec<u8>) {
     out.extend_from_slice(format!("*{}\r\n", names.len() + 1).as_bytes());
-    bulk(verb, out);
+    push_bulk(command, out);
     for name in names {
-        bulk(name.as_bytes(), out);
+        push_bulk(name.as_bytes(), out);
     }
 }
 
-fn bulk(bytes: &[u8], out: &mut Vec<u8>) {
+fn push_bulk(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(format!("${}\r\n", bytes.len()).as_bytes());
     out.extend_from_slice(bytes);
     out.extend_from_slice(b"\r\n");
@@ -148,6 +148,6 @@ fn bulk(bytes: &[u8], out: &mut Vec<u8>) {
 
 fn push_message(channel: &str, payload: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(b"*3\r\n$7\r\nmessage\r\n");
-    bulk(channel.as_bytes(), out);
-    bulk(payload, out);
+    push_bulk(channel.as_bytes(), out);
+    push_bulk(payload, out);
 }

@@ -1,9 +1,9 @@
 //! Requests and replies: one caller keeps so many requests open, one provider answers each with its
 //! own payload. Both are this generator, which looks at every request and every answer.
 
-use super::{filler, publisher, Bench, Sample, Span, PATIENCE, PAYLOAD};
-use crate::count::{read_stamp, write_stamp, STAMP};
-use crate::peers::Calls;
+use super::{filler, publisher_name, Bench, Sample, Measurement, TIMEOUT, PAYLOAD_LEN};
+use crate::count::{read_stamp, write_stamp, STAMP_LEN};
+use crate::peers::RequestReply;
 use anyhow::{ensure, Context, Result};
 use std::time::{Duration, Instant};
 
@@ -11,72 +11,72 @@ const PROVIDER: usize = 0;
 const CALLER: usize = 1;
 
 impl Bench<'_> {
-    pub fn calls(mut self, calls: &dyn Calls, open: u64) -> Result<Sample> {
-        self.connect(self.there(), 1, 1, publisher, |_, out| calls.serve(out))?;
-        self.connect(self.here(), 1, 1, |_| publisher(1), |_, out| calls.prepare(out))?;
-        self.meet(true)?;
+    pub fn request_reply(mut self, request_reply: &dyn RequestReply, in_flight: u64) -> Result<Sample> {
+        self.connect(self.subscriber_addr(), 1, 1, publisher_name, |_, out| request_reply.serve(out))?;
+        self.connect(self.publisher_addr(), 1, 1, |_| publisher_name(1), |_, out| request_reply.prepare(out))?;
+        self.wait_linked(true)?;
         let mut counts = (0, 0);
-        self.call(calls, open, &mut counts, Duration::from_secs_f64(self.seconds / 5.0))?;
+        self.send_requests(request_reply, in_flight, &mut counts, Duration::from_secs_f64(self.seconds / 5.0))?;
         let before = counts.1;
-        let span = Span::start(self.field)?;
-        self.call(calls, open, &mut counts, Duration::from_secs_f64(self.seconds))?;
-        let (wall, sample) = span.end(self.field, counts.1 - before)?;
+        let measurement = Measurement::start(self.deployment)?;
+        self.send_requests(request_reply, in_flight, &mut counts, Duration::from_secs_f64(self.seconds))?;
+        let (wall, sample) = measurement.finish(self.deployment, counts.1 - before)?;
         Ok(Sample { value: (counts.1 - before) as f64 / wall, ..sample })
     }
 
     /// Asks for so long, then waits for the last answers. Counts what was asked and answered.
-    fn call(
+    fn send_requests(
         &mut self,
-        calls: &dyn Calls,
-        open: u64,
-        (asked, answered): &mut (u64, u64),
-        time: Duration,
+        request_reply: &dyn RequestReply,
+        in_flight: u64,
+        (sent, received): &mut (u64, u64),
+        duration: Duration,
     ) -> Result<()> {
         let protocol = self.protocol;
-        let filler = filler(PAYLOAD);
-        let mut payload = [&[0; STAMP][..], &filler].concat();
+        let filler = filler(PAYLOAD_LEN);
+        let mut payload = [&[0; STAMP_LEN][..], &filler].concat();
         let (mut requests, mut responses) = (Vec::new(), Vec::new());
-        let mut other = String::new();
+        let mut unexpected = String::new();
         let start = Instant::now();
         loop {
             let elapsed = start.elapsed();
-            if elapsed < time {
+            if elapsed < duration {
                 requests.clear();
-                while *asked - *answered < open {
+                while *sent - *received < in_flight {
                     let stamp = payload.first_chunk_mut().expect("a payload starts with its stamp");
-                    write_stamp(stamp, 0, *asked);
-                    calls.request(*asked, &payload, &mut requests);
-                    *asked += 1;
+                    write_stamp(stamp, 0, *sent);
+                    request_reply.request(*sent, &payload, &mut requests);
+                    *sent += 1;
                 }
-                self.net.conns[CALLER].post(&requests)?;
-            } else if asked == answered {
+                self.net.conns[CALLER].send_all(&requests)?;
+            } else if sent == received {
                 return Ok(());
             }
             ensure!(
-                elapsed < time + PATIENCE,
-                "{answered} of {asked} requests were answered, then none; the caller was told: {other:?}"
+                elapsed < duration + TIMEOUT,
+                "{received} of {sent} requests were answered, then none; the caller was told: {unexpected:?}"
             );
             self.net.wait(Some(Duration::from_millis(50)))?;
             responses.clear();
-            self.net.take(&mut self.buffer, |index, conn, new| {
-                super::units(protocol, conn, new, |_, unit| {
+            self.net.read_ready(&mut self.buffer, |index, conn, data| {
+                super::for_each_unit(protocol, conn, data, |_, unit| {
                     if index == PROVIDER {
-                        calls.answer(unit, &mut responses);
-                    } else if let Some(payload) = calls.answered(unit) {
+                        request_reply.respond(unit, &mut responses);
+                    } else if let Some(payload) = request_reply.response_payload(unit) {
                         let stamp = payload.first_chunk().and_then(read_stamp);
                         let (_, seq) = stamp.context("an answer without its stamp")?;
                         ensure!(
-                            seq < *asked && payload[STAMP..] == *filler,
+                            seq < *sent && payload[STAMP_LEN..] == *filler,
                             "not what was asked: {payload:?}"
                         );
-                        *answered += 1;
+                        *received += 1;
                     } else {
-                        other = String::from_utf8_lossy(unit).trim_end().to_owned();
+                        unexpected = String::from_utf8_lossy(unit).trim_end().to_owned();
                     }
                     Ok(())
                 })
             })?;
-            self.net.conns[PROVIDER].post(&responses)?;
+            self.net.conns[PROVIDER].send_all(&responses)?;
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Clients that come and go at a fixed rate while messages flow: whether all of them get in, how long
 //! each waits until it is subscribed, and what the others feel of it. Open loop, as the latency.
 
-use super::latency::{percentile, EVERY};
-use super::{channel, subscriber, Bench, Sample, Span, CHURN_SECONDS};
+use super::latency::{percentile, MESSAGE_INTERVAL};
+use super::{channel_name, subscriber_name, Bench, Sample, Measurement, CHURN_DURATION_FACTOR};
 use crate::net::Net;
 use crate::peers::Protocol;
 use anyhow::Result;
@@ -10,74 +10,74 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 /// How long a client stays.
-const STAY: Duration = Duration::from_secs(1);
+const CLIENT_LIFETIME: Duration = Duration::from_secs(1);
 
 /// The percentile of the rows that tell one.
-const PART: f64 = 0.99;
+const PERCENTILE: f64 = 0.99;
 
 /// Clients that come and go.
 pub struct Arrivals {
     start: Instant,
-    every: Duration,
+    interval: Duration,
     /// The index of the first one's connection.
     first: usize,
-    wanted: usize,
-    dialled: usize,
-    gone: usize,
+    total: usize,
+    dialed: usize,
+    closed: usize,
     /// When each was told that it is subscribed.
-    told: Vec<Option<Instant>>,
-    are_in: usize,
+    subscribed_at: Vec<Option<Instant>>,
+    subscribed: usize,
 }
 
 impl Arrivals {
-    fn new(first: usize, wanted: usize, every: Duration) -> Self {
+    fn new(first: usize, total: usize, interval: Duration) -> Self {
         let start = Instant::now();
-        Arrivals { start, every, first, wanted, dialled: 0, gone: 0, told: vec![None; wanted], are_in: 0 }
+        Arrivals { start, interval, first, total, dialed: 0, closed: 0, subscribed_at: vec![None; total], subscribed: 0 }
     }
 
     fn due(&self, n: usize) -> Instant {
-        self.start + self.every * n as u32
+        self.start + self.interval * n as u32
     }
 
     /// Whether the connection is one of theirs.
-    pub fn is_one(&self, index: usize) -> bool {
+    pub fn contains(&self, index: usize) -> bool {
         index >= self.first
     }
 
     /// How many are not subscribed yet.
-    pub fn missing(&self) -> usize {
-        self.wanted - self.are_in
+    pub fn pending(&self) -> usize {
+        self.total - self.subscribed
     }
 
     /// Takes note of an answer.
-    pub fn is_told(&mut self, index: usize, is_barrier: bool, now: Instant) {
-        let told = &mut self.told[index - self.first];
-        if is_barrier && told.is_none() {
-            *told = Some(now);
-            self.are_in += 1;
+    pub fn on_unit(&mut self, index: usize, is_barrier: bool, now: Instant) {
+        let subscribed_at = &mut self.subscribed_at[index - self.first];
+        if is_barrier && subscribed_at.is_none() {
+            *subscribed_at = Some(now);
+            self.subscribed += 1;
         }
     }
 
     /// Lets those come whose time it is, and those go who stayed long enough.
-    pub fn come_and_go(
+    pub fn advance(
         &mut self,
         net: &mut Net,
         server: SocketAddr,
         protocol: &dyn Protocol,
         now: Instant,
     ) -> Result<()> {
-        while self.dialled < self.wanted && now >= self.due(self.dialled) {
+        while self.dialed < self.total && now >= self.due(self.dialed) {
             let index = net.dial(server)?;
             let mut bytes = Vec::new();
-            protocol.hello(&subscriber(self.dialled), &mut bytes);
-            protocol.subscribe(&[channel(1)], &mut bytes);
+            protocol.hello(&subscriber_name(self.dialed), &mut bytes);
+            protocol.subscribe(&[channel_name(1)], &mut bytes);
             protocol.barrier(&mut bytes);
-            net.conns[index].post(&bytes)?;
-            self.dialled += 1;
+            net.conns[index].send_all(&bytes)?;
+            self.dialed += 1;
         }
-        while self.gone < self.dialled && self.told[self.gone].is_some_and(|told| now >= told + STAY) {
-            net.hang_up(self.first + self.gone)?;
-            self.gone += 1;
+        while self.closed < self.dialed && self.subscribed_at[self.closed].is_some_and(|subscribed_at| now >= subscribed_at + CLIENT_LIFETIME) {
+            net.close(self.first + self.closed)?;
+            self.closed += 1;
         }
         Ok(())
     }
@@ -87,23 +87,23 @@ impl Bench<'_> {
     pub fn churn(mut self, per_second: u32) -> Result<Vec<Sample>> {
         let protocol = self.protocol;
         let first = self.warm_up(protocol)?;
-        let seconds = self.seconds * CHURN_SECONDS;
+        let seconds = self.seconds * CHURN_DURATION_FACTOR;
         let clients = (seconds * f64::from(per_second)) as usize;
         let mut arrivals = Arrivals::new(self.net.conns.len(), clients, Duration::from_secs(1) / per_second);
-        let span = Span::start(self.field)?;
-        let count = (seconds / EVERY.as_secs_f64()) as u64;
-        let mut messages = self.paced(count, first, Some(&mut arrivals))?;
-        let (_, sample) = span.end(self.field, clients as u64)?;
-        let told = arrivals.told.iter().enumerate();
-        let waits = told.map(|(n, told)| told.map_or(f64::MAX, |at| (at - arrivals.due(n)).as_secs_f64()));
+        let measurement = Measurement::start(self.deployment)?;
+        let count = (seconds / MESSAGE_INTERVAL.as_secs_f64()) as u64;
+        let mut latencies = self.send_paced(count, first, Some(&mut arrivals))?;
+        let (_, sample) = measurement.finish(self.deployment, clients as u64)?;
+        let subscribed_at = arrivals.subscribed_at.iter().enumerate();
+        let waits = subscribed_at.map(|(n, subscribed_at)| subscribed_at.map_or(f64::MAX, |at| (at - arrivals.due(n)).as_secs_f64()));
         let mut waits: Vec<f64> = waits.map(|seconds| seconds * 1e6).collect();
-        let last =
-            arrivals.told.iter().flatten().max().map_or(f64::MAX, |at| (*at - arrivals.start).as_secs_f64());
-        let alone = Sample { cpu_us: None, ..sample };
+        let elapsed =
+            arrivals.subscribed_at.iter().flatten().max().map_or(f64::MAX, |at| (*at - arrivals.start).as_secs_f64());
+        let without_cpu = Sample { cpu_us: None, ..sample };
         Ok(vec![
-            Sample { value: clients as f64 / last, ..sample },
-            Sample { value: percentile(&mut waits, PART), ..alone },
-            Sample { value: percentile(&mut messages, PART), ..alone },
+            Sample { value: clients as f64 / elapsed, ..sample },
+            Sample { value: percentile(&mut waits, PERCENTILE), ..without_cpu },
+            Sample { value: percentile(&mut latencies, PERCENTILE), ..without_cpu },
         ])
     }
 }

@@ -2,60 +2,60 @@
 //! subscribed when they come at once, what memory each holds, and how long one message takes until
 //! the last of them has it.
 
-use super::{channel, filler, publisher, subscriber, Bench, Sample, Span, PATIENCE, PAYLOAD};
-use crate::count::{write_stamp, STAMP};
+use super::{channel_name, filler, publisher_name, subscriber_name, Bench, Sample, Measurement, TIMEOUT, PAYLOAD_LEN};
+use crate::count::{write_stamp, STAMP_LEN};
 use anyhow::{ensure, Result};
 use std::time::Instant;
 
 /// Clients that are on their way in at a time: after a restart they all come, and a library that
 /// connects in the background has a bound like this. Far more than the backlog of some servers.
-const AT_ONCE: usize = 1000;
+const CONCURRENT_CONNECTS: usize = 1000;
 
 /// Messages, of which the median is taken.
 const MESSAGES: u64 = 20;
 
 impl Bench<'_> {
-    pub fn crowd(mut self, clients: usize) -> Result<Vec<Sample>> {
+    pub fn many_clients(mut self, clients: usize) -> Result<Vec<Sample>> {
         let protocol = self.protocol;
-        self.connect(self.here(), 1, 1, publisher, |_, _| {})?;
-        let empty = self.field.first().resident()?;
-        let span = Span::start(self.field)?;
-        let listen = [channel(0)];
-        self.connect(self.there(), clients, AT_ONCE, subscriber, |_, out| protocol.subscribe(&listen, out))?;
-        let (wall, connect) = span.end(self.field, clients as u64)?;
+        self.connect(self.publisher_addr(), 1, 1, publisher_name, |_, _| {})?;
+        let idle_rss = self.deployment.first().rss()?;
+        let measurement = Measurement::start(self.deployment)?;
+        let channels = [channel_name(0)];
+        self.connect(self.subscriber_addr(), clients, CONCURRENT_CONNECTS, subscriber_name, |_, out| protocol.subscribe(&channels, out))?;
+        let (wall, connect) = measurement.finish(self.deployment, clients as u64)?;
         let connect = Sample { value: wall * 1e3, ..connect };
-        let held = self.field.first().resident()?.saturating_sub(empty) as f64 / 1024.0;
-        let memory = Sample { value: held / clients as f64, cpu_us: None, ..connect };
+        let growth_kib = self.deployment.first().rss()?.saturating_sub(idle_rss) as f64 / 1024.0;
+        let memory = Sample { value: growth_kib / clients as f64, cpu_us: None, ..connect };
 
-        let span = Span::start(self.field)?;
+        let measurement = Measurement::start(self.deployment)?;
         let mut millis = Vec::new();
         for n in 0..MESSAGES {
-            millis.push(self.reach(clients, n)?);
+            millis.push(self.time_fan_out(clients, n)?);
         }
-        let (_, reach) = span.end(self.field, MESSAGES * clients as u64)?;
+        let (_, fan_out) = measurement.finish(self.deployment, MESSAGES * clients as u64)?;
         millis.sort_unstable_by(f64::total_cmp);
-        let reach = Sample { value: millis[millis.len() / 2], ..reach };
-        Ok(vec![connect, memory, reach])
+        let fan_out = Sample { value: millis[millis.len() / 2], ..fan_out };
+        Ok(vec![connect, memory, fan_out])
     }
 
     /// The milliseconds until all clients have the n-th message.
-    fn reach(&mut self, clients: usize, n: u64) -> Result<f64> {
+    fn time_fan_out(&mut self, clients: usize, n: u64) -> Result<f64> {
         let protocol = self.protocol;
-        let mut payload = [&[0; STAMP][..], &filler(PAYLOAD)].concat();
+        let mut payload = [&[0; STAMP_LEN][..], &filler(PAYLOAD_LEN)].concat();
         write_stamp(payload.first_chunk_mut().expect("a payload starts with its stamp"), 0, n);
         let mut bytes = Vec::new();
-        protocol.publish(&channel(0), &payload, &mut bytes);
+        protocol.publish(&channel_name(0), &payload, &mut bytes);
         let arrived = std::cell::Cell::new(0);
         let start = Instant::now();
-        self.net.conns[0].post(&bytes)?;
-        self.net.until(
+        self.net.conns[0].send_all(&bytes)?;
+        self.net.run_until(
             "one message to all",
-            PATIENCE,
+            TIMEOUT,
             &mut self.buffer,
-            |_, conn, new| {
-                super::units(protocol, conn, new, |_, unit| {
-                    let Some(got) = protocol.payload(unit) else { return Ok(()) };
-                    ensure!(got == payload, "not the payload sent");
+            |_, conn, data| {
+                super::for_each_unit(protocol, conn, data, |_, unit| {
+                    let Some(received) = protocol.payload(unit) else { return Ok(()) };
+                    ensure!(received == payload, "not the payload sent");
                     arrived.set(arrived.get() + 1);
                     Ok(())
                 })

@@ -4,13 +4,13 @@
 //! while clients come and go, at a fixed rate too.
 
 use super::churn::Arrivals;
-use super::{channel, filler, publisher, subscriber, Bench, Sample, Span, PATIENCE, PAYLOAD};
-use crate::count::{read_stamp, write_stamp, STAMP};
+use super::{channel_name, filler, publisher_name, subscriber_name, Bench, Sample, Measurement, TIMEOUT, PAYLOAD_LEN};
+use crate::count::{read_stamp, write_stamp, STAMP_LEN};
 use crate::peers::Protocol;
 use anyhow::{ensure, Context, Result};
 use std::time::{Duration, Instant};
 
-pub const EVERY: Duration = Duration::from_micros(500);
+pub const MESSAGE_INTERVAL: Duration = Duration::from_micros(500);
 
 /// The percentiles of the rows, in their order.
 const PERCENTILES: [f64; 3] = [0.50, 0.99, 0.999];
@@ -18,67 +18,67 @@ const PERCENTILES: [f64; 3] = [0.50, 0.99, 0.999];
 impl Bench<'_> {
     pub fn latency(mut self) -> Result<Vec<Sample>> {
         let protocol = self.protocol;
-        let first = self.warm_up(protocol)?;
+        let first_seq = self.warm_up(protocol)?;
         // Longer than the other works: a percentile needs many messages.
-        let count = (self.seconds * 2.5 / EVERY.as_secs_f64()) as u64;
-        let span = Span::start(self.field)?;
-        let mut micros = self.paced(count, first, None)?;
-        let (_, sample) = span.end(self.field, count)?;
+        let count = (self.seconds * 2.5 / MESSAGE_INTERVAL.as_secs_f64()) as u64;
+        let measurement = Measurement::start(self.deployment)?;
+        let mut micros = self.send_paced(count, first_seq, None)?;
+        let (_, sample) = measurement.finish(self.deployment, count)?;
         Ok(PERCENTILES.map(|p| Sample { value: percentile(&mut micros, p), ..sample }).to_vec())
     }
 
     /// Connects a publisher and a subscriber, and sends the first messages; how many those were.
     pub fn warm_up(&mut self, protocol: &dyn Protocol) -> Result<u64> {
-        self.connect(self.here(), 1, 1, publisher, |_, _| {})?;
-        self.connect(self.there(), 1, 1, subscriber, |_, out| protocol.subscribe(&[channel(0)], out))?;
-        self.meet(false)?;
+        self.connect(self.publisher_addr(), 1, 1, publisher_name, |_, _| {})?;
+        self.connect(self.subscriber_addr(), 1, 1, subscriber_name, |_, out| protocol.subscribe(&[channel_name(0)], out))?;
+        self.wait_linked(false)?;
         let count = (self.seconds * 200.0) as u64;
-        self.paced(count, 0, None)?;
+        self.send_paced(count, 0, None)?;
         Ok(count)
     }
 
     /// Sends so many messages at their times, and lets clients come and go at theirs; the microseconds
     /// that each message took.
-    pub fn paced(&mut self, count: u64, first: u64, mut arrivals: Option<&mut Arrivals>) -> Result<Vec<f64>> {
+    pub fn send_paced(&mut self, count: u64, first_seq: u64, mut arrivals: Option<&mut Arrivals>) -> Result<Vec<f64>> {
         let protocol = self.protocol;
-        let mut payload = [&[0; STAMP][..], &filler(PAYLOAD)].concat();
+        let mut payload = [&[0; STAMP_LEN][..], &filler(PAYLOAD_LEN)].concat();
         let mut micros = Vec::with_capacity(count as usize);
         let mut bytes = Vec::new();
         let start = Instant::now();
-        let due = |n: u64| start + EVERY * (n as u32);
+        let due = |n: u64| start + MESSAGE_INTERVAL * (n as u32);
         let mut sent = 0;
-        while (micros.len() as u64) < count || arrivals.as_ref().is_some_and(|a| a.missing() > 0) {
+        while (micros.len() as u64) < count || arrivals.as_ref().is_some_and(|a| a.pending() > 0) {
             let now = Instant::now();
             if let Some(arrivals) = &mut arrivals {
-                arrivals.come_and_go(&mut self.net, self.field.first().addr, protocol, now)?;
+                arrivals.advance(&mut self.net, self.deployment.first().addr, protocol, now)?;
             }
             if sent < count && now >= due(sent) {
                 let stamp = payload.first_chunk_mut().expect("a payload starts with its stamp");
-                write_stamp(stamp, 0, first + sent);
+                write_stamp(stamp, 0, first_seq + sent);
                 bytes.clear();
-                protocol.publish(&channel(0), &payload, &mut bytes);
-                self.net.conns[0].post(&bytes)?;
+                protocol.publish(&channel_name(0), &payload, &mut bytes);
+                self.net.conns[0].send_all(&bytes)?;
                 sent += 1;
             }
-            let missing = arrivals.as_ref().map_or(0, |a| a.missing());
+            let pending = arrivals.as_ref().map_or(0, |a| a.pending());
             ensure!(
-                now < due(count) + PATIENCE,
-                "{} of {count} messages arrived, {missing} clients are not in",
+                now < due(count) + TIMEOUT,
+                "{} of {count} messages arrived, {pending} clients are not in",
                 micros.len()
             );
             self.net.wait(Some(Duration::ZERO))?;
-            self.net.take(&mut self.buffer, |index, conn, new| {
+            self.net.read_ready(&mut self.buffer, |index, conn, data| {
                 let now = Instant::now();
-                super::units(protocol, conn, new, |_, unit| {
-                    if let Some(arrivals) = arrivals.as_mut().filter(|a| a.is_one(index)) {
-                        arrivals.is_told(index, protocol.is_barrier(unit), now);
+                super::for_each_unit(protocol, conn, data, |_, unit| {
+                    if let Some(arrivals) = arrivals.as_mut().filter(|a| a.contains(index)) {
+                        arrivals.on_unit(index, protocol.is_barrier(unit), now);
                         return Ok(());
                     }
                     let Some(payload) = protocol.payload(unit) else { return Ok(()) };
                     let stamp = payload.first_chunk().and_then(read_stamp);
                     let (_, seq) = stamp.context("a message without its stamp")?;
-                    ensure!(seq == first + micros.len() as u64, "message {seq} is not the next one");
-                    micros.push((now - due(seq - first)).as_secs_f64() * 1e6);
+                    ensure!(seq == first_seq + micros.len() as u64, "message {seq} is not the next one");
+                    micros.push((now - due(seq - first_seq)).as_secs_f64() * 1e6);
                     Ok(())
                 })
             })?;
@@ -88,7 +88,7 @@ impl Bench<'_> {
 }
 
 /// The value that such a part of all does not exceed.
-pub fn percentile(values: &mut [f64], part: f64) -> f64 {
+pub fn percentile(values: &mut [f64], fraction: f64) -> f64 {
     values.sort_unstable_by(f64::total_cmp);
-    values[((values.len() as f64 * part) as usize).min(values.len() - 1)]
+    values[((values.len() as f64 * fraction) as usize).min(values.len() - 1)]
 }

@@ -12,14 +12,14 @@ mod stream;
 
 use crate::net::{Conn, Net, READ_BYTES};
 use crate::peers::{Feature, Protocol};
-use crate::server::{cpu_seconds, Field};
+use crate::server::{cpu_seconds, Deployment};
 use anyhow::Result;
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 /// One piece of work, and the rows of the table that it fills.
-pub struct Work {
+pub struct Scenario {
     /// What `--rows` calls it.
     pub key: &'static str,
     pub kind: Kind,
@@ -56,10 +56,10 @@ pub enum Unit {
 /// What is done.
 #[derive(Debug, Clone, Copy)]
 pub enum Kind {
-    Stream(Stream),
+    Throughput(Throughput),
     /// Requests to one provider, so many of them open at a time.
-    Calls {
-        open: u64,
+    RequestReply {
+        in_flight: u64,
     },
     /// One publisher, one subscriber, at a fixed rate.
     Latency,
@@ -68,11 +68,11 @@ pub enum Kind {
         per_second: u32,
     },
     /// Many subscribers of one channel.
-    Crowd {
+    ManyClients {
         clients: usize,
     },
     /// Publishing by clients that each wait until their message is stored.
-    Stored {
+    Durable {
         clients: usize,
     },
     /// The same on non-durable channels, to one persistent session that acknowledges each message.
@@ -83,13 +83,13 @@ pub enum Kind {
     /// each message.
     Posts {
         clients: usize,
-        keeps: bool,
+        keep_alive: bool,
     },
 }
 
 /// Publishing as fast as the server allows.
 #[derive(Debug, Clone, Copy)]
-pub struct Stream {
+pub struct Throughput {
     pub publishers: usize,
     pub channels: usize,
     /// With one channel all of them receive everything; with more, each has its share of them.
@@ -115,63 +115,63 @@ pub struct Sample {
 }
 
 /// Payload unless a row says otherwise.
-const PAYLOAD: usize = 128;
-const fn stream(
+const PAYLOAD_LEN: usize = 128;
+const fn throughput(
     key: &'static str,
     rows: &'static [Row],
     publishers: usize,
     channels: usize,
     subscribers: usize,
     payload: usize,
-) -> Work {
-    let stream = Stream { publishers, channels, subscribers, payload, wildcards: 0, is_binary: false };
-    Work { key, kind: Kind::Stream(stream), rows, slow: false, needs: Feature::Relays }
+) -> Scenario {
+    let config = Throughput { publishers, channels, subscribers, payload, wildcards: 0, is_binary: false };
+    Scenario { key, kind: Kind::Throughput(config), rows, slow: false, needs: Feature::PubSub }
 }
 
-const fn beside_wildcards(work: Work, wildcards: usize) -> Work {
-    match work.kind {
-        Kind::Stream(stream) => Work { kind: Kind::Stream(Stream { wildcards, ..stream }), ..work },
-        _ => work,
+const fn with_wildcards(scenario: Scenario, wildcards: usize) -> Scenario {
+    match scenario.kind {
+        Kind::Throughput(config) => Scenario { kind: Kind::Throughput(Throughput { wildcards, ..config }), ..scenario },
+        _ => scenario,
     }
 }
 
 /// Returns a stream of binary payloads from one publisher on one channel.
-const fn binary(key: &'static str, rows: &'static [Row], subscribers: usize, payload: usize) -> Work {
-    let stream = Stream { publishers: 1, channels: 1, subscribers, payload, wildcards: 0, is_binary: true };
-    Work { key, kind: Kind::Stream(stream), rows, slow: false, needs: Feature::Binary }
+const fn binary(key: &'static str, rows: &'static [Row], subscribers: usize, payload: usize) -> Scenario {
+    let config = Throughput { publishers: 1, channels: 1, subscribers, payload, wildcards: 0, is_binary: true };
+    Scenario { key, kind: Kind::Throughput(config), rows, slow: false, needs: Feature::Binary }
 }
 
 /// The same over two servers: publishers and callers are on one, subscribers and services on the other.
-const fn across(work: Work) -> Work {
-    Work { needs: Feature::Clusters, ..work }
+const fn clustered(scenario: Scenario) -> Scenario {
+    Scenario { needs: Feature::Cluster, ..scenario }
 }
 
 /// The same with all clients over TLS.
-const fn over_tls(work: Work) -> Work {
-    Work { needs: Feature::Tls, ..work }
+const fn over_tls(scenario: Scenario) -> Scenario {
+    Scenario { needs: Feature::Tls, ..scenario }
 }
 
 /// Requests that publish one message each: all of a client on one connection, or each on a new one.
-const fn posts(key: &'static str, rows: &'static [Row], clients: usize, keeps: bool) -> Work {
-    let kind = Kind::Posts { clients, keeps };
-    over_http(Work { key, kind, rows, slow: false, needs: Feature::Relays })
+const fn posts(key: &'static str, rows: &'static [Row], clients: usize, keep_alive: bool) -> Scenario {
+    let kind = Kind::Posts { clients, keep_alive };
+    over_http(Scenario { key, kind, rows, slow: false, needs: Feature::PubSub })
 }
 
 /// The same over HTTP.
-const fn over_http(work: Work) -> Work {
-    Work { needs: Feature::Http, ..work }
+const fn over_http(scenario: Scenario) -> Scenario {
+    Scenario { needs: Feature::Http, ..scenario }
 }
 
-const fn stored(key: &'static str, clients: usize, rows: &'static [Row]) -> Work {
-    Work { key, kind: Kind::Stored { clients }, rows, slow: false, needs: Feature::Stores }
+const fn durable(key: &'static str, clients: usize, rows: &'static [Row]) -> Scenario {
+    Scenario { key, kind: Kind::Durable { clients }, rows, slow: false, needs: Feature::Durable }
 }
 
-const fn session(key: &'static str, clients: usize, rows: &'static [Row]) -> Work {
-    Work { key, kind: Kind::Session { clients }, rows, slow: false, needs: Feature::Sessions }
+const fn session(key: &'static str, clients: usize, rows: &'static [Row]) -> Scenario {
+    Scenario { key, kind: Kind::Session { clients }, rows, slow: false, needs: Feature::Sessions }
 }
 
-const fn slow(work: Work) -> Work {
-    Work { slow: true, ..work }
+const fn slow(scenario: Scenario) -> Scenario {
+    Scenario { slow: true, ..scenario }
 }
 
 macro_rules! rows {
@@ -181,26 +181,26 @@ macro_rules! rows {
 }
 
 /// The whole table, in its order.
-pub const WORKS: &[Work] = &[
-    stream("fan-10", rows!["fan-10" "fan-out 1 → 10" Rate "delivery"], 1, 1, 10, PAYLOAD),
-    stream("fan-100", rows!["fan-100" "fan-out 1 → 100" Rate "delivery"], 1, 1, 100, PAYLOAD),
-    stream("fan-1000", rows!["fan-1000" "fan-out 1 → 1,000" Rate "delivery"], 1, 1, 1000, PAYLOAD),
-    stream("one", rows!["one" "1 → 1" Rate "message"], 1, 1, 1, PAYLOAD),
-    stream("many", rows!["many" "10 publishers → 100 channels" Rate "message"], 10, 100, 100, PAYLOAD),
-    stream("nobody", rows!["nobody" "publish to nobody" Rate "message"], 1, 1, 0, PAYLOAD),
-    Work {
+pub const SCENARIOS: &[Scenario] = &[
+    throughput("fan-10", rows!["fan-10" "fan-out 1 → 10" Rate "delivery"], 1, 1, 10, PAYLOAD_LEN),
+    throughput("fan-100", rows!["fan-100" "fan-out 1 → 100" Rate "delivery"], 1, 1, 100, PAYLOAD_LEN),
+    throughput("fan-1000", rows!["fan-1000" "fan-out 1 → 1,000" Rate "delivery"], 1, 1, 1000, PAYLOAD_LEN),
+    throughput("one", rows!["one" "1 → 1" Rate "message"], 1, 1, 1, PAYLOAD_LEN),
+    throughput("many", rows!["many" "10 publishers → 100 channels" Rate "message"], 10, 100, 100, PAYLOAD_LEN),
+    throughput("nobody", rows!["nobody" "publish to nobody" Rate "message"], 1, 1, 0, PAYLOAD_LEN),
+    Scenario {
         key: "request",
-        kind: Kind::Calls { open: 100 },
+        kind: Kind::RequestReply { in_flight: 100 },
         rows: rows!["request" "request/reply, 100 open" Rate "request"],
         slow: false,
-        needs: Feature::Relays,
+        needs: Feature::PubSub,
     },
-    stream("one-16", rows!["one-16" "1 → 1, 16 B" Rate "message"], 1, 1, 1, 16),
-    stream("one-4k", rows!["one-4k" "1 → 1, 4 KiB" Rate "message"], 1, 1, 1, 4 << 10),
-    stream("one-64k", rows!["one-64k" "1 → 1, 64 KiB" Rate "message"], 1, 1, 1, 64 << 10),
-    stream("fan-100-16", rows!["fan-100-16" "fan-out 1 → 100, 16 B" Rate "delivery"], 1, 1, 100, 16),
-    stream("fan-100-4k", rows!["fan-100-4k" "fan-out 1 → 100, 4 KiB" Rate "delivery"], 1, 1, 100, 4 << 10),
-    stream(
+    throughput("one-16", rows!["one-16" "1 → 1, 16 B" Rate "message"], 1, 1, 1, 16),
+    throughput("one-4k", rows!["one-4k" "1 → 1, 4 KiB" Rate "message"], 1, 1, 1, 4 << 10),
+    throughput("one-64k", rows!["one-64k" "1 → 1, 64 KiB" Rate "message"], 1, 1, 1, 64 << 10),
+    throughput("fan-100-16", rows!["fan-100-16" "fan-out 1 → 100, 16 B" Rate "delivery"], 1, 1, 100, 16),
+    throughput("fan-100-4k", rows!["fan-100-4k" "fan-out 1 → 100, 4 KiB" Rate "delivery"], 1, 1, 100, 4 << 10),
+    throughput(
         "fan-100-64k",
         rows!["fan-100-64k" "fan-out 1 → 100, 64 KiB" Rate "delivery"],
         1,
@@ -208,7 +208,7 @@ pub const WORKS: &[Work] = &[
         100,
         64 << 10,
     ),
-    binary("binary-one", rows!["binary-one" "1 → 1, binary" Rate "message"], 1, PAYLOAD),
+    binary("binary-one", rows!["binary-one" "1 → 1, binary" Rate "message"], 1, PAYLOAD_LEN),
     binary("binary-4k", rows!["binary-4k" "1 → 1, 4 KiB, binary" Rate "message"], 1, 4 << 10),
     binary("binary-256k", rows!["binary-256k" "1 → 1, 256 KiB, binary" Rate "message"], 1, 256 << 10),
     binary(
@@ -217,7 +217,7 @@ pub const WORKS: &[Work] = &[
         100,
         4 << 10,
     ),
-    Work {
+    Scenario {
         key: "latency",
         kind: Kind::Latency,
         rows: rows![
@@ -226,20 +226,20 @@ pub const WORKS: &[Work] = &[
             "latency-p999" "latency at 2,000/s, p99.9" Micros "message"
         ],
         slow: false,
-        needs: Feature::Relays,
+        needs: Feature::PubSub,
     },
-    Work {
+    Scenario {
         key: "crowd",
-        kind: Kind::Crowd { clients: 10_000 },
+        kind: Kind::ManyClients { clients: 10_000 },
         rows: rows![
             "crowd-connect" "10,000 clients connect and subscribe" Millis "client",
             "crowd-memory" "memory per idle connection, of 10,000" Kib "",
             "crowd-reach" "one message reaches 10,000" Millis "delivery"
         ],
         slow: false,
-        needs: Feature::Relays,
+        needs: Feature::PubSub,
     },
-    Work {
+    Scenario {
         key: "churn",
         kind: Kind::Churn { per_second: 1_000 },
         rows: rows![
@@ -248,35 +248,35 @@ pub const WORKS: &[Work] = &[
             "churn-latency-p99" "latency of the messages beside them, p99" Micros ""
         ],
         slow: false,
-        needs: Feature::Relays,
+        needs: Feature::PubSub,
     },
-    across(stream("cross-1", rows!["cross-1" "1 → 1 across two servers" Rate "message"], 1, 1, 1, PAYLOAD)),
-    across(stream("cross-10", rows!["cross-10" "1 → 10 across" Rate "message"], 1, 1, 10, PAYLOAD)),
-    across(stream("cross-100", rows!["cross-100" "1 → 100 across" Rate "message"], 1, 1, 100, PAYLOAD)),
-    across(stream(
+    clustered(throughput("cross-1", rows!["cross-1" "1 → 1 across two servers" Rate "message"], 1, 1, 1, PAYLOAD_LEN)),
+    clustered(throughput("cross-10", rows!["cross-10" "1 → 10 across" Rate "message"], 1, 1, 10, PAYLOAD_LEN)),
+    clustered(throughput("cross-100", rows!["cross-100" "1 → 100 across" Rate "message"], 1, 1, 100, PAYLOAD_LEN)),
+    clustered(throughput(
         "cross-many",
         rows!["cross-many" "10 publishers → 100 channels across" Rate "message"],
         10,
         100,
         100,
-        PAYLOAD,
+        PAYLOAD_LEN,
     )),
-    across(stream(
+    clustered(throughput(
         "cross-nobody",
         rows!["cross-nobody" "to nobody, beside a server" Rate "message"],
         1,
         1,
         0,
-        PAYLOAD,
+        PAYLOAD_LEN,
     )),
-    across(Work {
+    clustered(Scenario {
         key: "cross-request",
-        kind: Kind::Calls { open: 100 },
+        kind: Kind::RequestReply { in_flight: 100 },
         rows: rows!["cross-request" "request/reply across, 100 open" Rate "request"],
         slow: false,
-        needs: Feature::Relays,
+        needs: Feature::PubSub,
     }),
-    across(Work {
+    clustered(Scenario {
         key: "cross-latency",
         kind: Kind::Latency,
         rows: rows![
@@ -285,51 +285,51 @@ pub const WORKS: &[Work] = &[
             "cross-latency-p999" "latency across at 2,000/s, p99.9" Micros "message"
         ],
         slow: false,
-        needs: Feature::Relays,
+        needs: Feature::PubSub,
     }),
-    over_tls(stream(
+    over_tls(throughput(
         "tls-fan-100",
         rows!["tls-fan-100" "fan-out 1 → 100 over TLS" Rate "delivery"],
         1,
         1,
         100,
-        PAYLOAD,
+        PAYLOAD_LEN,
     )),
-    over_tls(stream("tls-one", rows!["tls-one" "1 → 1 over TLS" Rate "message"], 1, 1, 1, PAYLOAD)),
-    over_tls(stream(
+    over_tls(throughput("tls-one", rows!["tls-one" "1 → 1 over TLS" Rate "message"], 1, 1, 1, PAYLOAD_LEN)),
+    over_tls(throughput(
         "tls-nobody",
         rows!["tls-nobody" "publish to nobody over TLS" Rate "message"],
         1,
         1,
         0,
-        PAYLOAD,
+        PAYLOAD_LEN,
     )),
-    over_tls(Work {
+    over_tls(Scenario {
         key: "tls-request",
-        kind: Kind::Calls { open: 100 },
+        kind: Kind::RequestReply { in_flight: 100 },
         rows: rows!["tls-request" "request/reply over TLS, 100 open" Rate "request"],
         slow: false,
-        needs: Feature::Relays,
+        needs: Feature::PubSub,
     }),
-    over_http(stream("http-one", rows!["http-one" "1 → 1 stream" Rate "message"], 1, 1, 1, PAYLOAD)),
-    over_http(stream(
+    over_http(throughput("http-one", rows!["http-one" "1 → 1 stream" Rate "message"], 1, 1, 1, PAYLOAD_LEN)),
+    over_http(throughput(
         "http-fan-100",
         rows!["http-fan-100" "1 → 100 streams" Rate "delivery"],
         1,
         1,
         100,
-        PAYLOAD,
+        PAYLOAD_LEN,
     )),
-    over_http(Work {
+    over_http(Scenario {
         key: "http-crowd",
-        kind: Kind::Crowd { clients: 10_000 },
+        kind: Kind::ManyClients { clients: 10_000 },
         rows: rows![
             "http-crowd-connect" "10,000 streams begin" Millis "stream",
             "http-crowd-memory" "memory per idle stream, of 10,000" Kib "",
             "http-crowd-reach" "one message reaches 10,000 streams" Millis "delivery"
         ],
         slow: false,
-        needs: Feature::Relays,
+        needs: Feature::PubSub,
     }),
     posts("http-kept", rows!["http-kept" "POST, 1 client on 1 connection" Rate "message"], 1, true),
     posts(
@@ -345,46 +345,46 @@ pub const WORKS: &[Work] = &[
         64,
         false,
     ),
-    slow(stream("fan-10000", rows!["fan-10000" "fan-out 1 → 10,000" Rate "delivery"], 1, 1, 10_000, PAYLOAD)),
-    stream("chan-10", rows!["chan-10" "1 → 10 channels" Rate "message"], 1, 10, 10, PAYLOAD),
-    stream("chan-1e3", rows!["chan-1e3" "1 → 1,000 channels" Rate "message"], 1, 1_000, 10, PAYLOAD),
-    slow(beside_wildcards(
-        stream(
+    slow(throughput("fan-10000", rows!["fan-10000" "fan-out 1 → 10,000" Rate "delivery"], 1, 1, 10_000, PAYLOAD_LEN)),
+    throughput("chan-10", rows!["chan-10" "1 → 10 channels" Rate "message"], 1, 10, 10, PAYLOAD_LEN),
+    throughput("chan-1e3", rows!["chan-1e3" "1 → 1,000 channels" Rate "message"], 1, 1_000, 10, PAYLOAD_LEN),
+    slow(with_wildcards(
+        throughput(
             "chan-wild",
             rows!["chan-wild" "1 → 1,000 channels, 100,000 wildcards" Rate "message"],
             1,
             1_000,
             10,
-            PAYLOAD,
+            PAYLOAD_LEN,
         ),
         100_000,
     )),
-    stream(
+    throughput(
         "chan-1000-nobody",
         rows!["chan-1000-nobody" "1 → 1,000 channels, nobody there" Rate "message"],
         1,
         1_000,
         0,
-        PAYLOAD,
+        PAYLOAD_LEN,
     ),
-    stream(
+    throughput(
         "chan-10000-nobody",
         rows!["chan-10000-nobody" "1 → 10,000 channels, nobody there" Rate "message"],
         1,
         10_000,
         0,
-        PAYLOAD,
+        PAYLOAD_LEN,
     ),
-    stream("chan-1e5", rows!["chan-1e5" "1 → 100,000 channels" Rate "message"], 1, 100_000, 100, PAYLOAD),
-    slow(stream(
+    throughput("chan-1e5", rows!["chan-1e5" "1 → 100,000 channels" Rate "message"], 1, 100_000, 100, PAYLOAD_LEN),
+    slow(throughput(
         "chan-1e6",
         rows!["chan-1e6" "1 → 1,000,000 channels" Rate "message"],
         1,
         1_000_000,
         1000,
-        PAYLOAD,
+        PAYLOAD_LEN,
     )),
-    stored(
+    durable(
         "stored-1",
         1,
         rows![
@@ -393,7 +393,7 @@ pub const WORKS: &[Work] = &[
             "stored-1-p99" "stored, 1 client waits, p99" Micros "message"
         ],
     ),
-    stored(
+    durable(
         "stored-64",
         64,
         rows![
@@ -402,7 +402,7 @@ pub const WORKS: &[Work] = &[
             "stored-64-p99" "stored, 64 clients wait, p99" Micros "message"
         ],
     ),
-    stored(
+    durable(
         "stored-1024",
         1024,
         rows![
@@ -417,58 +417,58 @@ pub const WORKS: &[Work] = &[
 
 /// How long nothing may happen before a server counts as stuck; all connections of a crowd have so
 /// long together.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How much longer than the others the work lasts in which clients come and go: long enough that as
 /// many go as come.
-const CHURN_SECONDS: f64 = 3.0;
+const CHURN_DURATION_FACTOR: f64 = 3.0;
 
 /// Subscriptions of one client at the most: the hub's limit.
-const SUBSCRIPTIONS: usize = 1000;
+const MAX_SUBSCRIPTIONS: usize = 1000;
 
 /// Connections that are being set up at a time, where that is not what is measured.
-const SETTING_UP: usize = 100;
+const CONNECT_CONCURRENCY: usize = 100;
 
-impl Work {
+impl Scenario {
     /// Files that the generator or the server has open at the most.
-    pub fn files(&self, seconds: f64) -> u64 {
+    pub fn max_open_files(&self, seconds: f64) -> u64 {
         let connections = match self.kind {
-            Kind::Stream(stream) => stream.publishers + stream.subscribers + stream.wildcards / SUBSCRIPTIONS,
-            Kind::Crowd { clients }
-            | Kind::Stored { clients }
+            Kind::Throughput(config) => config.publishers + config.subscribers + config.wildcards / MAX_SUBSCRIPTIONS,
+            Kind::ManyClients { clients }
+            | Kind::Durable { clients }
             | Kind::Session { clients }
             | Kind::Posts { clients, .. } => clients + 2,
-            Kind::Calls { .. } | Kind::Latency => 2,
+            Kind::RequestReply { .. } | Kind::Latency => 2,
             // The generator keeps the sockets of those that are gone.
-            Kind::Churn { per_second } => (per_second as f64 * CHURN_SECONDS * seconds) as usize + 2,
+            Kind::Churn { per_second } => (per_second as f64 * CHURN_DURATION_FACTOR * seconds) as usize + 2,
         };
         connections as u64 + 100
     }
 
     /// Runs it against a fresh server; a sample for each row, or `None` where the protocol has no
     /// such thing.
-    pub fn run(&self, field: &Field, protocol: &dyn Protocol, seconds: f64) -> Result<Option<Vec<Sample>>> {
-        let net = Net::new(field.tls.clone())?;
-        let bench = Bench { field, protocol, seconds, net, buffer: vec![0; READ_BYTES] };
+    pub fn run(&self, deployment: &Deployment, protocol: &dyn Protocol, seconds: f64) -> Result<Option<Vec<Sample>>> {
+        let net = Net::new(deployment.tls.clone())?;
+        let bench = Bench { deployment, protocol, seconds, net, buffer: vec![0; READ_BYTES] };
         match self.kind {
-            Kind::Stream(stream) => bench.stream(&stream).map(|sample| Some(vec![sample])),
-            Kind::Calls { open } => match protocol.calls() {
-                Some(calls) => bench.calls(calls, open).map(|sample| Some(vec![sample])),
+            Kind::Throughput(config) => bench.throughput(&config).map(|sample| Some(vec![sample])),
+            Kind::RequestReply { in_flight } => match protocol.request_reply() {
+                Some(request_reply) => bench.request_reply(request_reply, in_flight).map(|sample| Some(vec![sample])),
                 None => Ok(None),
             },
             Kind::Latency => bench.latency().map(Some),
             Kind::Churn { per_second } => bench.churn(per_second).map(Some),
-            Kind::Crowd { clients } => bench.crowd(clients).map(Some),
-            Kind::Stored { clients } => match protocol.stores() {
-                Some(stores) => bench.stored(stores, clients).map(Some),
+            Kind::ManyClients { clients } => bench.many_clients(clients).map(Some),
+            Kind::Durable { clients } => match protocol.durable_publish() {
+                Some(durable_publish) => bench.durable(durable_publish, clients).map(Some),
                 None => Ok(None),
             },
-            Kind::Session { clients } => match protocol.sessions() {
-                Some(sessions) => bench.session(sessions, clients).map(|sample| Some(vec![sample])),
+            Kind::Session { clients } => match protocol.persistent_session() {
+                Some(persistent_session) => bench.session(persistent_session, clients).map(|sample| Some(vec![sample])),
                 None => Ok(None),
             },
-            Kind::Posts { clients, keeps } if protocol.answers_publish() => {
-                bench.posts(clients, keeps).map(|sample| Some(vec![sample]))
+            Kind::Posts { clients, keep_alive } if protocol.acks_publish() => {
+                bench.posts(clients, keep_alive).map(|sample| Some(vec![sample]))
             }
             Kind::Posts { .. } => Ok(None),
         }
@@ -477,7 +477,7 @@ impl Work {
 
 /// One run of one work against one server.
 struct Bench<'a> {
-    field: &'a Field,
+    deployment: &'a Deployment,
     protocol: &'a dyn Protocol,
     seconds: f64,
     net: Net,
@@ -486,13 +486,13 @@ struct Bench<'a> {
 
 impl Bench<'_> {
     /// Where publishers and callers connect.
-    fn here(&self) -> SocketAddr {
-        self.field.first().addr
+    fn publisher_addr(&self) -> SocketAddr {
+        self.deployment.first().addr
     }
 
     /// Where subscribers and services connect.
-    fn there(&self) -> SocketAddr {
-        self.field.last().addr
+    fn subscriber_addr(&self) -> SocketAddr {
+        self.deployment.last().addr
     }
 
     /// Connects clients; each says what `say` appends after its greeting. Returns when the server is
@@ -501,38 +501,38 @@ impl Bench<'_> {
         &mut self,
         addr: SocketAddr,
         count: usize,
-        at_once: usize,
+        concurrency: usize,
         name: impl Fn(usize) -> String,
-        say: impl Fn(usize, &mut Vec<u8>),
+        encode_setup: impl Fn(usize, &mut Vec<u8>),
     ) -> Result<()> {
         let protocol = self.protocol;
-        let (mut dialled, ready, first) = (0, Cell::new(0), self.net.conns.len());
+        let (mut dialed, ready, first) = (0, Cell::new(0), self.net.conns.len());
         // What each says when its opening is answered.
-        let later = RefCell::new(Vec::<Option<Vec<u8>>>::new());
-        self.net.until(
+        let deferred_setup = RefCell::new(Vec::<Option<Vec<u8>>>::new());
+        self.net.run_until(
             "setting up connections",
-            PATIENCE,
+            TIMEOUT,
             &mut self.buffer,
-            |index, conn, new| {
-                units(protocol, conn, new, |conn, unit| {
+            |index, conn, data| {
+                for_each_unit(protocol, conn, data, |conn, unit| {
                     ready.set(ready.get() + usize::from(protocol.is_barrier(unit)));
-                    let words = index.checked_sub(first).and_then(|n| later.borrow_mut().get_mut(n)?.take());
-                    Ok(conn.post(&words.unwrap_or_default())?)
+                    let setup = index.checked_sub(first).and_then(|n| deferred_setup.borrow_mut().get_mut(n)?.take());
+                    Ok(conn.send_all(&setup.unwrap_or_default())?)
                 })
             },
             |net| {
                 // A few at a time, so that what came meanwhile is read.
-                let upto = count.min(ready.get() + at_once).min(dialled + SETTING_UP);
-                while dialled < upto {
+                let limit = count.min(ready.get() + concurrency).min(dialed + CONNECT_CONCURRENCY);
+                while dialed < limit {
                     let index = net.dial(addr)?;
-                    let (mut opening, mut words) = (Vec::new(), Vec::new());
-                    protocol.opening(&name(dialled), &mut opening);
-                    protocol.hello(&name(dialled), &mut words);
-                    say(dialled, &mut words);
-                    protocol.barrier(&mut words);
-                    net.conns[index].post(if opening.is_empty() { &words } else { &opening })?;
-                    later.borrow_mut().push((!opening.is_empty()).then_some(words));
-                    dialled += 1;
+                    let (mut handshake, mut setup) = (Vec::new(), Vec::new());
+                    protocol.handshake(&name(dialed), &mut handshake);
+                    protocol.hello(&name(dialed), &mut setup);
+                    encode_setup(dialed, &mut setup);
+                    protocol.barrier(&mut setup);
+                    net.conns[index].send_all(if handshake.is_empty() { &setup } else { &handshake })?;
+                    deferred_setup.borrow_mut().push((!handshake.is_empty()).then_some(setup));
+                    dialed += 1;
                 }
                 Ok(ready.get() == count)
             },
@@ -542,42 +542,42 @@ impl Bench<'_> {
 
 /// A payload's bytes after its stamp.
 fn filler(payload: usize) -> Vec<u8> {
-    (b'a'..=b'z').cycle().take(payload - crate::count::STAMP).collect()
+    (b'a'..=b'z').cycle().take(payload - crate::count::STAMP_LEN).collect()
 }
 
-fn channel(number: usize) -> String {
+fn channel_name(number: usize) -> String {
     format!("c{number:06}")
 }
 
 /// A publisher's name has four bytes, and starts with a `p`.
-fn publisher(number: usize) -> String {
+fn publisher_name(number: usize) -> String {
     format!("p{number:03}")
 }
 
-fn subscriber(_: usize) -> String {
+fn subscriber_name(_: usize) -> String {
     "subs".into()
 }
 
 /// A span of wall clock and of both sides' processor time.
-struct Span {
-    wall: Instant,
-    servers: [f64; 2],
-    load: f64,
+struct Measurement {
+    started: Instant,
+    server_cpu: [f64; 2],
+    load_cpu: f64,
 }
 
-impl Span {
-    fn start(field: &Field) -> Result<Span> {
-        Ok(Span { servers: field.cpu()?, load: cpu_seconds("self")?, wall: Instant::now() })
+impl Measurement {
+    fn start(deployment: &Deployment) -> Result<Measurement> {
+        Ok(Measurement { server_cpu: deployment.cpu()?, load_cpu: cpu_seconds("self")?, started: Instant::now() })
     }
 
     /// Seconds of wall clock, and a sample with everything but its value.
-    fn end(self, field: &Field, units: u64) -> Result<(f64, Sample)> {
-        let wall = self.wall.elapsed().as_secs_f64();
-        let (now, load) = (field.cpu()?, cpu_seconds("self")? - self.load);
-        let sides = [now[0] - self.servers[0], now[1] - self.servers[1]];
+    fn finish(self, deployment: &Deployment, operations: u64) -> Result<(f64, Sample)> {
+        let wall = self.started.elapsed().as_secs_f64();
+        let (now, load) = (deployment.cpu()?, cpu_seconds("self")? - self.load_cpu);
+        let sides = [now[0] - self.server_cpu[0], now[1] - self.server_cpu[1]];
         let server = sides[0] + sides[1];
-        let cpu_us = Some(server * 1e6 / units as f64);
-        let sides_us = field.is_pair().then(|| sides.map(|side| side * 1e6 / units as f64));
+        let cpu_us = Some(server * 1e6 / operations as f64);
+        let sides_us = deployment.is_pair().then(|| sides.map(|side| side * 1e6 / operations as f64));
         Ok((
             wall,
             Sample { value: 0.0, cpu_us, sides_us, load_busy: load / wall, server_busy: server / wall },
@@ -586,11 +586,11 @@ impl Span {
 }
 
 /// Receives whole units into `each`, for the works that look at every message.
-fn units(
+fn for_each_unit(
     protocol: &dyn Protocol,
     conn: &mut Conn,
-    new: &[u8],
-    each: impl FnMut(&mut Conn, &[u8]) -> Result<()>,
+    data: &[u8],
+    on_unit: impl FnMut(&mut Conn, &[u8]) -> Result<()>,
 ) -> Result<()> {
-    conn.units(new, |unread| protocol.unit(unread), each)
+    conn.for_each_unit(data, |unread| protocol.unit_len(unread), on_unit)
 }

@@ -1,58 +1,58 @@
 //! Publishing over HTTP as scripts and services do: each client waits for the answer before it sends its next message, over
 //! the connection that it has or over a new one.
 
-use super::{channel, filler, publisher, Bench, Sample, Span, PATIENCE, PAYLOAD, SETTING_UP};
-use crate::count::{write_stamp, STAMP};
+use super::{channel_name, filler, publisher_name, Bench, Sample, Measurement, TIMEOUT, PAYLOAD_LEN, CONNECT_CONCURRENCY};
+use crate::count::{write_stamp, STAMP_LEN};
 use anyhow::{ensure, Result};
 use std::time::{Duration, Instant};
 
 impl Bench<'_> {
-    pub fn posts(mut self, clients: usize, keeps: bool) -> Result<Sample> {
-        self.connect(self.here(), clients, SETTING_UP, publisher, |_, _| {})?;
-        self.post_for(clients, keeps, Duration::from_secs_f64(self.seconds / 5.0))?;
-        let span = Span::start(self.field)?;
-        let answered = self.post_for(clients, keeps, Duration::from_secs_f64(self.seconds))?;
-        let (wall, sample) = span.end(self.field, answered)?;
-        Ok(Sample { value: answered as f64 / wall, ..sample })
+    pub fn posts(mut self, clients: usize, keep_alive: bool) -> Result<Sample> {
+        self.connect(self.publisher_addr(), clients, CONNECT_CONCURRENCY, publisher_name, |_, _| {})?;
+        self.post_for(clients, keep_alive, Duration::from_secs_f64(self.seconds / 5.0))?;
+        let measurement = Measurement::start(self.deployment)?;
+        let completed = self.post_for(clients, keep_alive, Duration::from_secs_f64(self.seconds))?;
+        let (wall, sample) = measurement.finish(self.deployment, completed)?;
+        Ok(Sample { value: completed as f64 / wall, ..sample })
     }
 
     /// Publishes for so long, waits for the last answers, and returns how many there were.
-    fn post_for(&mut self, clients: usize, keeps: bool, time: Duration) -> Result<u64> {
-        let (protocol, addr) = (self.protocol, self.here());
-        let mut payload = [&[0; STAMP][..], &filler(PAYLOAD)].concat();
-        let (mut free, mut publish): (Vec<usize>, _) = ((0..clients).collect(), Vec::new());
-        let (mut sent, mut answered) = (0, 0);
+    fn post_for(&mut self, clients: usize, keep_alive: bool, duration: Duration) -> Result<u64> {
+        let (protocol, addr) = (self.protocol, self.publisher_addr());
+        let mut payload = [&[0; STAMP_LEN][..], &filler(PAYLOAD_LEN)].concat();
+        let (mut idle, mut publish): (Vec<usize>, _) = ((0..clients).collect(), Vec::new());
+        let (mut sent, mut completed) = (0, 0);
         let start = Instant::now();
         loop {
-            if start.elapsed() < time {
-                for client in free.drain(..) {
+            if start.elapsed() < duration {
+                for client in idle.drain(..) {
                     write_stamp(
                         payload.first_chunk_mut().expect("a payload starts with its stamp"),
                         client,
                         sent,
                     );
                     publish.clear();
-                    protocol.publish(&channel(0), &payload, &mut publish);
-                    if !keeps {
+                    protocol.publish(&channel_name(0), &payload, &mut publish);
+                    if !keep_alive {
                         self.net.redial(client, addr)?;
                     }
-                    self.net.conns[client].post(&publish)?;
+                    self.net.conns[client].send_all(&publish)?;
                     sent += 1;
                 }
-            } else if sent == answered {
-                return Ok(answered);
+            } else if sent == completed {
+                return Ok(completed);
             }
             ensure!(
-                start.elapsed() < time + PATIENCE,
-                "{answered} of {sent} publishes were answered, then none"
+                start.elapsed() < duration + TIMEOUT,
+                "{completed} of {sent} publishes were answered, then none"
             );
             self.net.wait(Some(Duration::from_millis(50)))?;
-            self.net.take(&mut self.buffer, |client, conn, new| {
-                super::units(protocol, conn, new, |_, unit| {
+            self.net.read_ready(&mut self.buffer, |client, conn, data| {
+                super::for_each_unit(protocol, conn, data, |_, unit| {
                     let text = String::from_utf8_lossy(unit);
                     ensure!(text.starts_with("HTTP/1.1 20"), "not published: {text:?}");
-                    answered += 1;
-                    free.push(client);
+                    completed += 1;
+                    idle.push(client);
                     Ok(())
                 })
             })?;

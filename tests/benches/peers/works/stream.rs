@@ -3,9 +3,9 @@
 //! count is compared with what it should have, and samples are compared byte by byte.
 
 use super::{
-    channel, filler, publisher, subscriber, Bench, Sample, Span, Stream, PATIENCE, SETTING_UP, SUBSCRIPTIONS,
+    channel_name, filler, publisher_name, subscriber_name, Bench, Sample, Measurement, Throughput, TIMEOUT, CONNECT_CONCURRENCY, MAX_SUBSCRIPTIONS,
 };
-use crate::count::{Counter, STAMP};
+use crate::count::{Counter, STAMP_LEN};
 use crate::script::Script;
 use anyhow::{ensure, Result};
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ const MAX_DELIVERIES: usize = 1 << 20;
 const MAX_BYTES: usize = 256 << 20;
 
 /// How long a first lap may take beyond the time of a warm-up.
-const WARM_UP: Duration = Duration::from_secs(15);
+const MAX_EXTRA_WARM_UP: Duration = Duration::from_secs(15);
 
 /// Messages in flight at least, for each publisher.
 const MIN_MESSAGES: usize = 4;
@@ -29,11 +29,11 @@ const MIN_MESSAGES: usize = 4;
 const OVERHEAD: usize = 64;
 
 /// Messages given to a publisher's socket before the others and the replies have their turn.
-const TURN: u64 = 4096;
+const MESSAGES_PER_TURN: u64 = 4096;
 
 /// Subscribers that a stretch of consecutive publishes goes to, where each channel has one: the same
 /// whatever the number of channels, so that only that number differs.
-const GROUP: usize = 10;
+const GROUP_SIZE: usize = 10;
 
 /// Where the work stands.
 struct State {
@@ -41,20 +41,20 @@ struct State {
     counters: Vec<Counter>,
     filler: Vec<u8>,
     /// Deliveries of each publish.
-    fan: u64,
+    fan_out: u64,
     /// Deliveries in flight at the most.
-    bound: u64,
+    max_in_flight: u64,
     received: u64,
     /// Answers to publishes, and to barriers.
-    answers: u64,
+    acks: u64,
     barriers: u64,
     /// What a publisher was told last that is neither.
-    said: String,
+    unexpected: String,
 }
 
-impl Stream {
+impl Throughput {
     /// Channels of each subscriber.
-    pub fn share(&self) -> usize {
+    pub fn channels_per_subscriber(&self) -> usize {
         self.channels.checked_div(self.subscribers).unwrap_or(0)
     }
 
@@ -64,128 +64,128 @@ impl Stream {
         if self.subscribers == 0 || self.channels == 1 {
             return (k, 0);
         }
-        let share = self.share();
-        let (group, rest) = (k / (GROUP * share), k % (GROUP * share));
-        let subscriber = group * GROUP + rest % GROUP;
-        (subscriber * share + rest / GROUP, subscriber)
+        let per_subscriber = self.channels_per_subscriber();
+        let (group, rest) = (k / (GROUP_SIZE * per_subscriber), k % (GROUP_SIZE * per_subscriber));
+        let subscriber = group * GROUP_SIZE + rest % GROUP_SIZE;
+        (subscriber * per_subscriber + rest / GROUP_SIZE, subscriber)
     }
 }
 
 impl Bench<'_> {
-    pub fn stream(mut self, work: &Stream) -> Result<Sample> {
-        let mut state = self.set_up(work)?;
+    pub fn throughput(mut self, config: &Throughput) -> Result<Sample> {
+        let mut state = self.set_up(config)?;
         // The first lap makes what a server remembers of each channel.
         let lap = state.scripts[0].lap_len() as u64;
-        let warm = Duration::from_secs_f64(self.seconds / 5.0);
-        self.pump(work, &mut state, warm, if work.channels > 1 { lap } else { 0 })?;
+        let warm_up = Duration::from_secs_f64(self.seconds / 5.0);
+        self.pump(config, &mut state, warm_up, if config.channels > 1 { lap } else { 0 })?;
         let before = (state.received, state.issued());
-        let span = Span::start(self.field)?;
-        self.pump(work, &mut state, Duration::from_secs_f64(self.seconds), 0)?;
-        let units = match state.fan {
+        let measurement = Measurement::start(self.deployment)?;
+        self.pump(config, &mut state, Duration::from_secs_f64(self.seconds), 0)?;
+        let operations = match state.fan_out {
             0 => state.issued() - before.1,
             _ => state.received - before.0,
         };
         // Across servers, the work is that of a message, however many receive it.
         let (wall, sample) =
-            span.end(self.field, if self.field.is_pair() { state.issued() - before.1 } else { units })?;
-        state.check(work)?;
-        Ok(Sample { value: units as f64 / wall, ..sample })
+            measurement.finish(self.deployment, if self.deployment.is_pair() { state.issued() - before.1 } else { operations })?;
+        state.verify_counts(config)?;
+        Ok(Sample { value: operations as f64 / wall, ..sample })
     }
 
-    fn set_up(&mut self, work: &Stream) -> Result<State> {
+    fn set_up(&mut self, config: &Throughput) -> Result<State> {
         let protocol = self.protocol;
-        self.connect(self.here(), work.publishers, SETTING_UP, publisher, |_, _| {})?;
-        let share = work.share();
-        let shared = work.channels == 1;
-        self.connect(self.there(), work.subscribers, SETTING_UP, subscriber, |n, out| {
-            let channels = if shared { 0..1 } else { n * share..(n + 1) * share };
-            protocol.subscribe(&channels.map(channel).collect::<Vec<_>>(), out);
+        self.connect(self.publisher_addr(), config.publishers, CONNECT_CONCURRENCY, publisher_name, |_, _| {})?;
+        let per_subscriber = config.channels_per_subscriber();
+        let is_single_channel = config.channels == 1;
+        self.connect(self.subscriber_addr(), config.subscribers, CONNECT_CONCURRENCY, subscriber_name, |n, out| {
+            let channels = if is_single_channel { 0..1 } else { n * per_subscriber..(n + 1) * per_subscriber };
+            protocol.subscribe(&channels.map(channel_name).collect::<Vec<_>>(), out);
         })?;
-        self.connect(self.there(), work.wildcards / SUBSCRIPTIONS, SETTING_UP, subscriber, |n, out| {
-            protocol.subscribe_wild(n * SUBSCRIPTIONS..(n + 1) * SUBSCRIPTIONS, out);
+        self.connect(self.subscriber_addr(), config.wildcards / MAX_SUBSCRIPTIONS, CONNECT_CONCURRENCY, subscriber_name, |n, out| {
+            protocol.subscribe_wildcards(n * MAX_SUBSCRIPTIONS..(n + 1) * MAX_SUBSCRIPTIONS, out);
         })?;
-        self.meet(false)?;
-        let mut filler = filler(work.payload);
-        if work.is_binary {
+        self.wait_linked(false)?;
+        let mut filler = filler(config.payload);
+        if config.is_binary {
             filler.iter_mut().for_each(|byte| *byte |= 0x80);
         }
         let script =
-            |n| Script::new(protocol, n, &filler, (0..work.channels).map(|k| channel(work.target(k).0)));
-        let framing = protocol.framing(&channel(0), work.payload);
-        let counter = |_| Counter::new(framing, work.publishers);
-        let fan = if shared || work.subscribers == 0 { work.subscribers as u64 } else { 1 };
-        let window = (WINDOW / (work.payload + OVERHEAD)).max(MIN_MESSAGES) * work.publishers;
-        let bound = (window as u64 * fan).min(MAX_DELIVERIES.min(MAX_BYTES / work.payload) as u64).max(fan);
+            |n| Script::new(protocol, n, &filler, (0..config.channels).map(|k| channel_name(config.target(k).0)));
+        let framing = protocol.framing(&channel_name(0), config.payload);
+        let counter = |_| Counter::new(framing, config.publishers);
+        let fan_out = if is_single_channel || config.subscribers == 0 { config.subscribers as u64 } else { 1 };
+        let window = (WINDOW / (config.payload + OVERHEAD)).max(MIN_MESSAGES) * config.publishers;
+        let max_in_flight = (window as u64 * fan_out).min(MAX_DELIVERIES.min(MAX_BYTES / config.payload) as u64).max(fan_out);
         Ok(State {
-            scripts: (0..work.publishers).map(script).collect(),
-            counters: (0..work.subscribers).map(counter).collect(),
-            fan,
-            bound,
+            scripts: (0..config.publishers).map(script).collect(),
+            counters: (0..config.subscribers).map(counter).collect(),
+            fan_out,
+            max_in_flight,
             filler,
             received: 0,
-            answers: 0,
+            acks: 0,
             barriers: 0,
-            said: String::new(),
+            unexpected: String::new(),
         })
     }
 
     /// Publishes for so long and at least so many, then waits until everything has arrived.
-    fn pump(&mut self, work: &Stream, state: &mut State, time: Duration, least: u64) -> Result<()> {
+    fn pump(&mut self, config: &Throughput, state: &mut State, duration: Duration, min_messages: u64) -> Result<()> {
         let protocol = self.protocol;
         let start = Instant::now();
-        let least = state.issued() + least;
-        let mut asked = false;
+        let min_issued = state.issued() + min_messages;
+        let mut barrier_sent = false;
         state.barriers = 0;
         let mut progress = (Instant::now(), 0);
         loop {
             let elapsed = start.elapsed();
-            let open = elapsed < time || (state.issued() < least && elapsed < time + WARM_UP);
-            let more = state.publish(&mut self.net, open)?;
-            if !open && state.scripts.iter().all(Script::is_sent) {
+            let is_publishing = elapsed < duration || (state.issued() < min_issued && elapsed < duration + MAX_EXTRA_WARM_UP);
+            let can_send_more = state.publish(&mut self.net, is_publishing)?;
+            if !is_publishing && state.scripts.iter().all(Script::is_sent) {
                 // Where nobody receives, the server itself says that it is done.
-                if state.fan == 0 && !asked {
-                    asked = true;
+                if state.fan_out == 0 && !barrier_sent {
+                    barrier_sent = true;
                     let mut barrier = Vec::new();
                     protocol.barrier(&mut barrier);
-                    for conn in &mut self.net.conns[..work.publishers] {
-                        conn.post(&barrier)?;
+                    for conn in &mut self.net.conns[..config.publishers] {
+                        conn.send_all(&barrier)?;
                     }
                 }
-                let answered = !protocol.answers_publish() || state.answers == state.issued();
-                let said_so = state.fan > 0 || state.barriers == work.publishers as u64;
-                if state.received == state.issued() * state.fan && answered && said_so {
+                let all_acked = !protocol.acks_publish() || state.acks == state.issued();
+                let barriers_done = state.fan_out > 0 || state.barriers == config.publishers as u64;
+                if state.received == state.issued() * state.fan_out && all_acked && barriers_done {
                     return Ok(());
                 }
             }
-            let seen = state.received + state.answers + state.issued();
+            let seen = state.received + state.acks + state.issued();
             if seen > progress.1 {
                 progress = (Instant::now(), seen);
             }
             ensure!(
-                progress.0.elapsed() < PATIENCE,
+                progress.0.elapsed() < TIMEOUT,
                 "{} of {} deliveries arrived, then nothing for {} s; a publisher was told: {:?}",
                 state.received,
-                state.issued() * state.fan,
-                PATIENCE.as_secs(),
-                state.said
+                state.issued() * state.fan_out,
+                TIMEOUT.as_secs(),
+                state.unexpected
             );
-            self.net.wait(Some(if more { Duration::ZERO } else { Duration::from_millis(50) }))?;
-            self.net.take(&mut self.buffer, |index, conn, new| match index.checked_sub(work.publishers) {
+            self.net.wait(Some(if can_send_more { Duration::ZERO } else { Duration::from_millis(50) }))?;
+            self.net.read_ready(&mut self.buffer, |index, conn, data| match index.checked_sub(config.publishers) {
                 Some(subscriber) => {
                     // Those with wildcards get nothing but a PING now and then.
                     let Some(counter) = state.counters.get_mut(subscriber) else { return Ok(()) };
-                    let ended =
-                        counter.feed(new, |u| protocol.unit(u), |u| protocol.payload(u), &state.filler)?;
-                    state.received += ended;
+                    let completed =
+                        counter.feed(data, |u| protocol.unit_len(u), |u| protocol.payload(u), &state.filler)?;
+                    state.received += completed;
                     Ok(())
                 }
-                None => super::units(protocol, conn, new, |_, unit| {
+                None => super::for_each_unit(protocol, conn, data, |_, unit| {
                     if protocol.is_barrier(unit) {
                         state.barriers += 1;
-                    } else if protocol.answers_publish() {
-                        state.answers += 1;
+                    } else if protocol.acks_publish() {
+                        state.acks += 1;
                     } else {
-                        state.said = String::from_utf8_lossy(unit).trim_end().to_owned();
+                        state.unexpected = String::from_utf8_lossy(unit).trim_end().to_owned();
                     }
                     Ok(())
                 }),
@@ -200,37 +200,37 @@ impl State {
     }
 
     /// Gives the publishers' sockets what may be in flight; whether there would be more at once.
-    fn publish(&mut self, net: &mut crate::net::Net, open: bool) -> Result<bool> {
-        let flying = self.issued() * self.fan - self.received;
+    fn publish(&mut self, net: &mut crate::net::Net, is_publishing: bool) -> Result<bool> {
+        let in_flight = self.issued() * self.fan_out - self.received;
         // Half of the bound at a time, so that writes stay large.
-        let budget = match self.fan {
-            _ if !open => 0,
-            0 => TURN,
-            fan if flying <= self.bound / 2 => {
-                ((self.bound - flying) / fan / self.scripts.len() as u64).max(1)
+        let budget = match self.fan_out {
+            _ if !is_publishing => 0,
+            0 => MESSAGES_PER_TURN,
+            fan_out if in_flight <= self.max_in_flight / 2 => {
+                ((self.max_in_flight - in_flight) / fan_out / self.scripts.len() as u64).max(1)
             }
             _ => 0,
         };
-        let mut more = false;
+        let mut can_send_more = false;
         for (script, conn) in self.scripts.iter_mut().zip(&mut net.conns) {
             script.send(conn, budget)?;
-            more |= self.fan == 0 && open && conn.writable;
+            can_send_more |= self.fan_out == 0 && is_publishing && conn.writable;
         }
-        Ok(more)
+        Ok(can_send_more)
     }
 
     /// Compares each connection's count with what was published to its channels.
-    fn check(&self, work: &Stream) -> Result<()> {
-        let mut expected = vec![0; work.subscribers];
+    fn verify_counts(&self, config: &Throughput) -> Result<()> {
+        let mut expected = vec![0; config.subscribers];
         for script in &self.scripts {
-            if work.channels == 1 || work.subscribers == 0 {
+            if config.channels == 1 || config.subscribers == 0 {
                 expected.iter_mut().for_each(|n| *n += script.issued);
                 continue;
             }
-            let laps = script.issued / work.channels as u64;
-            expected.iter_mut().for_each(|n| *n += laps * work.share() as u64);
-            for k in 0..(script.issued % work.channels as u64) as usize {
-                expected[work.target(k).1] += 1;
+            let laps = script.issued / config.channels as u64;
+            expected.iter_mut().for_each(|n| *n += laps * config.channels_per_subscriber() as u64);
+            for k in 0..(script.issued % config.channels as u64) as usize {
+                expected[config.target(k).1] += 1;
             }
         }
         for (n, (counter, expected)) in self.counters.iter().zip(&expected).enumerate() {
@@ -241,7 +241,7 @@ impl State {
             );
             ensure!(counter.samples > 0 || *expected < 100, "no message of subscriber {n} could be sampled");
         }
-        debug_assert!(self.filler.len() + STAMP == work.payload);
+        debug_assert!(self.filler.len() + STAMP_LEN == config.payload);
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 //! Every message, job, schedule, attachment and token is an *item* with a unique, ascending id. An observation may precede the
 //! acknowledgement. Items are dropped after [`RETAINED_ROUNDS`], which bounds memory.
 
-use crate::promises::{promises, Found, Promise};
+use crate::promises::{promises, Violations, Promise};
 use crate::record::Time;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -153,21 +153,21 @@ pub struct Outstanding {
 /// The items of the last rounds.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    pub found: Found,
+    pub violations: Violations,
     round: usize,
     items: BTreeMap<u64, Item>,
     /// Items up to this id were dropped.
     dropped: u64,
     servers: [String; SERVERS],
     /// The last id that each subscriber has received of each stream.
-    last: HashMap<(usize, String), u64>,
+    last_received: HashMap<(usize, String), u64>,
 }
 
 impl Ledger {
     /// Records a fact, and the promise that it breaks.
-    pub fn note(&mut self, at: Time, fact: &Fact) {
+    pub fn observe(&mut self, at: Time, fact: &Fact) {
         if let Some(promise) = self.apply(fact) {
-            self.found.push(promise, at, format!("{fact:?}"));
+            self.violations.push(promise, at, format!("{fact:?}"));
         }
     }
 
@@ -183,7 +183,7 @@ impl Ledger {
                 if !self.item(*id)?.observers.insert(*subscriber) {
                     return Some(DELIVERED_ONCE);
                 }
-                let last = self.last.insert((*subscriber, stream.clone()), *id);
+                let last = self.last_received.insert((*subscriber, stream.clone()), *id);
                 return (last > Some(*id)).then_some(ORDER);
             }
             // A slow worker may read an earlier attempt after the acknowledgement, so only the attempts tell the order.
@@ -261,7 +261,7 @@ impl Ledger {
 
     /// Returns the confirmations that are still due.
     pub fn outstanding(&self) -> Vec<Outstanding> {
-        let mut all = Vec::new();
+        let mut outstanding = Vec::new();
         for (id, item) in &self.items {
             let Some(kind) = item.kind else { continue };
             let observers = match kind {
@@ -272,18 +272,18 @@ impl Ledger {
                 Kind::Cancellation => 0,
             };
             let missing = (0..observers).filter(|observer| !item.observers.contains(observer));
-            all.extend(missing.map(|observer| Outstanding {
+            outstanding.extend(missing.map(|observer| Outstanding {
                 kind,
                 id: *id,
                 handle: item.handle.clone(),
                 observer,
             }));
         }
-        all
+        outstanding
     }
 
     /// Ends a round. Whatever is outstanding is lost.
-    pub fn settle(&mut self, at: Time) {
+    pub fn finish_round(&mut self, at: Time) {
         for Outstanding { kind, id, observer, .. } in self.outstanding() {
             let promise = match kind {
                 Kind::Message => CURSOR,
@@ -293,11 +293,11 @@ impl Ledger {
                 Kind::Attachment => ATTACHMENT,
                 Kind::Revocation => REVOKED,
             };
-            self.found.push(promise, at, format!("{kind:?} {id} was never confirmed by observer {observer}"));
+            self.violations.push(promise, at, format!("{kind:?} {id} was never confirmed by observer {observer}"));
         }
 
         self.round += 1;
-        self.last.clear();
+        self.last_received.clear();
         self.items.values_mut().for_each(|item| item.lagging.clear());
         while let Some(oldest) = self.items.first_entry() {
             if oldest.get().round + RETAINED_ROUNDS > self.round {

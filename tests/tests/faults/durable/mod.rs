@@ -8,9 +8,9 @@ mod tests;
 mod wire;
 mod workload;
 
-use crate::setting;
+use crate::env_number;
 use fastrand::Rng;
-use hubbub_tests::disk::Store;
+use hubbub_tests::disk::Backend;
 use hubbub_tests::wait;
 use ledger::{Fact, Ledger, KINDS};
 use rig::{Plan, Rig};
@@ -25,7 +25,7 @@ use workload::Workload;
 /// The seed unless `HUBBUB_SEED` is set.
 const DEFAULT_SEED: u64 = 1;
 /// How long the hub may take to deliver everything after the faults: clock skew and leases, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(90);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The ledger, and a transcript of the current round for debugging.
 struct Journal {
@@ -39,9 +39,9 @@ impl Journal {
         self.ledger.lock().unwrap()
     }
 
-    fn note(&self, fact: Fact) {
+    fn record(&self, fact: Fact) {
         self.comment(format_args!("{fact:?}"));
-        self.ledger().note(self.started.elapsed(), &fact);
+        self.ledger().observe(self.started.elapsed(), &fact);
     }
 
     /// Writes only to the transcript.
@@ -54,28 +54,28 @@ impl Journal {
 
 #[test]
 fn acknowledged_state_survives_on_sqlite() {
-    run(Store::Sqlite);
+    run(Backend::Sqlite);
 }
 
 #[test]
 fn acknowledged_state_survives_on_postgres() {
-    run(Store::Postgres);
+    run(Backend::Postgres);
 }
 
-fn run(store: Store) {
-    let seed = setting("HUBBUB_SEED").unwrap_or(DEFAULT_SEED);
-    let duration = Duration::from_secs(60 * setting("HUBBUB_FAULTS_MINUTES").unwrap_or(0));
+fn run(store: Backend) {
+    let seed = env_number("HUBBUB_SEED").unwrap_or(DEFAULT_SEED);
+    let duration = Duration::from_secs(60 * env_number("HUBBUB_FAULTS_MINUTES").unwrap_or(0));
     let mut rng = Rng::with_seed(seed);
     let journal = Journal { ledger: Mutex::default(), transcript: Mutex::default(), started: Instant::now() };
     let Some(mut rig) = Rig::start(store, &journal) else { return };
 
     let mut operator = rig.hub(0).operator();
-    operator.ask("account add ann role=admin").ok();
-    operator.ask("account add bob").ok();
-    let token = operator.ask("token create ann").json()["token"].as_str().unwrap().to_owned();
+    operator.call("account add ann role=admin").ok();
+    operator.call("account add bob").ok();
+    let token = operator.call("token create ann").json()["token"].as_str().unwrap().to_owned();
     for slot in 0..ledger::SERVERS {
-        let login = || rig.hub(slot).client(hubbub_tests::Encoding::Json).ask(&format!("login {token}"));
-        wait::until("the token to be known", || login().whole().get("ok").map(drop));
+        let login = || rig.hub(slot).client(hubbub_tests::Encoding::Json).call(&format!("login {token}"));
+        wait::until("the token to be known", || login().raw_json().get("ok").map(drop));
     }
     let workload = Workload::new(&journal, rig.addrs, token);
 
@@ -91,11 +91,11 @@ fn run(store: Store) {
         );
 
         let faults = || {
-            let has_begun = |kind: &_| journal.ledger().acknowledged(*kind) > 0;
-            wait::until("an item of every kind", || KINDS.iter().all(has_begun).then_some(()));
+            let has_started = |kind: &_| journal.ledger().acknowledged(*kind) > 0;
+            wait::until("an item of every kind", || KINDS.iter().all(has_started).then_some(()));
             rig.inject(&plan, &journal);
         };
-        workload.run(&mut rng, faults, || settle(&workload, &journal));
+        workload.run(&mut rng, faults, || wait_for_recovery(&workload, &journal));
         rig.wait_joined();
 
         let mut ledger = journal.ledger();
@@ -105,16 +105,16 @@ fn run(store: Store) {
             journal.started.elapsed(),
             ledger.len()
         );
-        ledger.settle(journal.started.elapsed());
-        let found = std::mem::take(&mut ledger.found);
-        if found.0.is_empty() {
+        ledger.finish_round(journal.started.elapsed());
+        let violations = std::mem::take(&mut ledger.violations);
+        if violations.0.is_empty() {
             std::fs::remove_file(&path).unwrap();
         } else {
-            found.0.iter().for_each(|violation| journal.comment(format_args!("{violation:?}")));
+            violations.0.iter().for_each(|violation| journal.comment(format_args!("{violation:?}")));
             rig.save_logs(&journal);
             let failure = format!(
                 "round {round}: {plan:?}\n{}the transcript is in {}\n\n",
-                found.report(),
+                violations.report(),
                 path.display()
             );
             print!("{failure}");
@@ -128,11 +128,11 @@ fn run(store: Store) {
 }
 
 /// Waits until everything that was acknowledged is confirmed, and nothing more can be delivered.
-fn settle(workload: &Workload<'_>, journal: &Journal) {
+fn wait_for_recovery(workload: &Workload<'_>, journal: &Journal) {
     journal.comment(format_args!("settling"));
     journal.ledger().reverify();
     let mut audit = Ok(false);
-    let balanced = wait::within(PATIENCE, || {
+    let recovered = wait::within(RECOVERY_TIMEOUT, || {
         audit = workload.audit();
         let is_done = matches!(audit, Ok(true)) && journal.ledger().outstanding().is_empty();
         if !is_done {
@@ -143,8 +143,8 @@ fn settle(workload: &Workload<'_>, journal: &Journal) {
     });
 
     let mut ledger = journal.ledger();
-    if balanced.is_none() && ledger.outstanding().is_empty() {
-        let what = format!("jobs or schedules are stuck in the database: {audit:?}");
-        ledger.found.push(ledger::JOB_DONE, journal.started.elapsed(), what);
+    if recovered.is_none() && ledger.outstanding().is_empty() {
+        let details = format!("jobs or schedules are stuck in the database: {audit:?}");
+        ledger.violations.push(ledger::JOB_DONE, journal.started.elapsed(), details);
     }
 }

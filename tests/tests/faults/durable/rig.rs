@@ -3,8 +3,8 @@
 use super::ledger::{Fact, SERVERS};
 use super::Journal;
 use fastrand::Rng;
-use hubbub_tests::cluster::wait_one_hub;
-use hubbub_tests::disk::Store;
+use hubbub_tests::cluster::wait_converged;
+use hubbub_tests::disk::Backend;
 use hubbub_tests::postgres::Postgres;
 use hubbub_tests::{hub, port, wait, Clock, Hub};
 use std::fs::File;
@@ -77,13 +77,13 @@ pub struct Rig {
 
 impl Rig {
     /// Starts everything. Returns `None` if a prerequisite is missing.
-    pub fn start(store: Store, journal: &Journal) -> Option<Rig> {
+    pub fn start(store: Backend, journal: &Journal) -> Option<Rig> {
         let clocks = (0..SERVERS).map(|_| Clock::new()).collect::<Option<_>>()?;
         let postgres = match store {
-            Store::Sqlite => None,
-            Store::Postgres => {
+            Backend::Sqlite => None,
+            Backend::Postgres => {
                 let server = Postgres::start(&["fsync=off"])?;
-                let url = server.database();
+                let url = server.create_database();
                 Some((server, url))
             }
         };
@@ -179,14 +179,14 @@ impl Rig {
             }
             None => builder.run_dir(&self.dir.path().join("run")),
         };
-        journal.note(Fact::Starting { slot, server });
+        journal.record(Fact::Starting { slot, server });
         self.hubs[slot] = Some(builder.start());
         self.started += 1;
     }
 
     /// Waits until the servers are linked.
     pub fn wait_joined(&self) {
-        wait_one_hub(&self.hubs.iter().flatten().collect::<Vec<_>>(), wait::PATIENCE);
+        wait_converged(&self.hubs.iter().flatten().collect::<Vec<_>>(), wait::DEFAULT_TIMEOUT);
     }
 }
 

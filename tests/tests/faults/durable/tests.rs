@@ -6,7 +6,7 @@ use crate::record::Time;
 use std::collections::BTreeSet;
 
 /// Records that break exactly one promise. The servers are `s0`, `s1` and `s2`; the first number is an item's id.
-const BROKEN: &[(Promise, &str)] = &[
+const INVALID: &[(Promise, &str)] = &[
     (ledger::CURSOR, "Message 1, received 1 0, received 1 2"),
     (ledger::DELIVERED_ONCE, "received 1 0, received 1 0"),
     (ledger::ORDER, "received 2 0, received 1 0"),
@@ -29,7 +29,7 @@ const BROKEN: &[(Promise, &str)] = &[
     (ledger::REVOKED, "revoked 1 s0, refused-by-all 1, settle, accepted 1 2 s2"),
 ];
 
-const GOOD: &[&str] = &[
+const VALID: &[&str] = &[
     "received 1 0, Message 1, received 1 1, received 1 2, received 2 0, settle",
     "Job 1, delivered 1 2, processed 1, acked 1 2, delivered 1 1",
     "Schedule 1, fired 1 7, fired 1 7, Cancellation 2",
@@ -38,9 +38,9 @@ const GOOD: &[&str] = &[
     "revoked 1 s0, accepted 1 2 s2, refused-by-all 1",
 ];
 
-fn facts(step: &str) -> Vec<Fact> {
+fn parse_facts(step: &str) -> Vec<Fact> {
     let words: Vec<&str> = step.split(' ').collect();
-    let number = |at: usize| words[at].parse::<usize>().unwrap();
+    let number = |index: usize| words[index].parse::<usize>().unwrap();
     let id = || number(1) as u64;
     let login =
         |slot, server: String| Fact::Login { id: id(), slot, server, is_accepted: words[0] == "accepted" };
@@ -63,44 +63,44 @@ fn facts(step: &str) -> Vec<Fact> {
     }]
 }
 
-fn broken_by(record: &str) -> BTreeSet<Promise> {
+fn violated_by(history: &str) -> BTreeSet<Promise> {
     let (mut ledger, now) = (Ledger::default(), Time::ZERO);
-    for step in format!("starting 0 s0, starting 1 s1, starting 2 s2, {record}, settle").split(", ") {
+    for step in format!("starting 0 s0, starting 1 s1, starting 2 s2, {history}, settle").split(", ") {
         match step {
-            "settle" => ledger.settle(now),
+            "settle" => ledger.finish_round(now),
             "reverify" => ledger.reverify(),
-            _ => facts(step).iter().for_each(|fact| ledger.note(now, fact)),
+            _ => parse_facts(step).iter().for_each(|fact| ledger.observe(now, fact)),
         }
     }
-    ledger.found.0.iter().map(|violation| violation.promise).collect()
+    ledger.violations.0.iter().map(|violation| violation.promise).collect()
 }
 
 #[test]
-fn every_broken_promise_is_found() {
-    for (promise, record) in BROKEN {
-        assert_eq!(broken_by(record), BTreeSet::from([*promise]), "{record}");
+fn every_violation_is_detected() {
+    for (promise, history) in INVALID {
+        assert_eq!(violated_by(history), BTreeSet::from([*promise]), "{history}");
     }
     for promise in ledger::ALL {
-        assert!(BROKEN.iter().any(|(broken, _)| broken == promise), "no record breaks {promise:?}");
+        assert!(INVALID.iter().any(|(violated, _)| violated == promise), "no record breaks {promise:?}");
     }
 }
 
 #[test]
-fn a_good_record_breaks_nothing() {
-    for record in GOOD {
-        assert_eq!(broken_by(record), BTreeSet::new(), "{record}");
+fn valid_histories_have_no_violations() {
+    for history in VALID {
+        assert_eq!(violated_by(history), BTreeSet::new(), "{history}");
     }
 }
 
 #[test]
-fn memory_does_not_grow_with_the_rounds() {
+fn memory_is_bounded_across_rounds() {
     let mut ledger = Ledger::default();
     for id in 1..100 {
-        ledger.note(Time::ZERO, &Fact::Acknowledged(Kind::Schedule, id));
+        ledger.observe(Time::ZERO, &Fact::Acknowledged(Kind::Schedule, id));
         // The history is read again in every round.
-        (1..=id).for_each(|id| ledger.note(Time::ZERO, &Fact::Fired { id, seq: id }));
+        (1..=id).for_each(|id| ledger.observe(Time::ZERO, &Fact::Fired { id, seq: id }));
         assert!(ledger.len() <= RETAINED_ROUNDS);
-        ledger.settle(Time::ZERO);
+        ledger.finish_round(Time::ZERO);
     }
-    assert!(ledger.found.0.is_empty());
+    assert!(ledger.violations.0.is_empty());
 }

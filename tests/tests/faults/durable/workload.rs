@@ -9,7 +9,7 @@ use fastrand::Rng;
 use futures::executor::{block_on, block_on_stream};
 use futures::{FutureExt, StreamExt};
 use hubbub_client::reply::{ScheduleReply, TokenReply};
-use hubbub_client::{Backoff, Client, Code, Cursor, Delivery, Error, Options, Subscription, Terms};
+use hubbub_client::{Backoff, Client, Code, Cursor, Delivery, Error, Options, Subscription, ConsumerConfig};
 use hubbub_tests::wait;
 use serde_json::{json, Value};
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ const FEED: &str = "feed.>";
 /// The subscriber that keeps its own cursor. The others leave reconnecting and resuming to the library.
 const ROAMING_SUBSCRIBER: usize = 2;
 /// How long a worker may take.
-const JOB_WAIT: Duration = Duration::from_secs(3);
+const ACK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The state that all clients share.
 pub struct Workload<'a> {
@@ -39,12 +39,12 @@ pub struct Workload<'a> {
 }
 
 /// Stops the threads of a round when it is dropped, also by a panic.
-struct Running<'a> {
+struct StopGuard<'a> {
     workload: &'a Workload<'a>,
     consumers: Vec<Client>,
 }
 
-impl Drop for Running<'_> {
+impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
         self.workload.is_producing.store(false, Ordering::Relaxed);
         self.workload.is_consuming.store(false, Ordering::Relaxed);
@@ -56,36 +56,36 @@ impl<'a> Workload<'a> {
     /// Creates the persistent MQTT session, which lasts for all rounds.
     pub fn new(journal: &'a Journal, addrs: [SocketAddr; SERVERS], token: String) -> Self {
         wait::until("the MQTT session", || {
-            Mqtt::connect(addrs[0], MQTT_CLIENT_ID, &token).and_then(|mut it| it.subscribe(MQTT_TOPIC)).ok()
+            Mqtt::connect(addrs[0], MQTT_CLIENT_ID, &token).and_then(|mut mqtt| mqtt.subscribe(MQTT_TOPIC)).ok()
         });
         let (is_producing, is_consuming) = Default::default();
         Workload { journal, addrs, token, last_id: AtomicU64::new(0), is_producing, is_consuming }
     }
 
     /// Runs all clients during `faults`, and then only the consumers during `settle`.
-    pub fn run(&'a self, rng: &mut Rng, faults: impl FnOnce(), settle: impl FnOnce()) {
+    pub fn run(&'a self, rng: &mut Rng, faults: impl FnOnce(), recovery: impl FnOnce()) {
         self.is_producing.store(true, Ordering::Relaxed);
         self.is_consuming.store(true, Ordering::Relaxed);
         thread::scope(|scope| {
-            let mut running = Running { workload: self, consumers: Vec::new() };
+            let mut guard = StopGuard { workload: self, consumers: Vec::new() };
             for slot in 0..SERVERS {
-                let (worker, terms) =
-                    (self.client(slot), Terms { in_flight: 8, wait: JOB_WAIT, attempts: 1_000 });
-                running.consumers.push(worker.clone());
+                let (worker, config) =
+                    (self.client(slot), ConsumerConfig { max_in_flight: 8, ack_timeout: ACK_TIMEOUT, max_attempts: 1_000 });
+                guard.consumers.push(worker.clone());
                 let jobs = wait::until("a membership", || {
-                    block_on(worker.subscribe_jobs("workers", ["jobs.>"], terms.clone())).ok()
+                    block_on(worker.subscribe_jobs("workers", ["jobs.>"], config.clone())).ok()
                 });
                 scope.spawn(move || self.worker(&worker, jobs));
 
                 let subscriber = self.client(slot);
                 let feed = wait::until("a subscription", || block_on(subscriber.subscribe([FEED])).ok());
                 if slot == ROAMING_SUBSCRIBER {
-                    let (start, rng) = (feed.start().unwrap(), rng.fork());
+                    let (start, rng) = (feed.start_cursor().unwrap(), rng.fork());
                     scope.spawn(move || self.roam(start, rng));
                 } else {
-                    running.consumers.push(subscriber);
+                    guard.consumers.push(subscriber);
                     scope.spawn(move || {
-                        block_on_stream(feed).for_each(|delivery| self.received(slot, &delivery))
+                        block_on_stream(feed).for_each(|delivery| self.record_delivery(slot, &delivery))
                     });
                 }
             }
@@ -96,7 +96,7 @@ impl<'a> Workload<'a> {
             faults();
             self.is_producing.store(false, Ordering::Relaxed);
             producers.into_iter().for_each(|producer| producer.join().unwrap());
-            settle();
+            recovery();
         });
     }
 
@@ -138,15 +138,15 @@ impl<'a> Workload<'a> {
     /// Connects a client that moves to another server if that of `slot` fails, and retries for longer than any fault.
     fn client(&self, slot: usize) -> Client {
         let addrs: Vec<_> = (0..SERVERS).map(|n| self.addrs[(slot + n) % SERVERS].to_string()).collect();
-        let options = Options::from_servers(&addrs.join(",")).token(&self.token).follow(false);
-        let options = options.dead_after(wire::TIMEOUT).command_timeout(wait::PATIENCE);
+        let options = Options::from_servers(&addrs.join(",")).token(&self.token).follow_redirects(false);
+        let options = options.idle_timeout(wire::TIMEOUT).command_timeout(wait::DEFAULT_TIMEOUT);
         let options = options.backoff(Backoff { max: Duration::from_secs(1), ..Backoff::default() });
-        block_on(options.connect_timeout(wait::PATIENCE).connect()).unwrap()
+        block_on(options.connect_timeout(wait::DEFAULT_TIMEOUT).connect()).unwrap()
     }
 
     /// Connects a client that stays with one server.
     fn login(&self, slot: usize, token: &str) -> Result<Client, Error> {
-        let options = Options::new(self.addrs[slot].to_string()).token(token).reconnect(false).follow(false);
+        let options = Options::new(self.addrs[slot].to_string()).token(token).reconnect(false).follow_redirects(false);
         block_on(options.connect_timeout(wire::TIMEOUT).command_timeout(wire::TIMEOUT).connect())
     }
 
@@ -160,25 +160,25 @@ impl<'a> Workload<'a> {
         for _ in 0..rng.u32(1..8) {
             let (id, channel) = (self.next_id(), channels[rng.usize(..channels.len())]);
             self.journal
-                .comment(format_args!("publishing {id} to {channel} through {}", client.server().server));
-            if block_on(client.publish_with(channel, (id, publisher)).forget()).is_ok() {
+                .comment(format_args!("publishing {id} to {channel} through {}", client.server_info().server));
+            if block_on(client.publish_with(channel, (id, publisher)).send_unacked()).is_ok() {
                 sent.push(id);
             }
             thread::sleep(Duration::from_millis(rng.u64(..20)));
         }
         match block_on(client.flush()) {
-            Ok(()) => sent.into_iter().for_each(|id| self.journal.note(Fact::Acknowledged(kind, id))),
+            Ok(()) => sent.into_iter().for_each(|id| self.journal.record(Fact::Acknowledged(kind, id))),
             Err(error) => self.journal.comment(format_args!("in doubt: {sent:?}: {error}")),
         }
     }
 
-    fn received(&self, subscriber: usize, delivery: &Delivery) {
+    fn record_delivery(&self, subscriber: usize, delivery: &Delivery) {
         match delivery {
             Delivery::Message(message) if message.channel == "feed.live" => {}
             Delivery::Message(message) => {
                 let (id, publisher): (u64, usize) = serde_json::from_str(message.data.get()).unwrap();
                 let stream = format!("{publisher} {}", message.channel);
-                self.journal.note(Fact::Received { id, subscriber, stream });
+                self.journal.record(Fact::Received { id, subscriber, stream });
             }
             other => self.journal.comment(format_args!("subscriber {subscriber}: {other:?}")),
         }
@@ -197,7 +197,7 @@ impl<'a> Workload<'a> {
             // It may leave in the middle of the replay.
             thread::sleep(Duration::from_millis(rng.u64(..1_500)));
             while let Some(Some(delivery)) = feed.next().now_or_never() {
-                self.received(ROAMING_SUBSCRIBER, &delivery);
+                self.record_delivery(ROAMING_SUBSCRIBER, &delivery);
                 if let Delivery::Message(message) = delivery {
                     cursor = Cursor::advance(Some(cursor), message.id.unwrap());
                 }
@@ -213,14 +213,14 @@ impl<'a> Workload<'a> {
             let Delivery::Message(job) = delivery else { continue };
             let ((id, _), attempt) =
                 (serde_json::from_str::<(u64, usize)>(job.data.get()).unwrap(), job.attempt);
-            self.journal.note(Fact::JobDelivered { id, attempt });
+            self.journal.record(Fact::JobDelivered { id, attempt });
             // Some jobs are abandoned at first, so their lease has to expire.
             if attempt == 1 && id % 50 == 0 {
                 continue;
             }
-            self.journal.note(Fact::JobProcessed(id));
+            self.journal.record(Fact::JobProcessed(id));
             if block_on(client.ack(&job)).is_ok() {
-                self.journal.note(Fact::JobAcked { id, attempt });
+                self.journal.record(Fact::JobAcked { id, attempt });
             }
         }
     }
@@ -234,7 +234,7 @@ impl<'a> Workload<'a> {
         let scheduled: ScheduleReply =
             block_on(self.login(rng.usize(..SERVERS), &self.token)?.command("schedule", schedule))?;
         if !is_first && rng.u32(..3) > 0 {
-            self.journal.note(Fact::Acknowledged(Kind::Schedule, id));
+            self.journal.record(Fact::Acknowledged(Kind::Schedule, id));
             return Ok(());
         }
 
@@ -243,10 +243,10 @@ impl<'a> Workload<'a> {
         let kind = match block_on(client.command::<Value>("cancel", json!({"schedule_id": scheduled.id}))) {
             Ok(_) => Kind::Cancellation,
             // It was too late.
-            Err(Error::Refused(refusal)) if refusal.code == Code::BadArgument => Kind::Schedule,
+            Err(Error::Rejected(error)) if error.code == Code::BadArgument => Kind::Schedule,
             Err(error) => return Err(error),
         };
-        self.journal.note(Fact::Acknowledged(kind, id));
+        self.journal.record(Fact::Acknowledged(kind, id));
         Ok(())
     }
 
@@ -257,10 +257,10 @@ impl<'a> Workload<'a> {
             if let Ok(mut device) = Mqtt::connect(self.addrs[slot], MQTT_CLIENT_ID, &self.token) {
                 self.journal.comment(format_args!("the MQTT device is connected to slot {slot}"));
                 if !device.is_resumed {
-                    self.journal.note(Fact::SessionLost);
+                    self.journal.record(Fact::SessionLost);
                 }
-                let note = |payload: &str| self.journal.note(Fact::MqttReceived(payload.parse().unwrap()));
-                let _ = (0..rng.u32(1..60)).try_for_each(|_| device.receive(note));
+                let record = |payload: &str| self.journal.record(Fact::MqttReceived(payload.parse().unwrap()));
+                let _ = (0..rng.u32(1..60)).try_for_each(|_| device.receive(record));
                 self.journal.comment(format_args!("the MQTT device is away"));
             }
             thread::sleep(Duration::from_millis(rng.u64(..700)));
@@ -274,7 +274,7 @@ impl<'a> Workload<'a> {
             let id = self.next_id();
             self.journal.comment(format_args!("publishing MQTT message {id} to slot {slot}"));
             sensor.publish(MQTT_TOPIC, &id.to_string())?;
-            self.journal.note(Fact::Acknowledged(Kind::Mqtt, id));
+            self.journal.record(Fact::Acknowledged(Kind::Mqtt, id));
         }
         Ok(())
     }
@@ -284,7 +284,7 @@ impl<'a> Workload<'a> {
         if let Ok((200, body)) = wire::http(addr, "PUT /photos?filename=a.bin", &self.token, &content(id)) {
             let reply: Value = serde_json::from_slice(&body).unwrap();
             let url = reply["attachment"]["url"].as_str().unwrap();
-            self.journal.note(Fact::Uploaded { id, path: url[url.find("/file/").unwrap()..].to_owned() });
+            self.journal.record(Fact::Uploaded { id, path: url[url.find("/file/").unwrap()..].to_owned() });
         }
     }
 
@@ -298,10 +298,10 @@ impl<'a> Workload<'a> {
 
         let admin = self.login(rng.usize(..SERVERS), &self.token)?;
         block_on(admin.command::<Value>("token", json!({"action": "delete", "of": token.id})))?;
-        self.journal.note(Fact::Revoked {
+        self.journal.record(Fact::Revoked {
             id: self.next_id(),
             secret: token.token,
-            server: admin.server().server,
+            server: admin.server_info().server,
         });
         Ok(())
     }
@@ -315,23 +315,23 @@ impl<'a> Workload<'a> {
 
     fn try_login(&self, id: u64, secret: &str, slot: usize) {
         let (server, is_accepted) = match self.login(slot, secret) {
-            Ok(client) => (client.server().server, true),
-            Err(Error::Refused(refusal)) if refusal.code == Code::NotAllowed => (String::new(), false),
+            Ok(client) => (client.server_info().server, true),
+            Err(Error::Rejected(error)) if error.code == Code::NotAllowed => (String::new(), false),
             Err(_) => return,
         };
-        self.journal.note(Fact::Login { id, slot, server, is_accepted });
+        self.journal.record(Fact::Login { id, slot, server, is_accepted });
     }
 
     /// Checks the outstanding attachments and revocations, and reads the published schedules. Returns whether no schedule or job
     /// was left in the database before that, so that none can still be delivered.
     pub fn audit(&self) -> Result<bool, Error> {
         let admin = self.login(0, &self.token)?;
-        let ask = |op, args| block_on(admin.command::<Value>(op, args));
-        let (schedules, groups) = (ask("schedules", json!({}))?, ask("groups", json!({}))?);
-        let history = ask("history", json!({"channel": ALARMS, "limit": 1_000}))?;
+        let command = |op, args| block_on(admin.command::<Value>(op, args));
+        let (schedules, groups) = (command("schedules", json!({}))?, command("groups", json!({}))?);
+        let history = command("history", json!({"channel": ALARMS, "limit": 1_000}))?;
         for message in history["messages"].as_array().unwrap() {
             let (id, seq) = (message["data"].as_u64().unwrap(), message["seq"].as_u64().unwrap());
-            self.journal.note(Fact::Fired { id, seq });
+            self.journal.record(Fact::Fired { id, seq });
         }
 
         let outstanding = self.journal.ledger().outstanding();
@@ -341,9 +341,9 @@ impl<'a> Workload<'a> {
                 Kind::Attachment => {
                     match wire::http(self.addrs[slot], &format!("GET {handle}"), &self.token, b"") {
                         Ok((200, body)) if body == content(id) => {
-                            self.journal.note(Fact::Downloaded { id, slot })
+                            self.journal.record(Fact::Downloaded { id, slot })
                         }
-                        Ok((200 | 404, _)) => self.journal.note(Fact::Damaged { id, slot }),
+                        Ok((200 | 404, _)) => self.journal.record(Fact::Damaged { id, slot }),
                         _ => {}
                     }
                 }

@@ -1,6 +1,6 @@
 //! How connections of the protocol end: silence, a drain, a shutdown and who may ask for one.
 
-use super::{Form, Talk, FORMS};
+use super::{Form, Connection, FORMS};
 use hubbub_tests::wire::frame;
 use hubbub_tests::{Encoding, Hub};
 use serde_json::json;
@@ -9,130 +9,130 @@ use std::time::{Duration, Instant};
 const NOT_ALLOWED: &str = "this server is shut down by its operators, who send their token (as token in the data), or by any client on its loopback where it runs with --allow-shutdown";
 
 #[test]
-fn a_silent_connection_is_told_so_and_closed() {
+fn idle_connection_receives_close_response() {
     let hub = Hub::with(["--persistent-timeout", "1s"]);
     for form in FORMS {
-        let since = Instant::now();
-        let mut talk = Talk::open(&hub, form);
-        talk.hears(&form.bare_answer("Close", "null"));
-        talk.is_over();
-        assert!(since.elapsed() >= Duration::from_secs(1), "{:?}", since.elapsed());
-        let closed = hub.client(Encoding::Json).ask("clients closed").json()["clients"][0].clone();
+        let started = Instant::now();
+        let mut conn = Connection::open(&hub, form);
+        conn.expect_frame(&form.raw_response("Close", "null"));
+        conn.expect_closed();
+        assert!(started.elapsed() >= Duration::from_secs(1), "{:?}", started.elapsed());
+        let closed = hub.client(Encoding::Json).call("clients closed").json()["clients"][0].clone();
         assert_eq!(closed["reason"], "timeout: nothing was said for 1 s");
     }
 }
 
 #[test]
-fn waiting_for_an_answer_is_not_silence() {
+fn pending_request_suspends_idle_timeout() {
     let hub = Hub::with(["--persistent-timeout", "3s"]);
     let mut worker = hub.client(Encoding::Json);
-    worker.ask("serve slow").ok();
-    let mut talk = Talk::open(&hub, Form::Plain);
-    talk.ask("Slow", "null");
-    talk.hears_error(408, "slow did not answer within 5000 ms");
-    talk.is_alive();
-    talk.hears(&Form::Plain.bare_answer("Close", "null"));
-    talk.is_over();
+    worker.call("serve slow").ok();
+    let mut conn = Connection::open(&hub, Form::Plain);
+    conn.send_request("Slow", "null");
+    conn.expect_error(408, "slow did not answer within 5000 ms");
+    conn.assert_alive();
+    conn.expect_frame(&Form::Plain.raw_response("Close", "null"));
+    conn.expect_closed();
 }
 
 #[test]
-fn a_drain_says_goodbye_in_the_protocol() {
+fn drain_sends_close_response() {
     let mut hub = Hub::start();
-    let mut talks = FORMS.map(|form| Talk::open(&hub, form));
-    let mut modules = Talk::connect(&hub, Form::Pickle);
-    modules.say(r#"{"py/object": "a.prequests.OpenRequest", "data": null}"#);
-    modules.next().unwrap();
+    let mut conns = FORMS.map(|form| Connection::open(&hub, form));
+    let mut custom_module = Connection::connect(&hub, Form::Pickle);
+    custom_module.send(r#"{"py/object": "a.prequests.OpenRequest", "data": null}"#);
+    custom_module.read_frame().unwrap();
     hub.terminate();
-    for talk in &mut talks {
-        let goodbye = talk.form.bare_answer("Close", "null");
-        talk.hears(&goodbye);
-        talk.is_over();
+    for conn in &mut conns {
+        let close = conn.form.raw_response("Close", "null");
+        conn.expect_frame(&close);
+        conn.expect_closed();
     }
-    modules.hears(r#"{"py/object": "a.presponses.CloseResponse", "data": null}"#);
-    modules.is_over();
-    drop((talks, modules));
-    assert!(hub.wait_end().success());
+    custom_module.expect_frame(r#"{"py/object": "a.presponses.CloseResponse", "data": null}"#);
+    custom_module.expect_closed();
+    drop((conns, custom_module));
+    assert!(hub.wait_exit().success());
 }
 
 #[test]
-fn a_shutdown_is_for_operators() {
+fn shutdown_requires_operator() {
     let hub = Hub::start();
     for form in FORMS {
-        let mut talk = Talk::open(&hub, form);
-        talk.ask("Shutdown", "null");
-        talk.hears_error(403, NOT_ALLOWED);
-        talk.is_alive();
+        let mut conn = Connection::open(&hub, form);
+        conn.send_request("Shutdown", "null");
+        conn.expect_error(403, NOT_ALLOWED);
+        conn.assert_alive();
     }
 }
 
 #[test]
-fn with_allow_shutdown_any_client_of_the_machine_may_ask_for_it() {
+fn allow_shutdown_permits_any_local_client() {
     for form in FORMS {
         let mut hub = Hub::with(["--allow-shutdown"]);
-        let mut other = Talk::open(&hub, form);
-        let mut talk = Talk::open(&hub, form);
-        talk.ask("Shutdown", "null");
-        talk.hears(&form.bare_answer("Shutdown", "null"));
-        for talk in [&mut talk, &mut other] {
-            talk.hears(&form.bare_answer("Close", "null"));
-            talk.is_over();
+        let mut other = Connection::open(&hub, form);
+        let mut conn = Connection::open(&hub, form);
+        conn.send_request("Shutdown", "null");
+        conn.expect_frame(&form.raw_response("Shutdown", "null"));
+        for conn in [&mut conn, &mut other] {
+            conn.expect_frame(&form.raw_response("Close", "null"));
+            conn.expect_closed();
         }
-        drop((talk, other));
-        assert!(hub.wait_end().success());
+        drop((conn, other));
+        assert!(hub.wait_exit().success());
     }
 }
 
 #[test]
-fn an_open_while_the_server_shuts_down_is_refused() {
+fn open_during_shutdown_is_rejected() {
     for form in FORMS {
         let mut hub = Hub::with(["--allow-shutdown"]);
-        let mut talk = Talk::open(&hub, form);
+        let mut conn = Connection::open(&hub, form);
         let both = [form.request("Shutdown", "null"), form.request("Open", "null")];
-        talk.socket.send(both.map(|body| frame(body.as_bytes())).concat());
-        talk.hears(&form.bare_answer("Shutdown", "null"));
-        talk.hears_error(400, "Shutting down, not accepting connections.");
-        talk.is_over();
-        drop(talk);
-        assert!(hub.wait_end().success());
+        conn.socket.send(both.map(|body| frame(body.as_bytes())).concat());
+        conn.expect_frame(&form.raw_response("Shutdown", "null"));
+        conn.expect_error(400, "Shutting down, not accepting connections.");
+        conn.expect_closed();
+        drop(conn);
+        assert!(hub.wait_exit().success());
     }
 }
 
 #[test]
-fn an_operator_may_ask_for_a_shutdown_with_the_token() {
+fn operator_token_authorizes_shutdown() {
     for form in FORMS {
         let mut hub = Hub::start();
-        let mut talk = Talk::open(&hub, form);
-        talk.ask("Shutdown", r#"{"token": "wrong"}"#);
-        talk.hears_error(403, NOT_ALLOWED);
-        talk.ask("Shutdown", &format!(r#"{{"token": "{}"}}"#, hub.token()));
-        talk.hears(&form.bare_answer("Shutdown", "null"));
-        talk.hears(&form.bare_answer("Close", "null"));
-        talk.is_over();
-        drop(talk);
-        assert!(hub.wait_end().success());
+        let mut conn = Connection::open(&hub, form);
+        conn.send_request("Shutdown", r#"{"token": "wrong"}"#);
+        conn.expect_error(403, NOT_ALLOWED);
+        conn.send_request("Shutdown", &format!(r#"{{"token": "{}"}}"#, hub.token()));
+        conn.expect_frame(&form.raw_response("Shutdown", "null"));
+        conn.expect_frame(&form.raw_response("Close", "null"));
+        conn.expect_closed();
+        drop(conn);
+        assert!(hub.wait_exit().success());
     }
 }
 
 #[test]
-fn a_shutdown_waits_for_answers_that_are_owed() {
+fn shutdown_waits_for_pending_responses() {
     for form in FORMS {
         let mut hub = Hub::with(["--allow-shutdown"]);
-        let (mut other, mut talk) = (Talk::open(&hub, form), Talk::open(&hub, form));
+        let (mut other, mut conn) = (Connection::open(&hub, form), Connection::open(&hub, form));
         let mut worker = hub.client(Encoding::Json);
-        worker.ask("serve slow").ok();
-        other.ask("Slow", "null");
+        worker.call("serve slow").ok();
+        other.send_request("Slow", "null");
         let request = worker.event();
-        talk.ask("Shutdown", "null");
-        talk.hears(&form.bare_answer("Shutdown", "null"));
-        talk.hears(&form.bare_answer("Close", "null"));
+        conn.send_request("Shutdown", "null");
+        conn.expect_frame(&form.raw_response("Shutdown", "null"));
+        conn.expect_frame(&form.raw_response("Close", "null"));
         let id = request.get("request_id").clone();
-        worker.ask_object(json!({"op": "respond", "request_id": id, "data": "done"})).ok();
-        other.hears(&form.bare_answer("Slow", r#""done""#));
-        other.hears(&form.bare_answer("Close", "null"));
-        for talk in [&mut talk, &mut other] {
-            talk.is_over();
+        worker.call_json(json!({"op": "respond", "request_id": id, "data": "done"})).ok();
+        other.expect_frame(&form.raw_response("Slow", r#""done""#));
+        other.expect_frame(&form.raw_response("Close", "null"));
+        for conn in [&mut conn, &mut other] {
+            conn.expect_closed();
         }
-        drop((talk, other, worker));
-        assert!(hub.wait_end().success());
+        drop((conn, other, worker));
+        assert!(hub.wait_exit().success());
     }
 }

@@ -1,6 +1,6 @@
 //! The client side, against the real hub: the library's connection, and `hubbub persistent`.
 
-use super::{Form, Talk, FORMS};
+use super::{Form, Connection, FORMS};
 use futures::executor::block_on;
 use hubbub_client::persistent::{Error, Options};
 use hubbub_tests::{hubbub, Hub};
@@ -15,14 +15,14 @@ fn options(hub: &Hub, form: Form) -> Options {
 }
 
 #[test]
-fn typed_requests_are_answered() {
+fn typed_request_gets_typed_response() {
     #[derive(Serialize)]
-    struct Ask<'a> {
+    struct UuidRequest<'a> {
         title: &'a str,
     }
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
-    struct Answer {
+    struct UuidResponse {
         title: String,
         uuid: String,
     }
@@ -31,10 +31,10 @@ fn typed_requests_are_answered() {
         for form in FORMS {
             let connection = options(&hub, form).connect().await.unwrap();
             assert_eq!(connection.process_id(), u64::from(hub.process().0));
-            let Answer { title, uuid } = connection.call("uuid", &Ask { title: "a book" }).await.unwrap();
+            let UuidResponse { title, uuid } = connection.call("uuid", &UuidRequest { title: "a book" }).await.unwrap();
             assert!(title == "a book" && uuid.len() == 32);
-            let refused = connection.shutdown().await.unwrap_err();
-            assert!(matches!(refused, Error::Refused { code: 403, .. }), "{refused}");
+            let error = connection.shutdown().await.unwrap_err();
+            assert!(matches!(error, Error::Rejected { code: 403, .. }), "{error}");
             connection.ping().await.unwrap();
             connection.close().await.unwrap();
         }
@@ -42,31 +42,31 @@ fn typed_requests_are_answered() {
 }
 
 #[test]
-fn pings_keep_a_connection_beyond_the_servers_limit() {
+fn keep_alive_outlasts_idle_timeout() {
     let hub = Hub::with(["--persistent-timeout", "3s"]);
     block_on(async {
-        let mut kept = Vec::new();
+        let mut connections = Vec::new();
         for form in FORMS {
             let options = options(&hub, form).keep_alive(Some(Duration::from_millis(200)));
-            kept.push(options.connect().await.unwrap());
+            connections.push(options.connect().await.unwrap());
         }
         // The server's own patience is the clock: twice a connection that is not kept ends.
         for form in FORMS {
-            let mut silent = Talk::open(&hub, form);
-            silent.hears(&form.bare_answer("Close", "null"));
+            let mut idle = Connection::open(&hub, form);
+            idle.expect_frame(&form.raw_response("Close", "null"));
         }
-        for connection in kept {
+        for connection in connections {
             assert_eq!(connection.request("reverse", "abc").await.unwrap().get(), r#""cba""#);
         }
     });
 }
 
 #[test]
-fn the_command_asks_in_both_forms() {
+fn cli_works_in_both_forms() {
     let hub = Hub::start();
     let pid = hub.process().0;
-    for more in [&[][..], &["--pickle"]] {
-        let run = |args: &[&str]| hubbub(&hub, [&["persistent"], args, more].concat());
+    for extra_args in [&[][..], &["--pickle"]] {
+        let run = |args: &[&str]| hubbub(&hub, [&["persistent"], args, extra_args].concat());
         let pings = run(&["ping", "--count", "3", "--interval", "0"]);
         let pongs = pings.ok().lines().filter(|line| line.starts_with(&format!("pong from process {pid}: ")));
         assert_eq!(pongs.count(), 3);
@@ -85,31 +85,31 @@ fn the_command_asks_in_both_forms() {
         assert!(run(&["bench", "--service", "nonsense"]).failed(1).contains("there is no service nonsense"));
         assert!(run(&["shutdown"]).failed(1).contains("(403)"));
     }
-    let elsewhere = hubbub(&hub, ["persistent", "ping", "--at", "127.0.0.1:1", "--timeout", "2s"]);
-    elsewhere.failed(3);
+    let unreachable = hubbub(&hub, ["persistent", "ping", "--at", "127.0.0.1:1", "--timeout", "2s"]);
+    unreachable.failed(3);
 }
 
 #[test]
-fn names_are_normalised() {
+fn names_are_normalized() {
     let hub = Hub::start();
-    let said = hubbub(&hub, ["persistent", "normalize", "DR.  MÜLLER, Anna", "acme gmbh"]);
-    assert_eq!(said.ok(), "Anna Müller\nAcme GmbH\n");
+    let output = hubbub(&hub, ["persistent", "normalize", "DR.  MÜLLER, Anna", "acme gmbh"]);
+    assert_eq!(output.ok(), "Anna Müller\nAcme GmbH\n");
 }
 
 #[test]
-fn the_command_stops_a_server_that_allows_it() {
-    for more in [&[][..], &["--pickle"]] {
+fn cli_shutdown_works_with_allow_shutdown() {
+    for extra_args in [&[][..], &["--pickle"]] {
         let mut hub = Hub::with(["--allow-shutdown"]);
-        let said = hubbub(&hub, [&["persistent", "shutdown"], more].concat());
-        assert!(said.ok().contains(&format!("process {} at", hub.process().0)), "{said:?}");
-        assert!(hub.wait_end().success());
+        let output = hubbub(&hub, [&["persistent", "shutdown"], extra_args].concat());
+        assert!(output.ok().contains(&format!("process {} at", hub.process().0)), "{output:?}");
+        assert!(hub.wait_exit().success());
     }
 }
 
 #[test]
-fn the_command_stops_a_server_for_its_operator() {
+fn cli_shutdown_works_for_operator() {
     let mut hub = Hub::start();
-    let folder = hub.data_dir().to_str().unwrap().to_owned();
-    hubbub(&hub, ["persistent", "shutdown", "--data-dir", &folder]).ok();
-    assert!(hub.wait_end().success());
+    let data_dir = hub.data_dir().to_str().unwrap().to_owned();
+    hubbub(&hub, ["persistent", "shutdown", "--data-dir", &data_dir]).ok();
+    assert!(hub.wait_exit().success());
 }

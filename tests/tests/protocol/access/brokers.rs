@@ -1,7 +1,7 @@
 //! The permission matrix for MQTT and NATS. Each operation needs the same rights as its native command, and counts as allowed
 //! only if it has its effect.
 
-use super::{closed, may};
+use super::{restrict, permission_matrix};
 use hubbub_tests::brokers::{packet, text, Connect, Mqtt, Nats};
 use hubbub_tests::{Client, Hub};
 
@@ -19,16 +19,16 @@ struct Attempt<'a> {
 /// The name of an operation, the equivalent native command, and a function that returns whether it took effect.
 type Row = (&'static str, &'static str, fn(&mut Attempt<'_>) -> bool);
 
-fn check(rows: &[Row]) {
-    let hub = closed(Hub::with(["--nats", "127.0.0.1:0"]));
+fn assert_permissions(rows: &[Row]) {
+    let hub = restrict(Hub::with(["--nats", "127.0.0.1:0"]));
     let mut admin = hub.operator();
     // Anonymous clients get past CONNECT, and NATS clients can receive replies and discover services.
-    admin.ask("allow everyone lobby read-write").ok();
-    admin.ask("allow everyone %24SRV.> read-write").ok();
+    admin.call("allow everyone lobby read-write").ok();
+    admin.call("allow everyone %24SRV.> read-write").ok();
     let mut token =
-        |of: &str| admin.ask(&format!("token create {of}")).json()["token"].as_str().unwrap().to_owned();
+        |arguments: &str| admin.call(&format!("token create {arguments}")).json()["token"].as_str().unwrap().to_owned();
     let narrow =
-        |right| format!("root can={right}=team.>,{right}=service:>,read-write=lobby,read-write=%24SRV.>");
+        |permission| format!("root can={permission}=team.>,{permission}=service:>,read-write=lobby,read-write=%24SRV.>");
     let principals = [
         ("anonymous", "stranger", String::new()),
         ("no-rules", "stranger", token("target")),
@@ -39,12 +39,12 @@ fn check(rows: &[Row]) {
         ("admin", "admin", token("root")),
     ];
 
-    for (operation, verb, run) in rows {
-        for (principal, column, token) in &principals {
+    for (operation, command, run) in rows {
+        for (principal, role, token) in &principals {
             let name = format!("{operation}-{principal}");
             let mut attempt = Attempt { hub: &hub, admin: hub.operator(), token, name };
-            attempt.admin.ask(&format!("create {}", attempt.channel())).ok();
-            assert_eq!(run(&mut attempt), may(verb).1.contains(column), "{operation} as {principal}");
+            attempt.admin.call(&format!("create {}", attempt.channel())).ok();
+            assert_eq!(run(&mut attempt), permission_matrix(command).1.contains(role), "{operation} as {principal}");
         }
     }
 }
@@ -59,11 +59,11 @@ impl Attempt<'_> {
     }
 
     fn has_message(&mut self) -> bool {
-        !self.admin.ask(&format!("history {}", self.channel())).rows().is_empty()
+        !self.admin.call(&format!("history {}", self.channel())).rows().is_empty()
     }
 
     fn mqtt(&self, token: &str) -> Mqtt {
-        let client = Connect { token, ..Connect::default() }.to(self.hub);
+        let client = Connect { token, ..Connect::default() }.connect(self.hub);
         assert_eq!(client.code, 0);
         client
     }
@@ -72,7 +72,7 @@ impl Attempt<'_> {
         let mut client = self.mqtt(self.token);
         let packet_id: &[u8] = if qos == 0 { &[] } else { &[0, 1] };
         client.socket.send(packet(0x30 | qos << 1, &[&text(&self.topic()), packet_id, b"\0hi"]));
-        client.leave();
+        client.disconnect();
         self.has_message()
     }
 
@@ -83,17 +83,17 @@ impl Attempt<'_> {
         let is_allowed = self.mqtt(self.token).publish(&topic, payload, true) != NOT_AUTHORIZED;
         admin.subscribe(&topic, 0);
         match if is_allowed { payload } else { "old" } {
-            "" => admin.nothing_more(),
-            retained => assert_eq!(admin.take(), format!("{topic} {retained}")),
+            "" => admin.assert_no_packets(),
+            retained => assert_eq!(admin.receive_and_ack(), format!("{topic} {retained}")),
         }
         is_allowed
     }
 
     fn mqtt_will(&mut self) -> bool {
         let connect = Connect { id: &self.name, token: self.token, ..Connect::default() };
-        let device = Connect { will: Some((&self.topic(), 0)), ..connect }.to(self.hub);
+        let device = Connect { will: Some((&self.topic(), 0)), ..connect }.connect(self.hub);
         // A takeover publishes the will before its CONNACK.
-        assert_eq!([device.code, connect.to(self.hub).code], [0; 2]);
+        assert_eq!([device.code, connect.connect(self.hub).code], [0; 2]);
         self.has_message()
     }
 
@@ -108,16 +108,16 @@ impl Attempt<'_> {
             admin.publish(&topic, "hi", false);
         }
         if is_allowed {
-            assert_eq!(client.take(), format!("{topic} hi"));
+            assert_eq!(client.receive_and_ack(), format!("{topic} hi"));
         }
-        client.nothing_more();
+        client.assert_no_packets();
         is_allowed
     }
 
     /// Sends `lines`, in which `@` stands for the channel, and returns the connection and the response.
     fn nats(&self, lines: &str) -> (Nats, String) {
-        let mut client = Nats::to(self.hub, self.token);
-        let response = client.say(&lines.replace('@', &self.channel()));
+        let mut client = Nats::connect(self.hub, self.token);
+        let response = client.exchange(&lines.replace('@', &self.channel()));
         (client, response)
     }
 
@@ -129,27 +129,27 @@ impl Attempt<'_> {
 
     fn nats_subscribe(&mut self, lines: &str) -> bool {
         let (mut client, response) = self.nats(lines);
-        self.admin.ask(&format!("publish {} hi", self.channel())).ok();
+        self.admin.call(&format!("publish {} hi", self.channel())).ok();
         let is_allowed = !response.contains("Permissions Violation");
-        assert_eq!(client.say("PONG").ends_with("|hi"), is_allowed);
+        assert_eq!(client.exchange("PONG").ends_with("|hi"), is_allowed);
         is_allowed
     }
 
     fn nats_request(&mut self) -> bool {
-        self.admin.ask(&format!("serve {}", self.channel())).ok();
+        self.admin.call(&format!("serve {}", self.channel())).ok();
         let _connection = self.nats("SUB lobby 1|PUB @ lobby 2|hi");
-        self.admin.events_so_far().iter().any(|event| event.get("event") == "request")
+        self.admin.drain_events().iter().any(|event| event.get("event") == "request")
     }
 
     fn nats_serve(&mut self) -> bool {
         let _connection = self.nats("SUB $SRV.PING 1|SUB @ q 2");
-        self.admin.ask("services").rows().concat().contains(&self.channel())
+        self.admin.call("services").rows().concat().contains(&self.channel())
     }
 }
 
 #[test]
-fn mqtt() {
-    check(&[
+fn mqtt_operations_enforce_permissions() {
+    assert_permissions(&[
         ("qos0", "publish", |a| a.mqtt_publish(0)),
         ("qos1", "publish", |a| a.mqtt_publish(1)),
         ("qos2", "publish", |a| a.mqtt_publish(2)),
@@ -164,8 +164,8 @@ fn mqtt() {
 }
 
 #[test]
-fn nats() {
-    check(&[
+fn nats_operations_enforce_permissions() {
+    assert_permissions(&[
         ("pub", "publish", |a| a.nats_publish("PUB @ 2|hi")),
         ("pub-reply", "publish", |a| a.nats_publish("PUB @ lobby 2|hi")),
         ("hpub", "publish", |a| a.nats_publish("HPUB @ 18 20|NATS/1.0|a: b||hi")),

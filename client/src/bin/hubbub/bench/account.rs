@@ -5,7 +5,7 @@ use super::stamp::Stamp;
 
 /// The books of one subscriber.
 #[derive(Debug)]
-pub struct Account {
+pub struct Tally {
     publishers: Vec<Publisher>,
     /// Where the last message came from: the next one is likely from there, too.
     last: usize,
@@ -14,7 +14,7 @@ pub struct Account {
     /// Messages that came a second time, or behind later ones.
     pub repeated: u64,
     /// Messages of clients that have nothing to do with the run.
-    pub others: u64,
+    pub unrelated: u64,
 }
 
 #[derive(Debug)]
@@ -26,33 +26,33 @@ struct Publisher {
     next: u64,
 }
 
-impl Account {
+impl Tally {
     /// The books of a subscriber to publishers of these names, that send so many messages each.
     pub fn new(publishers: impl IntoIterator<Item = (String, u64)>) -> Self {
         let publishers = publishers.into_iter();
         let publishers = publishers.map(|(name, total)| Publisher { name, total, next: 0 }).collect();
-        Account { publishers, last: 0, received: 0, repeated: 0, others: 0 }
+        Tally { publishers, last: 0, received: 0, repeated: 0, unrelated: 0 }
     }
 
     /// Enters a message. Returns its publisher, when it belongs to the run and comes for the first
     /// time, and how far that publisher's messages are now.
-    pub fn enter(&mut self, from: &str, stamp: Option<Stamp>) -> Option<(usize, u64)> {
-        let known = |at: &usize| self.publishers.get(*at).is_some_and(|p| p.name == from);
-        let at =
-            Some(self.last).filter(known).or_else(|| self.publishers.iter().position(|p| p.name == from));
-        let Some((at, number)) = at.zip(stamp.map(|stamp| stamp.number)) else {
-            self.others += 1;
+    pub fn record(&mut self, from: &str, stamp: Option<Stamp>) -> Option<(usize, u64)> {
+        let is_sender = |index: &usize| self.publishers.get(*index).is_some_and(|p| p.name == from);
+        let index =
+            Some(self.last).filter(is_sender).or_else(|| self.publishers.iter().position(|p| p.name == from));
+        let Some((index, number)) = index.zip(stamp.map(|stamp| stamp.number)) else {
+            self.unrelated += 1;
             return None;
         };
-        self.last = at;
-        let publisher = &mut self.publishers[at];
+        self.last = index;
+        let publisher = &mut self.publishers[index];
         if number < publisher.next {
             self.repeated += 1;
             return None;
         }
         publisher.next = number + 1;
         self.received += 1;
-        Some((at, publisher.next))
+        Some((index, publisher.next))
     }
 
     /// Whether nothing more is to come.
@@ -77,18 +77,18 @@ mod tests {
     }
 
     #[test]
-    fn holes_repetitions_and_strangers_are_told_apart() {
-        let mut account = Account::new([("a".to_owned(), 3), ("b".to_owned(), 2)]);
-        assert_eq!(account.enter("a", stamp(0)), Some((0, 1)));
-        assert_eq!(account.enter("b", stamp(0)), Some((1, 1)));
-        assert_eq!(account.enter("a", stamp(2)), Some((0, 3)), "1 is a hole");
-        assert_eq!(account.enter("a", stamp(1)), None, "too late is out of order");
-        assert_eq!(account.enter("b", stamp(0)), None);
-        assert_eq!(account.enter("c", stamp(1)), None);
-        assert_eq!(account.enter("b", None), None);
-        assert!(!account.is_complete());
-        assert_eq!(account.enter("b", stamp(1)), Some((1, 2)));
-        assert!(account.is_complete());
-        assert_eq!((account.received, account.repeated, account.others, account.missing()), (4, 2, 2, 1));
+    fn distinguishes_gaps_duplicates_and_unrelated_messages() {
+        let mut tally = Tally::new([("a".to_owned(), 3), ("b".to_owned(), 2)]);
+        assert_eq!(tally.record("a", stamp(0)), Some((0, 1)));
+        assert_eq!(tally.record("b", stamp(0)), Some((1, 1)));
+        assert_eq!(tally.record("a", stamp(2)), Some((0, 3)), "1 is a hole");
+        assert_eq!(tally.record("a", stamp(1)), None, "too late is out of order");
+        assert_eq!(tally.record("b", stamp(0)), None);
+        assert_eq!(tally.record("c", stamp(1)), None);
+        assert_eq!(tally.record("b", None), None);
+        assert!(!tally.is_complete());
+        assert_eq!(tally.record("b", stamp(1)), Some((1, 2)));
+        assert!(tally.is_complete());
+        assert_eq!((tally.received, tally.repeated, tally.unrelated, tally.missing()), (4, 2, 2, 1));
     }
 }

@@ -31,11 +31,11 @@ The benchmark's clients need processor time too: run them on another machine to 
 exit code is 1 if a message was lost.")]
 pub struct BenchArgs {
     #[command(subcommand)]
-    kind: Kind,
+    kind: BenchCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Kind {
+enum BenchCommand {
     Pub(publishing::PubArgs),
     Sub(subscribing::SubArgs),
     Request(requesting::RequestArgs),
@@ -44,8 +44,8 @@ enum Kind {
 /// `hubbub bench`
 pub async fn run(globals: &Globals, args: BenchArgs) -> Result<(), Failure> {
     match args.kind {
-        Kind::Pub(args) => publishing::run(globals, args).await,
-        Kind::Sub(args) => subscribing::run(globals, args).await,
-        Kind::Request(args) => requesting::run(globals, args).await,
+        BenchCommand::Pub(args) => publishing::run(globals, args).await,
+        BenchCommand::Sub(args) => subscribing::run(globals, args).await,
+        BenchCommand::Request(args) => requesting::run(globals, args).await,
     }
 }

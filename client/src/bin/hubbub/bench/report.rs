@@ -3,54 +3,54 @@
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::style::Style;
-use crate::table::{Side, Table};
-use crate::units::{grouped, short};
+use crate::table::{Align, Table};
+use crate::units::{format_count, format_latency};
 use hdrhistogram::Histogram;
 use serde_json::{json, Map, Value};
 use std::time::Duration;
 
 /// The longest delay that is told apart; three digits of each are kept.
-const MAX_DELAY_NS: u64 = 3_600_000_000_000;
+const MAX_LATENCY_NS: u64 = 3_600_000_000_000;
 /// Which percentiles are told, and their keys in JSON.
 const PERCENTILES: [(f64, &str, &str); 4] =
     [(50.0, "P50", "p50"), (90.0, "P90", "p90"), (99.0, "P99", "p99"), (99.9, "P99.9", "p99_9")];
 
 /// Delays of one kind.
 #[derive(Debug, Clone)]
-pub struct Delays(Histogram<u64>);
+pub struct Latencies(Histogram<u64>);
 
-impl Delays {
+impl Latencies {
     pub fn new() -> Self {
-        Delays(Histogram::new_with_bounds(1, MAX_DELAY_NS, 3).expect("these bounds are allowed"))
+        Latencies(Histogram::new_with_bounds(1, MAX_LATENCY_NS, 3).expect("these bounds are allowed"))
     }
 
-    pub fn record(&mut self, delay: Duration) {
-        self.0.saturating_record(u64::try_from(delay.as_nanos()).unwrap_or(u64::MAX));
+    pub fn record(&mut self, latency: Duration) {
+        self.0.saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
     }
 
-    pub fn add(&mut self, others: &Delays) {
-        self.0.add(&others.0).expect("all have the same bounds");
+    pub fn add(&mut self, other: &Latencies) {
+        self.0.add(&other.0).expect("all have the same bounds");
     }
 
     /// The delay that so many percent do not exceed.
-    pub fn at(&self, percentile: f64) -> Duration {
+    pub fn percentile(&self, percentile: f64) -> Duration {
         Duration::from_nanos(self.0.value_at_percentile(percentile).min(self.0.max()))
     }
 
     /// The percentiles and the longest delay as cells of a table; `-` if there are none.
     pub fn cells(&self) -> [String; 5] {
-        let [p50, p90, p99, p99_9] = PERCENTILES.map(|(percentile, ..)| self.at(percentile));
-        [p50, p90, p99, p99_9, self.max()].map(|delay| match self.count() {
+        let [p50, p90, p99, p99_9] = PERCENTILES.map(|(percentile, ..)| self.percentile(percentile));
+        [p50, p90, p99, p99_9, self.max()].map(|latency| match self.count() {
             0 => "-".to_owned(),
-            _ => short(delay),
+            _ => format_latency(latency),
         })
     }
 
     /// The same in microseconds, as JSON.
     pub fn json(&self) -> Map<String, Value> {
-        let all = PERCENTILES.map(|(percentile, _, key)| (key, self.at(percentile)));
-        let us = |delay: Duration| round(delay.as_nanos() as f64 / 1e3, 1).into();
-        all.into_iter().chain([("max", self.max())]).map(|(key, delay)| (key.to_owned(), us(delay))).collect()
+        let all = PERCENTILES.map(|(percentile, _, key)| (key, self.percentile(percentile)));
+        let us = |latency: Duration| round(latency.as_nanos() as f64 / 1e3, 1).into();
+        all.into_iter().chain([("max", self.max())]).map(|(key, latency)| (key.to_owned(), us(latency))).collect()
     }
 
     /// The longest one.
@@ -64,7 +64,7 @@ impl Delays {
     }
 
     /// The delays in their order, as exact as they are kept, each with how many are not longer.
-    pub fn steps(&self) -> impl Iterator<Item = (Duration, u64)> + '_ {
+    pub fn cumulative_counts(&self) -> impl Iterator<Item = (Duration, u64)> + '_ {
         self.0.iter_recorded().scan(0, |sum, step| {
             *sum += step.count_at_value();
             Some((Duration::from_nanos(step.value_iterated_to()), *sum))
@@ -91,7 +91,7 @@ pub struct Report {
     pub target: String,
     pub roles: Vec<Role>,
     /// What was measured, with its key in JSON.
-    pub delays: Vec<(&'static str, Delays)>,
+    pub latencies: Vec<(&'static str, Latencies)>,
     /// Since when delays count.
     pub since: &'static str,
     /// The rate that was asked for, and that was reached by the first role.
@@ -99,7 +99,7 @@ pub struct Report {
     /// What was counted beside, with its key in JSON.
     pub counts: Vec<(&'static str, u64)>,
     /// What must not be, in words; empty when all went well.
-    pub trouble: String,
+    pub error: String,
 }
 
 impl Report {
@@ -111,111 +111,111 @@ impl Report {
             false => out.text(&self.text(out.style))?,
         }
         out.flush()?;
-        match self.trouble.as_str() {
+        match self.error.as_str() {
             "" => Ok(()),
-            trouble => Err(Failure::new(Exit::Refused, trouble)),
+            error => Err(Failure::new(Exit::Rejected, error)),
         }
     }
 
     fn json(&self) -> Value {
-        let mut all = Map::new();
-        all.insert("bench".into(), self.kind.into());
-        all.insert("target".into(), self.target.as_str().into());
+        let mut object = Map::new();
+        object.insert("bench".into(), self.kind.into());
+        object.insert("target".into(), self.target.as_str().into());
         for role in &self.roles {
             let rates = json!({
                 "clients": role.clients,
                 "messages": role.messages,
                 "bytes": role.bytes,
                 "seconds": round(role.time.as_secs_f64(), 6),
-                "messages_per_s": a_second(role.messages, role.time).map(|r| round(r, 1)),
-                "mib_per_s": mib_a_second(role.bytes, role.time).map(|r| round(r, 3)),
+                "messages_per_s": per_second(role.messages, role.time).map(|r| round(r, 1)),
+                "mib_per_s": mib_per_second(role.bytes, role.time).map(|r| round(r, 3)),
             });
-            all.insert(role.name.into(), rates);
+            object.insert(role.name.into(), rates);
         }
-        for (what, delays) in &self.delays {
-            let mut figures = delays.json();
-            figures.insert("count".into(), delays.count().into());
-            figures.insert("since".into(), self.since.into());
-            all.insert(format!("{}_us", what.replace(' ', "_")), figures.into());
+        for (label, latencies) in &self.latencies {
+            let mut fields = latencies.json();
+            fields.insert("count".into(), latencies.count().into());
+            fields.insert("since".into(), self.since.into());
+            object.insert(format!("{}_us", label.replace(' ', "_")), fields.into());
         }
         if let Some(rate) = self.rate {
-            all.insert("rate".into(), rate.into());
+            object.insert("rate".into(), rate.into());
         }
-        for (what, count) in &self.counts {
-            all.insert((*what).into(), (*count).into());
+        for (label, count) in &self.counts {
+            object.insert((*label).into(), (*count).into());
         }
-        all.into()
+        object.into()
     }
 
     fn text(&self, style: Style) -> String {
         let mut table = Table::new(&[
-            ("", Side::Left),
-            ("CLIENTS", Side::Right),
-            ("MESSAGES", Side::Right),
-            ("SECONDS", Side::Right),
-            ("MESSAGES/S", Side::Right),
-            ("MIB/S", Side::Right),
+            ("", Align::Left),
+            ("CLIENTS", Align::Right),
+            ("MESSAGES", Align::Right),
+            ("SECONDS", Align::Right),
+            ("MESSAGES/S", Align::Right),
+            ("MIB/S", Align::Right),
         ]);
         for role in &self.roles {
-            table.row([
+            table.add_row([
                 role.name.to_owned(),
-                grouped(role.clients),
-                grouped(role.messages),
+                format_count(role.clients),
+                format_count(role.messages),
                 format!("{:.3}", role.time.as_secs_f64()),
-                a_second(role.messages, role.time).map_or("-".into(), |rate| grouped(rate.round() as u64)),
-                mib_a_second(role.bytes, role.time).map_or("-".into(), |rate| format!("{rate:.2}")),
+                per_second(role.messages, role.time).map_or("-".into(), |rate| format_count(rate.round() as u64)),
+                mib_per_second(role.bytes, role.time).map_or("-".into(), |rate| format!("{rate:.2}")),
             ]);
         }
         let mut text = table.render(style);
         let mut table = Table::new(&[
-            ("DELAYS", Side::Left),
-            (PERCENTILES[0].1, Side::Right),
-            (PERCENTILES[1].1, Side::Right),
-            (PERCENTILES[2].1, Side::Right),
-            (PERCENTILES[3].1, Side::Right),
-            ("MAX", Side::Right),
+            ("DELAYS", Align::Left),
+            (PERCENTILES[0].1, Align::Right),
+            (PERCENTILES[1].1, Align::Right),
+            (PERCENTILES[2].1, Align::Right),
+            (PERCENTILES[3].1, Align::Right),
+            ("MAX", Align::Right),
         ]);
-        for (what, delays) in &self.delays {
-            let [p50, p90, p99, p99_9, max] = delays.cells();
-            table.row([format!("{what}, from {}", self.since), p50, p90, p99, p99_9, max]);
+        for (label, latencies) in &self.latencies {
+            let [p50, p90, p99, p99_9, max] = latencies.cells();
+            table.add_row([format!("{label}, from {}", self.since), p50, p90, p99, p99_9, max]);
         }
-        let delays = table.render(style);
-        if !delays.is_empty() {
+        let latencies = table.render(style);
+        if !latencies.is_empty() {
             text.push('\n');
-            text.push_str(&delays);
+            text.push_str(&latencies);
         }
-        let counts = self.counts.iter().filter(|(what, n)| *what == "lost" || *n > 0);
-        let counts: Vec<String> = counts.map(|(what, n)| format!("{what} {}", grouped(*n))).collect();
+        let counts = self.counts.iter().filter(|(label, n)| *label == "lost" || *n > 0);
+        let counts: Vec<String> = counts.map(|(label, n)| format!("{label} {}", format_count(*n))).collect();
         if !counts.is_empty() {
             text.push_str(&format!("\n{}\n", counts.join(", ")));
         }
-        if let Some(words) = self.too_slow() {
-            text.push_str(&format!("{words}\n"));
+        if let Some(warning) = self.rate_warning() {
+            text.push_str(&format!("{warning}\n"));
         }
         text
     }
 
     /// Whether the rate was missed by more than the end of the run explains.
-    fn too_slow(&self) -> Option<String> {
+    fn rate_warning(&self) -> Option<String> {
         let (rate, role) = (self.rate?, self.roles.first()?);
-        let reached = a_second(role.messages, role.time)?;
+        let reached = per_second(role.messages, role.time)?;
         (reached < rate as f64 * 0.95).then(|| {
             format!(
                 "{} a second were asked for, and {} reached",
-                grouped(rate),
-                grouped(reached.round() as u64)
+                format_count(rate),
+                format_count(reached.round() as u64)
             )
         })
     }
 }
 
 /// How many a second that is; none in no time.
-pub fn a_second(count: u64, time: Duration) -> Option<f64> {
+pub fn per_second(count: u64, time: Duration) -> Option<f64> {
     (!time.is_zero()).then(|| count as f64 / time.as_secs_f64())
 }
 
-fn mib_a_second(bytes: u64, time: Duration) -> Option<f64> {
-    a_second(bytes, time).map(|rate| rate / f64::from(1 << 20))
+fn mib_per_second(bytes: u64, time: Duration) -> Option<f64> {
+    per_second(bytes, time).map(|rate| rate / f64::from(1 << 20))
 }
 
 /// A number with so many digits behind the point.
@@ -229,23 +229,23 @@ mod tests {
     use super::*;
 
     fn report() -> Report {
-        let mut delays = Delays::new();
-        (1..=1000u64).for_each(|us| delays.record(Duration::from_micros(us)));
+        let mut latencies = Latencies::new();
+        (1..=1000u64).for_each(|us| latencies.record(Duration::from_micros(us)));
         let time = Duration::from_millis(500);
         Report {
             kind: "pub",
             target: "ops".into(),
             roles: vec![Role { name: "publishers", clients: 2, messages: 100_000, bytes: 1 << 20, time }],
-            delays: vec![("end to end", delays)],
+            latencies: vec![("end to end", latencies)],
             since: "sending",
             rate: Some(400_000),
             counts: vec![("lost", 0), ("gaps", 0), ("repeated", 3)],
-            trouble: String::new(),
+            error: String::new(),
         }
     }
 
     #[test]
-    fn people_see_tables() {
+    fn text_report_shows_tables() {
         assert_eq!(
             report().text(Style::PLAIN),
             "            CLIENTS  MESSAGES  SECONDS  MESSAGES/S  MIB/S\n\
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_see_one_object() {
+    fn json_report_is_one_object() {
         let json = report().json();
         assert_eq!(json["publishers"]["messages_per_s"], 200_000.0);
         assert_eq!(json["publishers"]["mib_per_s"], 2.0);
@@ -271,11 +271,11 @@ mod tests {
     }
 
     #[test]
-    fn nothing_in_no_time_is_no_rate() {
-        assert_eq!(a_second(5, Duration::ZERO), None);
+    fn zero_duration_has_no_rate() {
+        assert_eq!(per_second(5, Duration::ZERO), None);
         let roles =
             vec![Role { name: "subscribers", clients: 1, messages: 1, bytes: 9, time: Duration::ZERO }];
-        let report = Report { roles, rate: None, delays: Vec::new(), ..report() };
+        let report = Report { roles, rate: None, latencies: Vec::new(), ..report() };
         assert!(
             report.text(Style::PLAIN).contains("1    0.000           -      -"),
             "{}",

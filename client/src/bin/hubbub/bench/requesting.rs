@@ -1,12 +1,12 @@
 //! `hubbub bench request`: callers of a service, and with `--serve` its provider, an echo.
 
-use super::report::{Delays, Report, Role};
-use super::run::{connect, size, spawn, until, watch, MAX_CLIENTS, PATIENCE};
+use super::report::{Latencies, Report, Role};
+use super::run::{connect, parse_size, spawn, sleep_until, with_progress, MAX_CLIENTS, DEFAULT_TIMEOUT};
 use super::schedule::Schedule;
 use super::stamp::{self, Stamp};
 use crate::connect::Globals;
 use crate::exit::Failure;
-use crate::units::{amount, grouped};
+use crate::units::{parse_count, format_count};
 use clap::Args;
 use futures::future::try_join_all;
 use futures::StreamExt;
@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 /// So many failures end the run: it would only show how long failing takes. A guess.
 const MAX_FAILURES: u64 = 100;
 /// Requests under way at once with --serve: what the library keeps for one provider.
-const MAX_SERVED: u64 = 1_000;
+const MAX_SERVE_IN_FLIGHT: u64 = 1_000;
 
 /// Measure requests to a service
 ///
@@ -38,10 +38,10 @@ pub struct RequestArgs {
     /// The service
     service: String,
     /// Requests of all callers together
-    #[arg(long, value_name = "N", default_value = "10k", value_parser = amount)]
+    #[arg(long, value_name = "N", default_value = "10k", value_parser = parse_count)]
     msgs: u64,
     /// Bytes of each request
-    #[arg(long, value_name = "B", default_value = "128", value_parser = size)]
+    #[arg(long, value_name = "B", default_value = "128", value_parser = parse_size)]
     size: usize,
     /// Number of callers, each with its own connection
     #[arg(long, value_name = "C", default_value = "1", value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
@@ -50,7 +50,7 @@ pub struct RequestArgs {
     #[arg(long, value_name = "F", default_value = "1", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     in_flight: u64,
     /// Requests a second of all callers together [default: as many as possible]
-    #[arg(long, value_name = "R", value_parser = amount)]
+    #[arg(long, value_name = "R", value_parser = parse_count)]
     rate: Option<u64>,
     /// Also offer the service from this process; it responds with the request
     #[arg(long)]
@@ -58,24 +58,24 @@ pub struct RequestArgs {
 }
 
 /// What all workers of a run share.
-struct Run {
+struct Benchmark {
     args: RequestArgs,
     schedule: Schedule,
-    limit: Duration,
+    timeout: Duration,
     /// The request that is asked next.
     next: AtomicU64,
-    answered: AtomicU64,
+    succeeded: AtomicU64,
     failed: AtomicU64,
     /// The first failure in words.
-    why: Mutex<Option<String>>,
+    first_error: Mutex<Option<String>>,
 }
 
 /// `hubbub bench request`
 pub async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
-    if args.serve && args.callers.saturating_mul(args.in_flight) > MAX_SERVED {
+    if args.serve && args.callers.saturating_mul(args.in_flight) > MAX_SERVE_IN_FLIGHT {
         let message =
-            format!("--serve answers {MAX_SERVED} requests at once: take fewer --callers or --in-flight");
-        return Err(Failure::local(message));
+            format!("--serve answers {MAX_SERVE_IN_FLIGHT} requests at once: take fewer --callers or --in-flight");
+        return Err(Failure::usage(message));
     }
     let provider = match args.serve {
         true => Some(connect(globals, "provider", 1).await?),
@@ -86,103 +86,103 @@ pub async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
         // It ends with the connection.
         drop(spawn(echo(requests)));
     }
-    let limit = globals.timeout.unwrap_or(PATIENCE);
+    let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let mut callers = Vec::new();
     for number in 0..args.callers {
         let client = connect(globals, "caller", number + 1).await?;
         // Whether the service is there at all is found out before anything is measured.
-        client.request_timeout(&args.service, stamp::blank(args.size), limit).await?;
+        client.request_timeout(&args.service, stamp::blank(args.size), timeout).await?;
         callers.push(client);
     }
     let start = Instant::now();
-    let run = Arc::new(Run {
+    let bench = Arc::new(Benchmark {
         schedule: Schedule::new(start, args.rate),
-        limit,
+        timeout,
         next: AtomicU64::new(0),
-        answered: AtomicU64::new(0),
+        succeeded: AtomicU64::new(0),
         failed: AtomicU64::new(0),
-        why: Mutex::new(None),
+        first_error: Mutex::new(None),
         args,
     });
-    let lanes = callers.iter().flat_map(|client| (0..run.args.in_flight).map(move |_| client));
-    let lanes: Vec<_> = lanes.map(|client| spawn(ask(run.clone(), client.clone()))).collect();
-    let delays = watch(try_join_all(lanes), run.args.msgs, || run.answered.load(Ordering::Relaxed)).await?;
-    let took = start.elapsed();
+    let workers = callers.iter().flat_map(|client| (0..bench.args.in_flight).map(move |_| client));
+    let workers: Vec<_> = workers.map(|client| spawn(send_requests(bench.clone(), client.clone()))).collect();
+    let latencies = with_progress(try_join_all(workers), bench.args.msgs, || bench.succeeded.load(Ordering::Relaxed)).await?;
+    let elapsed = start.elapsed();
     for client in callers.into_iter().chain(provider) {
         let _ = client.close().await;
     }
-    report(&run, &delays, took).finish(globals.json)
+    report(&bench, &latencies, elapsed).finish(globals.json)
 }
 
 /// Answers with the question, as many at a time as come.
 async fn echo(requests: Requests) {
-    let answer = |request: hubbub_client::IncomingRequest| async move {
+    let respond = |request: hubbub_client::IncomingRequest| async move {
         let data = request.data.clone();
         // A caller that is gone, or gave up, counts the failure itself.
         let _ = request.respond(data).await;
     };
-    requests.for_each_concurrent(None, answer).await;
+    requests.for_each_concurrent(None, respond).await;
 }
 
 /// Asks one request after the other until all are asked.
-async fn ask(run: Arc<Run>, client: Client) -> Result<Delays, Failure> {
-    let mut delays = Delays::new();
-    let mut text = stamp::blank(run.args.size);
+async fn send_requests(bench: Arc<Benchmark>, client: Client) -> Result<Latencies, Failure> {
+    let mut latencies = Latencies::new();
+    let mut text = stamp::blank(bench.args.size);
     loop {
-        let number = run.next.fetch_add(1, Ordering::Relaxed);
-        if number >= run.args.msgs || run.failed.load(Ordering::Relaxed) >= MAX_FAILURES {
-            return Ok(delays);
+        let number = bench.next.fetch_add(1, Ordering::Relaxed);
+        if number >= bench.args.msgs || bench.failed.load(Ordering::Relaxed) >= MAX_FAILURES {
+            return Ok(latencies);
         }
-        let moment = match run.schedule.due(number) {
+        let sent_at = match bench.schedule.due(number) {
             Some(due) => {
-                until(due).await;
+                sleep_until(due).await;
                 due
             }
             None => Instant::now(),
         };
         Stamp { at: Duration::ZERO, number }.write(&mut text);
-        let why = match client.request_timeout(&run.args.service, &text, run.limit).await {
-            Ok(answer) if run.args.serve && answer.get().trim_matches('"') != text => {
+        let error = match client.request_timeout(&bench.args.service, &text, bench.timeout).await {
+            Ok(response) if bench.args.serve && response.get().trim_matches('"') != text => {
                 "an answer was not the question: somebody else offers the service, too".to_owned()
             }
             Ok(_) => {
-                delays.record(moment.elapsed());
-                run.answered.fetch_add(1, Ordering::Relaxed);
+                latencies.record(sent_at.elapsed());
+                bench.succeeded.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
-            Err(why @ Error::Disconnected { .. }) => return Err(why.into()),
-            Err(why) => why.to_string(),
+            Err(error @ Error::Disconnected { .. }) => return Err(error.into()),
+            Err(error) => error.to_string(),
         };
-        run.failed.fetch_add(1, Ordering::Relaxed);
-        run.why.lock().get_or_insert(why);
+        bench.failed.fetch_add(1, Ordering::Relaxed);
+        bench.first_error.lock().get_or_insert(error);
     }
 }
 
-fn report(run: &Run, delays: &[Delays], time: Duration) -> Report {
-    let args = &run.args;
-    let messages = run.answered.load(Ordering::Relaxed);
-    let mut all = Delays::new();
-    delays.iter().for_each(|delays| all.add(delays));
+fn report(bench: &Benchmark, latencies: &[Latencies], time: Duration) -> Report {
+    let args = &bench.args;
+    let messages = bench.succeeded.load(Ordering::Relaxed);
+    let mut merged = Latencies::new();
+    latencies.iter().for_each(|latencies| merged.add(latencies));
     let bytes = messages * args.size as u64;
-    let failed = run.failed.load(Ordering::Relaxed);
+    let failed = bench.failed.load(Ordering::Relaxed);
     let lost = args.msgs - messages;
-    let trouble = match run.why.lock().take() {
+    let error = match bench.first_error.lock().take() {
         None => String::new(),
-        Some(why) => format!(
-            "of {} requests {} failed and {} were not asked any more; the first: {why}",
-            grouped(args.msgs),
-            grouped(failed),
-            grouped(lost - failed)
+        Some(error) => format!(
+            "of {} requests {} failed and {} were not asked any more; the first: {error}",
+            format_count(args.msgs),
+            format_count(failed),
+            format_count(lost - failed)
         ),
     };
     Report {
         kind: "request",
         target: args.service.clone(),
         roles: vec![Role { name: "callers", clients: args.callers, messages, bytes, time }],
-        delays: vec![("answered", all)],
+        latencies: vec![("answered", merged)],
         since: if args.rate.is_some() { "due" } else { "sending" },
         rate: args.rate,
         counts: vec![("lost", lost), ("failed", failed)],
-        trouble,
+        error,
     }
 }

@@ -2,10 +2,10 @@
 //! shows how far it is.
 
 use super::stamp;
-use crate::board::{bar, Board, REFRESH};
-use crate::connect::{Globals, Lost};
+use crate::board::{bar, StatusArea, REFRESH_INTERVAL};
+use crate::connect::{Globals, OnDisconnect};
 use crate::exit::Failure;
-use crate::units::grouped;
+use crate::units::format_count;
 use async_io::Timer;
 use futures::{pin_mut, select_biased, FutureExt};
 use hubbub_client::Client;
@@ -13,12 +13,12 @@ use std::future::Future;
 use std::time::{Duration, Instant};
 
 /// How long silence is borne where something must come, unless `--timeout` says otherwise.
-pub const PATIENCE: Duration = Duration::from_secs(5);
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// More clients than this are a slip of the finger: the hub's own default is fewer.
 pub const MAX_CLIENTS: u64 = 10_000;
 
 /// Bytes of a payload.
-pub fn size(text: &str) -> Result<usize, String> {
+pub fn parse_size(text: &str) -> Result<usize, String> {
     let size = text.parse::<usize>().ok().filter(|size| (stamp::SIZE..1 << 30).contains(size));
     size.ok_or_else(|| format!("try a number from {}, since each carries a stamp", stamp::SIZE))
 }
@@ -26,7 +26,7 @@ pub fn size(text: &str) -> Result<usize, String> {
 /// Connects one of several clients; a name that was asked for is numbered.
 pub async fn connect(globals: &Globals, role: &str, number: u64) -> Result<Client, Failure> {
     let name = globals.name.as_ref().map(|name| format!("{name}-{role}{number}"));
-    Globals { name, ..globals.clone() }.connect(Lost::End).await
+    Globals { name, ..globals.clone() }.connect(OnDisconnect::Exit).await
 }
 
 /// Runs something on another thread where one is free.
@@ -36,34 +36,34 @@ pub fn spawn<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) 
 }
 
 /// Waits for the end of a run, and shows meanwhile how far it is.
-pub async fn watch<T>(run: impl Future<Output = T>, total: u64, done: impl Fn() -> u64) -> T {
-    let (mut board, started) = (Board::new(true), Instant::now());
-    let run = run.fuse();
-    pin_mut!(run);
+pub async fn with_progress<T>(work: impl Future<Output = T>, total: u64, done: impl Fn() -> u64) -> T {
+    let (mut status, started) = (StatusArea::new(true), Instant::now());
+    let work = work.fuse();
+    pin_mut!(work);
     loop {
         select_biased! {
-            end = run => {
-                board.clear();
-                return end;
+            output = work => {
+                status.clear();
+                return output;
             }
-            _ = FutureExt::fuse(Timer::after(REFRESH)) => board.draw(&[line(done(), total, started.elapsed())]),
+            _ = FutureExt::fuse(Timer::after(REFRESH_INTERVAL)) => status.draw(&[progress_line(done(), total, started.elapsed())]),
         }
     }
 }
 
 /// Waits until a moment, if it is still to come.
-pub async fn until(moment: Instant) {
-    if moment > Instant::now() {
-        Timer::at(moment).await;
+pub async fn sleep_until(deadline: Instant) {
+    if deadline > Instant::now() {
+        Timer::at(deadline).await;
     }
 }
 
 /// The row that shows how far a run is.
-fn line(done: u64, total: u64, elapsed: Duration) -> String {
+fn progress_line(done: u64, total: u64, elapsed: Duration) -> String {
     let (done, total) = (done.min(total), total.max(1));
     let rate = done as f64 / elapsed.as_secs_f64().max(1e-9);
     let bar = bar(done as f64 / total as f64);
-    format!("{bar}  {} of {}, {} a second", grouped(done), grouped(total), grouped(rate as u64))
+    format!("{bar}  {} of {}, {} a second", format_count(done), format_count(total), format_count(rate as u64))
 }
 
 #[cfg(test)]
@@ -71,14 +71,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bar_fills() {
-        let second = Duration::from_secs(2);
-        assert_eq!(line(0, 4000, second), "[........................]   0 %  0 of 4,000, 0 a second");
+    fn progress_line_shows_count_and_rate() {
+        let elapsed = Duration::from_secs(2);
+        assert_eq!(progress_line(0, 4000, elapsed), "[........................]   0 %  0 of 4,000, 0 a second");
         assert_eq!(
-            line(1000, 4000, second),
+            progress_line(1000, 4000, elapsed),
             "[######..................]  25 %  1,000 of 4,000, 500 a second"
         );
-        assert!(line(9, 4, second).starts_with("[########################] 100 %"));
-        assert!(line(0, 0, Duration::ZERO).contains("0 %"));
+        assert!(progress_line(9, 4, elapsed).starts_with("[########################] 100 %"));
+        assert!(progress_line(0, 0, Duration::ZERO).contains("0 %"));
     }
 }

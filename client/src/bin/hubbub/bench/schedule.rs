@@ -24,8 +24,8 @@ impl Schedule {
 }
 
 /// How many of `total` are for the one at `index` (from 0) of `among`, when dealt out in turn.
-pub fn share(total: u64, among: u64, index: u64) -> u64 {
-    total / among + u64::from(index < total % among)
+pub fn share(total: u64, clients: u64, index: u64) -> u64 {
+    total / clients + u64::from(index < total % clients)
 }
 
 #[cfg(test)]
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_due_at_even_distances_without_drift() {
+    fn send_times_are_evenly_spaced_without_drift() {
         let start = Instant::now();
         let schedule = Schedule::new(start, Some(3));
         let after = |n| schedule.due(n).map(|due| (due - start).as_nanos());
@@ -46,7 +46,7 @@ mod tests {
 
     #[test]
     fn shares_add_up() {
-        let shares = |total, among| (0..among).map(|i| share(total, among, i)).collect::<Vec<_>>();
+        let shares = |total, clients| (0..clients).map(|i| share(total, clients, i)).collect::<Vec<_>>();
         assert_eq!(shares(10, 4), [3, 3, 2, 2]);
         assert_eq!(shares(2, 3), [1, 1, 0]);
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 /// Bytes of a stamp; no payload that carries one is shorter.
 pub const SIZE: usize = 16;
 
-const TIME: usize = 9;
-const DIGITS: &[u8; 64] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ-_";
+const TIME_DIGITS: usize = 9;
+const ALPHABET: &[u8; 64] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ-_";
 
 /// A message's stamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,27 +28,27 @@ impl Stamp {
     pub fn write(&self, text: &mut String) {
         let nanos = u64::try_from(self.at.as_nanos()).unwrap_or(u64::MAX);
         let mut bytes = std::mem::take(text).into_bytes();
-        digits(nanos, &mut bytes[..TIME]);
-        digits(self.number, &mut bytes[TIME..SIZE]);
+        encode(nanos, &mut bytes[..TIME_DIGITS]);
+        encode(self.number, &mut bytes[TIME_DIGITS..SIZE]);
         *text = String::from_utf8(bytes).expect("digits and filling are ASCII");
     }
 
     /// Reads the stamp of a payload, a JSON string; `None` when it has none.
     pub fn read(payload: &str) -> Option<Stamp> {
         let text = payload.strip_prefix('"')?.strip_suffix('"')?.as_bytes();
-        let at = Duration::from_nanos(value(text.get(..TIME)?)?);
-        Some(Stamp { at, number: value(text.get(TIME..SIZE)?)? })
+        let at = Duration::from_nanos(decode(text.get(..TIME_DIGITS)?)?);
+        Some(Stamp { at, number: decode(text.get(TIME_DIGITS..SIZE)?)? })
     }
 }
 
-fn digits(mut value: u64, to: &mut [u8]) {
-    for digit in to.iter_mut().rev() {
-        *digit = DIGITS[(value % 64) as usize];
+fn encode(mut value: u64, out: &mut [u8]) {
+    for digit in out.iter_mut().rev() {
+        *digit = ALPHABET[(value % 64) as usize];
         value /= 64;
     }
 }
 
-fn value(digits: &[u8]) -> Option<u64> {
+fn decode(digits: &[u8]) -> Option<u64> {
     digits.iter().try_fold(0u64, |value, digit| {
         let digit = match digit {
             b'0'..=b'9' => digit - b'0',
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stamps_are_read_as_they_were_written() {
+    fn stamp_round_trips() {
         let mut text = blank(20);
         for (nanos, number) in
             [(0, 0), (1, 63), (3_600_000_000_000, 99_999_999), ((1 << 54) - 1, (1 << 42) - 1)]
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_say_is_no_stamp() {
+    fn unrelated_payloads_have_no_stamp() {
         for payload in
             ["", "\"", "\"\"", "{}", "\"012345678901234\"", "\"hello, is this on?\"", "\"grüße grüße grüße\""]
         {

@@ -1,12 +1,12 @@
 //! `hubbub bench sub`: subscribers to what others publish, timed from the first message.
 
-use super::hearing::{Ear, Heard};
+use super::hearing::{Receiver, Item};
 use super::report::{Report, Role};
-use super::run::{connect, spawn, watch, MAX_CLIENTS, PATIENCE};
+use super::run::{connect, spawn, with_progress, MAX_CLIENTS, DEFAULT_TIMEOUT};
 use crate::connect::Globals;
 use crate::exit::Failure;
-use crate::output::aside;
-use crate::units::{amount, grouped};
+use crate::output::print_notice;
+use crate::units::{parse_count, format_count};
 use clap::Args;
 use futures::future::join_all;
 use hubbub_client::Client;
@@ -29,7 +29,7 @@ pub struct SubArgs {
     #[arg(required = true, value_name = "CHANNEL")]
     channels: Vec<String>,
     /// Messages for each subscriber to receive
-    #[arg(long, value_name = "N", default_value = "100k", value_parser = amount)]
+    #[arg(long, value_name = "N", default_value = "100k", value_parser = parse_count)]
     msgs: u64,
     /// Number of subscribers, each with its own connection
     #[arg(long, value_name = "S", default_value = "1", value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
@@ -38,7 +38,7 @@ pub struct SubArgs {
 
 /// What a subscriber has received.
 #[derive(Default)]
-struct Received {
+struct SubscriberStats {
     messages: u64,
     bytes: u64,
     gaps: u64,
@@ -48,50 +48,50 @@ struct Received {
 
 /// `hubbub bench sub`
 pub async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
-    let patience = globals.timeout.unwrap_or(PATIENCE);
+    let idle_timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let mut subscribers = Vec::new();
     for number in 0..args.subs {
         let client = connect(globals, "sub", number + 1).await?;
-        subscribers.push((Ear::open(&client, &args.channels, patience).await?, client));
+        subscribers.push((Receiver::subscribe(&client, &args.channels, idle_timeout).await?, client));
     }
-    aside(&format!("subscribed to {}", args.channels.join(" ")));
-    let heard = Arc::new(AtomicU64::new(0));
+    print_notice(&format!("subscribed to {}", args.channels.join(" ")));
+    let received = Arc::new(AtomicU64::new(0));
     let receiving: Vec<_> = (1..)
         .zip(subscribers)
-        .map(|(number, (ear, client))| spawn(receive(number, ear, client, args.msgs, heard.clone())))
+        .map(|(number, (receiver, client))| spawn(receive(number, receiver, client, args.msgs, received.clone())))
         .collect();
     let total = args.msgs.saturating_mul(args.subs);
-    let all = watch(join_all(receiving), total, || heard.load(Ordering::Relaxed)).await;
-    report(&args, &all).finish(globals.json)
+    let results = with_progress(join_all(receiving), total, || received.load(Ordering::Relaxed)).await;
+    report(&args, &results).finish(globals.json)
 }
 
-async fn receive(number: u64, mut ear: Ear, client: Client, wanted: u64, heard: Arc<AtomicU64>) -> Received {
-    let mut so_far = Received::default();
-    while so_far.messages + so_far.gaps < wanted {
-        match ear.next().await {
-            Heard::Message(message) => {
+async fn receive(number: u64, mut receiver: Receiver, client: Client, expected: u64, received: Arc<AtomicU64>) -> SubscriberStats {
+    let mut stats = SubscriberStats::default();
+    while stats.messages + stats.gaps < expected {
+        match receiver.next().await {
+            Item::Message(message) => {
                 let now = Instant::now();
-                so_far.first.get_or_insert(now);
-                so_far.last = Some(now);
-                so_far.messages += 1;
-                so_far.bytes += payload_bytes(message.data.get());
-                heard.fetch_add(1, Ordering::Relaxed);
+                stats.first.get_or_insert(now);
+                stats.last = Some(now);
+                stats.messages += 1;
+                stats.bytes += payload_bytes(message.data.get());
+                received.fetch_add(1, Ordering::Relaxed);
             }
-            Heard::Gap(missed) => so_far.gaps += missed,
-            Heard::Silence if so_far.first.is_none() => {}
-            Heard::Silence => {
-                aside(&format!("subscriber {number} has waited long enough"));
+            Item::Gap(missed) => stats.gaps += missed,
+            Item::Idle if stats.first.is_none() => {}
+            Item::Idle => {
+                print_notice(&format!("subscriber {number} has waited long enough"));
                 break;
             }
-            Heard::End => {
-                aside(&format!("subscriber {number} lost its connection: {}", ear.last_words()));
+            Item::Closed => {
+                print_notice(&format!("subscriber {number} lost its connection: {}", receiver.close_reason()));
                 break;
             }
         }
     }
-    drop(ear);
+    drop(receiver);
     let _ = client.close().await;
-    so_far
+    stats
 }
 
 /// A text's bytes as they stand in JSON without the quotes; other JSON's as it is.
@@ -99,28 +99,28 @@ fn payload_bytes(json: &str) -> u64 {
     json.len() as u64 - if json.starts_with('"') { 2 } else { 0 }
 }
 
-fn report(args: &SubArgs, all: &[Received]) -> Report {
-    let total = |count: fn(&Received) -> u64| all.iter().map(count).sum::<u64>();
+fn report(args: &SubArgs, results: &[SubscriberStats]) -> Report {
+    let total = |count: fn(&SubscriberStats) -> u64| results.iter().map(count).sum::<u64>();
     let (messages, gaps) = (total(|r| r.messages), total(|r| r.gaps));
-    let first = all.iter().filter_map(|r| r.first).min();
-    let last = all.iter().filter_map(|r| r.last).max();
+    let first = results.iter().filter_map(|r| r.first).min();
+    let last = results.iter().filter_map(|r| r.last).max();
     let time = first.zip(last).map_or(Duration::ZERO, |(first, last)| last - first);
     let role = Role { name: "subscribers", clients: args.subs, messages, bytes: total(|r| r.bytes), time };
-    let wanted = args.msgs.saturating_mul(args.subs);
-    let lost = wanted.saturating_sub(messages);
-    let trouble = match lost {
+    let expected = args.msgs.saturating_mul(args.subs);
+    let lost = expected.saturating_sub(messages);
+    let error = match lost {
         0 => String::new(),
-        lost => format!("of {} messages {} did not arrive", grouped(wanted), grouped(lost)),
+        lost => format!("of {} messages {} did not arrive", format_count(expected), format_count(lost)),
     };
     Report {
         kind: "sub",
         target: args.channels.join(" "),
         roles: vec![role],
-        delays: Vec::new(),
+        latencies: Vec::new(),
         since: "",
         rate: None,
         counts: vec![("lost", lost), ("gaps", gaps)],
-        trouble,
+        error,
     }
 }
 
@@ -129,18 +129,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_missing_is_lost_whether_told_or_not() {
+    fn missing_messages_count_as_lost_without_gap_notice() {
         let args = SubArgs { channels: vec!["a".into(), "b.*".into()], msgs: 10, subs: 2 };
-        let full = Received { messages: 10, bytes: 100, ..Received::default() };
-        let torn = Received { messages: 7, bytes: 70, gaps: 2, ..Received::default() };
-        let report = report(&args, &[full, torn]);
+        let full = SubscriberStats { messages: 10, bytes: 100, ..SubscriberStats::default() };
+        let partial = SubscriberStats { messages: 7, bytes: 70, gaps: 2, ..SubscriberStats::default() };
+        let report = report(&args, &[full, partial]);
         assert_eq!(report.counts, [("lost", 3), ("gaps", 2)]);
-        assert_eq!(report.trouble, "of 20 messages 3 did not arrive");
+        assert_eq!(report.error, "of 20 messages 3 did not arrive");
         assert_eq!(report.target, "a b.*");
     }
 
     #[test]
-    fn the_quotes_of_a_text_are_not_counted() {
+    fn payload_size_excludes_string_quotes() {
         assert_eq!((payload_bytes("\"abc\""), payload_bytes("{}"), payload_bytes("7")), (3, 2, 1));
     }
 }

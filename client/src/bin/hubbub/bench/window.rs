@@ -11,7 +11,7 @@ pub struct Window {
     positions: Vec<Vec<AtomicU64>>,
     /// Messages of one publisher that may be under way.
     size: u64,
-    moved: Event,
+    advanced: Event,
 }
 
 impl Window {
@@ -20,31 +20,31 @@ impl Window {
         Window {
             positions: (0..subscribers).map(|_| row()).collect(),
             size: size.max(1),
-            moved: Event::new(),
+            advanced: Event::new(),
         }
     }
 
     /// A subscriber has everything of a publisher up to this count.
     pub fn advance(&self, subscriber: usize, publisher: usize, position: u64) {
-        let before = self.positions[subscriber][publisher].swap(position, Ordering::Release);
+        let previous = self.positions[subscriber][publisher].swap(position, Ordering::Release);
         // A waiting task is a whole window ahead, so a few wake-ups per window are enough.
         let step = (self.size / 4).max(1);
-        if before / step != position / step {
-            self.moved.notify(usize::MAX);
+        if previous / step != position / step {
+            self.advanced.notify(usize::MAX);
         }
     }
 
     /// A subscriber receives nothing more: nobody waits for it.
-    pub fn leave(&self, subscriber: usize) {
+    pub fn remove_subscriber(&self, subscriber: usize) {
         for position in &self.positions[subscriber] {
             position.store(u64::MAX, Ordering::Release);
         }
-        self.moved.notify(usize::MAX);
+        self.advanced.notify(usize::MAX);
     }
 
     /// Waits until this publisher may send the message of this number. `limit` is what it was told the
     /// last time; the new one is returned: all numbers below it may be sent.
-    pub async fn room(&self, publisher: usize, number: u64, limit: u64) -> u64 {
+    pub async fn wait_for_capacity(&self, publisher: usize, number: u64, limit: u64) -> u64 {
         if number < limit {
             return limit;
         }
@@ -53,12 +53,12 @@ impl Window {
             if number < limit {
                 return limit;
             }
-            let moved = self.moved.listen();
+            let advanced = self.advanced.listen();
             let limit = self.limit(publisher);
             if number < limit {
                 return limit;
             }
-            moved.await;
+            advanced.await;
         }
     }
 
@@ -74,19 +74,19 @@ mod tests {
     use futures::FutureExt;
 
     #[test]
-    fn the_slowest_subscriber_sets_the_pace_until_it_leaves() {
+    fn slowest_subscriber_limits_publishers_until_removed() {
         let window = Window::new(2, 2, 10);
-        assert_eq!(window.room(0, 9, 0).now_or_never(), Some(10));
-        let mut waiting = Box::pin(window.room(0, 10, 10));
+        assert_eq!(window.wait_for_capacity(0, 9, 0).now_or_never(), Some(10));
+        let mut waiting = Box::pin(window.wait_for_capacity(0, 10, 10));
         assert!(waiting.as_mut().now_or_never().is_none());
         window.advance(0, 0, 8);
         assert!(waiting.as_mut().now_or_never().is_none(), "the other has nothing yet");
         window.advance(1, 0, 5);
         assert_eq!(waiting.now_or_never(), Some(15));
-        assert!(window.room(1, 10, 10).now_or_never().is_none(), "publishers are counted alone");
-        window.leave(1);
-        assert_eq!(window.room(0, 15, 15).now_or_never(), Some(18));
-        window.leave(0);
-        assert_eq!(window.room(0, u64::MAX - 1, 18).now_or_never(), Some(u64::MAX));
+        assert!(window.wait_for_capacity(1, 10, 10).now_or_never().is_none(), "publishers are counted alone");
+        window.remove_subscriber(1);
+        assert_eq!(window.wait_for_capacity(0, 15, 15).now_or_never(), Some(18));
+        window.remove_subscriber(0);
+        assert_eq!(window.wait_for_capacity(0, u64::MAX - 1, 18).now_or_never(), Some(u64::MAX));
     }
 }

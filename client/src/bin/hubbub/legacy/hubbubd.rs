@@ -4,7 +4,7 @@
 use crate::exit::Failure;
 use async_io::Timer;
 use async_process::Child;
-use hubbub_shared::run::Serving;
+use hubbub_shared::run::ReadyInfo;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
@@ -15,52 +15,52 @@ use std::time::{Duration, Instant};
 /// The name of the program.
 pub const PROGRAM: &str = "hubbubd";
 /// How often to check whether it serves.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How much of the end of a log is shown: this many bytes at most, and this many lines.
 const TAIL_BYTES: u64 = 8 << 10;
 const TAIL_LINES: usize = 12;
 
 /// The program: the given one, else the one beside this program, else the one in `PATH`.
-pub fn find_program(given: Option<&Path>) -> Result<PathBuf, Failure> {
-    if let Some(given) = given {
-        let whole = std::path::absolute(given).map_err(|error| cannot_use(given, error))?;
-        return match is_program(&whole) {
-            true => Ok(whole),
-            false => Err(Failure::local(format!("{} is no program", given.display()))),
+pub fn find_program(explicit_path: Option<&Path>) -> Result<PathBuf, Failure> {
+    if let Some(explicit_path) = explicit_path {
+        let absolute = std::path::absolute(explicit_path).map_err(|error| path_failure(explicit_path, error))?;
+        return match is_executable(&absolute) {
+            true => Ok(absolute),
+            false => Err(Failure::usage(format!("{} is no program", explicit_path.display()))),
         };
     }
-    let beside = std::env::current_exe().ok().map(|own| own.with_file_name(PROGRAM));
+    let sibling = std::env::current_exe().ok().map(|exe| exe.with_file_name(PROGRAM));
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let in_path = std::env::split_paths(&path).map(|folder| folder.join(PROGRAM));
-    let found = beside.into_iter().chain(in_path).find(|path| path.is_absolute() && is_program(path));
+    let in_path = std::env::split_paths(&path).map(|dir| dir.join(PROGRAM));
+    let found = sibling.into_iter().chain(in_path).find(|path| path.is_absolute() && is_executable(path));
     found.ok_or_else(|| {
-        Failure::local(format!(
+        Failure::usage(format!(
             "{PROGRAM} is neither beside this program nor in PATH: name it with --hubbubd"
         ))
     })
 }
 
-fn is_program(path: &Path) -> bool {
-    fs::metadata(path).is_ok_and(|found| found.is_file() && found.mode() & 0o111 != 0)
+fn is_executable(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|metadata| metadata.is_file() && metadata.mode() & 0o111 != 0)
 }
 
 /// What to say of a file or folder that cannot be used.
-pub fn cannot_use(path: &Path, error: io::Error) -> Failure {
-    Failure::local(format!("cannot use {}: {error}", path.display()))
+pub fn path_failure(path: &Path, error: io::Error) -> Failure {
+    Failure::usage(format!("cannot use {}: {error}", path.display()))
 }
 
 /// Waits until the server serves, as its ready file tells. The error is how it ended instead, or `None` if it
 /// does neither in time.
-pub async fn serving(
+pub async fn wait_until_ready(
     child: &mut Child,
-    ready: &Path,
-    limit: Duration,
-) -> Result<Serving, Option<ExitStatus>> {
-    let deadline = Instant::now() + limit;
+    ready_file: &Path,
+    timeout: Duration,
+) -> Result<ReadyInfo, Option<ExitStatus>> {
+    let deadline = Instant::now() + timeout;
     loop {
-        let serving = fs::read(ready).ok().and_then(|json| serde_json::from_slice::<Serving>(&json).ok());
-        if let Some(serving) = serving.filter(|serving| serving.pid == child.id()) {
-            return Ok(serving);
+        let info = fs::read(ready_file).ok().and_then(|json| serde_json::from_slice::<ReadyInfo>(&json).ok());
+        if let Some(info) = info.filter(|info| info.pid == child.id()) {
+            return Ok(info);
         }
         if let Ok(Some(status)) = child.try_status() {
             return Err(Some(status));
@@ -68,7 +68,7 @@ pub async fn serving(
         if Instant::now() >= deadline {
             return Err(None);
         }
-        Timer::after(LOOK).await;
+        Timer::after(POLL_INTERVAL).await;
     }
 }
 
@@ -91,7 +91,7 @@ mod tests {
     use crate::exit::Exit;
 
     #[test]
-    fn a_tail_is_the_last_lines() {
+    fn tail_returns_last_lines() {
         let file = tempfile::NamedTempFile::new().unwrap();
         assert!(tail(file.path()).unwrap().is_empty());
         let lines: Vec<String> = (0..10_000).map(|n| format!("line {n}")).collect();
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_program_is_refused() {
+    fn missing_or_non_executable_program_is_rejected() {
         let failure = find_program(Some(Path::new("/nonexistent/hubbubd"))).unwrap_err();
         assert_eq!(failure.exit, Exit::Usage);
         let file = tempfile::NamedTempFile::new().unwrap();

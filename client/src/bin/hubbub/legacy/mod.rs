@@ -14,7 +14,7 @@ use clap::Subcommand;
 
 /// One variant a protocol.
 #[derive(Debug, Subcommand)]
-pub enum Legacy {
+pub enum LegacyCommand {
     Blob(blob::BlobArgs),
     Fleet(fleet::FleetArgs),
     Persistent(persistent::PersistentArgs),
@@ -22,12 +22,12 @@ pub enum Legacy {
 }
 
 /// `hubbub legacy`
-pub async fn run(globals: &Globals, command: Legacy) -> Result<Exit, Failure> {
+pub async fn run(globals: &Globals, command: LegacyCommand) -> Result<Exit, Failure> {
     match command {
-        Legacy::Blob(args) => return blob::run(globals, args).await,
-        Legacy::Fleet(args) => fleet::run(globals, args).await,
-        Legacy::Persistent(args) => persistent::run(globals, args).await,
-        Legacy::Points(args) => points::run(globals, args).await,
+        LegacyCommand::Blob(args) => return blob::run(globals, args).await,
+        LegacyCommand::Fleet(args) => fleet::run(globals, args).await,
+        LegacyCommand::Persistent(args) => persistent::run(globals, args).await,
+        LegacyCommand::Points(args) => points::run(globals, args).await,
     }?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

@@ -1,14 +1,14 @@
 //! `hubbub legacy persistent`: a client of the persistent protocol, in plain JSON or as jsonpickle writes it.
 
-use crate::bench::report::{round, Delays};
+use crate::bench::report::{round, Latencies};
 use crate::connect::Globals;
 use crate::exit::Failure;
 use crate::output::Output;
-use crate::ping::Rounds;
-use crate::units::{amount, grouped};
+use crate::ping::PingArgs;
+use crate::units::{parse_count, format_count};
 use clap::{Args, Subcommand, ValueEnum};
 use hubbub_client::persistent::{Connection, Error, Options};
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::json as raw_json;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
@@ -16,7 +16,7 @@ use serde_json::{json, Value};
 use std::time::{Duration, Instant};
 
 /// How long a request takes when it waits for a delayed acknowledgement: the shortest delay of Linux.
-const STALL: Duration = Duration::from_millis(40);
+const STALL_THRESHOLD: Duration = Duration::from_millis(40);
 /// Bytes of the longest title.
 const MAX_SIZE: u64 = 1 << 20;
 
@@ -32,20 +32,20 @@ Examples:
 The server speaks it on its client port.")]
 pub struct PersistentArgs {
     #[command(subcommand)]
-    kind: Kind,
+    command: PersistentCommand,
     #[command(flatten)]
-    how: How,
+    connect: ConnectArgs,
 }
 
 #[derive(Debug, Subcommand)]
-enum Kind {
+enum PersistentCommand {
     /// Measure round trips over one open connection
     #[command(after_help = "\
 Examples:
   hubbub legacy persistent ping
   hubbub legacy persistent ping --count 1 --timeout 1s && echo alive
   hubbub legacy persistent ping --json --count 100 --interval 0 | jq .rtt_us")]
-    Ping(Rounds),
+    Ping(PingArgs),
     Uuid(UuidArgs),
     Normalize(NormalizeArgs),
     Bench(BenchArgs),
@@ -62,7 +62,7 @@ runs with --allow-shutdown lets any client on the same machine stop it.")]
 
 /// What all of them take.
 #[derive(Debug, Args)]
-struct How {
+struct ConnectArgs {
     /// The server's address [default: --server]
     #[arg(long, global = true, value_name = "ADDR")]
     at: Option<String>,
@@ -114,7 +114,7 @@ Examples:
   hubbub legacy persistent bench --service uuid --json | jq .answered_us.p99")]
 struct BenchArgs {
     /// Number of requests
-    #[arg(long, value_name = "N", default_value = "10k", value_parser = amount)]
+    #[arg(long, value_name = "N", default_value = "10k", value_parser = parse_count)]
     msgs: u64,
     /// The service to request; the request is {"title":TEXT}
     #[arg(long, value_name = "NAME", default_value = "echo")]
@@ -126,66 +126,66 @@ struct BenchArgs {
 
 /// `hubbub legacy persistent`
 pub async fn run(globals: &Globals, args: PersistentArgs) -> Result<(), Failure> {
-    let how = args.how;
-    match args.kind {
-        Kind::Ping(rounds) => ping(globals, &how, &rounds).await,
-        Kind::Uuid(args) => uuid(globals, &how, args).await,
-        Kind::Normalize(args) => normalize(globals, &how, args).await,
-        Kind::Bench(args) => bench(globals, &how, args).await,
-        Kind::Shutdown => shutdown(globals, &how).await,
+    let connect = args.connect;
+    match args.command {
+        PersistentCommand::Ping(ping_args) => ping(globals, &connect, &ping_args).await,
+        PersistentCommand::Uuid(args) => uuid(globals, &connect, args).await,
+        PersistentCommand::Normalize(args) => normalize(globals, &connect, args).await,
+        PersistentCommand::Bench(args) => bench(globals, &connect, args).await,
+        PersistentCommand::Shutdown => shutdown(globals, &connect).await,
     }
 }
 
-impl How {
+impl ConnectArgs {
     /// Opens a connection; of several addresses, to the first that answers.
     async fn open(&self, globals: &Globals) -> Result<Connection, Failure> {
         let addrs = globals.addresses(self.at.as_deref());
-        let mut last = None;
+        let mut last_failure = None;
         for addr in addrs {
             let mut options = Options::new(addr);
             if self.pickle {
                 options = options.pickle();
             }
-            if let Some(limit) = globals.timeout {
-                options = options.connect_timeout(limit).request_timeout(limit);
+            if let Some(timeout) = globals.timeout {
+                options = options.connect_timeout(timeout).request_timeout(timeout);
             }
             match options.connect().await {
                 Ok(connection) => return Ok(connection),
-                Err(refused @ Error::Refused { .. }) => return Err(refused.into()),
-                Err(why) => last = Some(why.into()),
+                Err(error @ Error::Rejected { .. }) => return Err(error.into()),
+                Err(error) => last_failure = Some(error.into()),
             }
         }
-        Err(last.unwrap_or_else(|| Failure::local("name at least one address with --at")))
+        Err(last_failure.unwrap_or_else(|| Failure::usage("name at least one address with --at")))
     }
 }
 
-async fn ping(globals: &Globals, how: &How, rounds: &Rounds) -> Result<(), Failure> {
-    let connection = how.open(globals).await?;
+async fn ping(globals: &Globals, connect: &ConnectArgs, ping_args: &PingArgs) -> Result<(), Failure> {
+    let connection = connect.open(globals).await?;
     let ping = async || {
         connection.ping().await?;
-        let process = connection.process_id();
-        Ok((format!("process {process}"), json!({ "process_id": process })))
+        let pid = connection.process_id();
+        Ok((format!("process {pid}"), json!({ "process_id": pid })))
     };
-    rounds.measure(globals.json, ping).await?;
+    ping_args.measure(globals.json, ping).await?;
     let _ = connection.close().await;
     Ok(())
 }
 
 /// `hubbub legacy persistent bench`
-async fn bench(globals: &Globals, how: &How, args: BenchArgs) -> Result<(), Failure> {
-    let connection = how.open(globals).await?;
-    let question = json!({ "title": "x".repeat(args.size as usize) });
-    let (mut delays, mut stalls) = (Delays::new(), 0_u64);
+async fn bench(globals: &Globals, connect: &ConnectArgs, args: BenchArgs) -> Result<(), Failure> {
+    let connection = connect.open(globals).await?;
+    let request = json!({ "title": "x".repeat(args.size as usize) });
+    let (mut latencies, mut stalls) = (Latencies::new(), 0_u64);
     let start = Instant::now();
     for _ in 0..args.msgs {
-        let before = Instant::now();
-        let _: IgnoredAny = connection.call(&args.service, &question).await?;
-        let delay = before.elapsed();
-        delays.record(delay);
-        stalls += u64::from(delay >= STALL);
+        let sent_at = Instant::now();
+        let _: IgnoredAny = connection.call(&args.service, &request).await?;
+        let latency = sent_at.elapsed();
+        latencies.record(latency);
+        stalls += u64::from(latency >= STALL_THRESHOLD);
     }
-    let time = start.elapsed();
-    let rate = args.msgs as f64 / time.as_secs_f64().max(f64::MIN_POSITIVE);
+    let elapsed = start.elapsed();
+    let rate = args.msgs as f64 / elapsed.as_secs_f64().max(f64::MIN_POSITIVE);
     let _ = connection.close().await;
     let mut out = Output::new();
     if globals.json {
@@ -193,46 +193,46 @@ async fn bench(globals: &Globals, how: &How, args: BenchArgs) -> Result<(), Fail
             "bench": "persistent",
             "target": args.service,
             "requests": args.msgs,
-            "seconds": round(time.as_secs_f64(), 6),
+            "seconds": round(elapsed.as_secs_f64(), 6),
             "requests_per_s": round(rate, 1),
-            "answered_us": delays.json(),
+            "answered_us": latencies.json(),
             "at_least_40_ms": stalls,
         });
         out.text(&format!("{line}\n"))?;
     } else {
         out.text(&format!(
             "{} requests to {} over one connection in {:.3} s: {} a second\n",
-            grouped(args.msgs),
-            shown(&args.service),
-            time.as_secs_f64(),
-            grouped(rate.round() as u64)
+            format_count(args.msgs),
+            escape_text(&args.service),
+            elapsed.as_secs_f64(),
+            format_count(rate.round() as u64)
         ))?;
-        let [p50, p90, p99, _, max] = delays.cells();
+        let [p50, p90, p99, _, max] = latencies.cells();
         out.text(&format!("p50 {p50}  p90 {p90}  p99 {p99}  max {max}\n"))?;
         out.text(&match stalls {
             0 => "none took 40 ms or more\n".to_owned(),
-            some => format!("{} took 40 ms or more\n", grouped(some)),
+            count => format!("{} took 40 ms or more\n", format_count(count)),
         })?;
     }
     out.flush()
 }
 
-async fn uuid(globals: &Globals, how: &How, args: UuidArgs) -> Result<(), Failure> {
-    let connection = how.open(globals).await?;
+async fn uuid(globals: &Globals, connect: &ConnectArgs, args: UuidArgs) -> Result<(), Failure> {
+    let connection = connect.open(globals).await?;
     let data = match args.title.as_slice() {
         [] => Value::Null,
         words => json!({ "title": words.join(" ") }),
     };
-    let answer = connection.request("uuid", data).await?;
+    let response = connection.request("uuid", data).await?;
     let mut out = Output::new();
-    show(&answer, "uuid", globals, &mut out)?;
+    print_field(&response, "uuid", globals, &mut out)?;
     out.flush()?;
     let _ = connection.close().await;
     Ok(())
 }
 
-async fn normalize(globals: &Globals, how: &How, args: NormalizeArgs) -> Result<(), Failure> {
-    let connection = how.open(globals).await?;
+async fn normalize(globals: &Globals, connect: &ConnectArgs, args: NormalizeArgs) -> Result<(), Failure> {
+    let connection = connect.open(globals).await?;
     let mut out = Output::new();
     for name in &args.names {
         let data = match args.kind {
@@ -240,37 +240,37 @@ async fn normalize(globals: &Globals, how: &How, args: NormalizeArgs) -> Result<
             Some(NameKind::Person) => json!({ "name": name, "kind": "person" }),
             Some(NameKind::Organisation) => json!({ "name": name, "kind": "organisation" }),
         };
-        let answer = connection.request("normalize", data).await?;
-        show(&answer, "normalized", globals, &mut out)?;
+        let response = connection.request("normalize", data).await?;
+        print_field(&response, "normalized", globals, &mut out)?;
     }
     out.flush()?;
     let _ = connection.close().await;
     Ok(())
 }
 
-async fn shutdown(globals: &Globals, how: &How) -> Result<(), Failure> {
-    let connection = how.open(globals).await?;
-    match globals.given_token()? {
+async fn shutdown(globals: &Globals, connect: &ConnectArgs) -> Result<(), Failure> {
+    let connection = connect.open(globals).await?;
+    match globals.explicit_token()? {
         Some(token) => connection.shutdown_as_operator(&token).await?,
         None => connection.shutdown().await?,
     }
-    let process = connection.process_id();
+    let pid = connection.process_id();
     let mut out = Output::new();
     match globals.json {
-        true => out.text(&format!("{}\n", json!({ "process_id": process })))?,
-        false => out.text(&format!("process {process} at {} is stopping\n", shown(connection.addr())))?,
+        true => out.text(&format!("{}\n", json!({ "process_id": pid })))?,
+        false => out.text(&format!("process {pid} at {} is stopping\n", escape_text(connection.addr())))?,
     }
     out.flush()
 }
 
 /// Prints the one member that was asked for, if the response has it: clients can replace the hub's services.
-fn show(answer: &RawValue, member: &str, globals: &Globals, out: &mut Output) -> Result<(), Failure> {
+fn print_field(response: &RawValue, field: &str, globals: &Globals, out: &mut Output) -> Result<(), Failure> {
     if globals.json {
-        return out.json(answer);
+        return out.json(response);
     }
-    let whole: Value = serde_json::from_str(answer.get()).unwrap_or_default();
-    match whole.get(member).and_then(Value::as_str).or(whole.as_str()) {
-        Some(text) => out.text(&format!("{}\n", shown(text))),
-        None => out.text(&format!("{}\n", shown(&raw_json::compact(answer.get())))),
+    let value: Value = serde_json::from_str(response.get()).unwrap_or_default();
+    match value.get(field).and_then(Value::as_str).or(value.as_str()) {
+        Some(text) => out.text(&format!("{}\n", escape_text(text))),
+        None => out.text(&format!("{}\n", escape_text(&raw_json::compact(response.get())))),
     }
 }

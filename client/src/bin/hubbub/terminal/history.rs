@@ -1,9 +1,9 @@
 //! The lines that were typed, kept between runs in a file that only its owner can read. Lines that
 //! hold a secret are not kept.
 
-use crate::connect::state_folder;
-use crate::files::{private_folder, replace};
-use hubbub_shared::command::{Op, Verb};
+use crate::connect::state_dir;
+use crate::files::{create_private_dir, replace};
+use hubbub_shared::command::{Op, CommandSpec};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
@@ -22,7 +22,7 @@ pub struct History {
 impl History {
     /// Opens the file and reads what earlier runs left.
     pub fn open() -> (History, Vec<String>) {
-        match state_folder().map(|folder| open_in(&folder)) {
+        match state_dir().map(|dir| open_in(&dir)) {
             Some(Ok((file, lines))) => (History { file: Some(file) }, lines),
             _ => (History { file: None }, Vec::new()),
         }
@@ -30,7 +30,7 @@ impl History {
 
     /// Keeps a line.
     pub fn add(&mut self, line: &str) {
-        if line.trim().is_empty() || is_secret(line) {
+        if line.trim().is_empty() || contains_secret(line) {
             return;
         }
         // A full disk costs the history, not the conversation.
@@ -42,18 +42,18 @@ impl History {
 }
 
 /// Whether a line shows a password or a token.
-pub fn is_secret(line: &str) -> bool {
+pub fn contains_secret(line: &str) -> bool {
     let word = line.trim_start().trim_start_matches('/').split_ascii_whitespace().next();
-    word.and_then(Verb::find).is_some_and(|verb| matches!(verb.op, Op::Login | Op::Account | Op::Password))
+    word.and_then(CommandSpec::find).is_some_and(|spec| matches!(spec.op, Op::Login | Op::Account | Op::Password))
 }
 
-fn open_in(folder: &Path) -> io::Result<(File, Vec<String>)> {
-    private_folder(folder)?;
-    let path = folder.join("history");
-    let mut lines = read(&path);
-    let surplus = lines.len().saturating_sub(MAX_LINES);
-    lines.drain(..surplus);
-    if surplus > 0 {
+fn open_in(dir: &Path) -> io::Result<(File, Vec<String>)> {
+    create_private_dir(dir)?;
+    let path = dir.join("history");
+    let mut lines = read_lines(&path);
+    let excess = lines.len().saturating_sub(MAX_LINES);
+    lines.drain(..excess);
+    if excess > 0 {
         replace(&path, (lines.join("\n") + "\n").as_bytes())?;
     }
     let file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path)?;
@@ -63,7 +63,7 @@ fn open_in(folder: &Path) -> io::Result<(File, Vec<String>)> {
 }
 
 /// The lines of a file, or the last ones of a huge file.
-fn read(path: &Path) -> Vec<String> {
+fn read_lines(path: &Path) -> Vec<String> {
     let mut bytes = Vec::new();
     // An unreadable history counts as empty.
     let _ = File::open(path).and_then(|mut file| {
@@ -80,28 +80,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_come_back_and_secrets_do_not() {
-        let folder = tempfile::tempdir().unwrap();
-        let folder = folder.path().join("state/hubbub");
-        let (file, lines) = open_in(&folder).unwrap();
+    fn history_persists_lines_except_secrets() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().join("state/hubbub");
+        let (file, lines) = open_in(&dir).unwrap();
         assert!(lines.is_empty());
         let mut history = History { file: Some(file) };
         for line in ["/join ops", "hello", "", " /OPERATOR s3cret", "operator x"] {
             history.add(line);
         }
-        let (_, lines) = open_in(&folder).unwrap();
+        let (_, lines) = open_in(&dir).unwrap();
         assert_eq!(lines, ["/join ops", "hello"]);
-        let mode = std::fs::metadata(folder.join("history")).unwrap().permissions().mode();
+        let mode = std::fs::metadata(dir.join("history")).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 
     #[test]
-    fn the_oldest_lines_go() {
-        let folder = tempfile::tempdir().unwrap();
+    fn oldest_lines_are_dropped() {
+        let dir = tempfile::tempdir().unwrap();
         let text: String = (0..MAX_LINES + 5).map(|n| format!("{n}\n")).collect();
-        std::fs::write(folder.path().join("history"), text).unwrap();
-        let (_, lines) = open_in(folder.path()).unwrap();
+        std::fs::write(dir.path().join("history"), text).unwrap();
+        let (_, lines) = open_in(dir.path()).unwrap();
         assert_eq!((lines.len(), lines[0].as_str()), (MAX_LINES, "5"));
-        assert_eq!(read(&folder.path().join("history")).len(), MAX_LINES);
+        assert_eq!(read_lines(&dir.path().join("history")).len(), MAX_LINES);
     }
 }

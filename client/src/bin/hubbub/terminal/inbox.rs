@@ -6,7 +6,7 @@ use futures::StreamExt;
 use hubbub_client::{
     Client, Delivery, Event, Events, Gap, IncomingRequest, Message, Notice, Requests, Subscription,
 };
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::names::Pattern;
 use serde_json::value::RawValue;
 use std::collections::VecDeque;
@@ -17,11 +17,11 @@ use std::task::{Context, Poll};
 /// and their callers get an error.
 const MAX_OPEN_REQUESTS: usize = 1_000;
 /// Messages taken from one subscription in a row while others wait. A guess.
-const MAX_RUN: usize = 256;
+const MAX_BURST: usize = 256;
 
 /// One thing that arrived.
 #[derive(Debug)]
-pub enum Arrival {
+pub enum Incoming {
     /// A message of a channel. It comes once, even if several subscriptions match.
     Message(Message),
     /// Lost messages of a channel.
@@ -29,16 +29,16 @@ pub enum Arrival {
     /// An event of the connection.
     Event(Event),
     /// A request to a service of this session.
-    Asked(Asked),
+    Request(ServiceRequest),
     /// The hub refused a subscription after a reconnect: the pattern is no longer joined.
-    Parted(Pattern),
+    Unsubscribed(Pattern),
     /// The connection has ended for good; nothing follows.
-    Ended,
+    Closed,
 }
 
 /// A request as it is shown. `/respond` answers it by its id.
 #[derive(Debug)]
-pub struct Asked {
+pub struct ServiceRequest {
     /// The id for `/respond`.
     pub request_id: String,
     /// The service.
@@ -52,20 +52,20 @@ pub struct Asked {
 /// What arrives, and from where.
 pub struct Inbox {
     events: Events,
-    rooms: Vec<Room>,
+    subscriptions: Vec<JoinedPattern>,
     /// The room being read, and how many messages it gave in a row.
-    turn: (usize, usize),
+    round_robin: (usize, usize),
     services: Vec<(String, Requests)>,
     requests: VecDeque<IncomingRequest>,
     /// The connection is back. That is told after what was missed, which some rooms still have.
-    back: Option<(Event, usize)>,
-    ended: bool,
+    pending_reconnect: Option<(Event, usize)>,
+    closed: bool,
     /// What the hub refused last, if nothing happened since: the reason if the connection ends now.
-    refused: Option<String>,
+    last_error: Option<String>,
 }
 
 /// One pattern that is subscribed to.
-struct Room {
+struct JoinedPattern {
     pattern: Pattern,
     subscription: Subscription,
 }
@@ -75,24 +75,24 @@ impl Inbox {
     pub fn new(client: &Client) -> Self {
         Inbox {
             events: client.events(),
-            rooms: Vec::new(),
-            turn: (0, 0),
+            subscriptions: Vec::new(),
+            round_robin: (0, 0),
             services: Vec::new(),
             requests: VecDeque::new(),
-            back: None,
-            ended: false,
-            refused: None,
+            pending_reconnect: None,
+            closed: false,
+            last_error: None,
         }
     }
 
     /// Whether the connection is gone for good.
-    pub fn is_ended(&self) -> bool {
-        self.ended
+    pub fn is_closed(&self) -> bool {
+        self.closed
     }
 
     /// Says that the connection is gone for good, and why.
-    pub fn farewell(&self) -> Failure {
-        let why = self.refused.iter().map(|why| format!(": {why}")).collect::<String>();
+    pub fn close_error(&self) -> Failure {
+        let why = self.last_error.iter().map(|why| format!(": {why}")).collect::<String>();
         Failure::new(Exit::NoConnection, format!("the connection ended{why}"))
     }
 
@@ -103,18 +103,18 @@ impl Inbox {
 
     /// The patterns that are subscribed to, the oldest first.
     pub fn joined(&self) -> impl DoubleEndedIterator<Item = &Pattern> {
-        self.rooms.iter().map(|room| &room.pattern)
+        self.subscriptions.iter().map(|joined| &joined.pattern)
     }
 
     /// Adds a subscription.
     pub fn join(&mut self, pattern: Pattern, subscription: Subscription) {
-        self.rooms.push(Room { pattern, subscription });
+        self.subscriptions.push(JoinedPattern { pattern, subscription });
     }
 
     /// Removes a subscription.
     pub fn leave(&mut self, pattern: &Pattern) -> Option<Subscription> {
-        let at = self.rooms.iter().position(|room| room.pattern == *pattern)?;
-        Some(self.rooms.remove(at).subscription)
+        let index = self.subscriptions.iter().position(|joined| joined.pattern == *pattern)?;
+        Some(self.subscriptions.remove(index).subscription)
     }
 
     /// Adds a service.
@@ -124,69 +124,69 @@ impl Inbox {
 
     /// Removes a service.
     pub fn unserve(&mut self, service: &str) -> Option<Requests> {
-        let at = self.services.iter().position(|(name, _)| name == service)?;
-        Some(self.services.remove(at).1)
+        let index = self.services.iter().position(|(name, _)| name == service)?;
+        Some(self.services.remove(index).1)
     }
 
     /// Takes a request that was shown and has no answer yet.
     pub fn take_request(&mut self, request_id: &str) -> Option<IncomingRequest> {
-        let at = self.requests.iter().position(|request| request.request_id == request_id)?;
-        self.requests.remove(at)
+        let index = self.requests.iter().position(|request| request.request_id == request_id)?;
+        self.requests.remove(index)
     }
 
     /// Waits for the next thing to arrive. Never ready again once the connection has ended.
-    pub async fn next(&mut self) -> Arrival {
+    pub async fn next(&mut self) -> Incoming {
         poll_fn(|cx| self.poll(cx)).await
     }
 
     /// The next thing, if it is there.
-    pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Arrival> {
-        if self.ended {
+    pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Incoming> {
+        if self.closed {
             return Poll::Pending;
         }
         // When a connection has ended, what the library still holds comes first.
-        let event = if self.back.is_none() { self.events.poll_next_unpin(cx) } else { Poll::Pending };
-        let ended = matches!(event, Poll::Ready(None));
+        let event = if self.pending_reconnect.is_none() { self.events.poll_next_unpin(cx) } else { Poll::Pending };
+        let closed = matches!(event, Poll::Ready(None));
         match event {
             Poll::Ready(Some(event @ Event::Reconnected { .. })) => {
-                self.back = Some((event, self.rooms.len()))
+                self.pending_reconnect = Some((event, self.subscriptions.len()))
             }
             Poll::Ready(Some(event)) => {
-                self.refused = match &event {
-                    Event::Refused(refusal) => Some(shown(&refusal.to_string())),
+                self.last_error = match &event {
+                    Event::Rejected(error) => Some(escape_text(&error.to_string())),
                     _ => None,
                 };
-                if let Event::Notice(Notice { channel: Some(closed), .. }) = &event {
+                if let Event::Notice(Notice { channel: Some(channel), .. }) = &event {
                     // The notice says why.
-                    self.rooms.retain(|room| room.pattern.as_str() != closed);
+                    self.subscriptions.retain(|joined| joined.pattern.as_str() != channel);
                 }
-                if let Event::Notice(Notice { service: Some(revoked), .. }) = &event {
-                    self.unserve(revoked);
+                if let Event::Notice(Notice { service: Some(service), .. }) = &event {
+                    self.unserve(service);
                 }
-                return Poll::Ready(Arrival::Event(event));
+                return Poll::Ready(Incoming::Event(event));
             }
             Poll::Ready(None) | Poll::Pending => {}
         }
-        if let Poll::Ready(asked) = self.poll_services(cx) {
-            return Poll::Ready(Arrival::Asked(asked));
+        if let Poll::Ready(summary) = self.poll_services(cx) {
+            return Poll::Ready(Incoming::Request(summary));
         }
-        if let Poll::Ready(arrival) = self.poll_rooms(cx, ended) {
-            return Poll::Ready(arrival);
+        if let Poll::Ready(incoming) = self.poll_subscriptions(cx, closed) {
+            return Poll::Ready(incoming);
         }
-        if let Some((event, _)) = self.back.take() {
-            return Poll::Ready(Arrival::Event(event));
+        if let Some((event, _)) = self.pending_reconnect.take() {
+            return Poll::Ready(Incoming::Event(event));
         }
-        self.ended = ended;
-        match ended {
-            true => Poll::Ready(Arrival::Ended),
+        self.closed = closed;
+        match closed {
+            true => Poll::Ready(Incoming::Closed),
             false => Poll::Pending,
         }
     }
 
-    fn poll_services(&mut self, cx: &mut Context<'_>) -> Poll<Asked> {
+    fn poll_services(&mut self, cx: &mut Context<'_>) -> Poll<ServiceRequest> {
         for (_, requests) in &mut self.services {
             if let Poll::Ready(Some(request)) = requests.poll_next_unpin(cx) {
-                let asked = Asked {
+                let summary = ServiceRequest {
                     request_id: request.request_id.clone(),
                     service: request.service.clone(),
                     from: request.from.clone(),
@@ -196,31 +196,31 @@ impl Inbox {
                 if self.requests.len() > MAX_OPEN_REQUESTS {
                     self.requests.pop_front();
                 }
-                return Poll::Ready(asked);
+                return Poll::Ready(summary);
             }
         }
         Poll::Pending
     }
 
     /// Reads the rooms in turn, each until it is empty or has given its share.
-    fn poll_rooms(&mut self, cx: &mut Context<'_>, ended: bool) -> Poll<Arrival> {
-        let mut silent = 0;
-        while silent < self.rooms.len() {
-            let (at, taken) = (self.turn.0 % self.rooms.len(), self.turn.1);
-            match self.rooms[at].subscription.poll_next_unpin(cx) {
+    fn poll_subscriptions(&mut self, cx: &mut Context<'_>, closed: bool) -> Poll<Incoming> {
+        let mut idle = 0;
+        while idle < self.subscriptions.len() {
+            let (index, burst) = (self.round_robin.0 % self.subscriptions.len(), self.round_robin.1);
+            match self.subscriptions[index].subscription.poll_next_unpin(cx) {
                 Poll::Ready(Some(delivery)) => {
-                    silent = 0;
-                    self.turn = if taken + 1 < MAX_RUN { (at, taken + 1) } else { (at + 1, 0) };
-                    if let Some(arrival) = self.read(at, delivery) {
-                        return Poll::Ready(arrival);
+                    idle = 0;
+                    self.round_robin = if burst + 1 < MAX_BURST { (index, burst + 1) } else { (index + 1, 0) };
+                    if let Some(incoming) = self.filter_delivery(index, delivery) {
+                        return Poll::Ready(incoming);
                     }
                 }
-                Poll::Ready(None) if !ended => {
-                    return Poll::Ready(Arrival::Parted(self.rooms.remove(at).pattern));
+                Poll::Ready(None) if !closed => {
+                    return Poll::Ready(Incoming::Unsubscribed(self.subscriptions.remove(index).pattern));
                 }
                 Poll::Ready(None) | Poll::Pending => {
-                    silent += 1;
-                    self.turn = (at + 1, 0);
+                    idle += 1;
+                    self.round_robin = (index + 1, 0);
                 }
             }
         }
@@ -228,27 +228,27 @@ impl Inbox {
     }
 
     /// Whether a room is the first that matches a channel.
-    fn is_first(&self, at: usize, channel: &str) -> bool {
-        self.joined().position(|pattern| pattern.matches(channel)).is_none_or(|first| first == at)
+    fn is_first_match(&self, index: usize, channel: &str) -> bool {
+        self.joined().position(|pattern| pattern.matches(channel)).is_none_or(|first| first == index)
     }
 
-    fn read(&mut self, at: usize, delivery: Delivery) -> Option<Arrival> {
+    fn filter_delivery(&mut self, index: usize, delivery: Delivery) -> Option<Incoming> {
         match delivery {
             // The library delivers a message to every subscription that matches; it is shown once. The same
             // goes for gaps, except those that sum up several channels.
             Delivery::Message(message) => {
-                self.is_first(at, &message.channel).then_some(Arrival::Message(message))
+                self.is_first_match(index, &message.channel).then_some(Incoming::Message(message))
             }
-            Delivery::Gap(gap) => self.is_first(at, &gap.channel).then_some(Arrival::Gap(gap)),
+            Delivery::Gap(gap) => self.is_first_match(index, &gap.channel).then_some(Incoming::Gap(gap)),
             // The events say why.
             Delivery::Disconnected => None,
             Delivery::Reconnected => {
-                let (event, rooms) = self.back.take()?;
-                if rooms > 1 {
-                    self.back = Some((event, rooms - 1));
+                let (event, remaining) = self.pending_reconnect.take()?;
+                if remaining > 1 {
+                    self.pending_reconnect = Some((event, remaining - 1));
                     return None;
                 }
-                Some(Arrival::Event(event))
+                Some(Incoming::Event(event))
             }
         }
     }

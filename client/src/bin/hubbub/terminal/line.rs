@@ -1,20 +1,20 @@
 //! What a line means, typed or piped in. Pure: a line and its context in, an action out. The commands and
 //! their arguments come from the hub's table and the terminal's own.
 
-use super::local::{Local, LocalOp, LOCALS};
-use hubbub_shared::command::{phrases, Command, Needs, Op, Spoken, Value as Raw, Verb, VERBS};
+use super::local::{LocalCommand, LocalOp, LOCAL_COMMANDS};
+use hubbub_shared::command::{two_word_aliases, Command, RequiredAccess, Op, Encodings, Value as Raw, CommandSpec, COMMANDS};
 use hubbub_shared::encoding::text;
-use hubbub_shared::names::{nearest, quote, ChannelName, ClientName, Pattern};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::names::{closest_match, quote, ChannelName, ClientName, Pattern};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use serde_json::{Map, Value};
 
 /// What distinguishes commands from text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Marked {
+pub enum InputMode {
     /// A leading `/`: a person types.
-    BySlash,
+    Interactive,
     /// A leading `/` or a known command: a script.
-    ByVerb,
+    Script,
 }
 
 /// The recipient.
@@ -23,23 +23,23 @@ pub enum Target {
     /// Everybody in a channel.
     Channel(String),
     /// One person, as `NAME` or `NAME@SERVER`.
-    Person(String),
+    User(String),
 }
 
 /// Where a line is said.
 #[derive(Debug, Clone, Copy)]
-pub struct Here<'a> {
+pub struct ParseContext<'a> {
     /// Where plain lines go.
-    pub current: Option<&'a Target>,
+    pub target: Option<&'a Target>,
     /// What distinguishes commands from text.
-    pub marked: Marked,
+    pub mode: InputMode,
     /// The joined patterns.
     pub joined: &'a [String],
 }
 
-impl<'a> Here<'a> {
+impl<'a> ParseContext<'a> {
     fn channel(self) -> Option<&'a str> {
-        match self.current {
+        match self.target {
             Some(Target::Channel(name)) => Some(name),
             _ => None,
         }
@@ -50,9 +50,9 @@ impl<'a> Here<'a> {
 #[derive(Debug, PartialEq)]
 pub enum Action {
     /// A blank line.
-    Nothing,
+    Empty,
     /// Publish a text to a channel.
-    Say { channel: String, text: String },
+    Publish { channel: String, text: String },
     /// Subscribe, and send plain lines to the last of these that is a channel.
     Join { patterns: Vec<Pattern>, group: Option<String> },
     /// Unsubscribe.
@@ -66,20 +66,20 @@ pub enum Action {
     /// Hide the replies to publishes, or show them again.
     Quiet(bool),
     /// Send plain lines to somebody else, and this text now if there is one.
-    Turn { target: Target, text: Option<String> },
+    SwitchTarget { target: Target, text: Option<String> },
     /// Close the conversation with this person.
-    Forget { person: String },
+    CloseDirect { user: String },
     /// A command of the full screen, with the rest of the line.
     Local(LocalOp, String),
     /// Anything else: ask the hub.
-    Ask(Ask),
+    Forward(HubCommand),
     /// End.
     Quit,
 }
 
 /// A command that goes to the hub as it is.
 #[derive(Debug, PartialEq)]
-pub struct Ask {
+pub struct HubCommand {
     /// Its row in the table.
     pub op: Op,
     /// Its name on the wire.
@@ -87,10 +87,10 @@ pub struct Ask {
     /// Its arguments.
     pub args: Map<String, Value>,
     /// Whether only operators may.
-    pub operator: bool,
+    pub requires_operator: bool,
 }
 
-impl Ask {
+impl HubCommand {
     /// A text argument, for the words of the reply.
     pub fn text(&self, name: &str) -> &str {
         self.args.get(name).and_then(Value::as_str).unwrap_or_default()
@@ -98,48 +98,48 @@ impl Ask {
 }
 
 /// Says what a line means.
-pub fn interpret(line: &str, here: Here<'_>) -> Result<Action, Refusal> {
+pub fn parse_line(line: &str, context: ParseContext<'_>) -> Result<Action, ProtocolError> {
     if line.trim().is_empty() {
-        return Ok(Action::Nothing);
+        return Ok(Action::Empty);
     }
     // As on IRC: two slashes start a text that starts with one.
     if let Some(text) = line.strip_prefix("//") {
-        return say(&format!("/{text}"), here);
+        return send_to_target(&format!("/{text}"), context);
     }
     let word = first_word(line);
-    let is_command = match here.marked {
-        Marked::BySlash => line.starts_with('/'),
-        Marked::ByVerb => {
-            let (verb, ..) = text::split_verb(line);
+    let is_command = match context.mode {
+        InputMode::Interactive => line.starts_with('/'),
+        InputMode::Script => {
+            let (spec, ..) = text::split_command(line);
             // `hello` is not a command in text, and the most likely text of all.
-            line.trim_start().starts_with('/') || verb.is_some_and(|v| v.spoken != Spoken::JsonOnly)
+            line.trim_start().starts_with('/') || spec.is_some_and(|v| v.encodings != Encodings::JsonOnly)
         }
     };
     if !is_command {
-        return match (here.marked, here.current) {
+        return match (context.mode, context.target) {
             // Without a channel to publish to, it must have been meant as a command.
-            (Marked::ByVerb, None) => Err(Verb::unknown(word)),
-            _ => say(line, here),
+            (InputMode::Script, None) => Err(CommandSpec::unknown_command_error(word)),
+            _ => send_to_target(line, context),
         };
     }
-    match Local::find(word.trim_start_matches('/')) {
-        Some(row) => local(row, line.trim_start()[word.len()..].trim(), here),
-        None if here.marked == Marked::BySlash && op_of(line).is_none() => Err(unknown(word)),
+    match LocalCommand::find(word.trim_start_matches('/')) {
+        Some(local) => local_action(local, line.trim_start()[word.len()..].trim(), context),
+        None if context.mode == InputMode::Interactive && command_op(line).is_none() => Err(unknown_command(word)),
         // People add a reason when they leave.
-        None if here.marked == Marked::BySlash && op_of(word) == Some(Op::Close) => Ok(Action::Quit),
+        None if context.mode == InputMode::Interactive && command_op(word) == Some(Op::Close) => Ok(Action::Quit),
         None => {
-            let whole = about_here(line, here);
-            command(&text::parse(whole.as_deref().unwrap_or(line))?, here)
+            let expanded = insert_current_channel(line, context);
+            command(&text::parse(expanded.as_deref().unwrap_or(line))?, context)
         }
     }
 }
 
 /// The name in `/login NAME`. The password is asked for next, so that it is not seen.
-pub fn wants_password(line: &str) -> Option<&str> {
+pub fn needs_password_prompt(line: &str) -> Option<&str> {
     let mut words = line.strip_prefix('/')?.split_ascii_whitespace();
-    let (verb, name) = (words.next()?, words.next()?);
-    let is_alone = words.next().is_none() && op_of(verb) == Some(Op::Login);
-    (is_alone && !is_token(name)).then_some(name)
+    let (command, name) = (words.next()?, words.next()?);
+    let is_bare_login = words.next().is_none() && command_op(command) == Some(Op::Login);
+    (is_bare_login && !is_token(name)).then_some(name)
 }
 
 /// Tokens of accounts, and the operator token, which has 64 digits.
@@ -148,99 +148,99 @@ fn is_token(word: &str) -> bool {
 }
 
 /// The error for an unknown command after a slash.
-fn unknown(word: &str) -> Refusal {
-    let verbs = VERBS.iter().filter(|verb| verb.spoken != Spoken::JsonOnly);
-    let verbs = verbs.flat_map(|verb| std::iter::once(verb.name).chain(verb.aliases.iter().copied()));
-    let locals = LOCALS.iter().flat_map(|row| std::iter::once(row.name).chain(row.aliases.iter().copied()));
+fn unknown_command(word: &str) -> ProtocolError {
+    let hub_names = COMMANDS.iter().filter(|spec| spec.encodings != Encodings::JsonOnly);
+    let hub_names = hub_names.flat_map(|spec| std::iter::once(spec.name).chain(spec.aliases.iter().copied()));
+    let local_names = LOCAL_COMMANDS.iter().flat_map(|local| std::iter::once(local.name).chain(local.aliases.iter().copied()));
     let word = word.trim_start_matches('/');
-    if phrases(word).next().is_some() {
-        return Verb::unknown(word);
+    if two_word_aliases(word).next().is_some() {
+        return CommandSpec::unknown_command_error(word);
     }
-    let meant = match nearest(word, verbs.chain(locals)) {
+    let suggestion = match closest_match(word, hub_names.chain(local_names)) {
         Some(name) => format!("did you mean /{name}? "),
         None => String::new(),
     };
-    let said = quote(&format!("/{word}"));
-    Refusal::new(
+    let quoted = quote(&format!("/{word}"));
+    ProtocolError::new(
         Code::BadCommand,
-        format!("there is no command {said}; {meant}/help lists all, // starts a text"),
+        format!("there is no command {quoted}; {suggestion}/help lists all, // starts a text"),
     )
 }
 
-fn op_of(line: &str) -> Option<Op> {
-    text::split_verb(line).0.map(|verb| verb.op)
+fn command_op(line: &str) -> Option<Op> {
+    text::split_command(line).0.map(|spec| spec.op)
 }
 
 fn first_word(line: &str) -> &str {
     line.split_ascii_whitespace().next().unwrap_or_default()
 }
 
-fn say(text: &str, here: Here<'_>) -> Result<Action, Refusal> {
-    match here.current {
-        Some(target) => say_to(target, text),
+fn send_to_target(text: &str, context: ParseContext<'_>) -> Result<Action, ProtocolError> {
+    match context.target {
+        Some(target) => send_action(target, text),
         None => {
             let message = "there is nobody to talk to: /join CHANNEL or /query NAME first";
-            Err(Refusal::new(Code::NotSubscribed, message))
+            Err(ProtocolError::new(Code::NotSubscribed, message))
         }
     }
 }
 
 /// The action that sends a text to a target.
-pub fn say_to(target: &Target, text: &str) -> Result<Action, Refusal> {
+pub fn send_action(target: &Target, text: &str) -> Result<Action, ProtocolError> {
     Ok(match target {
-        Target::Channel(channel) => Action::Say { channel: channel.clone(), text: text.to_owned() },
-        Target::Person(name) => {
+        Target::Channel(channel) => Action::Publish { channel: channel.clone(), text: text.to_owned() },
+        Target::User(name) => {
             let args = [("to", name.as_str()), ("data", text)];
             let args = args.map(|(key, value)| (key.to_owned(), Value::from(value)));
-            Action::Ask(Ask { op: Op::Msg, name: "msg", args: args.into_iter().collect(), operator: false })
+            Action::Forward(HubCommand { op: Op::Msg, name: "msg", args: args.into_iter().collect(), requires_operator: false })
         }
     })
 }
 
-fn local(row: &'static Local, rest: &str, here: Here<'_>) -> Result<Action, Refusal> {
-    if row.needs_words() && rest.is_empty() {
-        return Err(Refusal::bad_argument(format!("say /{}", row.usage_line())));
+fn local_action(local: &'static LocalCommand, rest: &str, context: ParseContext<'_>) -> Result<Action, ProtocolError> {
+    if local.requires_args() && rest.is_empty() {
+        return Err(ProtocolError::bad_argument(format!("say /{}", local.usage_line())));
     }
-    Ok(match row.op {
+    Ok(match local.op {
         // As in XEP-0245: the text itself marks it as an action, in every encoding.
-        LocalOp::Me => return say(&format!("/me {rest}"), here),
+        LocalOp::Me => return send_to_target(&format!("/me {rest}"), context),
         LocalOp::Query => {
             let (name, text) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
             let text = Some(text.trim()).filter(|text| !text.is_empty()).map(str::to_owned);
-            Action::Turn { target: Target::Person(person(name)?), text }
+            Action::SwitchTarget { target: Target::User(parse_user(name)?), text }
         }
         op => Action::Local(op, rest.to_owned()),
     })
 }
 
 /// A person's name, as `NAME` or `NAME@SERVER`.
-pub fn person(name: &str) -> Result<String, Refusal> {
-    let (own, server) = name.split_once('@').unwrap_or((name, ""));
-    ClientName::parse(own)?;
-    let known = server.is_empty() || server.bytes().all(|b| b.is_ascii_graphic());
-    match known && !name.ends_with('@') {
+pub fn parse_user(name: &str) -> Result<String, ProtocolError> {
+    let (client, server) = name.split_once('@').unwrap_or((name, ""));
+    ClientName::parse(client)?;
+    let is_valid_server = server.is_empty() || server.bytes().all(|b| b.is_ascii_graphic());
+    match is_valid_server && !name.ends_with('@') {
         true => Ok(name.to_owned()),
-        false => Err(Refusal::new(Code::BadName, format!("{} is no NAME@SERVER", quote(name)))),
+        false => Err(ProtocolError::new(Code::BadName, format!("{} is no NAME@SERVER", quote(name)))),
     }
 }
 
-fn command(command: &Command<'_>, here: Here<'_>) -> Result<Action, Refusal> {
+fn command(command: &Command<'_>, context: ParseContext<'_>) -> Result<Action, ProtocolError> {
     let optional = |name: &str| command.text(name).map(|t| t.map(|t| t.into_owned()));
     let required = |name: &str| command.required(name).map(|t| t.into_owned());
-    Ok(match command.verb.op {
+    Ok(match command.spec.op {
         Op::Subscribe => {
             let patterns = patterns(command)?;
             if patterns.is_empty() {
-                return Err(command.missing("channels"));
+                return Err(command.missing_argument("channels"));
             }
             Action::Join { patterns, group: optional("group")? }
         }
         Op::Unsubscribe => {
             let mut patterns = patterns(command)?;
             if patterns.is_empty() {
-                match here.current.ok_or_else(|| command.missing("channels"))? {
+                match context.target.ok_or_else(|| command.missing_argument("channels"))? {
                     Target::Channel(channel) => patterns.push(Pattern::parse(channel)?),
-                    Target::Person(person) => return Ok(Action::Forget { person: person.clone() }),
+                    Target::User(user) => return Ok(Action::CloseDirect { user: user.clone() }),
                 }
             }
             Action::Part { patterns }
@@ -254,36 +254,36 @@ fn command(command: &Command<'_>, here: Here<'_>) -> Result<Action, Refusal> {
             text: optional("data")?.unwrap_or_default(),
         },
         // A `#` says that it is a channel.
-        Op::Msg if required("to")?.starts_with('#') => Action::Say {
+        Op::Msg if required("to")?.starts_with('#') => Action::Publish {
             channel: required("to")?.trim_start_matches('#').to_owned(),
             text: optional("data")?.unwrap_or_default(),
         },
         Op::Quiet => Action::Quiet(command.flag("state")?.unwrap_or(true)),
         Op::Close => Action::Quit,
-        op => Action::Ask(Ask {
+        op => Action::Forward(HubCommand {
             op,
-            name: command.verb.name,
+            name: command.spec.name,
             args: arguments(command),
-            operator: command.verb.needs == Needs::Admin || sets_server_welcome(command),
+            requires_operator: command.spec.required_access == RequiredAccess::Admin || sets_server_welcome(command),
         }),
     })
 }
 
 /// In a channel its name may be left out: `/who`, `/topic`, `/topic A NEW ONE`, `/history 20`.
-fn about_here(line: &str, here: Here<'_>) -> Option<String> {
-    let channel = text::quoted(here.channel().filter(|_| here.marked == Marked::BySlash)?);
+fn insert_current_channel(line: &str, context: ParseContext<'_>) -> Option<String> {
+    let channel = text::quoted(context.channel().filter(|_| context.mode == InputMode::Interactive)?);
     let mut words = text::split_arguments(line);
-    let (verb, first) = (words.next()?, words.next());
-    let op = op_of(verb)?;
+    let (command, first) = (words.next()?, words.next());
+    let op = command_op(command)?;
     let number = first.filter(|word| op == Op::History && word.bytes().all(|b| b.is_ascii_digit()));
     match (op, first, number, words.next()) {
-        (Op::Who | Op::Topic | Op::History, None, ..) => Some(format!("{verb} {channel}")),
-        (_, _, Some(number), None) => Some(format!("{verb} {channel} {number}")),
+        (Op::Who | Op::Topic | Op::History, None, ..) => Some(format!("{command} {channel}")),
+        (_, _, Some(number), None) => Some(format!("{command} {channel} {number}")),
         // As on IRC: `/topic We are late today` sets the topic of the current channel.
         (Op::Topic, Some(first), _, Some(_))
-            if !first.starts_with('#') && !here.joined.iter().any(|j| j == first) =>
+            if !first.starts_with('#') && !context.joined.iter().any(|j| j == first) =>
         {
-            Some(format!("{verb} {channel} {}", line.trim_start()[verb.len()..].trim()))
+            Some(format!("{command} {channel} {}", line.trim_start()[command.len()..].trim()))
         }
         _ => None,
     }
@@ -291,27 +291,27 @@ fn about_here(line: &str, here: Here<'_>) -> Option<String> {
 
 /// `welcome scope=server TEXT` is for operators although `welcome` is for everyone.
 fn sets_server_welcome(command: &Command<'_>) -> bool {
-    let given = |name| command.value(name);
-    command.verb.op == Op::Welcome && given("scope") == Some(Raw::Text("server")) && given("text").is_some()
+    let arg = |name| command.value(name);
+    command.spec.op == Op::Welcome && arg("scope") == Some(Raw::Text("server")) && arg("text").is_some()
 }
 
-fn patterns(command: &Command<'_>) -> Result<Vec<Pattern>, Refusal> {
+fn patterns(command: &Command<'_>) -> Result<Vec<Pattern>, ProtocolError> {
     command.words("channels")?.iter().map(|word| Pattern::parse(word)).collect()
 }
 
 /// The last of these patterns that is a channel.
-pub fn channel_of(patterns: &[Pattern]) -> Option<ChannelName> {
+pub fn last_channel(patterns: &[Pattern]) -> Option<ChannelName> {
     patterns.iter().rev().find_map(Pattern::to_channel)
 }
 
 /// Arguments that are numbers in JSON. All others are strings: a client may be called `7`.
-const NUMBERS: &[&str] = &["limit", "deadline_ms"];
+const NUMERIC_ARGS: &[&str] = &["limit", "deadline_ms"];
 
 fn arguments(command: &Command<'_>) -> Map<String, Value> {
     let mut args = Map::new();
-    for (arg, value) in command.verb.args.iter().zip(&command.values) {
+    for (arg, value) in command.spec.args.iter().zip(&command.values) {
         let Some(Raw::Text(text)) = value else { continue };
-        let number = text.parse::<u64>().ok().filter(|_| NUMBERS.contains(&arg.name));
+        let number = text.parse::<u64>().ok().filter(|_| NUMERIC_ARGS.contains(&arg.name));
         args.insert(arg.name.to_owned(), number.map_or_else(|| Value::from(*text), Value::from));
     }
     args
@@ -327,148 +327,148 @@ mod tests {
         Target::Channel("ops".into())
     }
 
-    fn at(current: &Target, marked: Marked) -> Here<'_> {
-        Here { current: Some(current), marked, joined: &[] }
+    fn with_target(target: &Target, mode: InputMode) -> ParseContext<'_> {
+        ParseContext { target: Some(target), mode, joined: &[] }
     }
 
-    fn nowhere(marked: Marked) -> Here<'static> {
-        Here { current: None, marked, joined: &[] }
+    fn without_target(mode: InputMode) -> ParseContext<'static> {
+        ParseContext { target: None, mode, joined: &[] }
     }
 
-    fn typed(line: &str) -> Action {
-        interpret(line, at(&ops(), Marked::BySlash)).unwrap()
+    fn parse(line: &str) -> Action {
+        parse_line(line, with_target(&ops(), InputMode::Interactive)).unwrap()
     }
 
-    fn ask(line: &str) -> (&'static str, Value, bool) {
-        match typed(line) {
-            Action::Ask(ask) => (ask.name, Value::Object(ask.args), ask.operator),
+    fn forwarded(line: &str) -> (&'static str, Value, bool) {
+        match parse(line) {
+            Action::Forward(command) => (command.name, Value::Object(command.args), command.requires_operator),
             other => panic!("{line}: {other:?}"),
         }
     }
 
-    fn said(text: &str) -> Action {
-        Action::Say { channel: "ops".into(), text: text.into() }
+    fn publish(text: &str) -> Action {
+        Action::Publish { channel: "ops".into(), text: text.into() }
     }
 
     #[test]
-    fn a_person_talks_unless_there_is_a_slash() {
-        assert_eq!(typed("who is there?"), said("who is there?"));
-        assert_eq!(typed("//etc/passwd"), said("/etc/passwd"));
-        for (slip, meant) in [("/jion ops", "/join?"), ("/qurey bob", "/query?"), ("/serach x", "/search?")] {
-            let refusal = interpret(slip, at(&ops(), Marked::BySlash)).unwrap_err();
-            assert!(refusal.code == Code::BadCommand && refusal.message.contains(meant), "{refusal:?}");
+    fn interactive_commands_require_slash() {
+        assert_eq!(parse("who is there?"), publish("who is there?"));
+        assert_eq!(parse("//etc/passwd"), publish("/etc/passwd"));
+        for (typo, suggestion) in [("/jion ops", "/join?"), ("/qurey bob", "/query?"), ("/serach x", "/search?")] {
+            let error = parse_line(typo, with_target(&ops(), InputMode::Interactive)).unwrap_err();
+            assert!(error.code == Code::BadCommand && error.message.contains(suggestion), "{error:?}");
         }
-        assert_eq!(typed("  indented /who"), said("  indented /who"));
-        assert_eq!(typed("  "), Action::Nothing);
-        assert_eq!(typed("/quit"), Action::Quit);
-        let alone = interpret("hi", nowhere(Marked::BySlash)).unwrap_err();
-        assert_eq!(alone.code, Code::NotSubscribed);
+        assert_eq!(parse("  indented /who"), publish("  indented /who"));
+        assert_eq!(parse("  "), Action::Empty);
+        assert_eq!(parse("/quit"), Action::Quit);
+        let error = parse_line("hi", without_target(InputMode::Interactive)).unwrap_err();
+        assert_eq!(error.code, Code::NotSubscribed);
     }
 
     #[test]
-    fn a_name_alone_waits_for_its_password() {
-        assert_eq!(wants_password("/login ann"), Some("ann"));
-        let operator = format!("/operator {}", "0a".repeat(32));
-        for line in ["/login", "/login ann secret", "/login tk_x", &operator, "login ann", "/whois ann"] {
-            assert_eq!(wants_password(line), None, "{line}");
+    fn login_without_password_needs_prompt() {
+        assert_eq!(needs_password_prompt("/login ann"), Some("ann"));
+        let operator_login = format!("/operator {}", "0a".repeat(32));
+        for line in ["/login", "/login ann secret", "/login tk_x", &operator_login, "login ann", "/whois ann"] {
+            assert_eq!(needs_password_prompt(line), None, "{line}");
         }
     }
 
     #[test]
-    fn a_script_commands_where_it_can() {
-        let piped = |line, current: Option<&str>| match current {
-            Some(_) => interpret(line, at(&ops(), Marked::ByVerb)),
-            None => interpret(line, nowhere(Marked::ByVerb)),
+    fn script_commands_need_no_slash() {
+        let piped = |line, target: Option<&str>| match target {
+            Some(_) => parse_line(line, with_target(&ops(), InputMode::Script)),
+            None => parse_line(line, without_target(InputMode::Script)),
         };
-        assert!(matches!(piped("who ops", None), Ok(Action::Ask(Ask { op: Op::Who, .. }))));
-        assert!(matches!(piped("/who ops", None), Ok(Action::Ask(Ask { op: Op::Who, .. }))));
-        assert_eq!(piped("hello all", Some("ops")), Ok(said("hello all")));
+        assert!(matches!(piped("who ops", None), Ok(Action::Forward(HubCommand { op: Op::Who, .. }))));
+        assert!(matches!(piped("/who ops", None), Ok(Action::Forward(HubCommand { op: Op::Who, .. }))));
+        assert_eq!(piped("hello all", Some("ops")), Ok(publish("hello all")));
         assert_eq!(piped("subcribe ops", None).unwrap_err().code, Code::BadCommand);
         assert_eq!(piped("/nonsense", Some("ops")).unwrap_err().code, Code::BadCommand);
     }
 
     #[test]
     fn arguments_become_json() {
-        assert_eq!(ask("/msg bob hi  there"), ("msg", json!({"to": "bob", "data": "hi  there"}), false));
-        assert_eq!(ask("/history ops 5"), ("history", json!({"channel": "ops", "limit": 5}), false));
-        assert_eq!(ask("/whois 7"), ("whois", json!({"name": "7"}), false));
-        assert_eq!(ask("/nick bob"), ("name", json!({"name": "bob"}), false));
-        assert_eq!(ask("/drain 500"), ("drain", json!({"deadline_ms": 500}), true));
-        assert!(ask("/welcome scope=server hi").2);
-        assert!(!ask("/welcome scope=server").2 && !ask("/welcome hi").2);
+        assert_eq!(forwarded("/msg bob hi  there"), ("msg", json!({"to": "bob", "data": "hi  there"}), false));
+        assert_eq!(forwarded("/history ops 5"), ("history", json!({"channel": "ops", "limit": 5}), false));
+        assert_eq!(forwarded("/whois 7"), ("whois", json!({"name": "7"}), false));
+        assert_eq!(forwarded("/nick bob"), ("name", json!({"name": "bob"}), false));
+        assert_eq!(forwarded("/drain 500"), ("drain", json!({"deadline_ms": 500}), true));
+        assert!(forwarded("/welcome scope=server hi").2);
+        assert!(!forwarded("/welcome scope=server").2 && !forwarded("/welcome hi").2);
     }
 
     #[test]
-    fn a_channel_with_a_space_is_quoted() {
-        let room = Target::Channel("living room".into());
-        let Ok(Action::Ask(ask)) = interpret("/history 5", at(&room, Marked::BySlash)) else {
+    fn channel_name_with_space_is_quoted() {
+        let channel = Target::Channel("living room".into());
+        let Ok(Action::Forward(command)) = parse_line("/history 5", with_target(&channel, InputMode::Interactive)) else {
             panic!("a command")
         };
-        assert_eq!(Value::from(ask.args), json!({"channel": "living room", "limit": 5}));
-        let Action::Join { patterns, .. } = typed("/join \"living room\" büro") else { panic!("a join") };
+        assert_eq!(Value::from(command.args), json!({"channel": "living room", "limit": 5}));
+        let Action::Join { patterns, .. } = parse("/join \"living room\" büro") else { panic!("a join") };
         assert_eq!(patterns.iter().map(Pattern::as_str).collect::<Vec<_>>(), ["living room", "büro"]);
     }
 
     #[test]
-    fn channels_are_joined_and_left() {
-        let Action::Join { patterns, group } = typed("/join #a b.* group=g") else { panic!("a join") };
+    fn parses_join_and_part() {
+        let Action::Join { patterns, group } = parse("/join #a b.* group=g") else { panic!("a join") };
         assert_eq!(patterns.iter().map(Pattern::as_str).collect::<Vec<_>>(), ["a", "b.*"]);
         assert_eq!(group.as_deref(), Some("g"));
-        assert_eq!(channel_of(&patterns).unwrap().as_str(), "a");
-        assert_eq!(typed("/part"), Action::Part { patterns: vec![Pattern::parse("ops").unwrap()] });
-        assert_eq!(interpret("/join", nowhere(Marked::BySlash)).unwrap_err().code, Code::BadArgument);
-        assert_eq!(interpret("/join a..b", nowhere(Marked::BySlash)).unwrap_err().code, Code::BadChannel);
+        assert_eq!(last_channel(&patterns).unwrap().as_str(), "a");
+        assert_eq!(parse("/part"), Action::Part { patterns: vec![Pattern::parse("ops").unwrap()] });
+        assert_eq!(parse_line("/join", without_target(InputMode::Interactive)).unwrap_err().code, Code::BadArgument);
+        assert_eq!(parse_line("/join a..b", without_target(InputMode::Interactive)).unwrap_err().code, Code::BadChannel);
     }
 
     #[test]
-    fn in_a_channel_its_name_need_not_be_said() {
-        assert_eq!(ask("/names"), ("who", json!({"channel": "ops"}), false));
-        assert_eq!(ask("/topic"), ("topic", json!({"channel": "ops"}), false));
-        assert_eq!(ask("/history 20"), ("history", json!({"channel": "ops", "limit": 20}), false));
-        assert_eq!(ask("/history dev"), ("history", json!({"channel": "dev"}), false));
-        assert_eq!(ask("/topic dev"), ("topic", json!({"channel": "dev"}), false));
+    fn channel_argument_defaults_to_current_channel() {
+        assert_eq!(forwarded("/names"), ("who", json!({"channel": "ops"}), false));
+        assert_eq!(forwarded("/topic"), ("topic", json!({"channel": "ops"}), false));
+        assert_eq!(forwarded("/history 20"), ("history", json!({"channel": "ops", "limit": 20}), false));
+        assert_eq!(forwarded("/history dev"), ("history", json!({"channel": "dev"}), false));
+        assert_eq!(forwarded("/topic dev"), ("topic", json!({"channel": "dev"}), false));
         let late = json!({"channel": "ops", "topic": "we are  late"});
-        assert_eq!(ask("/topic we are  late"), ("topic", late, false));
+        assert_eq!(forwarded("/topic we are  late"), ("topic", late, false));
         assert_eq!(
-            ask("/topic #dev is late"),
+            forwarded("/topic #dev is late"),
             ("topic", json!({"channel": "#dev", "topic": "is late"}), false)
         );
-        let (current, joined) = (ops(), ["dev".to_owned()]);
-        let here = Here { current: Some(&current), marked: Marked::BySlash, joined: &joined };
-        let Ok(Action::Ask(topic)) = interpret("/topic dev is late", here) else { panic!("a topic") };
+        let (target, joined) = (ops(), ["dev".to_owned()]);
+        let context = ParseContext { target: Some(&target), mode: InputMode::Interactive, joined: &joined };
+        let Ok(Action::Forward(topic)) = parse_line("/topic dev is late", context) else { panic!("a topic") };
         assert_eq!(topic.text("channel"), "dev");
-        assert_eq!(typed("/msg #dev hi all"), Action::Say { channel: "dev".into(), text: "hi all".into() });
-        assert_eq!(typed("/quit until tomorrow"), Action::Quit);
+        assert_eq!(parse("/msg #dev hi all"), Action::Publish { channel: "dev".into(), text: "hi all".into() });
+        assert_eq!(parse("/quit until tomorrow"), Action::Quit);
         // A script names what it means.
-        assert!(interpret("who", at(&ops(), Marked::ByVerb)).is_err());
+        assert!(parse_line("who", with_target(&ops(), InputMode::Script)).is_err());
     }
 
     #[test]
-    fn one_person_is_talked_to_like_a_channel() {
-        let bob = Target::Person("bob@beta".into());
-        let to_bob = |line: &str| interpret(line, at(&bob, Marked::BySlash)).unwrap();
-        let Action::Ask(hi) = to_bob("hi there") else { panic!("a message") };
+    fn user_target_receives_direct_messages() {
+        let bob = Target::User("bob@beta".into());
+        let to_bob = |line: &str| parse_line(line, with_target(&bob, InputMode::Interactive)).unwrap();
+        let Action::Forward(hi) = to_bob("hi there") else { panic!("a message") };
         assert_eq!((hi.op, Value::Object(hi.args)), (Op::Msg, json!({"to": "bob@beta", "data": "hi there"})));
-        assert_eq!(to_bob("/part"), Action::Forget { person: "bob@beta".into() });
-        let turn = |name: &str, text: Option<&str>| Action::Turn {
-            target: Target::Person(name.into()),
+        assert_eq!(to_bob("/part"), Action::CloseDirect { user: "bob@beta".into() });
+        let switch_to = |name: &str, text: Option<&str>| Action::SwitchTarget {
+            target: Target::User(name.into()),
             text: text.map(str::to_owned),
         };
-        assert_eq!(typed("/query eve"), turn("eve", None));
-        assert_eq!(typed("/query eve@beta  psst "), turn("eve@beta", Some("psst")));
-        for wrong in ["/query", "/query a/b", "/query eve@", "/me"] {
-            assert!(interpret(wrong, at(&ops(), Marked::BySlash)).is_err(), "{wrong}");
+        assert_eq!(parse("/query eve"), switch_to("eve", None));
+        assert_eq!(parse("/query eve@beta  psst "), switch_to("eve@beta", Some("psst")));
+        for invalid in ["/query", "/query a/b", "/query eve@", "/me"] {
+            assert!(parse_line(invalid, with_target(&ops(), InputMode::Interactive)).is_err(), "{invalid}");
         }
-        assert_eq!(typed("/me waves"), said("/me waves"));
-        assert_eq!(typed("/mute"), Action::Local(LocalOp::Mute, String::new()));
+        assert_eq!(parse("/me waves"), publish("/me waves"));
+        assert_eq!(parse("/mute"), Action::Local(LocalOp::Mute, String::new()));
     }
 
     #[test]
-    fn every_verb_that_a_person_may_say_is_possible() {
-        for verb in VERBS.iter().filter(|v| v.spoken != Spoken::JsonOnly) {
-            let is_possible =
-                |rest| interpret(&format!("/{}{rest}", verb.name), at(&ops(), Marked::BySlash)).is_ok();
-            assert!([" on a b", " on a", " on", ""].into_iter().any(is_possible), "{}", verb.name);
+    fn every_text_command_can_be_parsed() {
+        for spec in COMMANDS.iter().filter(|v| v.encodings != Encodings::JsonOnly) {
+            let parses =
+                |rest| parse_line(&format!("/{}{rest}", spec.name), with_target(&ops(), InputMode::Interactive)).is_ok();
+            assert!([" on a b", " on a", " on", ""].into_iter().any(parses), "{}", spec.name);
         }
     }
 }

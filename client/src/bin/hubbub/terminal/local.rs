@@ -1,6 +1,6 @@
 //! The terminal's own commands, in a table like the hub's. The parser, the help and the completion use it.
 
-use super::full::completion::Wanted;
+use super::full::completion::ArgType;
 
 /// Which command it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub enum LocalOp {
 
 /// One row of the table.
 #[derive(Debug)]
-pub struct Local {
+pub struct LocalCommand {
     /// Which command it is.
     pub op: LocalOp,
     /// Its name.
@@ -37,9 +37,9 @@ pub struct Local {
     /// One line of help.
     pub about: &'static str,
     /// The kinds of its arguments, for completion.
-    pub wants: &'static [Wanted],
+    pub arg_types: &'static [ArgType],
     /// Whether it needs the full screen.
-    pub full: bool,
+    pub full_screen_only: bool,
 }
 
 const fn row(
@@ -48,34 +48,34 @@ const fn row(
     aliases: &'static [&'static str],
     usage: &'static str,
     about: &'static str,
-    wants: &'static [Wanted],
-    full: bool,
-) -> Local {
-    Local { op, name, aliases, usage, about, wants, full }
+    arg_types: &'static [ArgType],
+    full_screen_only: bool,
+) -> LocalCommand {
+    LocalCommand { op, name, aliases, usage, about, arg_types, full_screen_only }
 }
 
 /// Every command of the terminal itself.
 #[rustfmt::skip]
-pub const LOCALS: &[Local] = &[
-    row(LocalOp::Me, "me", &["action"], "TEXT…", "say what you do: /me waves", &[Wanted::Text], false),
-    row(LocalOp::Query, "query", &["dm"], "NAME [TEXT…]", "talk to one person from now on", &[Wanted::Person, Wanted::Text], false),
-    row(LocalOp::Go, "go", &["window", "buffer"], "NAME", "go to a conversation", &[Wanted::Channel], true),
-    row(LocalOp::Mute, "mute", &["unmute"], "[NAME]", "mute a conversation, or unmute it", &[Wanted::Channel], true),
-    row(LocalOp::Away, "away", &["back"], "[TEXT…]", "set yourself away until you type again; /whois shows it, and people who message you see it", &[Wanted::Text], true),
+pub const LOCAL_COMMANDS: &[LocalCommand] = &[
+    row(LocalOp::Me, "me", &["action"], "TEXT…", "say what you do: /me waves", &[ArgType::Text], false),
+    row(LocalOp::Query, "query", &["dm"], "NAME [TEXT…]", "talk to one person from now on", &[ArgType::User, ArgType::Text], false),
+    row(LocalOp::Go, "go", &["window", "buffer"], "NAME", "go to a conversation", &[ArgType::Channel], true),
+    row(LocalOp::Mute, "mute", &["unmute"], "[NAME]", "mute a conversation, or unmute it", &[ArgType::Channel], true),
+    row(LocalOp::Away, "away", &["back"], "[TEXT…]", "set yourself away until you type again; /whois shows it, and people who message you see it", &[ArgType::Text], true),
     row(LocalOp::Clear, "clear", &[], "", "clear this conversation", &[], true),
     row(LocalOp::Search, "search", &["find"], "TEXT…", "search this conversation", &[], true),
     row(LocalOp::Keys, "keys", &["bindings"], "", "show the keys", &[], true),
 ];
 
-impl Local {
+impl LocalCommand {
     /// Finds a command by its name or an alias, in any case.
-    pub fn find(word: &str) -> Option<&'static Local> {
-        let is = |name: &&str| name.eq_ignore_ascii_case(word);
-        LOCALS.iter().find(|local| is(&local.name) || local.aliases.iter().any(is))
+    pub fn find(word: &str) -> Option<&'static LocalCommand> {
+        let matches_word = |name: &&str| name.eq_ignore_ascii_case(word);
+        LOCAL_COMMANDS.iter().find(|local| matches_word(&local.name) || local.aliases.iter().any(matches_word))
     }
 
     /// Whether it needs arguments.
-    pub fn needs_words(&self) -> bool {
+    pub fn requires_args(&self) -> bool {
         self.usage.starts_with(|c: char| c.is_ascii_uppercase())
     }
 
@@ -87,26 +87,26 @@ impl Local {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::check_part;
+    use super::super::tests::check_guide_section;
     use super::*;
-    use hubbub_shared::command::Verb;
+    use hubbub_shared::command::CommandSpec;
 
     #[test]
-    fn the_document_has_every_command() {
-        let row = |local: &Local| {
-            let also: Vec<String> = local.aliases.iter().map(|alias| format!("`/{alias}`")).collect();
-            format!("| `/{}` | {} | {} |\n", local.usage_line(), also.join(", "), local.about)
+    fn guide_lists_every_command() {
+        let row = |local: &LocalCommand| {
+            let aliases: Vec<String> = local.aliases.iter().map(|alias| format!("`/{alias}`")).collect();
+            format!("| `/{}` | {} | {} |\n", local.usage_line(), aliases.join(", "), local.about)
         };
-        let rows: String = LOCALS.iter().map(row).collect();
-        check_part("commands", format!("| Command | Also | Does |\n|---|---|---|\n{rows}").trim_end());
+        let rows: String = LOCAL_COMMANDS.iter().map(row).collect();
+        check_guide_section("commands", format!("| Command | Also | Does |\n|---|---|---|\n{rows}").trim_end());
     }
 
     #[test]
-    fn no_command_of_the_terminal_hides_one_of_the_hub() {
-        for local in LOCALS {
+    fn local_commands_do_not_shadow_hub_commands() {
+        for local in LOCAL_COMMANDS {
             for name in std::iter::once(&local.name).chain(local.aliases) {
-                assert!(Verb::find(name).is_none(), "{name} is the hub's");
-                assert_eq!(Local::find(&name.to_uppercase()).map(|l| l.op), Some(local.op));
+                assert!(CommandSpec::find(name).is_none(), "{name} is the hub's");
+                assert_eq!(LocalCommand::find(&name.to_uppercase()).map(|l| l.op), Some(local.op));
             }
         }
     }

@@ -40,8 +40,8 @@ pub struct TerminalArgs {
 
 /// Runs until the user quits or the input ends.
 pub async fn run(globals: &Globals, args: TerminalArgs) -> Result<Exit, Failure> {
-    let on_terminal = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
-    match (on_terminal, args.plain || globals.json) {
+    let is_interactive = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
+    match (is_interactive, args.plain || globals.json) {
         (false, _) => piped::run(globals, &args.join).await,
         (true, true) => plain::run(globals, &args.join).await,
         (true, false) => full::run(globals, &args.join, args.config.as_deref()).await,

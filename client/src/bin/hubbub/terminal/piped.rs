@@ -2,53 +2,53 @@
 //! other. Replies and messages go to standard output, errors to standard error, and the exit code is
 //! that of the worst line.
 
-use super::line::Marked;
-use super::session::{Outcome, Session, Started};
+use super::line::InputMode;
+use super::session::{Outcome, Session, Execution};
 use crate::connect::Globals;
-use crate::connect::Lost;
+use crate::connect::OnDisconnect;
 use crate::exit::{Exit, Failure};
 use crate::lines;
-use crate::output::{complain, Output};
+use crate::output::{print_error, Output};
 use futures::future::LocalBoxFuture;
 use futures::FutureExt;
 
 /// Does what standard input says, until it ends.
 pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
-    let client = globals.connect(Lost::End).await?;
+    let client = globals.connect(OnDisconnect::Exit).await?;
     let out = Output::new();
-    let session = Session::new(client, globals, Marked::ByVerb, out.style);
-    let mut script = Script { session, out, worst: Exit::Done };
+    let session = Session::new(client, globals, InputMode::Script, out.style);
+    let mut script = Script { session, out, worst_exit: Exit::Success };
     if !join.is_empty() {
-        let joining = script.session.join(join);
-        script.attend(joining).await?;
+        let join_future = script.session.join(join);
+        script.execute(join_future).await?;
     }
-    script.read().await?;
+    script.run().await?;
     script.session.close().await;
-    Ok(script.worst)
+    Ok(script.worst_exit)
 }
 
 struct Script {
     session: Session,
     out: Output,
-    worst: Exit,
+    worst_exit: Exit,
 }
 
 impl Script {
-    async fn read(&mut self) -> Result<(), Failure> {
-        let input = lines::of_stdin();
+    async fn run(&mut self) -> Result<(), Failure> {
+        let input = lines::stdin_lines();
         loop {
             let batch = futures::select_biased! {
                 batch = input.recv().fuse() => batch,
-                arrived = self.session.next_lines().fuse() => {
-                    self.show(&arrived)?;
+                output = self.session.next_lines().fuse() => {
+                    self.print(&output)?;
                     continue;
                 }
             };
             let Ok(batch) = batch else { break };
             for line in batch? {
                 match self.session.start(&line) {
-                    Started::Quit => return self.finish().await,
-                    Started::Alone(doing) | Started::Beside(doing) => self.attend(doing).await?,
+                    Execution::Quit => return self.finish().await,
+                    Execution::Exclusive(future) | Execution::Concurrent(future) => self.execute(future).await?,
                 }
             }
         }
@@ -56,19 +56,19 @@ impl Script {
     }
 
     /// Waits for a line to be done, and shows what arrives meanwhile.
-    async fn attend(&mut self, mut doing: LocalBoxFuture<'static, Outcome>) -> Result<(), Failure> {
+    async fn execute(&mut self, mut future: LocalBoxFuture<'static, Outcome>) -> Result<(), Failure> {
         let mut outcome = loop {
             futures::select_biased! {
-                outcome = (&mut doing).fuse() => break outcome,
-                arrived = self.session.next_lines().fuse() => self.show(&arrived)?,
+                outcome = (&mut future).fuse() => break outcome,
+                output = self.session.next_lines().fuse() => self.print(&output)?,
             }
         };
         self.session.apply(&mut outcome);
-        self.worst = self.worst.max(outcome.exit());
+        self.worst_exit = self.worst_exit.max(outcome.exit());
         self.out.bytes(&outcome.lines)?;
         self.out.flush()?;
         for failure in &outcome.failures {
-            complain(&failure.message);
+            print_error(&failure.message);
         }
         Ok(())
     }
@@ -78,22 +78,22 @@ impl Script {
         match self.session.flush().await {
             // It was asked to.
             Err(_) if self.session.is_draining() => {}
-            flushed => flushed?,
+            result => result?,
         }
         loop {
-            let arrived = self.session.lines_now();
-            if arrived.is_empty() {
+            let output = self.session.ready_lines();
+            if output.is_empty() {
                 return Ok(());
             }
-            self.show(&arrived)?;
+            self.print(&output)?;
         }
     }
 
-    fn show(&mut self, arrived: &[u8]) -> Result<(), Failure> {
-        self.out.bytes(arrived)?;
+    fn print(&mut self, output: &[u8]) -> Result<(), Failure> {
+        self.out.bytes(output)?;
         self.out.flush()?;
-        if self.session.inbox.is_ended() && !self.session.is_draining() {
-            return Err(self.session.inbox.farewell());
+        if self.session.inbox.is_closed() && !self.session.is_draining() {
+            return Err(self.session.inbox.close_error());
         }
         Ok(())
     }

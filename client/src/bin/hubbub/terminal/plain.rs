@@ -3,11 +3,11 @@
 //! One loop reads keys, does lines and shows batches. What arrives is read by the library's own task
 //! all the while, so that neither a slow terminal nor a slow command makes a slow consumer of us.
 
-use super::history::{is_secret, History};
-use super::line::{wants_password, Marked};
-use super::session::{Outcome, Session, Started, DEAD_AFTER};
+use super::history::{contains_secret, History};
+use super::line::{needs_password_prompt, InputMode};
+use super::session::{Outcome, Session, Execution, IDLE_TIMEOUT};
 use crate::connect::Globals;
-use crate::connect::Lost;
+use crate::connect::OnDisconnect;
 use crate::exit::{Exit, Failure};
 use crate::secret;
 use crate::style::Style;
@@ -15,7 +15,7 @@ use async_signal::{Signal, Signals};
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 use rustyline_async::{Readline, ReadlineError, ReadlineEvent, SharedWriter};
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Write};
@@ -23,97 +23,97 @@ use std::time::{Duration, Instant};
 
 /// Messages that the library keeps while the terminal is behind. Ten times its default: a person
 /// scrolls back.
-const QUEUE: usize = 1_000_000;
+const QUEUE_CAPACITY: usize = 1_000_000;
 
 /// A second Ctrl-C within this time quits. A guess.
-const TWICE: Duration = Duration::from_secs(2);
+const DOUBLE_INTERRUPT_WINDOW: Duration = Duration::from_secs(2);
 
 /// A future that says whether other lines wait for it.
-type Doing = LocalBoxFuture<'static, (bool, Outcome)>;
+type CommandFuture = LocalBoxFuture<'static, (bool, Outcome)>;
 
 /// Runs until the user quits.
 pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
-    let more = |options: hubbub_client::Options| options.direct(true).queue(QUEUE).dead_after(DEAD_AFTER);
-    let client = globals.connect_with(Lost::Reconnect, more).await?;
-    let server = client.server();
-    let style = Style::of(&std::io::stdout());
-    let mut session = Session::new(client, globals, Marked::BySlash, style);
+    let configure = |options: hubbub_client::Options| options.direct_messages(true).queue_capacity(QUEUE_CAPACITY).idle_timeout(IDLE_TIMEOUT);
+    let client = globals.connect_with(OnDisconnect::Reconnect, configure).await?;
+    let server = client.server_info();
+    let style = Style::detect(&std::io::stdout());
+    let mut session = Session::new(client, globals, InputMode::Interactive, style);
     let mut signals = Signals::new([Signal::Term, Signal::Hup])
-        .map_err(|e| Failure::local(format!("cannot listen to signals: {e}")))?
+        .map_err(|e| Failure::usage(format!("cannot listen to signals: {e}")))?
         .fuse();
-    let (mut history, earlier) = History::open();
+    let (mut history, saved_lines) = History::open();
     let mut prompt = session.prompt();
-    let (mut readline, mut screen) = edit(&prompt, earlier)?;
+    let (mut readline, mut printer) = open_editor(&prompt, saved_lines)?;
     let greeting = format!("* {} {}; /help lists the commands, Ctrl-D quits", server.server, server.version);
-    screen.line(&style.dim(&shown(&greeting)));
+    printer.print_line(&style.dim(&escape_text(&greeting)));
 
     let mut lines: VecDeque<String> = VecDeque::new();
-    let mut doing: FuturesUnordered<Doing> = FuturesUnordered::new();
-    let mut alone = !join.is_empty();
-    if alone {
-        doing.push(session.join(join).map(|outcome| (true, outcome)).boxed_local());
+    let mut in_flight: FuturesUnordered<CommandFuture> = FuturesUnordered::new();
+    let mut exclusive = !join.is_empty();
+    if exclusive {
+        in_flight.push(session.join(join).map(|outcome| (true, outcome)).boxed_local());
     }
-    let mut interrupted: Option<Instant> = None;
-    let mut unlocking: Option<String> = None;
+    let mut interrupted_at: Option<Instant> = None;
+    let mut pending_login: Option<String> = None;
     let exit = 'talk: loop {
-        if let Some(name) = unlocking.take() {
+        if let Some(name) = pending_login.take() {
             // The editor would show the password.
-            let typed: Vec<String> = readline.get_history_entries().iter().cloned().collect();
+            let entries: Vec<String> = readline.get_history_entries().iter().cloned().collect();
             let _ = readline.flush();
             drop(readline);
-            let password = secret::ask_secret(&format!("Password of {}", shown(&name)));
-            (readline, screen) = edit(&prompt, typed)?;
+            let password = secret::read_secret(&format!("Password of {}", escape_text(&name)));
+            (readline, printer) = open_editor(&prompt, entries)?;
             if let Ok(password) = password {
                 lines.push_back(format!("/login {name} {password}"));
             }
         }
-        while !alone {
+        while !exclusive {
             let Some(line) = lines.pop_front() else { break };
             match session.start(&line) {
-                Started::Quit => break 'talk Exit::Done,
-                Started::Beside(future) => doing.push(future.map(|outcome| (false, outcome)).boxed_local()),
-                Started::Alone(future) => {
-                    alone = true;
-                    doing.push(future.map(|outcome| (true, outcome)).boxed_local());
+                Execution::Quit => break 'talk Exit::Success,
+                Execution::Concurrent(future) => in_flight.push(future.map(|outcome| (false, outcome)).boxed_local()),
+                Execution::Exclusive(future) => {
+                    exclusive = true;
+                    in_flight.push(future.map(|outcome| (true, outcome)).boxed_local());
                 }
             }
         }
-        if session.inbox.is_ended() {
-            screen.line(&style.bad(&session.inbox.farewell().message));
+        if session.inbox.is_closed() {
+            printer.print_line(&style.error(&session.inbox.close_error().message));
             break Exit::NoConnection;
         }
-        let now = session.prompt();
-        if now != prompt {
-            readline.update_prompt(&now).map_err(unusable)?;
-            prompt = now;
+        let new_prompt = session.prompt();
+        if new_prompt != prompt {
+            readline.update_prompt(&new_prompt).map_err(terminal_error)?;
+            prompt = new_prompt;
         }
         futures::select_biased! {
-            _ = signals.next() => break Exit::Done,
+            _ = signals.next() => break Exit::Success,
             key = readline.readline().fuse() => match key {
                 Ok(ReadlineEvent::Line(line)) => {
-                    interrupted = None;
-                    if !is_secret(&line) {
+                    interrupted_at = None;
+                    if !contains_secret(&line) {
                         readline.add_history_entry(line.clone());
                     }
                     history.add(&line);
-                    unlocking = wants_password(&line).map(str::to_owned);
-                    if unlocking.is_none() {
+                    pending_login = needs_password_prompt(&line).map(str::to_owned);
+                    if pending_login.is_none() {
                         lines.push_back(line);
                     }
                 }
-                Ok(ReadlineEvent::Interrupted) if interrupted.is_none_or(|at| at.elapsed() >= TWICE) => {
-                    interrupted = Some(Instant::now());
-                    screen.line(&style.dim("* Ctrl-C once more quits"));
+                Ok(ReadlineEvent::Interrupted) if interrupted_at.is_none_or(|at| at.elapsed() >= DOUBLE_INTERRUPT_WINDOW) => {
+                    interrupted_at = Some(Instant::now());
+                    printer.print_line(&style.dim("* Ctrl-C once more quits"));
                 }
-                Ok(ReadlineEvent::Interrupted | ReadlineEvent::Eof) => break Exit::Done,
-                Err(e) => return Err(unusable(e)),
+                Ok(ReadlineEvent::Interrupted | ReadlineEvent::Eof) => break Exit::Success,
+                Err(e) => return Err(terminal_error(e)),
             },
-            (was_alone, mut outcome) = doing.select_next_some() => {
-                alone &= !was_alone;
+            (was_exclusive, mut outcome) = in_flight.select_next_some() => {
+                exclusive &= !was_exclusive;
                 session.apply(&mut outcome);
-                screen.outcome(&outcome, style);
+                printer.print_outcome(&outcome, style);
             }
-            batch = session.next_lines().fuse() => screen.show(&batch),
+            batch = session.next_lines().fuse() => printer.print(&batch),
         }
     };
     let _ = readline.flush();
@@ -123,26 +123,26 @@ pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
 }
 
 /// Opens the line editor with the lines that were typed before.
-fn edit(prompt: &str, typed: Vec<String>) -> Result<(Readline, Screen), Failure> {
-    let (mut readline, writer) = Readline::new(prompt.to_owned()).map_err(unusable)?;
-    readline.set_history_entries(typed);
+fn open_editor(prompt: &str, entries: Vec<String>) -> Result<(Readline, Printer), Failure> {
+    let (mut readline, writer) = Readline::new(prompt.to_owned()).map_err(terminal_error)?;
+    readline.set_history_entries(entries);
     // A line that was given up disappears. A sent one stays, because its echo is not shown.
     readline.should_print_line_on(true, false);
-    Ok((readline, Screen { writer }))
+    Ok((readline, Printer { writer }))
 }
 
-fn unusable(error: ReadlineError) -> Failure {
-    Failure::local(format!("the terminal cannot be used: {error}"))
+fn terminal_error(error: ReadlineError) -> Failure {
+    Failure::usage(format!("the terminal cannot be used: {error}"))
 }
 
 /// What is above the line that is being typed.
-struct Screen {
+struct Printer {
     writer: SharedWriter,
 }
 
-impl Screen {
+impl Printer {
     /// Shows whole lines with one write, so that the input line is redrawn once.
-    fn show(&mut self, lines: &[u8]) {
+    fn print(&mut self, lines: &[u8]) {
         if lines.is_empty() {
             return;
         }
@@ -154,14 +154,14 @@ impl Screen {
         }
     }
 
-    fn line(&mut self, text: &str) {
-        self.show(format!("{text}\n").as_bytes());
+    fn print_line(&mut self, text: &str) {
+        self.print(format!("{text}\n").as_bytes());
     }
 
-    fn outcome(&mut self, outcome: &Outcome, style: Style) {
-        self.show(&outcome.lines);
+    fn print_outcome(&mut self, outcome: &Outcome, style: Style) {
+        self.print(&outcome.lines);
         for failure in &outcome.failures {
-            self.line(&style.bad(&format!("error {}", failure.message)));
+            self.print_line(&style.error(&format!("error {}", failure.message)));
         }
     }
 }

@@ -1,20 +1,20 @@
 //! What all shells of the terminal share: one connection, the current target, and running a line. It owns no
 //! input and no output: it returns bytes.
 
-use super::inbox::{Arrival, Inbox};
-use super::line::{channel_of, interpret, say_to, Action, Ask, Here, Marked, Target};
-use super::local::{Local, LOCALS};
-use super::reply::{push_done, push_reply, typed_here};
-use super::wording::push_arrival;
+use super::inbox::{Incoming, Inbox};
+use super::line::{last_channel, parse_line, send_action, Action, HubCommand, ParseContext, InputMode, Target};
+use super::local::{LocalCommand, LOCAL_COMMANDS};
+use super::reply::{push_done, push_reply, without_json_only};
+use super::wording::push_incoming;
 use crate::connect::Globals;
 use crate::exit::{Exit, Failure};
-use crate::output::{push_json, Form};
+use crate::output::{push_json, OutputFormat};
 use crate::style::Style;
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt, TryFutureExt};
-use hubbub_client::{Client, Error, Event, Refusal, Requests, Subscription};
+use hubbub_client::{Client, Error, Event, ProtocolError, Requests, Subscription};
 use hubbub_shared::command::Op;
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text;
 use hubbub_shared::encoding::text::quoted_list;
 use hubbub_shared::limits::DEFAULT_REQUEST_TIMEOUT;
@@ -32,33 +32,33 @@ const HELP: &str = "\
 * /join CHANNEL and /query NAME change that, // starts a text with a slash, Ctrl-D quits
 ";
 /// The same for the full screen, which shows the last line first.
-const FULL_HELP: &str =
+const FULL_SCREEN_HELP: &str =
     "commands start with /, other lines go to the current conversation, // starts a text with a slash, F1 shows the keys";
 
 /// Bytes of one batch of lines. A guess: a few screens, written in a few milliseconds, so that keys never
 /// wait long.
-const MAX_BATCH: usize = 64 << 10;
+const MAX_BATCH_BYTES: usize = 64 << 10;
 
 /// After how long a silence the connection of a person counts as dead. A guess: people should see it within
 /// 15 s, and a hub that is merely busy answers a ping sooner.
-pub const DEAD_AFTER: Duration = Duration::from_secs(12);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// One connection and its state.
 pub struct Session {
     client: Client,
     globals: Globals,
-    marked: Marked,
-    form: Form,
+    mode: InputMode,
+    format: OutputFormat,
     style: Style,
     /// Whether this is the full-screen terminal, which can do more.
-    full: bool,
+    full_screen: bool,
     /// What arrives.
     pub inbox: Inbox,
-    current: Option<Target>,
+    target: Option<Target>,
     quiet: bool,
     draining: bool,
     /// What the user wanted to join and may not yet. A login tries again.
-    closed: Vec<Pattern>,
+    denied: Vec<Pattern>,
 }
 
 /// What came of a line.
@@ -69,52 +69,52 @@ pub struct Outcome {
     /// Why the line failed, for the user.
     pub failures: Vec<Failure>,
     /// The receiver and text of a direct message. The hub does not echo those.
-    pub told: Option<(String, String)>,
+    pub sent_direct: Option<(String, String)>,
     /// The person whose conversation was closed.
-    pub forgot: Option<String>,
+    pub closed_direct: Option<String>,
     changes: Vec<Change>,
 }
 
 enum Change {
-    Closed(Pattern),
+    Denied(Pattern),
     Joined(Pattern, Subscription),
     Serving(String, Requests),
     Draining,
 }
 
 /// What to do next with a line.
-pub enum Started {
+pub enum Execution {
     /// It runs; other lines wait for it.
-    Alone(LocalBoxFuture<'static, Outcome>),
+    Exclusive(LocalBoxFuture<'static, Outcome>),
     /// It runs, and others may run at the same time.
-    Beside(LocalBoxFuture<'static, Outcome>),
+    Concurrent(LocalBoxFuture<'static, Outcome>),
     /// The user wants to quit.
     Quit,
 }
 
 impl Session {
     /// A session on a connection.
-    pub fn new(client: Client, globals: &Globals, marked: Marked, style: Style) -> Self {
-        let form = globals.form(false);
+    pub fn new(client: Client, globals: &Globals, mode: InputMode, style: Style) -> Self {
+        let format = globals.output_format(false);
         Session {
             inbox: Inbox::new(&client),
             client,
             globals: globals.clone(),
-            marked,
-            form,
+            mode,
+            format,
             style,
-            full: false,
-            current: None,
+            full_screen: false,
+            target: None,
             quiet: false,
             draining: false,
-            closed: Vec::new(),
+            denied: Vec::new(),
         }
     }
 
     /// The session of a person with the whole screen.
-    pub fn full(client: Client, globals: &Globals) -> Self {
-        let session = Session::new(client, globals, Marked::BySlash, Style::PLAIN);
-        Session { full: true, form: Form::People, ..session }
+    pub fn new_full_screen(client: Client, globals: &Globals) -> Self {
+        let session = Session::new(client, globals, InputMode::Interactive, Style::PLAIN);
+        Session { full_screen: true, format: OutputFormat::Human, ..session }
     }
 
     /// The connection.
@@ -124,22 +124,22 @@ impl Session {
 
     /// `bob@ops> `; `bob to eve> `
     pub fn prompt(&self) -> String {
-        let name = shown(&called(&self.client.name(), self.client.account().as_deref()));
-        match &self.current {
+        let name = escape_text(&display_name(&self.client.name(), self.client.account().as_deref()));
+        match &self.target {
             Some(Target::Channel(channel)) => format!("{name}@{channel}> "),
-            Some(Target::Person(person)) => format!("{name} to {}> ", shown(person)),
+            Some(Target::User(user)) => format!("{name} to {}> ", escape_text(user)),
             None => format!("{name}> "),
         }
     }
 
     /// Where plain lines go.
-    pub fn current(&self) -> Option<&Target> {
-        self.current.as_ref()
+    pub fn target(&self) -> Option<&Target> {
+        self.target.as_ref()
     }
 
     /// Sends plain lines to another target, or nowhere.
-    pub fn turn_to(&mut self, target: Option<Target>) {
-        self.current = target;
+    pub fn set_target(&mut self, target: Option<Target>) {
+        self.target = target;
     }
 
     /// Whether this session told the hub to drain.
@@ -148,19 +148,19 @@ impl Session {
     }
 
     /// Whether a successful publish prints a line. A person sees what they typed.
-    fn says_published(&self) -> bool {
-        self.marked == Marked::ByVerb && !self.quiet
+    fn confirms_publishes(&self) -> bool {
+        self.mode == InputMode::Script && !self.quiet
     }
 
     /// Starts to run a line.
-    pub fn start(&mut self, line: &str) -> Started {
+    pub fn start(&mut self, line: &str) -> Execution {
         let joined: Vec<String> = self.inbox.joined().map(Pattern::to_string).collect();
-        let here = Here { current: self.current.as_ref(), marked: self.marked, joined: &joined };
-        match interpret(line, here) {
-            Ok(Action::Quit) => Started::Quit,
-            Ok(Action::Ask(ask)) if ask.op == Op::Request => Started::Beside(self.ask(ask)),
-            Ok(action) => Started::Alone(self.perform(action)),
-            Err(refusal) => Started::Alone(refused(refusal)),
+        let context = ParseContext { target: self.target.as_ref(), mode: self.mode, joined: &joined };
+        match parse_line(line, context) {
+            Ok(Action::Quit) => Execution::Quit,
+            Ok(Action::Forward(command)) if command.op == Op::Request => Execution::Concurrent(self.forward(command)),
+            Ok(action) => Execution::Exclusive(self.perform(action)),
+            Err(error) => Execution::Exclusive(rejected(error)),
         }
     }
 
@@ -168,20 +168,20 @@ impl Session {
     pub fn join(&mut self, channels: &[String]) -> LocalBoxFuture<'static, Outcome> {
         match channels.iter().map(|c| Pattern::parse(c)).collect() {
             Ok(patterns) => self.perform(Action::Join { patterns, group: None }),
-            Err(refusal) => refused(refusal),
+            Err(error) => rejected(error),
         }
     }
 
     fn perform(&mut self, action: Action) -> LocalBoxFuture<'static, Outcome> {
         match action {
-            Action::Nothing | Action::Quit => async { Outcome::default() }.boxed_local(),
-            Action::Say { channel, text } => self.say(channel, text),
+            Action::Empty | Action::Quit => async { Outcome::default() }.boxed_local(),
+            Action::Publish { channel, text } => self.publish(channel, text),
             Action::Join { patterns, group } => self.subscribe(patterns, group),
             Action::Part { patterns } => self.unsubscribe(patterns),
             Action::Serve { service, about } => {
                 let client = self.client.clone();
-                let lines = self.done(format!("serving {service}; answer with /respond REQUEST_ID TEXT"));
-                attempt(async move {
+                let lines = self.ok_line(format!("serving {service}; answer with /respond REQUEST_ID TEXT"));
+                catch_errors(async move {
                     let requests = client.serve(&service, &about).await?;
                     let changes = vec![Change::Serving(service, requests)];
                     Ok(Outcome { lines, changes, ..Outcome::default() })
@@ -190,84 +190,84 @@ impl Session {
             Action::Unserve { service } => {
                 let Some(requests) = self.inbox.unserve(&service) else {
                     let message = format!("{service} is not offered here");
-                    return refused(Refusal::new(Code::NoSuchService, message));
+                    return rejected(ProtocolError::new(Code::NoSuchService, message));
                 };
-                let lines = self.done(format!("no longer serving {service}"));
-                attempt(requests.unserve().map_ok(|()| Outcome { lines, ..Outcome::default() }))
+                let lines = self.ok_line(format!("no longer serving {service}"));
+                catch_errors(requests.unserve().map_ok(|()| Outcome { lines, ..Outcome::default() }))
             }
             Action::Respond { request_id, text } => {
                 let Some(request) = self.inbox.take_request(&request_id) else {
                     let message = format!("there is no open request {request_id}");
-                    return refused(Refusal::bad_argument(message));
+                    return rejected(ProtocolError::bad_argument(message));
                 };
-                let lines = self.done(format!("responded to {request_id}"));
-                attempt(request.respond(text).map_ok(|()| Outcome { lines, ..Outcome::default() }))
+                let lines = self.ok_line(format!("responded to {request_id}"));
+                catch_errors(request.respond(text).map_ok(|()| Outcome { lines, ..Outcome::default() }))
             }
             Action::Quiet(quiet) => {
                 self.quiet = quiet;
-                let lines = self.done(format!("quiet {}", if quiet { "on" } else { "off" }));
+                let lines = self.ok_line(format!("quiet {}", if quiet { "on" } else { "off" }));
                 async { Outcome { lines, ..Outcome::default() } }.boxed_local()
             }
-            Action::Turn { target, text } => {
-                let said = text.map(|text| say_to(&target, &text));
-                self.current = Some(target);
-                match said {
+            Action::SwitchTarget { target, text } => {
+                let action = text.map(|text| send_action(&target, &text));
+                self.target = Some(target);
+                match action {
                     Some(Ok(action)) => self.perform(action),
-                    Some(Err(refusal)) => refused(refusal),
+                    Some(Err(error)) => rejected(error),
                     None => async { Outcome::default() }.boxed_local(),
                 }
             }
-            Action::Forget { person } => {
-                self.current = None;
-                self.settle_current();
-                let lines = self.done(format!("no longer talking to {person}"));
-                async { Outcome { lines, forgot: Some(person), ..Outcome::default() } }.boxed_local()
+            Action::CloseDirect { user } => {
+                self.target = None;
+                self.ensure_target();
+                let lines = self.ok_line(format!("no longer talking to {user}"));
+                async { Outcome { lines, closed_direct: Some(user), ..Outcome::default() } }.boxed_local()
             }
             Action::Local(op, _) => {
-                let row = LOCALS.iter().find(|row| row.op == op);
-                let usage = row.map(Local::usage_line).unwrap_or_default();
+                let row = LOCAL_COMMANDS.iter().find(|row| row.op == op);
+                let usage = row.map(LocalCommand::usage_line).unwrap_or_default();
                 let message = format!("/{usage} needs the whole screen: start hubbub without --plain");
-                refused(Refusal::new(Code::BadCommand, message))
+                rejected(ProtocolError::new(Code::BadCommand, message))
             }
-            Action::Ask(ask) if ask.op == Op::Login => self.log_in(&ask),
-            Action::Ask(ask) => self.ask(ask),
+            Action::Forward(command) if command.op == Op::Login => self.log_in(&command),
+            Action::Forward(command) => self.forward(command),
         }
     }
 
     /// Logs in, and then joins what was closed before.
-    fn log_in(&mut self, ask: &Ask) -> LocalBoxFuture<'static, Outcome> {
-        let (token, password) = (ask.text("token").to_owned(), ask.text("password").to_owned());
+    fn log_in(&mut self, command: &HubCommand) -> LocalBoxFuture<'static, Outcome> {
+        let (token, password) = (command.text("token").to_owned(), command.text("password").to_owned());
         if token.is_empty() {
-            return refused(Refusal::bad_argument(
+            return rejected(ProtocolError::bad_argument(
                 "say /login NAME; the password comes next, and is not shown",
             ));
         }
-        let (client, form, closed) = (self.client.clone(), self.form, self.closed.clone());
-        let joining = if closed.is_empty() { None } else { Some(self.subscribe(closed, None)) };
-        attempt(async move {
+        let (client, format, denied) = (self.client.clone(), self.format, self.denied.clone());
+        let resubscribe = if denied.is_empty() { None } else { Some(self.subscribe(denied, None)) };
+        catch_errors(async move {
             match password.as_str() {
                 "" => client.login_with_token(&token).await?,
                 password => client.login(&token, password).await?,
             }
-            let said =
+            let summary =
                 client.account().map_or("you are an operator".to_owned(), |name| format!("you are {name}"));
-            let mut outcome = match joining {
-                Some(joining) => joining.await,
+            let mut outcome = match resubscribe {
+                Some(resubscribe) => resubscribe.await,
                 None => Outcome::default(),
             };
-            outcome.lines.splice(..0, done(form, said));
+            outcome.lines.splice(..0, ok_line(format, summary));
             Ok(outcome)
         })
     }
 
-    fn say(&self, channel: String, text: String) -> LocalBoxFuture<'static, Outcome> {
-        let (client, says, form) = (self.client.clone(), self.says_published(), self.form);
-        attempt(async move {
+    fn publish(&self, channel: String, text: String) -> LocalBoxFuture<'static, Outcome> {
+        let (client, confirm, format) = (self.client.clone(), self.confirms_publishes(), self.format);
+        catch_errors(async move {
             let reply = client.publish(&channel, text).await?;
             let mut lines = Vec::new();
-            match form {
-                _ if !says => {}
-                Form::Json => lines.extend_from_slice(format!("{}\n", json!(reply)).as_bytes()),
+            match format {
+                _ if !confirm => {}
+                OutputFormat::Json => lines.extend_from_slice(format!("{}\n", json!(reply)).as_bytes()),
                 _ => text::push_published(&channel, reply.subscribers, &mut lines),
             }
             Ok(Outcome { lines, ..Outcome::default() })
@@ -279,38 +279,38 @@ impl Session {
         patterns: Vec<Pattern>,
         group: Option<String>,
     ) -> LocalBoxFuture<'static, Outcome> {
-        if let Some(channel) = channel_of(&patterns) {
-            self.current = Some(Target::Channel(channel.as_str().to_owned()));
+        if let Some(channel) = last_channel(&patterns) {
+            self.target = Some(Target::Channel(channel.as_str().to_owned()));
         }
         let new: Vec<Pattern> =
             patterns.iter().filter(|p| !self.inbox.is_joined(p.as_str())).cloned().collect();
-        let (client, form) = (self.client.clone(), self.form);
+        let (client, format) = (self.client.clone(), self.format);
         async move {
             let mut outcome = Outcome::default();
             let mut joined: Vec<&str> = patterns.iter().map(Pattern::as_str).collect();
             // One subscription for each pattern, so that each can be left on its own.
             for pattern in new {
-                let one = [pattern.as_str()];
+                let single = [pattern.as_str()];
                 let subscribed = match &group {
-                    Some(group) => client.subscribe_group(group, one).await,
-                    None => client.subscribe(one).await,
+                    Some(group) => client.subscribe_group(group, single).await,
+                    None => client.subscribe(single).await,
                 };
                 match subscribed {
                     Ok(subscription) => outcome.changes.push(Change::Joined(pattern, subscription)),
                     Err(e) => {
                         joined.retain(|p| *p != pattern.as_str());
-                        let is_closed = matches!(&e, Error::Refused(why) if why.code == Code::NotAllowed);
-                        outcome.failures.push(failed(e));
-                        if is_closed {
-                            outcome.changes.push(Change::Closed(pattern));
+                        let is_denied = matches!(&e, Error::Rejected(error) if error.code == Code::NotAllowed);
+                        outcome.failures.push(to_failure(e));
+                        if is_denied {
+                            outcome.changes.push(Change::Denied(pattern));
                         }
                     }
                 }
             }
             if !joined.is_empty() {
-                outcome.lines = match form {
-                    Form::Json => format!("{}\n", json!({ "channels": joined })).into_bytes(),
-                    _ => done(form, format!("subscribed to {}", quoted_list(&joined))),
+                outcome.lines = match format {
+                    OutputFormat::Json => format!("{}\n", json!({ "channels": joined })).into_bytes(),
+                    _ => ok_line(format, format!("subscribed to {}", quoted_list(&joined))),
                 };
             }
             outcome
@@ -319,80 +319,80 @@ impl Session {
     }
 
     fn unsubscribe(&mut self, patterns: Vec<Pattern>) -> LocalBoxFuture<'static, Outcome> {
-        let (mut left, mut failures) = (Vec::new(), Vec::new());
+        let (mut removed, mut failures) = (Vec::new(), Vec::new());
         for pattern in patterns {
             match self.inbox.leave(&pattern) {
-                Some(subscription) => left.push((pattern, subscription)),
+                Some(subscription) => removed.push((pattern, subscription)),
                 None => {
                     let message = format!("you are not subscribed to {pattern}");
-                    failures.push(Refusal::new(Code::NotSubscribed, message).into());
+                    failures.push(ProtocolError::new(Code::NotSubscribed, message).into());
                 }
             }
         }
-        self.settle_current();
-        let form = self.form;
+        self.ensure_target();
+        let format = self.format;
         async move {
             let mut outcome = Outcome { failures, ..Outcome::default() };
             let mut names = Vec::new();
-            for (pattern, subscription) in left {
+            for (pattern, subscription) in removed {
                 match subscription.unsubscribe().await {
                     Ok(()) => names.push(pattern.to_string()),
                     Err(e) => outcome.failures.push(e.into()),
                 }
             }
             if !names.is_empty() {
-                outcome.lines = done(form, format!("unsubscribed from {}", quoted_list(&names)));
+                outcome.lines = ok_line(format, format!("unsubscribed from {}", quoted_list(&names)));
             }
             outcome
         }
         .boxed_local()
     }
 
-    fn ask(&self, ask: Ask) -> LocalBoxFuture<'static, Outcome> {
+    fn forward(&self, command: HubCommand) -> LocalBoxFuture<'static, Outcome> {
         let (client, globals) = (self.client.clone(), self.globals.clone());
-        let (form, silent) = (self.form, self.quiet && ask.op == Op::Publish);
-        let (helps, full) = (self.marked == Marked::BySlash, self.full);
+        let (format, silent) = (self.format, self.quiet && command.op == Op::Publish);
+        let (is_interactive, full_screen) = (self.mode == InputMode::Interactive, self.full_screen);
         // If the token is on this machine, it is sent along. If not, the hub's refusal is the answer. Who has an account
         // acts in its name.
-        let needs_token = ask.operator && self.client.account().is_none();
+        let needs_token = command.requires_operator && self.client.account().is_none();
         let token = needs_token.then(|| globals.operator_token(&self.client).ok().flatten()).flatten();
-        attempt(async move {
+        catch_errors(async move {
             let mut outcome = Outcome::default();
             if let Some(token) = token {
                 let _: Box<RawValue> = client.command("login", json!({ "token": token })).await?;
             }
-            let reply: Box<RawValue> = match ask.op {
+            let reply: Box<RawValue> = match command.op {
                 Op::Request => {
-                    let limit = globals.timeout.unwrap_or(DEFAULT_REQUEST_TIMEOUT);
-                    let data = ask.text("data");
-                    let answer = client.request_timeout(ask.text("service"), data, limit).await?;
-                    let reply = RawValue::from_string(format!("{{\"data\":{}}}", answer.get()));
+                    let timeout = globals.timeout.unwrap_or(DEFAULT_REQUEST_TIMEOUT);
+                    let data = command.text("data");
+                    let response = client.request_timeout(command.text("service"), data, timeout).await?;
+                    let reply = RawValue::from_string(format!("{{\"data\":{}}}", response.get()));
                     reply.map_err(|e| Error::BadReply(e.to_string()))?
                 }
-                _ => client.command(ask.name, &ask.args).await?,
+                _ => client.command(command.name, &command.args).await?,
             };
-            if ask.op == Op::Msg {
-                outcome.told = Some((ask.text("to").to_owned(), ask.text("data").to_owned()));
+            if command.op == Op::Msg {
+                outcome.sent_direct = Some((command.text("to").to_owned(), command.text("data").to_owned()));
             }
-            match form {
+            match format {
                 // The screen shows it as a message.
-                _ if silent || (full && ask.op == Op::Msg) => {}
-                Form::Json => {
+                _ if silent || (full_screen && command.op == Op::Msg) => {}
+                OutputFormat::Json => {
                     push_json(reply.get(), &mut outcome.lines);
                     outcome.lines.push(b'\n');
                 }
-                _ if full && ask.op == Op::Help && ask.args.is_empty() => {
-                    push_full_help(&reply, &mut outcome.lines).map_err(|e| Error::BadReply(e.to_string()))?;
+                _ if full_screen && command.op == Op::Help && command.args.is_empty() => {
+                    push_full_screen_help(&reply, &mut outcome.lines).map_err(|e| Error::BadReply(e.to_string()))?;
                 }
                 _ => {
-                    let shown = push_reply(&ask, &reply, &mut outcome.lines);
-                    shown.map_err(|e| Error::BadReply(e.to_string()))?;
-                    if helps && ask.op == Op::Help && ask.args.is_empty() {
+                    let result = push_reply(&command, &reply, &mut outcome.lines);
+                    result.map_err(|e| Error::BadReply(e.to_string()))?;
+                    if is_interactive && command.op == Op::Help && command.args.is_empty() {
                         push_help(&mut outcome.lines);
                     }
                 }
             }
-            if matches!(ask.op, Op::Drain | Op::Shutdown) {
+            if matches!(command.op, Op::Drain | Op::Shutdown) {
                 outcome.changes.push(Change::Draining);
             }
             Ok(outcome)
@@ -404,28 +404,28 @@ impl Session {
         for change in outcome.changes.drain(..) {
             match change {
                 Change::Joined(pattern, subscription) => {
-                    self.closed.retain(|closed| *closed != pattern);
+                    self.denied.retain(|denied| *denied != pattern);
                     self.inbox.join(pattern, subscription);
                 }
-                Change::Closed(pattern) if self.closed.contains(&pattern) => {}
-                Change::Closed(pattern) => self.closed.push(pattern),
+                Change::Denied(pattern) if self.denied.contains(&pattern) => {}
+                Change::Denied(pattern) => self.denied.push(pattern),
                 Change::Serving(service, requests) => self.inbox.serve(service, requests),
                 Change::Draining => self.draining = true,
             }
         }
-        self.settle_current();
+        self.ensure_target();
     }
 
     /// Plain lines go to a joined channel: the one named last, or else the newest.
-    fn settle_current(&mut self) {
-        let stands = match &self.current {
+    fn ensure_target(&mut self) {
+        let is_valid = match &self.target {
             Some(Target::Channel(name)) => self.inbox.is_joined(name),
-            Some(Target::Person(_)) => true,
+            Some(Target::User(_)) => true,
             None => false,
         };
-        if !stands {
+        if !is_valid {
             let newest = self.inbox.joined().rev().find_map(Pattern::to_channel);
-            self.current = newest.map(|channel| Target::Channel(channel.as_str().to_owned()));
+            self.target = newest.map(|channel| Target::Channel(channel.as_str().to_owned()));
         }
     }
 
@@ -436,35 +436,35 @@ impl Session {
     }
 
     /// The lines of what has already arrived.
-    pub fn lines_now(&mut self) -> Vec<u8> {
+    pub fn ready_lines(&mut self) -> Vec<u8> {
         self.next_lines().now_or_never().unwrap_or_default()
     }
 
     fn poll_lines(&mut self, cx: &mut Context<'_>) -> Poll<Vec<u8>> {
-        let (mut out, mut arrived) = (Vec::new(), false);
-        let own = (self.marked == Marked::BySlash).then(|| self.client.server());
-        while out.len() < MAX_BATCH {
-            let Poll::Ready(arrival) = self.inbox.poll(cx) else { break };
-            arrived = arrived || matches!(arrival, Arrival::Ended);
-            if matches!(arrival, Arrival::Parted(_) | Arrival::Event(Event::Notice(_))) {
+        let (mut out, mut closed) = (Vec::new(), false);
+        let identity = (self.mode == InputMode::Interactive).then(|| self.client.server_info());
+        while out.len() < MAX_BATCH_BYTES {
+            let Poll::Ready(incoming) = self.inbox.poll(cx) else { break };
+            closed = closed || matches!(incoming, Incoming::Closed);
+            if matches!(incoming, Incoming::Unsubscribed(_) | Incoming::Event(Event::Notice(_))) {
                 // The current channel may be closed now.
-                self.settle_current();
+                self.ensure_target();
             }
-            match (&arrival, &own) {
+            match (&incoming, &identity) {
                 // A person has already seen the line they typed. It is skipped here and not by the hub,
                 // because the library needs it to detect gaps.
-                (Arrival::Message(m), Some(own)) if m.from == own.name && m.origin == own.origin => {}
-                _ => push_arrival(&arrival, self.form, self.style, &mut out),
+                (Incoming::Message(m), Some(identity)) if m.from == identity.name && m.origin == identity.origin => {}
+                _ => push_incoming(&incoming, self.format, self.style, &mut out),
             }
         }
-        match out.is_empty() && !arrived {
+        match out.is_empty() && !closed {
             true => Poll::Pending,
             false => Poll::Ready(out),
         }
     }
 
-    fn done(&self, said: String) -> Vec<u8> {
-        done(self.form, said)
+    fn ok_line(&self, summary: String) -> Vec<u8> {
+        ok_line(self.format, summary)
     }
 
     /// Waits until the hub has processed everything sent so far, so that its echo has arrived too.
@@ -481,41 +481,41 @@ impl Session {
 impl Outcome {
     /// The worst of what went wrong.
     pub fn exit(&self) -> Exit {
-        self.failures.iter().map(|failure| failure.exit).max().unwrap_or(Exit::Done)
+        self.failures.iter().map(|failure| failure.exit).max().unwrap_or(Exit::Success)
     }
 }
 
 /// Adds how to type here, and the shell's own commands, to the list of the hub's.
 fn push_help(lines: &mut Vec<u8>) {
     lines.extend_from_slice(HELP.as_bytes());
-    for local in LOCALS.iter().filter(|local| !local.full) {
+    for local in LOCAL_COMMANDS.iter().filter(|local| !local.full_screen_only) {
         lines.extend_from_slice(format!("* /{}: {}\n", local.usage_line(), local.about).as_bytes());
     }
 }
 
 /// All commands for the full screen, which wraps the lines itself.
-fn push_full_help(reply: &RawValue, lines: &mut Vec<u8>) -> serde_json::Result<()> {
-    let hubs = typed_here(serde_json::from_str(reply.get())?).commands;
-    let hubs = hubs.iter().map(|row| (format!("{} {}", row.name, row.usage), row.about.as_str()));
-    let all: Vec<_> = hubs.chain(LOCALS.iter().map(|local| (local.usage_line(), local.about))).collect();
-    for (usage, about) in &all {
+fn push_full_screen_help(reply: &RawValue, lines: &mut Vec<u8>) -> serde_json::Result<()> {
+    let hub_commands = without_json_only(serde_json::from_str(reply.get())?).commands;
+    let hub_commands = hub_commands.iter().map(|row| (format!("{} {}", row.name, row.usage), row.about.as_str()));
+    let commands: Vec<_> = hub_commands.chain(LOCAL_COMMANDS.iter().map(|local| (local.usage_line(), local.about))).collect();
+    for (usage, about) in &commands {
         lines.extend_from_slice(format!("  {}: {about}\n", usage.trim_end()).as_bytes());
     }
-    lines.extend_from_slice(format!("ok {} commands; {FULL_HELP}\n", all.len()).as_bytes());
+    lines.extend_from_slice(format!("ok {} commands; {FULL_SCREEN_HELP}\n", commands.len()).as_bytes());
     Ok(())
 }
 
-fn done(form: Form, said: String) -> Vec<u8> {
+fn ok_line(format: OutputFormat, summary: String) -> Vec<u8> {
     let mut lines = Vec::new();
-    match form {
-        Form::Json => lines.extend_from_slice(b"{}\n"),
-        _ => push_done(said, &mut lines),
+    match format {
+        OutputFormat::Json => lines.extend_from_slice(b"{}\n"),
+        _ => push_done(summary, &mut lines),
     }
     lines
 }
 
 /// Somebody's name, and the account if that is called otherwise.
-pub fn called(name: &str, account: Option<&str>) -> String {
+pub fn display_name(name: &str, account: Option<&str>) -> String {
     match account.filter(|account| !account.eq_ignore_ascii_case(name)) {
         Some(account) => format!("{name} ({account})"),
         None => name.to_owned(),
@@ -523,7 +523,7 @@ pub fn called(name: &str, account: Option<&str>) -> String {
 }
 
 /// A failure, with how to log in here if that would help.
-fn failed(error: Error) -> Failure {
+fn to_failure(error: Error) -> Failure {
     let mut failure = Failure::from(error);
     if failure.message.starts_with("not-allowed: ") && failure.message.ends_with("log in first") {
         failure.message += ": /login NAME";
@@ -531,16 +531,16 @@ fn failed(error: Error) -> Failure {
     failure
 }
 
-fn refused(refusal: Refusal) -> LocalBoxFuture<'static, Outcome> {
-    async { Outcome { failures: vec![refusal.into()], ..Outcome::default() } }.boxed_local()
+fn rejected(error: ProtocolError) -> LocalBoxFuture<'static, Outcome> {
+    async { Outcome { failures: vec![error.into()], ..Outcome::default() } }.boxed_local()
 }
 
-fn attempt(
-    doing: impl std::future::Future<Output = Result<Outcome, Error>> + 'static,
+fn catch_errors(
+    future: impl std::future::Future<Output = Result<Outcome, Error>> + 'static,
 ) -> LocalBoxFuture<'static, Outcome> {
-    doing
+    future
         .map(|outcome| {
-            outcome.unwrap_or_else(|e| Outcome { failures: vec![failed(e)], ..Outcome::default() })
+            outcome.unwrap_or_else(|e| Outcome { failures: vec![to_failure(e)], ..Outcome::default() })
         })
         .boxed_local()
 }

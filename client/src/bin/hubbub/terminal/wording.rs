@@ -1,31 +1,31 @@
 //! What arrives, as lines for the shells that talk line by line. Pure: one thing in, its line out.
 
-use super::inbox::{Arrival, Asked};
-use crate::output::{push_json, Form};
+use super::inbox::{Incoming, ServiceRequest};
+use crate::output::{push_json, OutputFormat};
 use crate::show;
 use crate::style::Style;
 use hubbub_client::Event;
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::{json, text, Payload};
 
 /// Appends the lines of what arrived.
-pub fn push_arrival(arrival: &Arrival, form: Form, style: Style, out: &mut Vec<u8>) {
-    match arrival {
-        Arrival::Message(message) => show::push_message(message, form, style, out),
-        Arrival::Gap(gap) => push_notice("gap", &show::gap(gap), form, style, out),
-        Arrival::Event(event) => push_event(event, form, style, out),
-        Arrival::Asked(asked) => push_request(asked, form, out),
-        Arrival::Parted(pattern) => {
-            let words = format!("{pattern} is not subscribed to any more: the hub refused it");
-            push_notice("error", &words, form, style, out);
+pub fn push_incoming(incoming: &Incoming, format: OutputFormat, style: Style, out: &mut Vec<u8>) {
+    match incoming {
+        Incoming::Message(message) => show::push_message(message, format, style, out),
+        Incoming::Gap(gap) => push_notice("gap", &show::gap(gap), format, style, out),
+        Incoming::Event(event) => push_event(event, format, style, out),
+        Incoming::Request(request) => push_request(request, format, out),
+        Incoming::Unsubscribed(pattern) => {
+            let message = format!("{pattern} is not subscribed to any more: the hub refused it");
+            push_notice("error", &message, format, style, out);
         }
-        Arrival::Ended => {}
+        Incoming::Closed => {}
     }
 }
 
-fn push_event(event: &Event, form: Form, style: Style, out: &mut Vec<u8>) {
-    if let (Form::Json, Some((code, words))) = (form, show::event_as_notice(event)) {
-        return push_notice(code, &words, form, style, out);
+fn push_event(event: &Event, format: OutputFormat, style: Style, out: &mut Vec<u8>) {
+    if let (OutputFormat::Json, Some((code, message))) = (format, show::event_as_notice(event)) {
+        return push_notice(code, &message, format, style, out);
     }
     if let Some(line) = show::event(event, style) {
         out.extend_from_slice(line.as_bytes());
@@ -33,19 +33,19 @@ fn push_event(event: &Event, form: Form, style: Style, out: &mut Vec<u8>) {
     }
 }
 
-fn push_notice(code: &str, words: &str, form: Form, style: Style, out: &mut Vec<u8>) {
-    match form {
-        Form::Json => json::push_notice(code, words, out),
-        _ => out.extend_from_slice(style.dim(&format!("* {}", shown(words))).as_bytes()),
+fn push_notice(code: &str, message: &str, format: OutputFormat, style: Style, out: &mut Vec<u8>) {
+    match format {
+        OutputFormat::Json => json::push_notice(code, message, out),
+        _ => out.extend_from_slice(style.dim(&format!("* {}", escape_text(message))).as_bytes()),
     }
     out.push(b'\n');
 }
 
-fn push_request(asked: &Asked, form: Form, out: &mut Vec<u8>) {
-    let payload = Payload::Json(asked.data.get());
-    let [id, service, from] = [&asked.request_id, &asked.service, &asked.from].map(|s| shown(s));
-    match form {
-        Form::Json => {
+fn push_request(request: &ServiceRequest, format: OutputFormat, out: &mut Vec<u8>) {
+    let payload = Payload::Json(request.data.get());
+    let [id, service, from] = [&request.request_id, &request.service, &request.from].map(|s| escape_text(s));
+    match format {
+        OutputFormat::Json => {
             let mut object = Vec::new();
             json::push_request(&id, &service, &from, payload, &mut object);
             push_json(&String::from_utf8_lossy(&object), out);

@@ -1,8 +1,8 @@
 //! What clients of ntfy ask about the server and about themselves before they publish or listen.
 
-use super::super::problem::Problem;
+use super::super::problem::HttpError;
 use crate::operations::{Caller, Server};
-use hubbub_hub::Stamp;
+use hubbub_hub::Timestamp;
 use hubbub_shared::reply::{StatsReply, StoreInfo};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,7 @@ pub struct Health {
 
 impl Health {
     /// Returns the current state.
-    pub fn of(server: &Server) -> Health {
+    pub fn new(server: &Server) -> Health {
         let store = server.store.as_ref().and_then(|store| store.health());
         Health { healthy: store.as_ref().is_none_or(|store| store.writable), store }
     }
@@ -54,7 +54,7 @@ pub struct Account<'a> {
 
 impl<'a> Account<'a> {
     /// Returns the account that the caller is logged in to.
-    pub fn of(caller: &'a Caller, server: &Server) -> Self {
+    pub fn new(caller: &'a Caller, server: &Server) -> Self {
         let account = caller.login.as_ref().and_then(|login| login.account());
         let role = match account {
             None => "anonymous",
@@ -78,7 +78,7 @@ pub struct Authorized {
 #[derive(Serialize, JsonSchema)]
 pub struct Stats {
     #[serde(flatten)]
-    all: StatsReply,
+    stats: StatsReply,
     /// The same as `messages_in`.
     messages: u64,
     /// The mean number of messages per second since the server started.
@@ -86,11 +86,11 @@ pub struct Stats {
 }
 
 impl From<StatsReply> for Stats {
-    fn from(all: StatsReply) -> Stats {
+    fn from(stats: StatsReply) -> Stats {
         Stats {
-            messages: all.messages_in,
-            messages_rate: all.messages_in as f64 / all.uptime_s.max(1.0),
-            all,
+            messages: stats.messages_in,
+            messages_rate: stats.messages_in as f64 / stats.uptime_s.max(1.0),
+            stats,
         }
     }
 }
@@ -98,22 +98,22 @@ impl From<StatsReply> for Stats {
 /// The token that a client wants for its own account.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Wanted {
+struct TokenRequest {
     label: Option<String>,
     /// When it ends, in Unix seconds; 0 for never.
     expires: Option<i64>,
 }
 
 /// The arguments of the command `token` for `POST /v1/account/token`.
-pub fn token(caller: &Caller, body: &[u8]) -> Result<String, Problem> {
+pub fn token_arguments(caller: &Caller, body: &[u8]) -> Result<String, HttpError> {
     let account = caller.login.as_ref().and_then(|login| login.account());
     let account =
-        account.ok_or_else(|| Problem::new(40101, "only an account can have tokens: log in first"))?;
-    let wanted: Wanted = serde_json::from_slice(body)
-        .map_err(|error| Problem::new(40024, format!("the body does not describe a token: {error}")))?;
-    let mut arguments = json!({"action": "create", "of": account, "label": wanted.label.unwrap_or_default()});
-    if let Some(seconds) = wanted.expires.filter(|seconds| *seconds != 0) {
-        arguments["expires"] = Stamp::of(seconds.saturating_mul(1000)).to_string().into();
+        account.ok_or_else(|| HttpError::new(40101, "only an account can have tokens: log in first"))?;
+    let request: TokenRequest = serde_json::from_slice(body)
+        .map_err(|error| HttpError::new(40024, format!("the body does not describe a token: {error}")))?;
+    let mut arguments = json!({"action": "create", "of": account, "label": request.label.unwrap_or_default()});
+    if let Some(seconds) = request.expires.filter(|seconds| *seconds != 0) {
+        arguments["expires"] = Timestamp::from_unix_ms(seconds.saturating_mul(1000)).to_string().into();
     }
     Ok(arguments.to_string())
 }

@@ -1,7 +1,7 @@
 //! The buttons of a notification as clients of ntfy write them: a JSON list, or a short form such as
 //! `view, Open door, https://door/; http, Close, https://door/close, method=PUT`.
 
-use super::super::request::is_yes;
+use super::super::request::is_truthy;
 use super::json;
 use hubbub_shared::notification::{Action, MAX_ACTIONS};
 use serde_json::{Map, Value};
@@ -13,7 +13,7 @@ const KEYS: [&str; 9] = ["action", "label", "clear", "url", "method", "body", "i
 type Fields = Map<String, Value>;
 
 /// Parses and normalizes a list of actions. The error says what is wrong.
-pub fn read(text: &str) -> Result<Vec<Action>, String> {
+pub fn parse(text: &str) -> Result<Vec<Action>, String> {
     let list = if text.trim_start().starts_with('[') { from_json(text)? } else { from_short_form(text)? };
     if list.len() > MAX_ACTIONS {
         return Err(format!("a message may have at most {MAX_ACTIONS} actions"));
@@ -91,7 +91,7 @@ fn take_key<'a>(rest: &mut &'a str) -> Option<(&'static str, Option<&'a str>)> {
     let (key, after) = rest.split_at(rest.find(['=', ',', ';'])?);
     let after = after.strip_prefix('=')?;
     let find =
-        |all: &[&'static str], key: &str| all.iter().copied().find(|one| one.eq_ignore_ascii_case(key));
+        |candidates: &[&'static str], key: &str| candidates.iter().copied().find(|candidate| candidate.eq_ignore_ascii_case(key));
     let found = match key.trim().split_once('.') {
         Some((group, name)) => (find(&["headers", "extras"], group)?, Some(name)),
         None => (find(&KEYS, key.trim())?, None),
@@ -128,10 +128,10 @@ fn take_value(rest: &mut &str) -> Result<String, String> {
 
 fn insert(fields: &mut Fields, key: &str, name: Option<&str>, value: String) -> Result<(), String> {
     let slot = fields.entry(key).or_insert(Value::Null);
-    let is_no = |text: &str| ["0", "no", "false"].iter().any(|no| text.eq_ignore_ascii_case(no));
+    let is_falsy = |text: &str| ["0", "no", "false"].iter().any(|falsy| text.eq_ignore_ascii_case(falsy));
     match (key, name) {
         (_, Some(name)) => slot[name] = value.into(),
-        ("clear", _) if is_yes(&value) || is_no(&value) => *slot = is_yes(&value).into(),
+        ("clear", _) if is_truthy(&value) || is_falsy(&value) => *slot = is_truthy(&value).into(),
         ("clear", _) => return Err(format!("clear must be true or false, not {value:?}")),
         _ => *slot = value.into(),
     }
@@ -143,10 +143,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_extras_stay_as_they_are() {
+    fn extras_names_keep_their_case() {
         // In lower case, the sign for Kelvin is a shorter letter.
         let actions =
-            read("broadcast, Look, EXTRAS.cameraId=3=4, extras.\u{212a}=5, Intent=a").expect("an action");
+            parse("broadcast, Look, EXTRAS.cameraId=3=4, extras.\u{212a}=5, Intent=a").expect("an action");
         let extras = actions[0].extras.as_ref().expect("extras");
         assert_eq!(
             extras.iter().map(|(name, value)| format!("{name} {value}")).collect::<Vec<_>>(),
@@ -156,10 +156,10 @@ mod tests {
     }
 
     #[test]
-    fn the_short_form_has_quotes_and_named_parts() {
+    fn short_form_supports_quotes_and_named_fields() {
         let text = "action='view', label='Open, it', url='https://a/?b=c', clear=0; \
                     http, Close, https://d, method=PUT, headers.X-A=b, body='{\"a\":\\'1\\'}', clear=true; copy, Code, 42";
-        let actions = read(text).expect("three actions");
+        let actions = parse(text).expect("three actions");
         let [view, http, copy] = &actions[..] else { panic!("{actions:?}") };
         assert_eq!(
             (view.label.as_str(), view.url.as_deref(), view.clear),
@@ -169,19 +169,19 @@ mod tests {
             (http.method.as_deref(), http.body.as_deref(), http.clear),
             (Some("PUT"), Some("{\"a\":'1'}"), true)
         );
-        assert_eq!(http.headers.as_ref().and_then(|all| all.get("X-A")).map(String::as_str), Some("b"));
+        assert_eq!(http.headers.as_ref().and_then(|headers| headers.get("X-A")).map(String::as_str), Some("b"));
         assert_eq!((copy.value.as_deref(), copy.id.len()), (Some("42"), 10));
     }
 
     #[test]
-    fn unset_fields_may_be_null_and_wrong_ones_are_refused() {
-        let one =
-            read(r#"[{"action":"view","label":"a","url":"https://b","method":null}]"#).expect("an action");
-        assert_eq!(one.len(), 1);
-        for wrong in ["[1]", "jump, a, b", "view, a", "view, 'a", "http, a, b, method=GET, body=c", "copy, a"]
+    fn null_fields_are_ignored_and_invalid_actions_rejected() {
+        let actions =
+            parse(r#"[{"action":"view","label":"a","url":"https://b","method":null}]"#).expect("an action");
+        assert_eq!(actions.len(), 1);
+        for invalid in ["[1]", "jump, a, b", "view, a", "view, 'a", "http, a, b, method=GET, body=c", "copy, a"]
         {
-            read(wrong).expect_err(wrong);
+            parse(invalid).expect_err(invalid);
         }
-        assert!(read("view,a,b;view,a,b;view,a,b;view,a,b").is_err());
+        assert!(parse("view,a,b;view,a,b;view,a,b;view,a,b").is_err());
     }
 }

@@ -1,9 +1,9 @@
 //! Streams that want only some messages, by their title, text, priority or tags. A filter's number is the number of the
 //! subscription, so that all streams with the same filter share their messages, and the hub needs no filters.
 
-use super::super::problem::Problem;
+use super::super::problem::HttpError;
 use super::super::request::Request;
-use super::publication::names;
+use super::publication::parameter_names;
 use hubbub_hub::quota::{Lease, Resource};
 use hubbub_hub::Client;
 use hubbub_shared::encoding::MessageRef;
@@ -37,35 +37,35 @@ struct Filter {
 
 /// A filter as long as a stream needs it.
 #[derive(Debug, Default)]
-pub struct Filtered {
+pub struct FilterHandle {
     /// Its number; 0 for none.
-    pub number: u64,
+    pub filter_id: u64,
     _lease: Lease,
 }
 
-impl Filtered {
+impl FilterHandle {
     /// The filter that a request asks for, charged to the client's quota.
-    pub fn read(request: &Request<'_>, client: &Client) -> Result<Filtered, Problem> {
-        let text = |field: &str| request.parameter(names(field)).map(|text| text.into_owned());
-        let list = |texts: Option<Cow<'_, str>>| {
+    pub fn from_request(request: &Request<'_>, client: &Client) -> Result<FilterHandle, HttpError> {
+        let parameter = |field: &str| request.parameter(parameter_names(field)).map(|parameter| parameter.into_owned());
+        let split_list = |texts: Option<Cow<'_, str>>| {
             let texts = texts.unwrap_or_default();
             let texts = texts.split(',').map(str::trim).filter(|text| !text.is_empty());
             texts.map(str::to_owned).collect::<Vec<_>>()
         };
         let priority = |text: &String| {
-            notification::priority(text)
-                .ok_or_else(|| Problem::new(40007, "priority must be 1 to 5, or min to max"))
+            notification::parse_priority(text)
+                .ok_or_else(|| HttpError::new(40007, "priority must be 1 to 5, or min to max"))
         };
         let filter = Filter {
             id: request.parameter(&["x-id", "id"]).map(|text| text.into_owned()),
-            message: text("message"),
-            title: text("title"),
-            priorities: list(request.priority()).iter().map(priority).collect::<Result<_, _>>()?,
-            tags: list(text("tags").map(Cow::Owned)),
+            message: parameter("message"),
+            title: parameter("title"),
+            priorities: split_list(request.priority()).iter().map(priority).collect::<Result<_, _>>()?,
+            tags: split_list(parameter("tags").map(Cow::Owned)),
         };
         if filter.tags.len().max(filter.priorities.len()) > MAX_VALUES {
             let message = format!("a filter may have at most {MAX_VALUES} tags and as many priorities");
-            return Err(Problem::new(40000, message));
+            return Err(HttpError::new(40000, message));
         }
         let is_empty = filter.id.is_none()
             && filter.message.is_none()
@@ -73,57 +73,57 @@ impl Filtered {
             && filter.priorities.is_empty()
             && filter.tags.is_empty();
         if is_empty {
-            return Ok(Filtered::default());
+            return Ok(FilterHandle::default());
         }
         let lease = client.lease_shared(Resource::Filters, &filter)?;
         let mut filters = FILTERS.write();
-        if let Some((number, (_, users))) = filters.iter_mut().find(|(_, (known, _))| *known == filter) {
-            *users += 1;
-            return Ok(Filtered { number: *number, _lease: lease });
+        if let Some((filter_id, (_, ref_count))) = filters.iter_mut().find(|(_, (existing, _))| *existing == filter) {
+            *ref_count += 1;
+            return Ok(FilterHandle { filter_id: *filter_id, _lease: lease });
         }
         if filters.len() >= MAX_STREAM_FILTERS {
-            return Err(Problem::new(42903, "too many different filters are in use on this server"));
+            return Err(HttpError::new(42903, "too many different filters are in use on this server"));
         }
-        let number = filters.last_key_value().map_or(1, |(last, _)| last + 1);
-        filters.insert(number, (filter, 1));
-        Ok(Filtered { number, _lease: lease })
+        let filter_id = filters.last_key_value().map_or(1, |(last, _)| last + 1);
+        filters.insert(filter_id, (filter, 1));
+        Ok(FilterHandle { filter_id, _lease: lease })
     }
 }
 
-impl Drop for Filtered {
+impl Drop for FilterHandle {
     fn drop(&mut self) {
-        if self.number == 0 {
+        if self.filter_id == 0 {
             return;
         }
         let mut filters = FILTERS.write();
-        if let Some((_, users)) = filters.get_mut(&self.number) {
-            *users -= 1;
-            if *users == 0 {
-                filters.remove(&self.number);
+        if let Some((_, ref_count)) = filters.get_mut(&self.filter_id) {
+            *ref_count -= 1;
+            if *ref_count == 0 {
+                filters.remove(&self.filter_id);
             }
         }
     }
 }
 
 /// Whether a message passes the filter with a number.
-pub fn passes(number: u64, message: &MessageRef<'_>) -> bool {
-    if number == 0 {
+pub fn matches_filter(filter_id: u64, message: &MessageRef<'_>) -> bool {
+    if filter_id == 0 {
         return true;
     }
     let filters = FILTERS.read();
-    let Some((filter, _)) = filters.get(&number) else { return false };
-    let about = Fields::of(message);
-    let is =
-        |wanted: &Option<String>, has: Option<&str>| wanted.as_deref().is_none_or(|text| has == Some(text));
+    let Some((filter, _)) = filters.get(&filter_id) else { return false };
+    let fields = Fields::from_message(message);
+    let matches_field =
+        |expected: &Option<String>, actual: Option<&str>| expected.as_deref().is_none_or(|text| actual == Some(text));
     // An escape has at most six bytes, so a longer payload need not be decoded.
-    let has_text = |wanted: &String| {
-        message.payload.len() <= 6 * wanted.len() + 2 && message.payload.to_text() == *wanted
+    let matches_payload = |expected: &String| {
+        message.payload.len() <= 6 * expected.len() + 2 && message.payload.to_text() == *expected
     };
-    is(&filter.title, about.title.as_deref())
-        && filter.message.as_ref().is_none_or(has_text)
-        && (filter.priorities.is_empty() || filter.priorities.contains(&about.priority))
-        && filter.tags.iter().all(|tag| about.tags.contains(tag))
-        && filter.id.as_ref().is_none_or(|id| message.id.is_some_and(|own| own.to_string() == *id))
+    matches_field(&filter.title, fields.title.as_deref())
+        && filter.message.as_ref().is_none_or(matches_payload)
+        && (filter.priorities.is_empty() || filter.priorities.contains(&fields.priority))
+        && filter.tags.iter().all(|tag| fields.tags.contains(tag))
+        && filter.id.as_ref().is_none_or(|id| message.id.is_some_and(|message_id| message_id.to_string() == *id))
 }
 
 /// The headers that filters compare.
@@ -141,29 +141,29 @@ struct FieldCache {
 }
 
 impl Fields {
-    fn of(message: &MessageRef<'_>) -> Rc<Fields> {
+    fn from_message(message: &MessageRef<'_>) -> Rc<Fields> {
         /// Bytes of headers from which they are cached.
-        const LONG: usize = 512;
+        const MIN_CACHED_BYTES: usize = 512;
         /// Bytes of cached headers after which the cache is cleared: more than one read brings.
         const CAPACITY: usize = 2 << 20;
         thread_local!(static CACHE: RefCell<FieldCache> = RefCell::default());
 
         let parse = || {
             let headers = Headers::trusted(message.headers);
-            let Notification { title, priority, tags, .. } = Notification::read(&headers);
+            let Notification { title, priority, tags, .. } = Notification::from_headers(&headers);
             Rc::new(Fields {
                 title: title.map(Cow::into_owned),
                 priority: priority.unwrap_or(DEFAULT_PRIORITY),
                 tags,
             })
         };
-        let Some((id, headers)) = message.id.zip(message.headers.filter(|headers| headers.len() >= LONG))
+        let Some((id, headers)) = message.id.zip(message.headers.filter(|headers| headers.len() >= MIN_CACHED_BYTES))
         else {
             return parse();
         };
         CACHE.with_borrow_mut(|cache| {
             // An imported message may have the id of another.
-            if let Some((_, fields)) = cache.entries.get(&id).filter(|(known, _)| known == headers) {
+            if let Some((_, fields)) = cache.entries.get(&id).filter(|(cached, _)| cached == headers) {
                 return fields.clone();
             }
             if cache.bytes > CAPACITY {

@@ -16,7 +16,7 @@ pub const EVENT: &str = "event";
 /// is the publisher's own.
 pub fn control_event(headers: &Headers<'_>) -> Option<&'static str> {
     let event = headers.get(EVENT)?;
-    ["message_delete", "message_clear"].into_iter().find(|known| *known == event)
+    ["message_delete", "message_clear"].into_iter().find(|name| *name == event)
 }
 
 /// A message, or another event of a stream, in ntfy's format.
@@ -77,8 +77,8 @@ struct Content<'a> {
 }
 
 impl<'a> Content<'a> {
-    fn of_message(topic: &'a str, headers: &'a Headers<'_>, payload: Payload<'a>) -> Self {
-        let notification = Notification::read(headers);
+    fn from_message(topic: &'a str, headers: &'a Headers<'_>, payload: Payload<'a>) -> Self {
+        let notification = Notification::from_headers(headers);
         let common = Content { topic, sequence_id: notification.sequence, ..Content::default() };
         if let Some(event) = control_event(headers) {
             return Content { event, ..common };
@@ -105,7 +105,7 @@ impl<'a> Content<'a> {
 pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     let time = chrono::DateTime::parse_from_rfc3339(message.at).unwrap_or_default().timestamp();
     let headers = Headers::trusted(message.headers);
-    let content = Content::of_message(message.channel, &headers, message.payload);
+    let content = Content::from_message(message.channel, &headers, message.payload);
     push_json(&JsonEvent { id: message.id.unwrap_or_default(), time, content }, out);
 }
 
@@ -129,7 +129,7 @@ pub struct Event<'a> {
 
 impl<'a> Event<'a> {
     /// Creates an event from which a client can resume.
-    pub fn at(cursor: MessageId, name: &'a str, topics: &'a str) -> Event<'a> {
+    pub fn with_cursor(cursor: MessageId, name: &'a str, topics: &'a str) -> Event<'a> {
         Event { name, cursor: Some(cursor), topics, warning: None }
     }
 
@@ -151,17 +151,17 @@ impl<'a> Event<'a> {
 }
 
 /// Appends the start of a message: its id, and when it was or will be published.
-pub fn push_id(id: MessageId, at_ms: i64, out: &mut Vec<u8>) {
+pub fn push_id_and_time(id: MessageId, at_ms: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(br#"{"id":""#);
     out.extend_from_slice(&id.to_text());
     out.extend_from_slice(br#"","time":"#);
     out.extend_from_slice(itoa::Buffer::new().format(at_ms / 1000).as_bytes());
 }
 
-/// Appends the rest of a message, which follows [`push_id`].
-pub fn push_about(topic: &str, headers: &Headers<'_>, payload: Payload<'_>, out: &mut Vec<u8>) {
+/// Appends the rest of a message, which follows [`push_id_and_time`].
+pub fn push_remaining_fields(topic: &str, headers: &Headers<'_>, payload: Payload<'_>, out: &mut Vec<u8>) {
     let opening_brace = out.len();
-    push_json(&Content::of_message(topic, headers, payload), out);
+    push_json(&Content::from_message(topic, headers, payload), out);
     out[opening_brace] = b',';
 }
 

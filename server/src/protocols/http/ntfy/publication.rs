@@ -1,11 +1,11 @@
 //! What a request to ntfy's API publishes: reads the text, and the headers that describe it, from the request's own
 //! headers, its query, or a JSON body. Pure.
 
-use super::super::problem::Problem;
-use super::super::request::{check_json_size, is_yes, Request};
-use super::template::{self, Fields, Job};
+use super::super::problem::HttpError;
+use super::super::request::{check_json_size, is_truthy, Request};
+use super::template::{self, Fields, RenderJob};
 use super::{actions, json, message};
-use crate::operations::{parse_due, Due};
+use crate::operations::{parse_due, DueTime};
 use base64::prelude::{Engine, BASE64_STANDARD};
 use hubbub_hub::Now;
 use hubbub_shared::encoding::lossy;
@@ -32,7 +32,7 @@ pub struct Publication<'a> {
     /// Its headers.
     pub headers: Headers<'static>,
     /// When to publish it, if not now.
-    pub due: Option<Due>,
+    pub due: Option<DueTime>,
     /// Whether only live subscribers get it (`Cache: no`).
     pub is_transient: bool,
     /// What the response says instead of repeating the message, if its sender speaks another protocol.
@@ -74,8 +74,8 @@ names! {
 }
 
 /// The names of a field as a parameter.
-pub fn names(field: &str) -> &'static [&'static str] {
-    NAMES.iter().find(|(known, _)| *known == field).map_or(&[], |(_, names)| names)
+pub fn parameter_names(field: &str) -> &'static [&'static str] {
+    NAMES.iter().find(|(key, _)| *key == field).map_or(&[], |(_, aliases)| aliases)
 }
 
 /// A request to publish, before its templates are rendered and its fields are validated.
@@ -89,7 +89,7 @@ pub struct Draft<'r, 'a> {
     overrides: Fields,
     body: Cow<'a, [u8]>,
     /// Whether the body is too long for a text, and was therefore not read.
-    is_long: bool,
+    exceeds_max_text: bool,
 }
 
 impl<'r, 'a> Draft<'r, 'a> {
@@ -98,46 +98,46 @@ impl<'r, 'a> Draft<'r, 'a> {
         Draft {
             channel: channel.into(),
             request,
-            has_parameters: request.pairs().next().is_some() || request.header_names().any(is_field),
+            has_parameters: request.query_pairs().next().is_some() || request.header_names().any(is_field),
             overrides: Fields::new(),
             body: Cow::default(),
-            is_long: false,
+            exceeds_max_text: false,
         }
     }
 
     /// Returns whether a body of more than [`MAX_TEXT`] bytes is a file. Neither the `message` of a JSON body nor the data of a
     /// template is one.
     pub fn may_be_file(&self) -> bool {
-        !self.request.path.is_empty() && !self.is_push() && self.get("template").is_none()
+        !self.request.path.is_empty() && !self.is_unified_push() && self.get("template").is_none()
     }
 
     /// Sets the body. `None` stands for a file of more than [`MAX_TEXT`] bytes.
     pub fn set_body(&mut self, body: Option<&'a [u8]>) {
-        (self.body, self.is_long) = (body.unwrap_or_default().into(), body.is_none());
+        (self.body, self.exceeds_max_text) = (body.unwrap_or_default().into(), body.is_none());
     }
 
     /// Reads a request whose body is a JSON object. Its `message` takes the place of the body.
     ///
     /// # Errors
     /// 413 if the body is too long, and 400 if it is not an object or a field has the wrong type.
-    pub fn from_json(request: &'r Request<'a>, body: &[u8]) -> Result<Self, Problem> {
+    pub fn from_json(request: &'r Request<'a>, body: &[u8]) -> Result<Self, HttpError> {
         if body.len() > MAX_JSON {
-            return Err(Problem::new(
+            return Err(HttpError::new(
                 41303,
                 format!("the JSON of a message may have at most {MAX_JSON} bytes"),
             ));
         }
-        let wrong = |why: String| Problem::new(40024, why);
-        let value = json::parse(body).map_err(|error| wrong(format!("the body is not JSON: {error}")))?;
+        let invalid = |reason: String| HttpError::new(40024, reason);
+        let value = json::parse(body).map_err(|error| invalid(format!("the body is not JSON: {error}")))?;
         let mut members =
-            json::members(value).ok_or_else(|| wrong("the body is not a JSON object".into()))?;
+            json::members(value).ok_or_else(|| invalid("the body is not a JSON object".into()))?;
 
         let mut overrides = Fields::new();
         let fields = NAMES.iter().map(|(field, _)| *field).filter(|field| !PARAMETERS_ONLY.contains(field));
         for field in fields.chain(["topic"]) {
             let Some(value) = members.remove(field) else { continue };
             let text =
-                json_field(field, value).ok_or_else(|| wrong(format!("{field} has the wrong type")))?;
+                json_field(field, value).ok_or_else(|| invalid(format!("{field} has the wrong type")))?;
             if !text.is_empty() {
                 overrides.insert(field, text);
             }
@@ -148,11 +148,11 @@ impl<'r, 'a> Draft<'r, 'a> {
     }
 
     /// Takes the body and the templates, if the request has any. The result of the job goes to [`Draft::set_rendered`].
-    pub fn take_template(&mut self) -> Option<Job> {
-        let name = self.get("template").filter(|_| !self.is_push())?.into_owned();
+    pub fn take_template(&mut self) -> Option<RenderJob> {
+        let name = self.get("template").filter(|_| !self.is_unified_push())?.into_owned();
         let fields =
             template::FIELDS.iter().filter_map(|&field| Some((field, self.get(field)?.into_owned())));
-        Some(Job {
+        Some(RenderJob {
             name,
             fields: fields.collect(),
             github_event: self.request.header("x-github-event").map(str::to_owned),
@@ -166,14 +166,14 @@ impl<'r, 'a> Draft<'r, 'a> {
     }
 
     /// Validates the fields. Fails with 400, and ntfy's code for the field.
-    pub fn finish(mut self) -> Result<Publication<'a>, Problem> {
+    pub fn finish(mut self) -> Result<Publication<'a>, HttpError> {
         let (channel, body) = (std::mem::take(&mut self.channel), std::mem::take(&mut self.body));
         build(channel, &self, body)
     }
 
     /// Whether the body is a UnifiedPush message, which is published verbatim.
-    fn is_push(&self) -> bool {
-        self.get("unifiedpush").is_some_and(|text| is_yes(&text))
+    fn is_unified_push(&self) -> bool {
+        self.get("unifiedpush").is_some_and(|text| is_truthy(&text))
             || self.request.header("content-encoding") == Some("aes128gcm")
     }
 
@@ -184,8 +184,8 @@ impl<'r, 'a> Draft<'r, 'a> {
             (None, _) if !self.has_parameters => return None,
             (None, "priority") => self.request.priority()?,
             // A header cannot contain a line break, so ntfy defines an escape for parameters. JSON has its own.
-            (None, "message") => unescape_line_breaks(&self.request.parameter(names(field))?).into(),
-            (None, _) => self.request.parameter(names(field))?,
+            (None, "message") => unescape_line_breaks(&self.request.parameter(parameter_names(field))?).into(),
+            (None, _) => self.request.parameter(parameter_names(field))?,
         };
         let text = if text.trim().len() < text.len() { text.trim().to_owned().into() } else { text };
         Some(text).filter(|text| !text.is_empty())
@@ -222,13 +222,13 @@ fn unescape_line_breaks(text: &str) -> String {
 
 fn build<'a>(
     channel: Cow<'a, str>,
-    fields: &Draft<'_, 'a>,
+    draft: &Draft<'_, 'a>,
     body: Cow<'a, [u8]>,
-) -> Result<Publication<'a>, Problem> {
-    let get = |field: &str| fields.get(field);
+) -> Result<Publication<'a>, HttpError> {
+    let get = |field: &str| draft.get(field);
     for (field, code) in [("email", 40001), ("call", 40032)] {
         if get(field).is_some() {
-            return Err(Problem::new(code, format!("this server has no {field}s")));
+            return Err(HttpError::new(code, format!("this server has no {field}s")));
         }
     }
     let mut publication = Publication { channel, ..Publication::default() };
@@ -236,15 +236,15 @@ fn build<'a>(
     for (name, max, code) in [("title", MAX_TITLE, 40057), ("tags", MAX_TAGS, 40058)] {
         if let Some(value) = get(name) {
             if value.len() > max {
-                return Err(Problem::new(code, format!("{name} may have at most {max} bytes")));
+                return Err(HttpError::new(code, format!("{name} may have at most {max} bytes")));
             }
             set(name, &value);
         }
     }
     if let Some(text) = get("priority") {
-        let priority = notification::priority(&text);
+        let priority = notification::parse_priority(&text);
         let priority =
-            priority.ok_or_else(|| Problem::new(40007, "priority must be 1 to 5, or min to max"))?;
+            priority.ok_or_else(|| HttpError::new(40007, "priority must be 1 to 5, or min to max"))?;
         set("priority", &priority.to_string());
     }
     if let Some(url) = get("click") {
@@ -254,7 +254,7 @@ fn build<'a>(
     for (name, code) in [("icon", 40021), ("attach", 40013)] {
         let Some(url) = get(name) else { continue };
         if !url.starts_with("http://") && !url.starts_with("https://") {
-            return Err(Problem::new(
+            return Err(HttpError::new(
                 code,
                 format!("{name} must be a URL that starts with http:// or https://"),
             ));
@@ -269,33 +269,33 @@ fn build<'a>(
         set("attachment", &serde_json::to_string(&file).unwrap_or_default());
     }
     if let Some(text) = get("actions") {
-        let actions = actions::read(&text).map_err(|why| Problem::new(40018, why))?;
+        let actions = actions::parse(&text).map_err(|reason| HttpError::new(40018, reason))?;
         if !actions.is_empty() {
             set("actions", &serde_json::to_string(&actions).unwrap_or_default());
         }
     }
-    if get("markdown").is_some_and(|text| is_yes(&text))
-        || fields.request.header("content-type").is_some_and(notification::is_markdown)
+    if get("markdown").is_some_and(|text| is_truthy(&text))
+        || draft.request.header("content-type").is_some_and(notification::is_markdown)
     {
         set("content-type", "text/markdown");
     }
     if let Some(sequence) = get("sequence_id") {
         set("sequence", check_sequence(&sequence)?);
     }
-    publication.is_transient = get("cache").is_some_and(|text| !is_yes(&text));
+    publication.is_transient = get("cache").is_some_and(|text| !is_truthy(&text));
     if let Some(at) = get("delay") {
         if publication.is_transient {
-            return Err(Problem::new(
+            return Err(HttpError::new(
                 40002,
                 "a delayed message has to be stored, so it cannot have Cache: no",
             ));
         }
         let due = parse_due(&at, Now::read().unix_ms);
-        publication.due = Some(due.map_err(|refusal| Problem::new(40004, refusal.message))?);
+        publication.due = Some(due.map_err(|error| HttpError::new(40004, error.message))?);
     }
 
     let message = get("message").map(Cow::into_owned);
-    if fields.is_push() && !body.is_empty() {
+    if draft.is_unified_push() && !body.is_empty() {
         publication.text = match into_text(body) {
             Ok(text) => text,
             Err(bytes) => {
@@ -305,8 +305,8 @@ fn build<'a>(
         };
         return Ok(publication);
     }
-    let filename = get("filename").filter(|_| fields.may_be_file() && linked_file.is_none());
-    let is_file = filename.is_some() || fields.is_long || body.len() > MAX_TEXT && fields.may_be_file();
+    let filename = get("filename").filter(|_| draft.may_be_file() && linked_file.is_none());
+    let is_file = filename.is_some() || draft.exceeds_max_text || body.len() > MAX_TEXT && draft.may_be_file();
     let text = match (!is_file).then(|| decode_text(body)).flatten() {
         Some(text) => Some(text.trim().to_owned()).filter(|text| !text.is_empty()).or(message),
         None => {
@@ -355,21 +355,21 @@ fn into_text(bytes: Cow<'_, [u8]>) -> Result<Cow<'_, str>, Cow<'_, [u8]>> {
 
 /// The message in a request of a Matrix server, for the channel that its `pushkey` names. `None` if that is the address of
 /// another server.
-pub fn from_matrix<'a>(body: &'a [u8], hub: &str) -> Result<Result<Publication<'a>, String>, Problem> {
-    let wrong = || Problem::new(40019, "the body is not a notification of Matrix");
+pub fn from_matrix<'a>(body: &'a [u8], base_url: &str) -> Result<Result<Publication<'a>, String>, HttpError> {
+    let invalid = || HttpError::new(40019, "the body is not a notification of Matrix");
     check_json_size(body)?;
-    let json: Value = serde_json::from_slice(body).map_err(|_| wrong())?;
-    let key = json["notification"]["devices"][0]["pushkey"].as_str().ok_or_else(wrong)?;
-    let Some(path) = key.strip_prefix(hub).and_then(|rest| rest.strip_prefix('/')) else {
+    let json: Value = serde_json::from_slice(body).map_err(|_| invalid())?;
+    let key = json["notification"]["devices"][0]["pushkey"].as_str().ok_or_else(invalid)?;
+    let Some(path) = key.strip_prefix(base_url).and_then(|rest| rest.strip_prefix('/')) else {
         return Ok(Err(key.to_owned()));
     };
     let channel = path.split('?').next().unwrap_or_default().to_owned().into();
-    let text = std::str::from_utf8(body).map_err(|_| wrong())?.into();
+    let text = std::str::from_utf8(body).map_err(|_| invalid())?.into();
     Ok(Ok(Publication { channel, text, reply: Some(r#","rejected":[]}"#), ..Publication::default() }))
 }
 
 /// A message that says something about an earlier one.
-pub fn about(topic: &str, event: &str, sequence: &str) -> Result<Publication<'static>, Problem> {
+pub fn control_message(topic: &str, event: &str, sequence: &str) -> Result<Publication<'static>, HttpError> {
     let sequence = check_sequence(sequence)?;
     let mut headers = Headers::default();
     headers.set(message::EVENT, event);
@@ -379,10 +379,10 @@ pub fn about(topic: &str, event: &str, sequence: &str) -> Result<Publication<'st
 }
 
 /// Checks the id of a notification that may be replaced.
-pub fn check_sequence(text: &str) -> Result<&str, Problem> {
+pub fn check_sequence(text: &str) -> Result<&str, HttpError> {
     let is_good = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     match (1..=64).contains(&text.len()) && text.bytes().all(is_good) {
         true => Ok(text),
-        false => Err(Problem::new(40049, "a sequence id has up to 64 of A-Z a-z 0-9 - _")),
+        false => Err(HttpError::new(40049, "a sequence id has up to 64 of A-Z a-z 0-9 - _")),
     }
 }

@@ -1,16 +1,16 @@
 //! Streams of messages: lines of JSON, server-sent events, plain lines, or a WebSocket. Each is a subscriber like any other:
 //! a message is encoded once for all streams of a kind.
 
-use super::super::problem::Problem;
+use super::super::problem::HttpError;
 use super::super::request::Request;
-use super::filter::{passes, Filtered};
+use super::filter::{matches_filter, FilterHandle};
 use super::message::{control_event, push_message, Event};
 use crate::net::connection::{Input, Protocol, CLOSED_BY_CLIENT};
-use crate::net::websocket::{self, Received};
-use crate::operations::{replay, replay_latest, Asker, Caller, Ongoing, Outcome, ReplayMode, Server, Start};
-use hubbub_hub::{Batch, Client, Farewell, Format, Hub, Now, Subscription};
+use crate::net::websocket::{self, Decoded};
+use crate::operations::{replay, replay_latest, RequestContext, Caller, CommandSlot, Outcome, ReplayMode, Server, ReplayStart};
+use hubbub_hub::{TurnContext, Client, CloseReason, Format, Hub, Now, Subscription};
 use hubbub_shared::duration;
-use hubbub_shared::encoding::{MessageRef, Out, Payload};
+use hubbub_shared::encoding::{MessageRef, Outgoing, Payload};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message_id::{MessageId, LENGTH};
 use hubbub_shared::names::Pattern;
@@ -24,38 +24,38 @@ const KEEPALIVE: Duration = Duration::from_secs(45);
 const MAX_FRAME: usize = 4 << 10;
 
 /// One kind of stream.
-pub struct Kind {
+pub struct StreamKind {
     /// The last part of its path.
     pub name: &'static str,
     /// The `Content-Type` of the response.
     pub media_type: &'static str,
     format: Format,
     /// Appends an event that is not a message.
-    event: fn(Event<'_>, &mut Vec<u8>),
+    push_event: fn(Event<'_>, &mut Vec<u8>),
 }
 
 macro_rules! stream_format {
     ($name:literal, $message:expr, $event:expr) => {
         Format {
             name: $name,
-            message: |message, number, out| {
-                if passes(number, message) {
+            encode_message: |message, filter_id, out| {
+                if matches_filter(filter_id, message) {
                     $message(message, out);
                 }
             },
-            push: |what, out| match what {
+            encode_output: |outgoing, out| match outgoing {
                 // The subscription is known on all servers.
-                Out::Ok(Some(_), Reply::Subscribed(reply)) => {
-                    $event(Event::at(reply.id.unwrap_or_default(), "open", &reply.channels.join(",")), out);
+                Outgoing::Ok(Some(_), Reply::Subscribed(reply)) => {
+                    $event(Event::with_cursor(reply.id.unwrap_or_default(), "open", &reply.channels.join(",")), out);
                 }
-                Out::Notice("gap", text) => $event(Event::warning("gap", text), out),
-                Out::Error(_, refusal) => $event(Event::warning("error", &refusal.message), out),
+                Outgoing::Notice("gap", text) => $event(Event::warning("gap", text), out),
+                Outgoing::Error(_, error) => $event(Event::warning("error", &error.message), out),
                 _ => {}
             },
-            run: None,
-            verbatim: None,
-            filter: Some(passes),
-            takes_messages: false,
+            encode_batch: None,
+            zero_copy: None,
+            filter: Some(matches_filter),
+            receives_messages: false,
             has_ids: true,
             with_ids: None,
         }
@@ -63,30 +63,30 @@ macro_rules! stream_format {
 }
 
 /// All kinds.
-pub static KINDS: [Kind; 4] = [
-    Kind {
+pub static STREAM_KINDS: [StreamKind; 4] = [
+    StreamKind {
         name: "json",
         media_type: "application/x-ndjson; charset=utf-8",
-        format: stream_format!("json-stream", push_line, line_event),
-        event: line_event,
+        format: stream_format!("json-stream", push_line, push_line_event),
+        push_event: push_line_event,
     },
-    Kind {
+    StreamKind {
         name: "sse",
         media_type: "text/event-stream; charset=utf-8",
-        format: stream_format!("event-stream", push_sse, sse_event),
-        event: sse_event,
+        format: stream_format!("event-stream", push_sse, push_sse_event),
+        push_event: push_sse_event,
     },
-    Kind {
+    StreamKind {
         name: "raw",
         media_type: "text/plain; charset=utf-8",
-        format: stream_format!("text-stream", push_raw, raw_event),
-        event: raw_event,
+        format: stream_format!("text-stream", push_raw, push_raw_event),
+        push_event: push_raw_event,
     },
-    Kind {
+    StreamKind {
         name: "ws",
         media_type: "",
-        format: stream_format!("websocket", push_frame, frame_event),
-        event: frame_event,
+        format: stream_format!("websocket", push_frame, push_frame_event),
+        push_event: push_frame_event,
     },
 ];
 
@@ -95,7 +95,7 @@ fn push_line(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
-fn line_event(event: Event<'_>, out: &mut Vec<u8>) {
+fn push_line_event(event: Event<'_>, out: &mut Vec<u8>) {
     event.push(out);
     out.push(b'\n');
 }
@@ -110,7 +110,7 @@ fn push_sse(message: &MessageRef<'_>, out: &mut Vec<u8>) {
 }
 
 /// Without the field `id`, a browser keeps its cursor.
-fn sse_event(event: Event<'_>, out: &mut Vec<u8>) {
+fn push_sse_event(event: Event<'_>, out: &mut Vec<u8>) {
     if let Some(cursor) = event.cursor {
         out.extend_from_slice(format!("id: {cursor}\n").as_bytes());
     }
@@ -128,7 +128,7 @@ fn push_raw(message: &MessageRef<'_>, out: &mut Vec<u8>) {
 }
 
 /// Omits warnings, because any text would pass for a message.
-fn raw_event(event: Event<'_>, out: &mut Vec<u8>) {
+fn push_raw_event(event: Event<'_>, out: &mut Vec<u8>) {
     if event.warning.is_none() {
         out.push(b'\n');
     }
@@ -138,7 +138,7 @@ fn push_frame(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     websocket::push_text(out, |out| push_message(message, out));
 }
 
-fn frame_event(event: Event<'_>, out: &mut Vec<u8>) {
+fn push_frame_event(event: Event<'_>, out: &mut Vec<u8>) {
     match event.name {
         "keepalive" => websocket::push_ping(out),
         _ => websocket::push_text(out, |out| event.push(out)),
@@ -150,53 +150,53 @@ pub struct Stream {
     server: Arc<Server>,
     client: Arc<Client>,
     caller: Caller,
-    ongoing: Ongoing,
-    kind: &'static Kind,
+    command_slot: CommandSlot,
+    kind: &'static StreamKind,
     topics: String,
-    _filter: Filtered,
+    _filter: FilterHandle,
     /// Whether it ends when the client has what was published before.
     is_poll: bool,
     decoder: websocket::Decoder,
     /// When something was sent or, over a WebSocket, received last.
-    last_sign: Instant,
+    last_activity: Instant,
     awaits_pong: bool,
-    is_over: bool,
-    /// See [`Subscribe::add_scheduled`].
+    is_done: bool,
+    /// See [`StreamRequest::add_scheduled`].
     scheduled: Vec<u8>,
 }
 
 /// A request for a stream that is valid and permitted.
-pub struct Subscribe {
-    kind: &'static Kind,
+pub struct StreamRequest {
+    kind: &'static StreamKind,
     topics: String,
     subscriptions: Vec<Subscription>,
-    filter: Filtered,
+    filter: FilterHandle,
     is_poll: bool,
     since: Since,
     /// The encoded scheduled messages, which follow the history.
     scheduled: Vec<u8>,
 }
 
-impl Subscribe {
+impl StreamRequest {
     /// Reads and authorizes a request for the messages of `topics`, which are separated by commas.
-    pub fn read(
+    pub fn parse(
         server: &Server,
         client: &Arc<Client>,
-        kind: &'static Kind,
+        kind: &'static StreamKind,
         topics: &str,
         request: &Request<'_>,
-    ) -> Result<Subscribe, Problem> {
-        let filter = Filtered::read(request, client)?;
+    ) -> Result<StreamRequest, HttpError> {
+        let filter = FilterHandle::from_request(request, client)?;
         let subscribe = |name: &str| {
-            let to = Subscription::to(Pattern::parse(name)?);
-            Ok(Subscription { number: filter.number, ..to })
+            let subscription = Subscription::new(Pattern::parse(name)?);
+            Ok(Subscription { number: filter.filter_id, ..subscription })
         };
         let subscriptions: Vec<Subscription> =
-            topics.split(',').map(subscribe).collect::<Result<_, hubbub_shared::Refusal>>()?;
-        server.may_subscribe(client, &subscriptions)?;
-        let is_poll = request.is_on(&["x-poll", "poll", "po"]);
-        let since = since(request, is_poll, Now::read().unix_ms, &server.hub)?;
-        Ok(Subscribe {
+            topics.split(',').map(subscribe).collect::<Result<_, hubbub_shared::ProtocolError>>()?;
+        server.authorize_subscribe(client, &subscriptions)?;
+        let is_poll = request.is_enabled(&["x-poll", "poll", "po"]);
+        let since = parse_since(request, is_poll, Now::read().unix_ms, &server.hub)?;
+        Ok(StreamRequest {
             kind,
             topics: topics.to_owned(),
             subscriptions,
@@ -218,10 +218,10 @@ impl Subscribe {
     }
 
     /// Returns the channels whose scheduled messages `request` asks for. As in ntfy, only a replay includes them.
-    pub fn wants_scheduled(&self, request: &Request<'_>) -> Option<Vec<Pattern>> {
-        let is_wanted =
-            !matches!(self.since, Since::Now) && request.is_on(&["x-scheduled", "scheduled", "sched"]);
-        is_wanted
+    pub fn scheduled_patterns(&self, request: &Request<'_>) -> Option<Vec<Pattern>> {
+        let is_requested =
+            !matches!(self.since, Since::Now) && request.is_enabled(&["x-scheduled", "scheduled", "sched"]);
+        is_requested
             .then(|| self.subscriptions.iter().map(|subscription| subscription.pattern.clone()).collect())
     }
 
@@ -241,11 +241,11 @@ impl Subscribe {
                 headers: schedule.headers.as_json(),
                 reply: None,
             };
-            (format.message)(&message, self.filter.number, &mut self.scheduled);
+            (format.encode_message)(&message, self.filter.filter_id, &mut self.scheduled);
         }
         if list.truncated {
-            (format.push)(
-                &Out::Notice("gap", "more messages are scheduled than fit into one response"),
+            (format.encode_output)(
+                &Outgoing::Notice("gap", "more messages are scheduled than fit into one response"),
                 &mut self.scheduled,
             );
         }
@@ -256,58 +256,58 @@ impl Subscribe {
         self,
         server: &Arc<Server>,
         client: &Arc<Client>,
-        batch: &mut Batch,
-    ) -> Result<Stream, Problem> {
-        let Subscribe { kind, topics, subscriptions, filter, is_poll, since, scheduled } = self;
+        turn: &mut TurnContext,
+    ) -> Result<Stream, HttpError> {
+        let StreamRequest { kind, topics, subscriptions, filter, is_poll, since, scheduled } = self;
         let start = match since {
             Since::Replay(start) => Some(start),
             Since::Now => None,
-            Since::Latest => Some(Start::At(batch.now.unix_ms)),
+            Since::Latest => Some(ReplayStart::At(turn.now.unix_ms)),
         };
         client.begin_stream(&kind.format);
         if let Some(start) = start.filter(|_| !is_poll) {
             // A browser that is cut off before it has a message begins there again.
-            batch.write(client, 0, |out| (kind.event)(Event::at(start.id(), "open", &topics), out));
+            turn.write(client, 0, |out| (kind.push_event)(Event::with_cursor(start.id(), "open", &topics), out));
         }
 
         // The reply to a subscription without older messages is the event `open`.
         let id = start.is_none().then_some("open");
-        let (caller, mut ongoing) = (Caller::new(client.clone()), Ongoing::default());
+        let (caller, mut command_slot) = (Caller::new(client.clone()), CommandSlot::default());
         let mode = if is_poll { ReplayMode::Poll } else { ReplayMode::Follow };
-        let asker = Asker { server, caller: &caller, id, batch };
+        let context = RequestContext { server, caller: &caller, id, turn };
         let outcome = match since {
-            Since::Now if is_poll => Outcome::Later,
-            Since::Now => server.follow(&caller, id, subscriptions, None, batch)?,
-            Since::Replay(start) => replay(asker, subscriptions, start, mode)?,
-            Since::Latest => replay_latest(asker, subscriptions, mode)?,
+            Since::Now if is_poll => Outcome::Deferred,
+            Since::Now => server.subscribe_and_reply(&caller, id, subscriptions, None, turn)?,
+            Since::Replay(start) => replay(context, subscriptions, start, mode)?,
+            Since::Latest => replay_latest(context, subscriptions, mode)?,
         };
-        ongoing.settle(client, id, outcome, server, batch);
+        command_slot.handle_outcome(client, id, outcome, server, turn);
         let mut stream = Stream {
             server: server.clone(),
             client: client.clone(),
             caller,
-            is_over: is_poll && ongoing.is_none(),
-            ongoing,
+            is_done: is_poll && command_slot.is_empty(),
+            command_slot,
             kind,
             topics,
             _filter: filter,
             is_poll,
             decoder: websocket::Decoder::default(),
-            last_sign: batch.now.instant,
+            last_activity: turn.now.instant,
             awaits_pong: false,
             scheduled,
         };
-        stream.send_scheduled(batch);
+        stream.send_scheduled(turn);
         Ok(stream)
     }
 }
 
 impl Stream {
     /// Sends the scheduled messages once the replay has ended.
-    fn send_scheduled(&mut self, batch: &mut Batch) {
-        if self.ongoing.is_none() && !self.scheduled.is_empty() {
+    fn send_scheduled(&mut self, turn: &mut TurnContext) {
+        if self.command_slot.is_empty() && !self.scheduled.is_empty() {
             let scheduled = std::mem::take(&mut self.scheduled);
-            batch.write(&self.client, 0, |out| out.extend(scheduled));
+            turn.write(&self.client, 0, |out| out.extend(scheduled));
         }
     }
 }
@@ -318,17 +318,17 @@ enum Since {
     /// With what is published from now on.
     Now,
     /// After a message, or at a time.
-    Replay(Start),
+    Replay(ReplayStart),
     /// With the last message of each channel.
     Latest,
 }
 
 /// Where a stream begins, as the request says: a poll that does not say begins with everything.
-fn since(request: &Request<'_>, is_poll: bool, now_ms: i64, hub: &Hub) -> Result<Since, Problem> {
-    let everything = Since::Replay(Start::At(0));
+fn parse_since(request: &Request<'_>, is_poll: bool, now_ms: i64, hub: &Hub) -> Result<Since, HttpError> {
+    let everything = Since::Replay(ReplayStart::At(0));
     let text = request.parameter(&["x-since", "since", "si", "last-event-id"]);
     let Some(text) = text else { return Ok(if is_poll { everything } else { Since::Now }) };
-    let at = |ms: i64| Since::Replay(Start::At(ms));
+    let at = |ms: i64| Since::Replay(ReplayStart::At(ms));
     Ok(match &*text {
         "none" => Since::Now,
         "latest" => Since::Latest,
@@ -340,44 +340,44 @@ fn since(request: &Request<'_>, is_poll: bool, now_ms: i64, hub: &Hub) -> Result
         text => match (text.parse::<MessageId>(), duration::parse(text)) {
             // Those of another server, before a move to this one, may name a time to come.
             (Ok(id), _) if id.unix_ms() > hub.channels.history.clock_ms(now_ms) + 60_000 => everything,
-            (Ok(id), _) => Since::Replay(Start::After(id.into())),
+            (Ok(id), _) => Since::Replay(ReplayStart::After(id.into())),
             // ntfy's are random.
             _ if text.len() == LENGTH && text.bytes().all(|byte| byte.is_ascii_alphanumeric()) => everything,
             (_, Ok(age)) => at(now_ms.saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX))),
             _ => {
                 let message = "since must be all, none, the id of a message, a time in Unix seconds, or an age such as 10m";
-                return Err(Problem::new(40008, message));
+                return Err(HttpError::new(40008, message));
             }
         },
     })
 }
 
 impl Protocol for Stream {
-    fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
+    fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         let server = self.server.clone();
-        if !self.ongoing.is_none() {
-            self.ongoing.go_on(&mut self.caller, &server, batch);
-            self.send_scheduled(batch);
+        if !self.command_slot.is_empty() {
+            self.command_slot.resume(&mut self.caller, &server, turn);
+            self.send_scheduled(turn);
             // A replay that has failed leaves no subscription.
-            self.is_over |= self.ongoing.is_none() && (self.is_poll || self.client.subscription_count() == 0);
+            self.is_done |= self.command_slot.is_empty() && (self.is_poll || self.client.subscription_count() == 0);
         }
         let unread = input.unread();
         if self.kind.name != "ws" {
             return unread.len();
         }
         let mut used = 0;
-        while let Some((received, length)) = self.decoder.next(&unread[used..], MAX_FRAME) {
+        while let Some((decoded, length)) = self.decoder.next(&unread[used..], MAX_FRAME) {
             used += length;
-            self.last_sign = batch.now.instant;
+            self.last_activity = turn.now.instant;
             self.awaits_pong = false;
-            match received {
-                Received::Nothing | Received::Message(..) => {}
-                Received::Ping(payload) => {
-                    batch.write(&self.client, 0, |out| websocket::push_pong(&payload, out));
+            match decoded {
+                Decoded::Pending | Decoded::Message(..) => {}
+                Decoded::Ping(payload) => {
+                    turn.write(&self.client, 0, |out| websocket::push_pong(&payload, out));
                 }
-                Received::Close(close) => {
-                    close.send_last(&self.client);
-                    self.is_over = true;
+                Decoded::Close(close) => {
+                    close.send_on_close(&self.client);
+                    self.is_done = true;
                     break;
                 }
             }
@@ -387,40 +387,40 @@ impl Protocol for Stream {
 
     /// A slow client gets all of a poll.
     fn is_finished(&self) -> bool {
-        self.is_over && (!self.is_poll || self.client.has_read_all())
+        self.is_done && (!self.is_poll || self.client.is_drained())
     }
 
     fn is_blocked(&self) -> bool {
-        self.ongoing.is_blocked(&self.client) || self.is_over && !self.is_finished()
+        self.command_slot.is_blocked(&self.client) || self.is_done && !self.is_finished()
     }
 
     fn has_work(&self) -> bool {
-        !self.ongoing.is_none()
+        !self.command_slot.is_empty()
     }
 
     fn deadline(&self) -> Option<Instant> {
-        Some(self.last_sign + KEEPALIVE)
+        Some(self.last_activity + KEEPALIVE)
     }
 
-    fn on_deadline(&mut self, batch: &mut Batch) {
+    fn on_deadline(&mut self, turn: &mut TurnContext) {
         // An admin has closed all its channels to it: the client learns why when it asks again.
-        let has_nothing = self.ongoing.is_none() && self.client.subscription_count() == 0;
-        if has_nothing || self.awaits_pong {
-            self.is_over = true;
+        let has_no_subscriptions = self.command_slot.is_empty() && self.client.subscription_count() == 0;
+        if has_no_subscriptions || self.awaits_pong {
+            self.is_done = true;
             return;
         }
         self.awaits_pong = self.kind.name == "ws";
-        let id = self.server.hub.channels.history.next_id(batch.now.unix_ms, 1);
-        batch.write(&self.client, 0, |out| (self.kind.event)(Event::at(id, "keepalive", &self.topics), out));
-        self.last_sign = batch.now.instant;
+        let id = self.server.hub.channels.history.next_id(turn.now.unix_ms, 1);
+        turn.write(&self.client, 0, |out| (self.kind.push_event)(Event::with_cursor(id, "keepalive", &self.topics), out));
+        self.last_activity = turn.now.instant;
     }
 
-    fn on_disconnect(&mut self, reason: &'static str, batch: &mut Batch) {
+    fn on_disconnect(&mut self, reason: &'static str, turn: &mut TurnContext) {
         // Only a finished poll gets a close frame unasked: ntfy's Android app does not reconnect after one.
-        if self.kind.name == "ws" && self.is_poll && self.is_over && !self.decoder.is_closed() {
-            websocket::Close::NORMAL.send_last(&self.client);
+        if self.kind.name == "ws" && self.is_poll && self.is_done && !self.decoder.is_closed() {
+            websocket::Close::NORMAL.send_on_close(&self.client);
         }
-        let reason = if self.is_over { CLOSED_BY_CLIENT } else { reason };
-        self.server.hub.close(&self.client, Farewell::Left(reason), batch);
+        let reason = if self.is_done { CLOSED_BY_CLIENT } else { reason };
+        self.server.hub.close(&self.client, CloseReason::ByClient(reason), turn);
     }
 }

@@ -9,57 +9,57 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// How many reports are kept. As many as a channel's history keeps by default.
-const MAX_KEPT: usize = 100;
+const MAX_REPORTS: usize = 100;
 /// How many files of the folder are examined, so that a folder full of other files costs little. A guess: far more
 /// than are kept.
-const MAX_LOOKED_AT: usize = 10_000;
+const MAX_SCANNED_ENTRIES: usize = 10_000;
 
 /// Writes one report. Returns the path of its text file.
 pub fn write(data_dir: &Path, report: &Report) -> io::Result<PathBuf> {
     let dir = data_dir.join("fleet");
-    let cannot_write = |what: &Path, error: io::Error| {
-        io::Error::new(error.kind(), format!("cannot write {}: {error}", what.display()))
+    let cannot_write = |path: &Path, error: io::Error| {
+        io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display()))
     };
     files::create_private_dir(&dir).map_err(|error| cannot_write(&dir, error))?;
     let (text, json) = (dir.join(format!("{}.txt", report.run)), dir.join(format!("{}.json", report.run)));
-    files::write_whole(&json, (report.to_json() + "\n").as_bytes(), 0o600)
+    files::write_atomic(&json, (report.to_json() + "\n").as_bytes(), 0o600)
         .map_err(|e| cannot_write(&json, e))?;
-    files::write_whole(&text, report.to_text().as_bytes(), 0o600).map_err(|e| cannot_write(&text, e))?;
-    tidy(&dir);
+    files::write_atomic(&text, report.to_text().as_bytes(), 0o600).map_err(|e| cannot_write(&text, e))?;
+    prune(&dir);
     Ok(text)
 }
 
 /// Removes the oldest reports. If that fails, the next report tries again.
-fn tidy(dir: &Path) {
+fn prune(dir: &Path) {
     let Ok(entries) = fs::read_dir(dir) else { return };
     let mut reports = Vec::new();
-    for entry in entries.take(MAX_LOOKED_AT).flatten() {
+    for entry in entries.take(MAX_SCANNED_ENTRIES).flatten() {
         let path = entry.path();
         let stem = path.file_stem().and_then(|stem| stem.to_str());
-        if path.extension().is_some_and(|end| end == "json") && stem.is_some_and(is_run) {
-            if let Ok(changed) = entry.metadata().and_then(|about| about.modified()) {
-                reports.push((changed, path));
+        if path.extension().is_some_and(|extension| extension == "json") && stem.is_some_and(is_run_name) {
+            if let Ok(modified) = entry.metadata().and_then(|metadata| metadata.modified()) {
+                reports.push((modified, path));
             }
         }
     }
     reports.sort();
-    for (_, json) in reports.iter().take(reports.len().saturating_sub(MAX_KEPT)) {
+    for (_, json) in reports.iter().take(reports.len().saturating_sub(MAX_REPORTS)) {
         let _ = fs::remove_file(json.with_extension("txt"));
         let _ = fs::remove_file(json);
     }
 }
 
 /// Whether a file name has the form of a run's name. Other files are left alone.
-fn is_run(stem: &str) -> bool {
-    let is_stamp = |part: &str| {
+fn is_run_name(stem: &str) -> bool {
+    let is_timestamp = |part: &str| {
         let bytes = part.as_bytes();
         let digits = |range: std::ops::Range<usize>| bytes[range].iter().all(u8::is_ascii_digit);
         bytes.len() == 16 && bytes[8] == b'T' && bytes[15] == b'Z' && digits(0..8) && digits(9..15)
     };
     let mut parts = stem.rsplit('-');
     match parts.next() {
-        Some(last) if is_stamp(last) => true,
-        Some(number) if number.bytes().all(|b| b.is_ascii_digit()) => parts.next().is_some_and(is_stamp),
+        Some(last) if is_timestamp(last) => true,
+        Some(number) if number.bytes().all(|b| b.is_ascii_digit()) => parts.next().is_some_and(is_timestamp),
         _ => false,
     }
 }
@@ -83,22 +83,22 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_reports_are_kept_and_nothing_else_is_touched() {
+    fn pruning_keeps_latest_reports_and_unrelated_files() {
         let dir = tempfile::tempdir().unwrap();
-        for n in 0..MAX_KEPT + 3 {
+        for n in 0..MAX_REPORTS + 3 {
             let path = write(dir.path(), &report(format!("alpha-20260501T{n:06}Z"))).unwrap();
             assert!(fs::read_to_string(&path).unwrap().starts_with("Fleet run alpha-20260501T"));
             // Files with the same time stamp are sorted by name.
             fs::write(dir.path().join("fleet/notes.json"), "mine").unwrap();
         }
-        let left = fs::read_dir(dir.path().join("fleet")).unwrap().count();
-        assert_eq!(left, 2 * MAX_KEPT + 1);
+        let remaining = fs::read_dir(dir.path().join("fleet")).unwrap().count();
+        assert_eq!(remaining, 2 * MAX_REPORTS + 1);
         assert!(!dir.path().join("fleet/alpha-20260501T000002Z.txt").exists());
         assert!(dir.path().join("fleet/alpha-20260501T000003Z.json").exists());
     }
 
     #[test]
-    fn an_unwritable_place_is_an_error_that_names_it() {
+    fn write_error_includes_path() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("fleet"), "a file stands here").unwrap();
         let error = write(dir.path(), &report("alpha-20260501T093000Z".into())).unwrap_err();
@@ -106,12 +106,12 @@ mod tests {
     }
 
     #[test]
-    fn runs_are_known_by_their_names() {
+    fn run_names_are_recognized() {
         for run in ["alpha-20260501T093000Z", "a-b-20260501T093000Z-2"] {
-            assert!(is_run(run), "{run}");
+            assert!(is_run_name(run), "{run}");
         }
         for other in ["notes", "alpha", "alpha-2", "alpha-20260501T0930Z", "20260501-093000", ""] {
-            assert!(!is_run(other), "{other}");
+            assert!(!is_run_name(other), "{other}");
         }
     }
 }

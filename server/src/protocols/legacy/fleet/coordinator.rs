@@ -1,12 +1,12 @@
 //! The coordinator of test fleets: who runs, who waits in line, and when a run has ended. It does no I/O: the time
-//! is an argument, and [`Coordinator::next`] returns what to send, publish and report. Called by `shared`, under
+//! is an argument, and [`Coordinator::poll_effect`] returns what to send, publish and report. Called by `shared`, under
 //! its lock.
 //!
 //! A run starts with the first client and ends when all clients have left and nobody waits. Ids start at 100 in
 //! each run.
 
 use super::line::Line;
-use hubbub_hub::{seconds, Now, Stamp};
+use hubbub_hub::{seconds, Now, Timestamp};
 use hubbub_shared::fleet::{ClientReport, Event, Report, Status};
 use std::collections::{HashSet, VecDeque};
 use std::time::Instant;
@@ -15,16 +15,16 @@ use std::time::Instant;
 pub const MAX_ACTIVE: usize = 5;
 /// How many clients may wait in line. Further ones are closed. A guess: more than fleets have, and a tenth of the
 /// default `max-clients`. Waiting clients may be silent for as long as they wait.
-pub const MAX_IN_LINE: usize = 100;
+pub const MAX_QUEUED: usize = 100;
 /// The first id of a run, as in the old coordinator.
 pub const FIRST_ID: u64 = 100;
 /// How many clients one run may have. Later ones wait for the next run. A guess that keeps the report below the 256
 /// KiB of a channel's default history.
-pub const MAX_OF_A_RUN: u64 = 800;
+pub const MAX_CLIENTS_PER_RUN: u64 = 800;
 
 /// The identity of a client on the hub.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Who {
+pub struct ClientIdentity {
     /// Its name.
     pub client: String,
     /// Its address.
@@ -33,15 +33,15 @@ pub struct Who {
 
 /// The result of a line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum LineOutcome {
     /// It was accepted.
-    Taken,
+    Accepted,
     /// It was the last one. Close the connection.
     Done,
     /// It was invalid, and why.
-    Nonsense(&'static str),
+    Invalid(&'static str),
     /// The line is full. Close the connection.
-    Full,
+    QueueFull,
 }
 
 /// Something that the caller must do.
@@ -50,7 +50,7 @@ pub enum Effect {
     /// Send this to a client.
     Send(u64, String),
     /// A waiting client has got its id.
-    Turn(u64),
+    Activate(u64),
     /// Publish this in a client's name, on this channel.
     Publish(u64, String, Event),
     /// A run has ended with this client.
@@ -59,7 +59,7 @@ pub enum Effect {
 
 /// How far a client has got.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum Phase {
     HasId,
     Ready,
     Started(Instant),
@@ -67,51 +67,51 @@ enum Step {
 
 /// A running client.
 #[derive(Debug)]
-struct Active {
+struct ActiveClient {
     key: u64,
-    step: Step,
+    phase: Phase,
     report: ClientReport,
-    cpu: Sum,
-    memory: Sum,
+    cpu: Mean,
+    memory: Mean,
 }
 
 /// The values of an average.
 #[derive(Debug, Default)]
-struct Sum {
+struct Mean {
     sum: f64,
     count: u32,
 }
 
-impl Sum {
+impl Mean {
     fn add(&mut self, value: f64) {
         self.sum += value;
         self.count = self.count.saturating_add(1);
     }
 
-    fn average(&self) -> Option<f64> {
+    fn value(&self) -> Option<f64> {
         (self.count > 0).then(|| self.sum / f64::from(self.count))
     }
 }
 
 /// A waiting client.
 #[derive(Debug)]
-struct Waiting {
+struct QueuedClient {
     key: u64,
-    who: Who,
-    since: Instant,
+    identity: ClientIdentity,
+    queued_at: Instant,
 }
 
 #[derive(Debug)]
-struct Run {
+struct TestRun {
     name: String,
-    began: Now,
+    started_at: Now,
     next_id: u64,
-    active: Vec<Active>,
+    active: Vec<ActiveClient>,
     ended: Vec<ClientReport>,
 }
 
-impl Run {
-    fn find(&mut self, key: u64) -> Option<&mut Active> {
+impl TestRun {
+    fn find(&mut self, key: u64) -> Option<&mut ActiveClient> {
         self.active.iter_mut().find(|active| active.key == key)
     }
 }
@@ -120,12 +120,12 @@ impl Run {
 #[derive(Debug)]
 pub struct Coordinator {
     server: String,
-    run: Option<Run>,
-    line: VecDeque<Waiting>,
+    run: Option<TestRun>,
+    queue: VecDeque<QueuedClient>,
     /// The keys of waiting clients, for fast look-up: the line may be long, and its clients may send much.
-    in_line: HashSet<u64>,
+    queued_keys: HashSet<u64>,
     /// The name of the last run without its number, and its number.
-    last: (String, u32),
+    last_run_name: (String, u32),
     effects: VecDeque<Effect>,
 }
 
@@ -135,44 +135,44 @@ impl Coordinator {
         Coordinator {
             server: server.to_owned(),
             run: None,
-            line: VecDeque::new(),
-            in_line: HashSet::new(),
-            last: (String::new(), 0),
+            queue: VecDeque::new(),
+            queued_keys: HashSet::new(),
+            last_run_name: (String::new(), 0),
             effects: VecDeque::new(),
         }
     }
 
     /// The next thing to do.
-    pub fn next(&mut self) -> Option<Effect> {
+    pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
     /// Whether a client waits in line.
-    pub fn is_in_line(&self, key: u64) -> bool {
-        self.in_line.contains(&key)
+    pub fn is_queued(&self, key: u64) -> bool {
+        self.queued_keys.contains(&key)
     }
 
     /// Handles a line from a client.
-    pub fn said(&mut self, key: u64, line: Line, who: impl FnOnce() -> Who, now: Now) -> Verdict {
-        if self.is_in_line(key) {
-            return Verdict::Nonsense("it waits in line, and has nothing to say until it has its id");
+    pub fn handle_line(&mut self, key: u64, line: Line, identity: impl FnOnce() -> ClientIdentity, now: Now) -> LineOutcome {
+        if self.is_queued(key) {
+            return LineOutcome::Invalid("it waits in line, and has nothing to say until it has its id");
         }
         let Some(active) = self.run.as_mut().and_then(|run| run.find(key)) else {
             return match line {
-                Line::GetCid => self.come(key, who(), now),
+                Line::GetCid => self.enqueue(key, identity(), now),
                 // It never joined, and leaves.
-                Line::Done => Verdict::Done,
-                _ => Verdict::Nonsense("get_cid comes first"),
+                Line::Done => LineOutcome::Done,
+                _ => LineOutcome::Invalid("get_cid comes first"),
             };
         };
         let id = active.report.id;
         let event = match line {
-            Line::GetCid => return Verdict::Nonsense("it has its id already"),
+            Line::GetCid => return LineOutcome::Invalid("it has its id already"),
             Line::Ready => {
-                if active.step != Step::HasId {
-                    return Verdict::Nonsense("it was told to run already");
+                if active.phase != Phase::HasId {
+                    return LineOutcome::Invalid("it was told to run already");
                 }
-                active.step = Step::Ready;
+                active.phase = Phase::Ready;
                 self.effects.push_back(Effect::Send(key, "run_tests\n".to_owned()));
                 Event::Ready { id }
             }
@@ -181,18 +181,18 @@ impl Coordinator {
                 Event::FileStats { id, chunk_mb, file_mb }
             }
             Line::Start => {
-                if let Step::Started(_) = active.step {
-                    return Verdict::Nonsense("it has started already");
+                if let Phase::Started(_) = active.phase {
+                    return LineOutcome::Invalid("it has started already");
                 }
-                active.step = Step::Started(now.instant);
+                active.phase = Phase::Started(now.instant);
                 Event::Started { id }
             }
             Line::Heartbeat => {
                 active.report.heartbeats += 1;
                 Event::Heartbeat { id }
             }
-            Line::Stats { .. } | Line::FileRoll if !matches!(active.step, Step::Started(_)) => {
-                return Verdict::Nonsense("start comes first");
+            Line::Stats { .. } | Line::FileRoll if !matches!(active.phase, Phase::Started(_)) => {
+                return LineOutcome::Invalid("start comes first");
             }
             Line::Stats { cpu, memory } => {
                 active.cpu.add(cpu);
@@ -204,33 +204,33 @@ impl Coordinator {
                 Event::FileRoll { id, files: active.report.files }
             }
             Line::Done => {
-                self.end(key, Status::Pass, "done", now);
-                return Verdict::Done;
+                self.finish_client(key, Status::Pass, "done", now);
+                return LineOutcome::Done;
             }
         };
-        self.tell(key, event);
-        Verdict::Taken
+        self.publish_event(key, event);
+        LineOutcome::Accepted
     }
 
     /// Reports an invalid line, if the client has a channel.
-    pub fn report_nonsense(&mut self, key: u64, line: String, why: &str) {
+    pub fn report_invalid_line(&mut self, key: u64, line: String, reason: &str) {
         if let Some(id) = self.id(key) {
-            self.tell(key, Event::Nonsense { id, line, why: why.to_owned() });
+            self.publish_event(key, Event::InvalidLine { id, line, reason: reason.to_owned() });
         }
     }
 
     /// A client has disconnected. Does nothing if it has sent `done` before, or never joined.
-    pub fn gone(&mut self, key: u64, reason: &str, now: Now) {
-        if self.in_line.remove(&key) {
-            let Some(place) = self.line.iter().position(|waiting| waiting.key == key) else { return };
-            let waiting = self.line.remove(place);
-            if let (Some(waiting), Some(run)) = (waiting, &self.run) {
-                let channel = line_channel(run);
-                let event = Event::LeftLine { client: waiting.who.client };
+    pub fn handle_disconnect(&mut self, key: u64, reason: &str, now: Now) {
+        if self.queued_keys.remove(&key) {
+            let Some(index) = self.queue.iter().position(|queued| queued.key == key) else { return };
+            let queued = self.queue.remove(index);
+            if let (Some(queued), Some(run)) = (queued, &self.run) {
+                let channel = queue_channel(run);
+                let event = Event::LeftQueue { client: queued.identity.client };
                 self.effects.push_back(Effect::Publish(key, channel, event));
             }
         } else if self.id(key).is_some() {
-            self.end(key, Status::Aborted, reason, now);
+            self.finish_client(key, Status::Aborted, reason, now);
         }
     }
 
@@ -240,38 +240,38 @@ impl Coordinator {
         Some(active.report.id)
     }
 
-    fn come(&mut self, key: u64, who: Who, now: Now) -> Verdict {
-        if self.line.len() >= MAX_IN_LINE {
-            return Verdict::Full;
+    fn enqueue(&mut self, key: u64, identity: ClientIdentity, now: Now) -> LineOutcome {
+        if self.queue.len() >= MAX_QUEUED {
+            return LineOutcome::QueueFull;
         }
-        self.begin(now);
-        self.in_line.insert(key);
-        self.line.push_back(Waiting { key, who, since: now.instant });
-        self.serve_line(now);
-        if let (Some(waiting), Some(run)) = (self.line.back().filter(|last| last.key == key), &self.run) {
-            let event = Event::Waiting { client: waiting.who.client.clone(), place: self.line.len() };
-            self.effects.push_back(Effect::Publish(key, line_channel(run), event));
+        self.ensure_run(now);
+        self.queued_keys.insert(key);
+        self.queue.push_back(QueuedClient { key, identity, queued_at: now.instant });
+        self.activate_queued(now);
+        if let (Some(queued), Some(run)) = (self.queue.back().filter(|last| last.key == key), &self.run) {
+            let event = Event::Waiting { client: queued.identity.client.clone(), position: self.queue.len() };
+            self.effects.push_back(Effect::Publish(key, queue_channel(run), event));
         }
-        Verdict::Taken
+        LineOutcome::Accepted
     }
 
-    fn begin(&mut self, now: Now) {
+    fn ensure_run(&mut self, now: Now) {
         if self.run.is_none() {
-            let name = self.name_run(now);
+            let name = self.next_run_name(now);
             self.run =
-                Some(Run { name, began: now, next_id: FIRST_ID, active: Vec::new(), ended: Vec::new() });
+                Some(TestRun { name, started_at: now, next_id: FIRST_ID, active: Vec::new(), ended: Vec::new() });
         }
     }
 
     /// `SERVER-20260501T093000Z`, with a number if several runs start within a second. Characters that are allowed
     /// in a server's name but not in a channel's are replaced.
-    fn name_run(&mut self, now: Now) -> String {
-        let allowed = |ch: char| if ch.is_ascii_alphanumeric() || ch == '_' { ch } else { '-' };
-        let server: String = self.server.chars().map(allowed).collect();
-        let second: String = now.stamp().as_str().chars().take(19).filter(|ch| !"-:".contains(*ch)).collect();
-        let name = format!("{server}-{second}Z");
-        let number = if self.last.0 == name { self.last.1 + 1 } else { 1 };
-        self.last = (name.clone(), number);
+    fn next_run_name(&mut self, now: Now) -> String {
+        let sanitize = |ch: char| if ch.is_ascii_alphanumeric() || ch == '_' { ch } else { '-' };
+        let server: String = self.server.chars().map(sanitize).collect();
+        let timestamp: String = now.timestamp().as_str().chars().take(19).filter(|ch| !"-:".contains(*ch)).collect();
+        let name = format!("{server}-{timestamp}Z");
+        let number = if self.last_run_name.0 == name { self.last_run_name.1 + 1 } else { 1 };
+        self.last_run_name = (name.clone(), number);
         if number == 1 {
             name
         } else {
@@ -280,28 +280,28 @@ impl Coordinator {
     }
 
     /// Gives ids to waiting clients while there is room.
-    fn serve_line(&mut self, now: Now) {
+    fn activate_queued(&mut self, now: Now) {
         let Some(run) = &mut self.run else { return };
-        while run.active.len() < MAX_ACTIVE && run.next_id < FIRST_ID + MAX_OF_A_RUN {
-            let Some(Waiting { key, who, since }) = self.line.pop_front() else { return };
-            self.in_line.remove(&key);
+        while run.active.len() < MAX_ACTIVE && run.next_id < FIRST_ID + MAX_CLIENTS_PER_RUN {
+            let Some(QueuedClient { key, identity, queued_at }) = self.queue.pop_front() else { return };
+            self.queued_keys.remove(&key);
             let id = run.next_id;
             run.next_id += 1;
             let event = Event::Joined {
                 id,
-                client: who.client.clone(),
-                addr: who.addr.clone(),
-                waited_s: seconds(now.instant.saturating_duration_since(since)),
+                client: identity.client.clone(),
+                addr: identity.addr.clone(),
+                waited_s: seconds(now.instant.saturating_duration_since(queued_at)),
             };
-            run.active.push(Active {
+            run.active.push(ActiveClient {
                 key,
-                step: Step::HasId,
+                phase: Phase::HasId,
                 report: ClientReport {
                     id,
                     status: Status::Aborted,
                     reason: String::new(),
-                    client: who.client,
-                    addr: who.addr,
+                    client: identity.client,
+                    addr: identity.addr,
                     ran_s: 0.0,
                     cpu_percent: None,
                     memory_percent: None,
@@ -310,56 +310,56 @@ impl Coordinator {
                     chunk_mb: None,
                     heartbeats: 0,
                 },
-                cpu: Sum::default(),
-                memory: Sum::default(),
+                cpu: Mean::default(),
+                memory: Mean::default(),
             });
-            self.effects.push_back(Effect::Turn(key));
+            self.effects.push_back(Effect::Activate(key));
             self.effects.push_back(Effect::Send(key, format!("set_cid:{id}\n")));
-            self.effects.push_back(Effect::Publish(key, channel(run, id), event));
+            self.effects.push_back(Effect::Publish(key, client_channel(run, id), event));
         }
     }
 
-    fn tell(&mut self, key: u64, event: Event) {
+    fn publish_event(&mut self, key: u64, event: Event) {
         let Some(run) = &self.run else { return };
         if let Some(active) = run.active.iter().find(|active| active.key == key) {
-            self.effects.push_back(Effect::Publish(key, channel(run, active.report.id), event));
+            self.effects.push_back(Effect::Publish(key, client_channel(run, active.report.id), event));
         }
     }
 
-    fn end(&mut self, key: u64, status: Status, reason: &str, now: Now) {
+    fn finish_client(&mut self, key: u64, status: Status, reason: &str, now: Now) {
         let Some(run) = &mut self.run else { return };
-        let Some(at) = run.active.iter().position(|active| active.key == key) else { return };
-        let Active { step, mut report, cpu, memory, .. } = run.active.remove(at);
-        if let Step::Started(since) = step {
-            report.ran_s = seconds(now.instant.saturating_duration_since(since));
+        let Some(index) = run.active.iter().position(|active| active.key == key) else { return };
+        let ActiveClient { phase, mut report, cpu, memory, .. } = run.active.remove(index);
+        if let Phase::Started(started_at) = phase {
+            report.ran_s = seconds(now.instant.saturating_duration_since(started_at));
         }
         report.status = status;
         reason.clone_into(&mut report.reason);
-        (report.cpu_percent, report.memory_percent) = (cpu.average(), memory.average());
+        (report.cpu_percent, report.memory_percent) = (cpu.value(), memory.value());
         run.ended.push(report.clone());
-        let effect = Effect::Publish(key, channel(run, report.id), Event::Ended(report));
+        let effect = Effect::Publish(key, client_channel(run, report.id), Event::Ended(report));
         self.effects.push_back(effect);
-        self.serve_line(now);
+        self.activate_queued(now);
         if self.run.as_ref().is_some_and(|run| run.active.is_empty()) {
-            self.end_run(key, now);
+            self.finish_run(key, now);
             // Clients still wait only if the run was full.
-            if !self.line.is_empty() {
-                self.begin(now);
-                self.serve_line(now);
+            if !self.queue.is_empty() {
+                self.ensure_run(now);
+                self.activate_queued(now);
             }
         }
     }
 
-    fn end_run(&mut self, key: u64, now: Now) {
-        let Some(Run { name, began, mut ended, .. }) = self.run.take() else { return };
+    fn finish_run(&mut self, key: u64, now: Now) {
+        let Some(TestRun { name, started_at, mut ended, .. }) = self.run.take() else { return };
         ended.sort_by_key(|client| client.id);
         let passed = ended.iter().filter(|client| client.status == Status::Pass).count() as u64;
         let report = Report {
             server: self.server.clone(),
-            started_at: began.stamp().to_string(),
+            started_at: started_at.timestamp().to_string(),
             // The wall clock may have been set back, but the end must not be before the start.
-            ended_at: Stamp::of(now.unix_ms.max(began.unix_ms)).to_string(),
-            seconds: seconds(now.instant.saturating_duration_since(began.instant)),
+            ended_at: Timestamp::from_unix_ms(now.unix_ms.max(started_at.unix_ms)).to_string(),
+            seconds: seconds(now.instant.saturating_duration_since(started_at.instant)),
             passed,
             aborted: ended.len() as u64 - passed,
             clients: ended,
@@ -372,11 +372,11 @@ impl Coordinator {
     }
 }
 
-fn channel(run: &Run, id: u64) -> String {
+fn client_channel(run: &TestRun, id: u64) -> String {
     format!("fleet.{}.{id}", run.name)
 }
 
-fn line_channel(run: &Run) -> String {
+fn queue_channel(run: &TestRun) -> String {
     format!("fleet.{}.line", run.name)
 }
 

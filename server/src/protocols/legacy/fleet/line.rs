@@ -45,31 +45,31 @@ impl Line {
     pub fn parse(line: &[u8]) -> Result<Line, &'static str> {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         let line = std::str::from_utf8(line).map_err(|_| "it is not UTF-8")?;
-        let (verb, arguments) = match line.split_once(':') {
-            Some((verb, arguments)) => (verb, Some(arguments)),
+        let (command, arguments) = match line.split_once(':') {
+            Some((command, arguments)) => (command, Some(arguments)),
             None => (line, None),
         };
-        let alone = |line| arguments.map_or(Ok(line), |_| Err("it takes no arguments"));
-        let two = || arguments.and_then(|arguments| arguments.split_once(':'));
-        match verb {
-            "get_cid" => alone(Line::GetCid),
-            "ready" => alone(Line::Ready),
-            "start" => alone(Line::Start),
-            "hb" => alone(Line::Heartbeat),
-            "file_roll" => alone(Line::FileRoll),
-            "done" => alone(Line::Done),
+        let without_arguments = |line| arguments.map_or(Ok(line), |_| Err("it takes no arguments"));
+        let two_arguments = || arguments.and_then(|arguments| arguments.split_once(':'));
+        match command {
+            "get_cid" => without_arguments(Line::GetCid),
+            "ready" => without_arguments(Line::Ready),
+            "start" => without_arguments(Line::Start),
+            "hb" => without_arguments(Line::Heartbeat),
+            "file_roll" => without_arguments(Line::FileRoll),
+            "done" => without_arguments(Line::Done),
             "file_stats" => {
-                let size = |text| number(text).filter(|mb| (MIN_MB..=MAX_MB).contains(mb));
-                two()
+                let size = |text| parse_number(text).filter(|mb| (MIN_MB..=MAX_MB).contains(mb));
+                two_arguments()
                     .and_then(|(chunk, file)| {
                         Some(Line::FileStats { chunk_mb: size(chunk)?, file_mb: size(file)? })
                     })
                     .ok_or("it has the form file_stats:CHUNK:FILE, with two sizes in MB, 0.001 or more")
             }
             "send_stats" => {
-                let share = |text| number(text).filter(|percent| *percent <= MAX_PERCENT);
-                two()
-                    .and_then(|(cpu, memory)| Some(Line::Stats { cpu: share(cpu)?, memory: share(memory)? }))
+                let percentage = |text| parse_number(text).filter(|percent| *percent <= MAX_PERCENT);
+                two_arguments()
+                    .and_then(|(cpu, memory)| Some(Line::Stats { cpu: percentage(cpu)?, memory: percentage(memory)? }))
                     .ok_or("it has the form send_stats:CPU:MEM, with two numbers in percent")
             }
             _ => Err("it is none of get_cid, ready, file_stats, start, hb, send_stats, file_roll, done"),
@@ -78,9 +78,9 @@ impl Line {
 }
 
 /// A finite number that is not negative, as programs print it: `10`, `0.25`, `1e-05`.
-fn number(text: &str) -> Option<f64> {
-    let plain = text.bytes().all(|b| b.is_ascii_digit() || b".eE+-".contains(&b));
-    text.parse().ok().filter(|number: &f64| plain && number.is_finite() && *number >= 0.0)
+fn parse_number(text: &str) -> Option<f64> {
+    let is_decimal = text.bytes().all(|b| b.is_ascii_digit() || b".eE+-".contains(&b));
+    text.parse().ok().filter(|number: &f64| is_decimal && number.is_finite() && *number >= 0.0)
 }
 
 #[cfg(test)]
@@ -89,7 +89,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn every_verb_is_parsed() {
+    fn all_commands_are_parsed() {
         let table: [(&[u8], Line); 11] = [
             (b"get_cid", Line::GetCid),
             (b"ready", Line::Ready),
@@ -103,16 +103,16 @@ mod tests {
             (b"file_roll", Line::FileRoll),
             (b"done", Line::Done),
         ];
-        for (line, read) in table {
-            assert_eq!(Line::parse(line), Ok(read), "{}", String::from_utf8_lossy(line));
+        for (line, expected) in table {
+            assert_eq!(Line::parse(line), Ok(expected), "{}", String::from_utf8_lossy(line));
         }
     }
 
     #[test]
-    fn errors_say_what_would_have_been_right() {
+    fn errors_describe_expected_form() {
         let unknown: [&[u8]; 7] = [b"", b"GET_CID", b" hb", b"hb ", b"get_cid\0", b"set_cid:1", b"\r\r"];
         for line in unknown {
-            assert!(Line::parse(line).is_err_and(|why| why.contains("none of get_cid")), "{line:?}");
+            assert!(Line::parse(line).is_err_and(|reason| reason.contains("none of get_cid")), "{line:?}");
         }
         assert_eq!(Line::parse(b"\xff\xfe"), Err("it is not UTF-8"));
         assert_eq!(Line::parse(b"hb:1"), Err("it takes no arguments"));
@@ -129,16 +129,16 @@ mod tests {
             b"file_stats:10:1e300",
         ];
         for line in sizes {
-            assert!(Line::parse(line).is_err_and(|why| why.contains("file_stats:CHUNK:FILE")), "{line:?}");
+            assert!(Line::parse(line).is_err_and(|reason| reason.contains("file_stats:CHUNK:FILE")), "{line:?}");
         }
         for line in [&b"send_stats:1"[..], b"send_stats:nan:1", b"send_stats:1:-1", b"send_stats: 1:1"] {
-            assert!(Line::parse(line).is_err_and(|why| why.contains("send_stats:CPU:MEM")), "{line:?}");
+            assert!(Line::parse(line).is_err_and(|reason| reason.contains("send_stats:CPU:MEM")), "{line:?}");
         }
     }
 
     proptest! {
         #[test]
-        fn no_input_panics(line in proptest::collection::vec(any::<u8>(), 0..40)) {
+        fn parsing_never_panics(line in proptest::collection::vec(any::<u8>(), 0..40)) {
             let _ = Line::parse(&line);
         }
 

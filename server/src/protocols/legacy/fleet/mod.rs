@@ -10,11 +10,11 @@ mod shared;
 pub use shared::Fleet;
 
 use crate::net::connection::{Input, Protocol};
-use coordinator::Verdict;
-use hubbub_hub::{Batch, Client, Farewell, Format};
-use hubbub_shared::refusal::{Code, Refusal};
+use coordinator::LineOutcome;
+use hubbub_hub::{TurnContext, Client, CloseReason, Format};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use line::Line;
-use shared::Seat;
+use shared::Member;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,43 +22,43 @@ use std::time::{Duration, Instant};
 pub static FORMAT: Format = Format::replies_only("fleet", |_, _| {});
 
 /// The cost of a line in addition to its direct effects: an event is created, published and stored.
-const LINE: usize = 4 << 10;
+const LINE_COST: usize = 4 << 10;
 
 /// The connection of one test client.
-pub struct Tester {
+pub struct FleetConnection {
     fleet: Arc<Fleet>,
-    seat: Arc<Seat>,
+    member: Arc<Member>,
     /// When its last line arrived, or when it got its id.
-    last_sign: Option<Instant>,
+    last_activity: Option<Instant>,
     /// Whether this connection has noticed that the client has its id.
-    knows_id: bool,
+    has_seen_id: bool,
     /// Whether it has sent a line while waiting.
-    has_more: bool,
-    over: bool,
+    has_pending_line: bool,
+    is_closed: bool,
 }
 
-impl Tester {
+impl FleetConnection {
     /// A new connection.
-    pub fn new(fleet: &Arc<Fleet>, client: &Arc<Client>) -> Tester {
-        let seat = Arc::new(Seat::new(client.clone()));
-        Tester { fleet: fleet.clone(), seat, last_sign: None, knows_id: false, has_more: false, over: false }
+    pub fn new(fleet: &Arc<Fleet>, client: &Arc<Client>) -> FleetConnection {
+        let member = Arc::new(Member::new(client.clone()));
+        FleetConnection { fleet: fleet.clone(), member, last_activity: None, has_seen_id: false, has_pending_line: false, is_closed: false }
     }
 
-    fn line(&mut self, line: &[u8], batch: &mut Batch) {
-        batch.worked(LINE);
-        self.last_sign = Some(batch.now.instant);
-        if let Err(refusal) = self.fleet.authorize(&self.seat) {
-            return self.end(Farewell::Sent(refusal), "it may not publish reports", batch);
+    fn handle_line(&mut self, line: &[u8], turn: &mut TurnContext) {
+        turn.consume_budget(LINE_COST);
+        self.last_activity = Some(turn.now.instant);
+        if let Err(error) = self.fleet.authorize(&self.member) {
+            return self.close(CloseReason::Error(error), "it may not publish reports", turn);
         }
-        let verdict = match Line::parse(line) {
-            Ok(line) => self.fleet.said(&self.seat, line, batch),
-            Err(why) => Verdict::Nonsense(why),
+        let outcome = match Line::parse(line) {
+            Ok(line) => self.fleet.handle_line(&self.member, line, turn),
+            Err(reason) => LineOutcome::Invalid(reason),
         };
-        match verdict {
-            Verdict::Taken => {}
-            Verdict::Full => self.end(Farewell::Left("the line is full"), "the line is full", batch),
-            Verdict::Done => self.end(Farewell::Left("done"), "done", batch),
-            Verdict::Nonsense(why) => self.fleet.nonsense(&self.seat, line, why, batch),
+        match outcome {
+            LineOutcome::Accepted => {}
+            LineOutcome::QueueFull => self.close(CloseReason::ByClient("the line is full"), "the line is full", turn),
+            LineOutcome::Done => self.close(CloseReason::ByClient("done"), "done", turn),
+            LineOutcome::Invalid(reason) => self.fleet.handle_invalid_line(&self.member, line, reason, turn),
         }
     }
 
@@ -67,50 +67,50 @@ impl Tester {
     }
 
     /// Notices an id that the client got while it waited in line. The idle timeout starts now.
-    fn look_for_id(&mut self, now: Instant) {
-        if !self.knows_id && self.seat.has_id() {
-            self.knows_id = true;
-            self.last_sign = Some(now);
+    fn check_id_assigned(&mut self, now: Instant) {
+        if !self.has_seen_id && self.member.has_id() {
+            self.has_seen_id = true;
+            self.last_activity = Some(now);
         }
     }
 
-    fn end(&mut self, farewell: Farewell, reason: &str, batch: &mut Batch) {
-        if !std::mem::replace(&mut self.over, true) {
-            self.fleet.gone(&self.seat, reason, batch);
-            self.fleet.server.hub.close(&self.seat.client, farewell, batch);
+    fn close(&mut self, close_reason: CloseReason, reason: &str, turn: &mut TurnContext) {
+        if !std::mem::replace(&mut self.is_closed, true) {
+            self.fleet.handle_disconnect(&self.member, reason, turn);
+            self.fleet.server.hub.close(&self.member.client, close_reason, turn);
         }
     }
 }
 
-impl Protocol for Tester {
-    fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
+impl Protocol for FleetConnection {
+    fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         let unread = input.unread();
         let max = self.fleet.server.hub.limits.max_line;
         let mut used = 0;
-        self.has_more = false;
-        while !self.over && !batch.is_long() {
+        self.has_pending_line = false;
+        while !self.is_closed && !turn.should_yield() {
             let rest = &unread[used..];
             match memchr::memchr(b'\n', rest) {
-                Some(_) if self.seat.is_in_line() => {
-                    self.has_more = true;
+                Some(_) if self.member.is_queued() => {
+                    self.has_pending_line = true;
                     break;
                 }
                 Some(end) if end <= max => {
                     used += end + 1;
-                    self.line(&rest[..end], batch);
+                    self.handle_line(&rest[..end], turn);
                 }
                 None if rest.len() <= max => break,
                 _ => {
                     let message = format!("a line may have at most {max} bytes");
-                    self.fleet.nonsense(&self.seat, rest, &message, batch);
-                    let refusal = Refusal::new(Code::TooLarge, message);
-                    self.end(Farewell::Sent(refusal), "it sent a line without an end", batch);
+                    self.fleet.handle_invalid_line(&self.member, rest, &message, turn);
+                    let error = ProtocolError::new(Code::TooLarge, message);
+                    self.close(CloseReason::Error(error), "it sent a line without an end", turn);
                 }
             }
         }
-        self.look_for_id(batch.now.instant);
+        self.check_id_assigned(turn.now.instant);
         // Ignore everything after the last line.
-        if self.over {
+        if self.is_closed {
             unread.len()
         } else {
             used
@@ -118,16 +118,16 @@ impl Protocol for Tester {
     }
 
     fn is_finished(&self) -> bool {
-        self.over
+        self.is_closed
     }
 
     /// A waiting client is read until it sends a line, which is kept until it has its id.
     fn is_blocked(&self) -> bool {
-        self.has_more && self.seat.is_in_line()
+        self.has_pending_line && self.member.is_queued()
     }
 
     fn has_work(&self) -> bool {
-        !self.knows_id && self.seat.has_id()
+        !self.has_seen_id && self.member.has_id()
     }
 
     /// A client that closes its side without `done` has left.
@@ -136,25 +136,25 @@ impl Protocol for Tester {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let waits = self.over || self.seat.is_in_line();
-        let since = self.last_sign.unwrap_or(self.seat.client.connected.instant);
-        (!waits).then(|| since + self.idle_timeout())
+        let is_exempt = self.is_closed || self.member.is_queued();
+        let since = self.last_activity.unwrap_or(self.member.client.connected.instant);
+        (!is_exempt).then(|| since + self.idle_timeout())
     }
 
-    fn on_deadline(&mut self, batch: &mut Batch) {
+    fn on_deadline(&mut self, turn: &mut TurnContext) {
         let message = format!("no line came within {} s", self.idle_timeout().as_secs());
         let reason = message.clone();
-        self.end(Farewell::Sent(Refusal::new(Code::Timeout, message)), &reason, batch);
+        self.close(CloseReason::Error(ProtocolError::new(Code::Timeout, message)), &reason, turn);
     }
 
-    fn on_eof(&mut self, unread: &[u8], batch: &mut Batch) {
-        if !self.over && !unread.trim_ascii().is_empty() {
-            self.fleet.nonsense(&self.seat, unread, "it has no end", batch);
+    fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
+        if !self.is_closed && !unread.trim_ascii().is_empty() {
+            self.fleet.handle_invalid_line(&self.member, unread, "it has no end", turn);
         }
     }
 
-    fn on_disconnect(&mut self, reason: &'static str, batch: &mut Batch) {
+    fn on_disconnect(&mut self, reason: &'static str, turn: &mut TurnContext) {
         let reason = if self.fleet.server.hub.is_draining() { "the server stopped" } else { reason };
-        self.end(Farewell::Left(reason), reason, batch);
+        self.close(CloseReason::ByClient(reason), reason, turn);
     }
 }

@@ -2,16 +2,16 @@
 //! outside of that lock, in order. Called by the clients' connections.
 
 use super::archive;
-use super::coordinator::{Coordinator, Effect, Verdict, Who};
+use super::coordinator::{Coordinator, Effect, LineOutcome, ClientIdentity};
 use super::line::Line;
 use crate::operations::{Caller, ChannelUpdate, Messages, Server};
 use crate::rt;
-use hubbub_hub::{Batch, Client, Item, LogLimit};
-use hubbub_shared::access::{Kind, Right};
+use hubbub_hub::{TurnContext, Client, Item, LogLimit};
+use hubbub_shared::access::{SubjectKind, Permission};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::fleet::{Report, REPORTS};
+use hubbub_shared::fleet::{Report, REPORTS_CHANNEL};
 use hubbub_shared::names::quote;
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::refusal::ProtocolError;
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use std::path::PathBuf;
@@ -19,39 +19,39 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::Arc;
 
 /// How much of an invalid line is published, in bytes. A guess: enough to recognise it.
-const MAX_TOLD: usize = 200;
+const MAX_REPORTED_LINE_BYTES: usize = 200;
 
 /// One client, as the other clients' tasks see it.
-pub struct Seat {
+pub struct Member {
     /// The client.
     pub client: Arc<Client>,
     /// The caller for publishing the client's events.
     caller: Caller,
     /// Its name and address. Clients of the fleet never change their names.
-    who: Who,
-    place: AtomicU8,
+    identity: ClientIdentity,
+    status: AtomicU8,
 }
 
-/// The values of `Seat::place`.
+/// The values of `Member::place`.
 const NEW: u8 = 0;
-const IN_LINE: u8 = 1;
+const QUEUED: u8 = 1;
 const HAS_ID: u8 = 2;
 
-impl Seat {
+impl Member {
     /// A client that has sent nothing yet.
-    pub fn new(client: Arc<Client>) -> Seat {
-        let who = Who { client: client.name().to_string(), addr: client.addr.to_string() };
-        Seat { caller: Caller::new(client.clone()), client, who, place: AtomicU8::new(NEW) }
+    pub fn new(client: Arc<Client>) -> Member {
+        let identity = ClientIdentity { client: client.name().to_string(), addr: client.addr.to_string() };
+        Member { caller: Caller::new(client.clone()), client, identity, status: AtomicU8::new(NEW) }
     }
 
     /// Whether it waits in line. Then it may be silent for as long as it likes.
-    pub fn is_in_line(&self) -> bool {
-        self.place.load(Ordering::Acquire) == IN_LINE
+    pub fn is_queued(&self) -> bool {
+        self.status.load(Ordering::Acquire) == QUEUED
     }
 
     /// Whether it has its id. Another client's task may have given it.
     pub fn has_id(&self) -> bool {
-        self.place.load(Ordering::Acquire) == HAS_ID
+        self.status.load(Ordering::Acquire) == HAS_ID
     }
 }
 
@@ -66,12 +66,12 @@ pub struct Fleet {
 struct State {
     coordinator: Coordinator,
     /// The connected clients that have joined, by key.
-    seats: HashMap<u64, Arc<Seat>>,
+    members: HashMap<u64, Arc<Member>>,
     /// Decisions that are not carried out yet.
-    due: VecDeque<(Arc<Seat>, Effect)>,
+    pending_effects: VecDeque<(Arc<Member>, Effect)>,
     /// Whether a task is carrying them out. Others then leave theirs to that task, so that everything is published
     /// in order.
-    is_busy: bool,
+    is_performing_effects: bool,
     log_limit: LogLimit,
 }
 
@@ -80,127 +80,127 @@ impl Fleet {
     pub fn new(server: Arc<Server>, data_dir: PathBuf) -> Arc<Fleet> {
         let state = State {
             coordinator: Coordinator::new(&server.hub.name),
-            seats: HashMap::new(),
-            due: VecDeque::new(),
-            is_busy: false,
+            members: HashMap::new(),
+            pending_effects: VecDeque::new(),
+            is_performing_effects: false,
             log_limit: LogLimit::default(),
         };
         Arc::new(Fleet { server, data_dir, state: Mutex::new(state) })
     }
 
     /// Checks that a client may take part, which needs write access to the channel of the reports.
-    pub fn authorize(&self, seat: &Seat) -> Result<(), Refusal> {
-        seat.caller.may(Right::Write, Kind::Channel, REPORTS, &self.server.access)
+    pub fn authorize(&self, member: &Member) -> Result<(), ProtocolError> {
+        member.caller.authorize(Permission::Write, SubjectKind::Channel, REPORTS_CHANNEL, &self.server.access)
     }
 
     /// Handles a valid line.
-    pub fn said(&self, seat: &Arc<Seat>, line: Line, batch: &mut Batch) -> Verdict {
-        let key = seat.client.key;
-        let verdict = {
+    pub fn handle_line(&self, member: &Arc<Member>, line: Line, turn: &mut TurnContext) -> LineOutcome {
+        let key = member.client.key;
+        let outcome = {
             let mut state = self.state.lock();
             if line == Line::GetCid {
-                state.seats.entry(key).or_insert_with(|| seat.clone());
+                state.members.entry(key).or_insert_with(|| member.clone());
             }
-            let verdict = state.coordinator.said(key, line, || seat.who.clone(), batch.now);
-            if state.coordinator.is_in_line(key) {
-                seat.place.store(IN_LINE, Ordering::Release);
+            let outcome = state.coordinator.handle_line(key, line, || member.identity.clone(), turn.now);
+            if state.coordinator.is_queued(key) {
+                member.status.store(QUEUED, Ordering::Release);
             }
-            state.collect();
-            if matches!(verdict, Verdict::Done | Verdict::Full) {
-                state.seats.remove(&key);
+            state.collect_effects();
+            if matches!(outcome, LineOutcome::Done | LineOutcome::QueueFull) {
+                state.members.remove(&key);
             }
-            verdict
+            outcome
         };
-        self.work(batch);
-        verdict
+        self.perform_effects(turn);
+        outcome
     }
 
     /// Handles an invalid line: logs and publishes it, at a limited rate.
-    pub fn nonsense(&self, seat: &Seat, line: &[u8], why: &str, batch: &mut Batch) {
-        let Some(left_out) = self.state.lock().log_limit.one_more(batch.now.instant) else { return };
-        let line = String::from_utf8_lossy(&line[..line.len().min(MAX_TOLD)]).into_owned();
+    pub fn handle_invalid_line(&self, member: &Member, line: &[u8], reason: &str, turn: &mut TurnContext) {
+        let Some(left_out) = self.state.lock().log_limit.try_acquire(turn.now.instant) else { return };
+        let line = String::from_utf8_lossy(&line[..line.len().min(MAX_REPORTED_LINE_BYTES)]).into_owned();
         log::warn!(
-            client = seat.who.client.as_str(), addr = seat.who.addr.as_str(), line = quote(&line).as_str(),
+            client = member.identity.client.as_str(), addr = member.identity.addr.as_str(), line = quote(&line).as_str(),
             left_out;
-            "a client of the fleet sent a line that makes no sense: {why}"
+            "a client of the fleet sent a line that makes no sense: {reason}"
         );
         {
             let mut state = self.state.lock();
-            state.coordinator.report_nonsense(seat.client.key, line, why);
-            state.collect();
+            state.coordinator.report_invalid_line(member.client.key, line, reason);
+            state.collect_effects();
         }
-        self.work(batch);
+        self.perform_effects(turn);
     }
 
     /// A client has disconnected.
-    pub fn gone(&self, seat: &Seat, reason: &str, batch: &mut Batch) {
+    pub fn handle_disconnect(&self, member: &Member, reason: &str, turn: &mut TurnContext) {
         {
             let mut state = self.state.lock();
-            state.coordinator.gone(seat.client.key, reason, batch.now);
-            state.collect();
-            state.seats.remove(&seat.client.key);
+            state.coordinator.handle_disconnect(member.client.key, reason, turn.now);
+            state.collect_effects();
+            state.members.remove(&member.client.key);
         }
-        self.work(batch);
+        self.perform_effects(turn);
     }
 
     /// Carries out the pending decisions, unless another task is doing that.
-    fn work(&self, batch: &mut Batch) {
-        if std::mem::replace(&mut self.state.lock().is_busy, true) {
+    fn perform_effects(&self, turn: &mut TurnContext) {
+        if std::mem::replace(&mut self.state.lock().is_performing_effects, true) {
             return;
         }
         loop {
-            let (seat, effect) = {
+            let (member, effect) = {
                 let mut state = self.state.lock();
-                let Some(next) = state.due.pop_front() else {
-                    state.is_busy = false;
+                let Some(next) = state.pending_effects.pop_front() else {
+                    state.is_performing_effects = false;
                     return;
                 };
                 next
             };
-            self.perform(seat, effect, batch);
+            self.perform(member, effect, turn);
         }
     }
 
-    fn perform(&self, seat: Arc<Seat>, effect: Effect, batch: &mut Batch) {
+    fn perform(&self, member: Arc<Member>, effect: Effect, turn: &mut TurnContext) {
         match effect {
             Effect::Send(_, line) => {
-                batch.write(&seat.client, 0, |out| out.extend_from_slice(line.as_bytes()));
+                turn.write(&member.client, 0, |out| out.extend_from_slice(line.as_bytes()));
             }
             // Wake its own task, which must now watch for silence.
-            Effect::Turn(_) => {
-                seat.place.store(HAS_ID, Ordering::Release);
-                seat.client.task.wake();
+            Effect::Activate(_) => {
+                member.status.store(HAS_ID, Ordering::Release);
+                member.client.waker.wake();
             }
             Effect::Publish(_, channel, event) => {
                 let event =
                     serde_json::to_string(&event).expect("events have texts for keys and finite numbers");
-                self.publish(&seat, &channel, &event, batch);
+                self.publish(&member, &channel, &event, turn);
             }
-            Effect::Report(_, report) => self.report(seat, *report, batch),
+            Effect::Report(_, report) => self.publish_report(member, *report, turn),
         }
     }
 
     /// Logs a report, publishes it on the reports channel, and writes it to the disk.
-    fn report(&self, seat: Arc<Seat>, report: Report, batch: &mut Batch) {
+    fn publish_report(&self, member: Arc<Member>, report: Report, turn: &mut TurnContext) {
         log::info!(
             run = report.run.as_str(), clients = report.clients.len(), passed = report.passed,
             aborted = report.aborted, seconds = report.seconds;
             "{}", report.headline()
         );
-        if let Err(refusal) = self.authorize(&seat) {
-            return log::warn!(run = report.run.as_str(); "the report is not stored: {refusal}");
+        if let Err(error) = self.authorize(&member) {
+            return log::warn!(run = report.run.as_str(); "the report is not stored: {error}");
         }
         // Keep the channel, so that its history has the last reports.
-        let created = (!self.server.hub.channels.metadata.is_permanent(REPORTS)).then(|| {
+        let created = (!self.server.hub.channels.metadata.is_permanent(REPORTS_CHANNEL)).then(|| {
             let topic = Some("the reports of test fleets".to_owned());
             self.server.update_channel(
                 None,
-                REPORTS,
+                REPORTS_CHANNEL,
                 ChannelUpdate { topic, ..Default::default() },
-                batch.now,
+                turn.now,
             )
         });
-        self.publish(&seat, REPORTS, &report.to_json(), batch);
+        self.publish(&member, REPORTS_CHANNEL, &report.to_json(), turn);
         let data_dir = self.data_dir.clone();
         // The client's socket counts as open until the report is written, so a server that stops waits for it.
         rt::spawn(async move {
@@ -209,45 +209,45 @@ impl Fleet {
                 Ok(path) => log::info!(run = run.as_str(), path:% = path.display(); "report written"),
                 Err(error) => log::warn!(
                     run = run.as_str();
-                    "the report is on the channel {REPORTS}, but not on the disk: {error}"
+                    "the report is on the channel {REPORTS_CHANNEL}, but not on the disk: {error}"
                 ),
             }
             if let Some(created) = created {
-                if let Err(refusal) = async { created?.await }.await {
-                    log::debug!(channel = REPORTS; "the reports may be forgotten soon: {refusal}");
+                if let Err(error) = async { created?.await }.await {
+                    log::debug!(channel = REPORTS_CHANNEL; "the reports may be forgotten soon: {error}");
                 }
             }
-            drop(seat);
+            drop(member);
         });
     }
 }
 
 impl Fleet {
     /// Publishes in a client's name, with that client's rights.
-    fn publish(&self, seat: &Seat, channel: &str, data: &str, batch: &mut Batch) {
-        let (server, caller, item) = (&self.server, &seat.caller, Item::new(Payload::Json(data)));
+    fn publish(&self, member: &Member, channel: &str, data: &str, turn: &mut TurnContext) {
+        let (server, caller, item) = (&self.server, &member.caller, Item::new(Payload::Json(data)));
         let published = server
-            .authorize(caller, channel, batch.now)
-            .and_then(|grant| server.publish(caller, &grant, Messages::new(&[item]), Vec::new, batch));
-        if let Err(refusal) = published {
+            .authorize_publish(caller, channel, turn.now)
+            .and_then(|grant| server.publish(caller, &grant, Messages::new(&[item]), Vec::new, turn));
+        if let Err(error) = published {
             // There is no room for the channel. The run continues.
-            log::debug!(channel; "cannot publish an event of a fleet: {refusal}");
+            log::debug!(channel; "cannot publish an event of a fleet: {error}");
         }
     }
 }
 
 impl State {
     /// Takes the coordinator's decisions, with the clients that they are about.
-    fn collect(&mut self) {
-        while let Some(effect) = self.coordinator.next() {
+    fn collect_effects(&mut self) {
+        while let Some(effect) = self.coordinator.poll_effect() {
             let key = match &effect {
                 Effect::Send(key, _)
-                | Effect::Turn(key)
+                | Effect::Activate(key)
                 | Effect::Publish(key, ..)
                 | Effect::Report(key, _) => key,
             };
-            if let Some(seat) = self.seats.get(key) {
-                self.due.push_back((seat.clone(), effect));
+            if let Some(member) = self.members.get(key) {
+                self.pending_effects.push_back((member.clone(), effect));
             }
         }
     }

@@ -1,184 +1,184 @@
 //! The messages that an MQTT client publishes: collects them into runs, retains them, and notes their acknowledgements.
 
-use super::super::filter::SHARE;
+use super::super::filter::SHARE_PREFIX;
 use super::super::message;
 use super::super::packet::reason::*;
 use super::super::packet::*;
 use super::super::packet_ids::PacketIds;
-use super::super::read::{check_topic, Message};
-use super::{Answer, Connection, Messages, MAX_ALIASES};
-use crate::operations::{Run, Server};
+use super::super::read::{validate_topic, ApplicationMessage};
+use super::{Response, Connection, PendingPublishes, MAX_TOPIC_ALIASES};
+use crate::operations::{PublishBatch, Server};
 use crate::translate::TOPICS;
 use hubbub_hub::check_size;
-use hubbub_hub::{Batch, CommitReceipt, PendingCommand, Published};
+use hubbub_hub::{TurnContext, CommitReceipt, PendingCommand, PublishOutcome};
 use hubbub_shared::limits::MAX_ENCODED_CHANNEL_BYTES;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_store::repository::sessions::PACKET_BYTES;
 use std::borrow::Cow;
 
 /// The unreleased packet ids that a persistent session may have even while its quota is used up. A guess at a usual window.
-const UNCHARGED_PACKETS: usize = 64;
+const UNCHARGED_PACKET_IDS: usize = 64;
 
 impl Connection {
     /// The topic of a message, which an alias may stand for.
     #[inline]
-    fn topic<'b>(&mut self, message: &Message<'b>) -> Result<Cow<'b, str>, Failure> {
-        let Some(alias) = message.properties.number(property::TOPIC_ALIAS) else {
-            return Ok(message.topic.into());
+    fn resolve_topic<'b>(&mut self, incoming: &ApplicationMessage<'b>) -> Result<Cow<'b, str>, MqttError> {
+        let Some(alias) = incoming.properties.number(property::TOPIC_ALIAS) else {
+            return Ok(incoming.topic.into());
         };
         ensure(
-            (1..=MAX_ALIASES.into()).contains(&alias),
+            (1..=MAX_TOPIC_ALIASES.into()).contains(&alias),
             BAD_ALIAS,
             "a topic alias is a number from 1 to 64",
         )?;
         ensure(
-            message.topic.len() <= MAX_ENCODED_CHANNEL_BYTES,
+            incoming.topic.len() <= MAX_ENCODED_CHANNEL_BYTES,
             BAD_TOPIC,
             "a topic has at most 1024 bytes",
         )?;
-        if !message.topic.is_empty() {
-            self.aliases.insert(alias, message.topic.into());
+        if !incoming.topic.is_empty() {
+            self.aliases.insert(alias, incoming.topic.into());
         }
         let topic = self.aliases.get(&alias).map(|topic| topic.to_string().into());
-        topic.ok_or(Failure(PROTOCOL_ERROR, "a topic alias must first come with its topic".into()))
+        topic.ok_or(MqttError(PROTOCOL_ERROR, "a topic alias must first come with its topic".into()))
     }
 
     /// Adds a message to the run.
     #[inline]
     pub(super) fn publish<'b>(
         &mut self,
-        message: &Message<'b>,
-        packet: u16,
-        messages: &mut Messages<'b>,
+        incoming: &ApplicationMessage<'b>,
+        packet_id: u16,
+        pending: &mut PendingPublishes<'b>,
         server: &Server,
-        batch: &mut Batch,
-    ) -> Result<(), Failure> {
-        let topic = self.topic(message)?;
+        turn: &mut TurnContext,
+    ) -> Result<(), MqttError> {
+        let topic = self.resolve_topic(incoming)?;
         // Checked early, so that an oversized message does not fail the rest of its run.
-        let mut draft = message::draft(message, Some(batch.now.unix_ms)).and_then(|draft| {
-            check_size(draft.payload.get(), draft.headers.as_json(), &server.hub.limits).map(|()| draft)
+        let mut message = message::to_hub_message(incoming, Some(turn.now.unix_ms)).and_then(|message| {
+            check_size(message.payload.get(), message.headers.as_json(), &server.hub.limits).map(|()| message)
         });
-        let is_repeated = message.qos == 2 && self.session.state.lock().received.contains(&packet);
-        if !messages.run.takes(&topic) || message.retain || is_repeated || draft.is_err() {
-            self.flush(messages, server, batch)?;
-            check_topic(&topic)?;
-            if is_repeated {
-                self.answers.push(Answer::Ack(PUBREC, packet, SUCCESS));
+        let is_duplicate = incoming.qos == 2 && self.session.state.lock().unreleased_packet_ids.contains(&packet_id);
+        if !pending.batch.accepts(&topic) || incoming.retain || is_duplicate || message.is_err() {
+            self.flush(pending, server, turn)?;
+            validate_topic(&topic)?;
+            if is_duplicate {
+                self.responses.push(Response::Ack(PUBREC, packet_id, SUCCESS));
                 return Ok(());
             }
-            draft = if topic.starts_with(SHARE) {
-                Err(Refusal::new(Code::NotAllowed, "$share/ is for filters; publish to the topic itself"))
+            message = if topic.starts_with(SHARE_PREFIX) {
+                Err(ProtocolError::new(Code::NotAllowed, "$share/ is for filters; publish to the topic itself"))
             } else {
-                messages.run.begin(topic, &TOPICS, &self.caller, server, batch).and(draft)
+                pending.batch.begin(topic, &TOPICS, &self.caller, server, turn).and(message)
             };
         }
-        if message.qos == 2 {
-            let unreleased = self.session.state.lock().received.len();
-            if self.session.fence.is_some() && unreleased >= UNCHARGED_PACKETS {
+        if incoming.qos == 2 {
+            let unreleased = self.session.state.lock().unreleased_packet_ids.len();
+            if self.session.fence.is_some() && unreleased >= UNCHARGED_PACKET_IDS {
                 self.mqtt.check_growth(self.client.tenant(), PACKET_BYTES * unreleased)?;
             }
-            self.session.state.lock().received.insert(packet);
+            self.session.state.lock().unreleased_packet_ids.insert(packet_id);
         }
-        let Messages { run, acks, receipt } = messages;
-        if message.qos > 0 {
-            acks.push((if message.qos == 1 { PUBACK } else { PUBREC }, packet));
+        let PendingPublishes { batch, acks, receipt } = pending;
+        if incoming.qos > 0 {
+            acks.push((if incoming.qos == 1 { PUBACK } else { PUBREC }, packet_id));
             receipt.get_or_insert_default();
         }
-        let published = match draft {
-            Ok(draft) if message.retain => {
-                batch.ran_command();
+        let published = match message {
+            Ok(message) if incoming.retain => {
+                turn.record_command();
                 let (retained, owner) = (&self.mqtt.retained, self.client.tenant());
-                retained.check(owner, run.channel(), &draft).and_then(|()| {
-                    run.drafts.push(draft.clone());
+                retained.check(owner, batch.channel(), &message).and_then(|()| {
+                    batch.messages.push(message.clone());
                     let Some(receipt) = self.track_packet_ids(acks, receipt) else {
-                        let published = self.publish_run(run, None, server, batch);
-                        return published.inspect(|_| retained.set(owner, run.channel(), draft));
+                        let published = self.publish_batch(batch, None, server, turn);
+                        return published.inspect(|_| retained.set(owner, batch.channel(), message));
                     };
                     let publisher = PendingCommand::with_receipt(&self.client, Some(&receipt));
-                    let staged = retained.stage(owner, run.channel(), draft, publisher);
-                    self.publish_run(run, Some(&staged), server, batch)
+                    let staged = retained.stage(owner, batch.channel(), message, publisher);
+                    self.publish_batch(batch, Some(&staged), server, turn)
                 })
             }
-            Ok(draft) => {
-                run.drafts.push(draft);
+            Ok(message) => {
+                batch.messages.push(message);
                 return Ok(());
             }
-            Err(refusal) => Err(refusal),
+            Err(error) => Err(error),
         };
-        self.published(published, messages, batch)
+        self.finish_batch(published, pending, turn)
     }
 
     /// Publishes the run.
     #[inline]
     pub(super) fn flush(
         &mut self,
-        messages: &mut Messages<'_>,
+        pending: &mut PendingPublishes<'_>,
         server: &Server,
-        batch: &mut Batch,
-    ) -> Result<(), Failure> {
-        if messages.run.drafts.is_empty() {
+        turn: &mut TurnContext,
+    ) -> Result<(), MqttError> {
+        if pending.batch.messages.is_empty() {
             return Ok(());
         }
-        let Messages { run, acks, receipt } = messages;
+        let PendingPublishes { batch, acks, receipt } = pending;
         let receipt = self.track_packet_ids(acks, receipt);
-        let published = self.publish_run(run, receipt.as_ref(), server, batch);
-        self.published(published, messages, batch)
+        let published = self.publish_batch(batch, receipt.as_ref(), server, turn);
+        self.finish_batch(published, pending, turn)
     }
 
     /// Publishes a run. An immediate refusal goes to `receipt` too.
     #[inline]
-    fn publish_run(
+    fn publish_batch(
         &self,
-        run: &mut Run<'_>,
+        batch: &mut PublishBatch<'_>,
         receipt: Option<&CommitReceipt>,
         server: &Server,
-        batch: &mut Batch,
-    ) -> Result<Option<Published>, Refusal> {
-        run.session = PacketIds::of(receipt)
-            .filter(|_| run.is_durable() && !self.mqtt.has_absent_group(run.channel(), batch))
+        turn: &mut TurnContext,
+    ) -> Result<Option<PublishOutcome>, ProtocolError> {
+        batch.session = PacketIds::from_receipt(receipt)
+            .filter(|_| batch.is_durable() && !self.mqtt.has_offline_group(batch.channel(), turn))
             .map(PacketIds::claim);
-        let published = run.publish(true, receipt, &self.caller, server, batch);
-        if let (Err(refusal), Some(receipt)) = (&published, receipt) {
-            receipt.fail(refusal);
+        let published = batch.publish(true, receipt, &self.caller, server, turn);
+        if let (Err(error), Some(receipt)) = (&published, receipt) {
+            receipt.fail(error);
         }
         published
     }
 
     /// Returns the receipt to publish a run with, if any of its messages wants an answer.
     #[inline]
-    fn track_packet_ids(&self, acks: &[(u8, u16)], answer: &Option<CommitReceipt>) -> Option<CommitReceipt> {
-        let packets = acks.iter().filter(|(kind, _)| *kind == PUBREC).map(|(_, packet)| *packet);
-        Some(PacketIds::track(packets, &self.session, self.wire.is_v5, answer.as_ref()?))
+    fn track_packet_ids(&self, acks: &[(u8, u16)], receipt: &Option<CommitReceipt>) -> Option<CommitReceipt> {
+        let packet_ids = acks.iter().filter(|(kind, _)| *kind == PUBREC).map(|(_, packet_id)| *packet_id);
+        Some(PacketIds::track(packet_ids, &self.session, self.wire.is_v5, receipt.as_ref()?))
     }
 
     /// Notes the answers to a run, and empties it.
-    fn published(
+    fn finish_batch(
         &mut self,
-        published: Result<Option<Published>, Refusal>,
-        messages: &mut Messages<'_>,
-        batch: &mut Batch,
-    ) -> Result<(), Failure> {
-        messages.run.drafts.clear();
-        if let Err(refusal) = &published {
-            self.mqtt.log(self.caller.name.as_str(), refusal, batch);
-            for (_, packet) in messages.acks.iter().filter(|(kind, _)| *kind == PUBREC) {
-                self.forget(*packet);
+        published: Result<Option<PublishOutcome>, ProtocolError>,
+        pending: &mut PendingPublishes<'_>,
+        turn: &mut TurnContext,
+    ) -> Result<(), MqttError> {
+        pending.batch.messages.clear();
+        if let Err(error) = &published {
+            self.mqtt.log_rejection(self.caller.name.as_str(), error, turn);
+            for (_, packet_id) in pending.acks.iter().filter(|(kind, _)| *kind == PUBREC) {
+                self.release_packet_id(*packet_id);
             }
         }
-        let Some(receipt) = messages.receipt.take() else { return Ok(()) };
-        for (kind, packet) in messages.acks.drain(..) {
-            self.answers.push(match &published {
+        let Some(receipt) = pending.receipt.take() else { return Ok(()) };
+        for (kind, packet_id) in pending.acks.drain(..) {
+            self.responses.push(match &published {
                 Ok(published) => {
-                    let is_unheard = kind == PUBACK && published.is_some_and(|it| it.receivers == 0);
-                    let code = if is_unheard { NO_SUBSCRIBERS } else { SUCCESS };
-                    Answer::Accepted(kind, packet, code, receipt.clone())
+                    let has_no_receivers = kind == PUBACK && published.is_some_and(|outcome| outcome.receivers == 0);
+                    let code = if has_no_receivers { NO_SUBSCRIBERS } else { SUCCESS };
+                    Response::Accepted(kind, packet_id, code, receipt.clone())
                 }
                 // Before MQTT 5, an acknowledgement cannot report a failure. Only an unauthorized message may be
                 // acknowledged and dropped (MQTT 3.1.1, section 3.3.5).
-                Err(refusal) if !self.wire.is_v5 && refusal.code != Code::NotAllowed => {
-                    return Err(refusal.clone().into())
+                Err(error) if !self.wire.is_v5 && error.code != Code::NotAllowed => {
+                    return Err(error.clone().into())
                 }
-                Err(refusal) => Answer::Ack(kind, packet, reason_of(refusal.code)),
+                Err(error) => Response::Ack(kind, packet_id, reason_code(error.code)),
             });
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! The retained messages in memory: what the database has, overlaid with the updates that it lacks. Pure.
 
-use super::super::message::Terms;
+use super::super::message::MessageAttributes;
 use super::super::quota::Usage;
 use hubbub_hub::quota::Tenant;
 use hubbub_shared::message::Message;
@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// The memory of a cached message beside its channel and content, in bytes. A guess.
-const OVERHEAD: usize = 128;
+const OVERHEAD_BYTES: usize = 128;
 
 /// A retained message.
-pub struct Cached {
+pub struct RetainedMessage {
     /// Its content.
-    pub draft: Message<'static>,
+    pub content: Message<'static>,
     /// When it expires, in milliseconds since the Unix epoch. `i64::MAX` is never.
     pub expires_ms: i64,
     pub(super) owner: Tenant,
@@ -23,42 +23,42 @@ pub struct Cached {
     pub(super) seen_at: Instant,
 }
 
-impl Cached {
+impl RetainedMessage {
     /// Wraps a message that is charged to `owner`.
-    pub(super) fn new(draft: Message<'static>, owner: Tenant) -> Arc<Cached> {
-        Arc::new(Cached {
-            expires_ms: Terms::of(draft.headers.as_json()).expires_ms,
-            draft,
+    pub(super) fn new(content: Message<'static>, owner: Tenant) -> Arc<RetainedMessage> {
+        Arc::new(RetainedMessage {
+            expires_ms: MessageAttributes::from_headers(content.headers.as_json()).expires_ms,
+            content,
             owner,
             seen_at: Instant::now(),
         })
     }
 
-    pub(super) fn from_row(row: Retained) -> Arc<Cached> {
-        Cached::new(row.message, Tenant::parse(&row.owner).unwrap_or_default())
+    pub(super) fn from_row(row: Retained) -> Arc<RetainedMessage> {
+        RetainedMessage::new(row.message, Tenant::parse(&row.owner).unwrap_or_default())
     }
 
     pub(super) fn to_row(&self) -> Retained {
         Retained {
             owner: self.owner.to_string(),
             expires_ms: Some(self.expires_ms).filter(|at_ms| *at_ms < i64::MAX),
-            message: self.draft.clone(),
+            message: self.content.clone(),
         }
     }
 }
 
 /// Returns the bytes that a message is charged.
-pub fn size(channel: &str, draft: &Message<'_>) -> usize {
-    OVERHEAD + channel.len() + draft.bytes()
+pub fn charged_bytes(channel: &str, message: &Message<'_>) -> usize {
+    OVERHEAD_BYTES + channel.len() + message.bytes()
 }
 
 /// A new state of a channel that the database lacks.
 #[derive(Clone)]
-pub struct Buffered {
+pub struct BufferedUpdate {
     /// Its position among the updates of all channels.
     pub number: u64,
     /// The message, or `None` for a deletion.
-    pub message: Option<Arc<Cached>>,
+    pub message: Option<Arc<RetainedMessage>>,
     /// When it was published.
     pub at: Instant,
     /// A database time that precedes its publication, but none of this server's saved updates of the channel.
@@ -69,12 +69,12 @@ pub struct Buffered {
 #[derive(Default)]
 pub struct Cache {
     /// The latest state of each channel.
-    pub messages: BTreeMap<Arc<str>, Arc<Cached>>,
+    pub messages: BTreeMap<Arc<str>, Arc<RetainedMessage>>,
     /// The bytes of `messages` that each tenant holds.
     pub usage: Usage,
     /// The database time of the previous save, in milliseconds since the Unix epoch.
     pub saved_ms: i64,
-    /// The latest [`Cached::seen_at`].
+    /// The latest [`RetainedMessage::seen_at`].
     pub last_seen_at: Option<Instant>,
     expiries: BTreeSet<(i64, Arc<str>)>,
     unsaved: HashMap<Arc<str>, Unsaved>,
@@ -83,22 +83,22 @@ pub struct Cache {
 
 struct Unsaved {
     /// The state that applies again if all `updates` are rolled back.
-    stored: Option<Arc<Cached>>,
+    stored: Option<Arc<RetainedMessage>>,
     /// At least one, oldest first.
-    updates: Vec<Buffered>,
+    updates: Vec<BufferedUpdate>,
 }
 
 impl Cache {
     /// Returns the channels that have buffered updates, each with these, oldest first.
-    pub fn unsaved(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &[Buffered])> {
+    pub fn unsaved(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &[BufferedUpdate])> {
         self.unsaved.iter().map(|(channel, unsaved)| (channel, &unsaved.updates[..]))
     }
 
     /// Applies an update that may be rolled back, and returns its number.
-    pub fn push(&mut self, channel: &Arc<str>, message: Option<Arc<Cached>>, at: Instant) -> u64 {
+    pub fn push(&mut self, channel: &Arc<str>, message: Option<Arc<RetainedMessage>>, at: Instant) -> u64 {
         self.last_number += 1;
         let update =
-            Buffered { number: self.last_number, message: message.clone(), at, not_before_ms: self.saved_ms };
+            BufferedUpdate { number: self.last_number, message: message.clone(), at, not_before_ms: self.saved_ms };
         let stored = self.put(channel, message);
         let create = || Unsaved { stored, updates: Vec::with_capacity(1) };
         self.unsaved.entry(channel.clone()).or_insert_with(create).updates.push(update);
@@ -106,7 +106,7 @@ impl Cache {
     }
 
     /// Applies an update that is never rolled back, so that it replaces all earlier states.
-    pub fn replace(&mut self, channel: &Arc<str>, message: Option<Arc<Cached>>, at: Instant) {
+    pub fn replace(&mut self, channel: &Arc<str>, message: Option<Arc<RetainedMessage>>, at: Instant) {
         self.unsaved.remove(channel);
         self.put(channel, None);
         self.push(channel, message, at);
@@ -131,7 +131,7 @@ impl Cache {
     }
 
     /// Applies a row of the database, beneath the buffered updates.
-    pub fn put_stored(&mut self, channel: &Arc<str>, message: Option<Arc<Cached>>) {
+    pub fn put_stored(&mut self, channel: &Arc<str>, message: Option<Arc<RetainedMessage>>) {
         match self.unsaved.get_mut(channel) {
             Some(unsaved) => unsaved.stored = message,
             None => drop(self.put(channel, message)),
@@ -160,15 +160,15 @@ impl Cache {
     }
 
     /// Sets the latest state of a channel, and returns the previous one.
-    fn put(&mut self, channel: &Arc<str>, message: Option<Arc<Cached>>) -> Option<Arc<Cached>> {
+    fn put(&mut self, channel: &Arc<str>, message: Option<Arc<RetainedMessage>>) -> Option<Arc<RetainedMessage>> {
         let old = self.messages.remove(channel);
         if let Some(old) = &old {
-            self.usage.remove(old.owner, size(channel, &old.draft));
+            self.usage.remove(old.owner, charged_bytes(channel, &old.content));
             self.expiries.remove(&(old.expires_ms, channel.clone()));
         }
         if let Some(new) = message {
             self.last_seen_at = self.last_seen_at.max(Some(new.seen_at));
-            self.usage.add(new.owner, size(channel, &new.draft));
+            self.usage.add(new.owner, charged_bytes(channel, &new.content));
             if new.expires_ms < i64::MAX {
                 self.expiries.insert((new.expires_ms, channel.clone()));
             }
@@ -183,16 +183,16 @@ mod tests {
     use super::*;
     use hubbub_shared::message::Headers;
 
-    fn message(text: &'static str) -> Option<Arc<Cached>> {
-        Some(Cached::new(Message::from_bytes(text.as_bytes(), Headers::default(), None), Tenant::default()))
+    fn message(text: &'static str) -> Option<Arc<RetainedMessage>> {
+        Some(RetainedMessage::new(Message::from_bytes(text.as_bytes(), Headers::default(), None), Tenant::default()))
     }
 
     #[test]
-    fn a_rollback_restores_the_latest_state_that_remains() {
+    fn rollback_restores_latest_remaining_state() {
         let (mut cache, channel, now) = (Cache::default(), Arc::from("a"), Instant::now());
-        let latest = |cache: &Cache| cache.messages["a"].draft.to_bytes().into_owned();
+        let latest = |cache: &Cache| cache.messages["a"].content.to_bytes().into_owned();
         let [first, second, third] =
-            [message("1"), message("2"), None].map(|it| cache.push(&channel, it, now));
+            [message("1"), message("2"), None].map(|value| cache.push(&channel, value, now));
         cache.put_stored(&channel, message("stored"));
 
         cache.roll_back(&channel, second);

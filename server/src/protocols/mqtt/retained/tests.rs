@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::access::Access;
+use crate::access::AccessControl;
 use crate::cluster::ServerManager;
 use crate::services::Services;
 use crate::store::Store;
@@ -15,25 +15,25 @@ use hubbub_store::Sqlite;
 const CHANNEL: &str = "a";
 
 /// Returns a task that saves only when the test calls it.
-fn task() -> Task {
-    let (services, access) = (Arc::<Services>::default(), Access::for_all().into());
+fn task() -> SyncTask {
+    let (services, access) = (Arc::<Services>::default(), AccessControl::allow_all().into());
     let cluster = ServerManager::new("alpha", uuid::Uuid::now_v7(), Now::read(), services.clone(), access);
     let hub = Arc::new(Hub::new("alpha", "alpha-1", Default::default(), Vec::new()));
     let store = Arc::new(Store::start(Box::new(Sqlite::in_memory(1 << 24).unwrap()), None, &hub).unwrap());
-    let completions = crate::engine::run_completions(store.clone(), Writer::start(hub.clone()));
+    let completions = crate::engine::run_store_callbacks(store.clone(), Writer::start(hub.clone()));
     std::thread::spawn(|| block_on(completions));
 
     let server = Arc::new(Server::new(hub, services, cluster.into(), Some(store)));
     let engine = server.engine().unwrap().clone();
-    Task { retained: RetainedStore::new(&server), engine, cursor: FeedCursor::default(), has_expired: false }
+    SyncTask { retained: RetainedStore::new(&server), engine, cursor: FeedCursor::default(), has_expired: false }
 }
 
-fn message(text: &'static str) -> Option<Arc<Cached>> {
-    retain(Message::from_bytes(text.as_bytes(), Headers::default(), None), Tenant::default())
+fn message(text: &'static str) -> Option<Arc<RetainedMessage>> {
+    to_retained(Message::from_bytes(text.as_bytes(), Headers::default(), None), Tenant::default())
 }
 
 /// Stages an update that was published `age_s` seconds ago, and returns its number.
-fn stage(task: &Task, text: &'static str, age_s: u64) -> u64 {
+fn stage(task: &SyncTask, text: &'static str, age_s: u64) -> u64 {
     let mut state = task.retained.state.lock();
     let at = Instant::now() - Duration::from_secs(age_s);
     let number = state.cache.push(&CHANNEL.into(), message(text), at);
@@ -42,10 +42,10 @@ fn stage(task: &Task, text: &'static str, age_s: u64) -> u64 {
 }
 
 /// Saves a staged update, and returns the payload that is retained then, or an empty one.
-fn save(task: &mut Task, number: u64) -> String {
+fn save(task: &mut SyncTask, number: u64) -> String {
     task.retained.state.lock().staged.remove(&number);
     block_on(task.save());
-    assert!(!task.retained.state.lock().cannot_write);
+    assert!(!task.retained.state.lock().writes_failing);
 
     let changes =
         task.engine.store.query(Tenant::default().id, |sql| retained::changes(sql, FeedCursor::default()));
@@ -54,15 +54,15 @@ fn save(task: &mut Task, number: u64) -> String {
 }
 
 #[test]
-fn a_staged_update_does_not_overwrite_a_later_one_of_another_server() {
+fn staged_update_does_not_overwrite_newer_peer_update() {
     for later in ["later", ""] {
         let mut task = task();
         let staged = [stage(&task, "first", 60), stage(&task, "second", 60)];
-        let elsewhere = task.engine.store.transact(move |sql| {
-            let message = message(later).as_deref().map(Cached::to_row);
+        let peer_update = task.engine.store.transact(move |sql| {
+            let message = message(later).as_deref().map(RetainedMessage::to_row);
             retained::save(sql, &[Update { channel: CHANNEL, message, at: Instant::now(), not_before_ms: 0 }])
         });
-        block_on(elsewhere).unwrap();
+        block_on(peer_update).unwrap();
 
         // Neither a save without the channel nor that of an earlier update makes a staged one newer.
         block_on(task.save());
@@ -73,7 +73,7 @@ fn a_staged_update_does_not_overwrite_a_later_one_of_another_server() {
 }
 
 #[test]
-fn the_updates_of_one_server_keep_their_order() {
+fn local_updates_keep_their_order() {
     // The ages exaggerate the error of converting to the database clock.
     let mut task = task();
     let (first, second) = (stage(&task, "first", 0), stage(&task, "second", 60));

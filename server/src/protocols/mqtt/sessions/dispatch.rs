@@ -1,26 +1,26 @@
 //! Passes the messages that this server accepts to the persistent sessions that they match.
 
-use super::super::buffer::{Run, Write};
+use super::super::buffer::{EnqueueBatch, SessionWrite};
 use super::super::filter::NO_LOCAL;
-use super::super::hold::{Hold, Waiter};
-use super::super::index::{Index, Stored, Target};
-use super::super::message::Terms;
+use super::super::hold::{AckHold, AckWaiter};
+use super::super::index::{SessionIndex, StoredSession, Target};
+use super::super::message::MessageAttributes;
 use super::super::packet_ids::PacketIds;
-use super::super::queue::{Entry, Group};
+use super::super::queue::{QueueEntry, SharedGroup};
 use super::super::quota;
-use super::super::record::Key;
-use super::super::session::{is_live_only, STORED};
+use super::super::record::SessionKey;
+use super::super::session::{is_live_only, MESSAGE_COST};
 use super::commit::commit;
 use super::Mqtt;
-use crate::engine::{CommitHook, Hint, Job};
+use crate::engine::{CommitHook, Hint, WriteOp};
 use hubbub_hub::{
-    memory, Accepted, Batch, Client, Handler, Item, Now, PendingCommand, PublishHook, Subscription, Take,
-    Wanted,
+    memory, AcceptedBatch, TurnContext, Client, Handler, Item, Now, PendingCommand, PublishHook, Subscription, HandlerAction,
+    Audience,
 };
-use hubbub_shared::access::Kind;
+use hubbub_shared::access::SubjectKind;
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_store::repository::sessions;
 use hubbub_store::{Error, Transaction};
 use std::collections::HashMap;
@@ -33,118 +33,118 @@ const LINGER: Duration = Duration::from_millis(20);
 
 impl PublishHook for Mqtt {
     #[inline]
-    fn accepted(&self, run: &Accepted<'_>, batch: &mut Batch) -> u64 {
+    fn on_accepted(&self, batch: &AcceptedBatch<'_>, turn: &mut TurnContext) -> u64 {
         if !self.has_targets.load(Ordering::Acquire) {
             return 0;
         }
-        let mut targets = self.select_accepted(run.channel, true, batch);
+        let mut targets = self.select_accepted(batch.channel, true, turn);
 
         // The transaction of a durable run has queued it already, except for groups, whose member is chosen only now.
-        let (is_durable, mut absent) = (run.first_id.position().is_some(), 0);
+        let (is_durable, mut offline) = (batch.first_id.position().is_some(), 0);
         let mut has_holder = false;
         for Target { session, .. } in
             targets.extract_if(.., |target| is_durable && target.route().group.is_none())
         {
-            let is_here = self.connection_of(session.key, session.fence.session).is_some();
-            absent += u64::from(!is_here && !self.is_elsewhere(&session));
-            has_holder |= is_here || session.holder.is_some();
+            let is_local = self.connected_session_by_id(session.key, session.fence.session).is_some();
+            offline += u64::from(!is_local && !self.is_connected_to_peer(&session));
+            has_holder |= is_local || session.holder.is_some();
         }
         if has_holder {
             self.runtime().engine.hints.announce(Hint::Sessions);
         }
-        absent + self.dispatch(run, targets, None, batch)
+        offline + self.dispatch(batch, targets, None, turn)
     }
 
-    fn forwarded(&self, run: &hubbub_hub::Run<'_>, Wanted { plain, groups }: Wanted<'_>, batch: &mut Batch) {
+    fn on_forwarded(&self, batch: &hubbub_hub::MessageBatch<'_>, Audience { ungrouped, groups }: Audience<'_>, turn: &mut TurnContext) {
         // Without a shared database, the other server does not know the sessions here.
-        let plain = plain && !self.is_shared;
-        if !self.has_targets.load(Ordering::Acquire) || !plain && groups.is_empty() {
+        let ungrouped = ungrouped && !self.has_shared_database;
+        if !self.has_targets.load(Ordering::Acquire) || !ungrouped && groups.is_empty() {
             return;
         }
-        let hubbub_hub::Run { channel, first_seq, first_id, items, .. } = *run;
-        if items.first().is_some_and(|item| Terms::of(item.headers).is_transient(first_seq)) {
+        let hubbub_hub::MessageBatch { channel, first_seq, first_id, items, .. } = *batch;
+        if items.first().is_some_and(|item| MessageAttributes::from_headers(item.headers).is_transient(first_seq)) {
             return;
         }
 
         // The last member here may have left while the run was on its way.
         let is_served = |target: &Target, group: &str| {
             !groups.contains(&group)
-                || self.server.hub.channels.share(&target.route().pattern).groups.contains_key(group)
+                || self.server.hub.channels.interest(&target.route().pattern).groups.contains_key(group)
         };
-        let run = Accepted { channel, first_id, items, publisher: None, receipt: None };
-        self.dispatch(&run, self.select(channel, plain, is_served, batch), None, batch);
+        let batch = AcceptedBatch { channel, first_id, items, publisher: None, receipt: None };
+        self.dispatch(&batch, self.select_targets(channel, ungrouped, is_served, turn), None, turn);
     }
 }
 
 impl CommitHook for Mqtt {
-    fn write(&self, transaction: &mut dyn Transaction, jobs: &[Box<dyn Job>]) -> Result<(), Error> {
-        if !jobs.iter().any(|job| has_runs(&**job)) {
+    fn write(&self, transaction: &mut dyn Transaction, jobs: &[Box<dyn WriteOp>]) -> Result<(), Error> {
+        if !jobs.iter().any(|job| has_batches(&**job)) {
             return Ok(());
         }
-        let (mut writes, mut batch) = (Vec::new(), Batch::new(Now::read()));
-        let unindexed = self.read_unindexed(transaction, &mut batch)?;
+        let (mut writes, mut turn) = (Vec::new(), TurnContext::new(Now::read()));
+        let unindexed = self.read_unindexed(transaction, &mut turn)?;
         if !unindexed.has_targets() && !self.has_targets.load(Ordering::Acquire) {
             return Ok(());
         }
 
-        let mut collect = |run: &Accepted<'_>| {
-            let mut targets = self.select(run.channel, true, |_, _| true, &mut batch);
-            if !is_live_only(run.channel) {
-                unindexed.overlay(run.channel, &mut targets);
+        let mut collect = |batch: &AcceptedBatch<'_>| {
+            let mut targets = self.select_targets(batch.channel, true, |_, _| true, &mut turn);
+            if !is_live_only(batch.channel) {
+                unindexed.overlay(batch.channel, &mut targets);
             }
-            targets.retain(|target| self.may_receive(target, run.channel) && !self.is_own(run, target));
+            targets.retain(|target| self.can_receive(target, batch.channel) && !self.is_suppressed_echo(batch, target));
             if !targets.is_empty() {
-                writes.push(Write::Enqueue(Run::new(run.channel, &messages(run), targets, None)));
+                writes.push(SessionWrite::Enqueue(EnqueueBatch::new(batch.channel, &queueable_messages(batch), targets, None)));
             }
         };
-        jobs.iter().for_each(|job| job.each_run(&mut collect));
+        jobs.iter().for_each(|job| job.for_each_batch(&mut collect));
         commit(transaction, &writes, &self.server.hub.limits).map(drop)
     }
 }
 
 impl Mqtt {
     /// Reads the sessions that have changed since the index was refreshed. It takes no statement if there are none.
-    fn read_unindexed(&self, transaction: &mut dyn Transaction, batch: &mut Batch) -> Result<Index, Error> {
+    fn read_unindexed(&self, transaction: &mut dyn Transaction, turn: &mut TurnContext) -> Result<SessionIndex, Error> {
         let (stored, indexed) = (transaction.sessions_version()?, self.index.read().version());
-        let mut unindexed = Index::default();
+        let mut unindexed = SessionIndex::default();
         if stored == indexed {
             return Ok(unindexed);
         }
         // The index may be ahead because it has just been refreshed, or because the database has lost commits.
         for row in sessions::changed_after(transaction, indexed.min(stored))? {
-            let Some(key) = Key::parse(&row.identity.key) else { continue };
-            unindexed.put(key, Some(Arc::new(self.decode(key, row, batch))));
+            let Some(key) = SessionKey::parse(&row.identity.key) else { continue };
+            unindexed.put(key, Some(Arc::new(self.decode_session(key, row, turn))));
         }
         Ok(unindexed)
     }
 
     /// Returns the subscriptions that get a channel's messages: the unshared ones if `plain`, and the member that has left
     /// last of each group that is not served by a connected one.
-    fn select(
+    fn select_targets(
         &self,
         channel: &str,
-        plain: bool,
+        ungrouped: bool,
         is_served: impl Fn(&Target, &str) -> bool,
-        batch: &mut Batch,
+        turn: &mut TurnContext,
     ) -> Vec<Target> {
         if is_live_only(channel) {
             return Vec::new();
         }
         let matching = self.index.read().matching(channel);
-        batch.worked(STORED / 4 * matching.len());
+        turn.consume_budget(MESSAGE_COST / 4 * matching.len());
 
         let (mut targets, mut groups) = (Vec::new(), HashMap::<Arc<str>, Option<Target>>::new());
-        for mut target in matching.into_iter().filter(|target| self.may_receive(target, channel)) {
+        for mut target in matching.into_iter().filter(|target| self.can_receive(target, channel)) {
             let route = target.route();
             let Some(name) = &route.group else {
-                targets.extend(plain.then_some(target));
+                targets.extend(ungrouped.then_some(target));
                 continue;
             };
-            let group = self.server.queue_group(Some(&target.session.login), &route.pattern, name);
+            let group = self.server.queue_group_name(Some(&target.session.login), &route.pattern, name);
             target.group =
-                Some(Box::new(Group { name: Box::from(&*group), filter: route.filter.text.clone() }));
+                Some(Box::new(SharedGroup { name: Box::from(&*group), filter: route.filter.text.clone() }));
             let chosen = groups.entry(group.clone()).or_insert_with(|| Some(target.clone()));
-            let rank = |it: &Target| (it.session.left_ms.unwrap_or(i64::MAX), it.session.fence.token);
+            let rank = |candidate: &Target| (candidate.session.disconnected_ms.unwrap_or(i64::MAX), candidate.session.fence.token);
             if let Some(best) = chosen {
                 *chosen =
                     (!is_served(&target, &group)).then(|| std::cmp::max_by_key(best.clone(), target, rank));
@@ -154,50 +154,50 @@ impl Mqtt {
         targets
     }
 
-    /// Like [`Mqtt::select`], for a message that this server accepts: a member on any server serves its group.
-    fn select_accepted(&self, channel: &str, plain: bool, batch: &mut Batch) -> Vec<Target> {
+    /// Like [`Mqtt::select_targets`], for a message that this server accepts: a member on any server serves its group.
+    fn select_accepted(&self, channel: &str, ungrouped: bool, turn: &mut TurnContext) -> Vec<Target> {
         let channels = &self.server.hub.channels;
-        self.select(
+        self.select_targets(
             channel,
-            plain,
-            |target, group| channels.members(&target.route().pattern, group) > 0,
-            batch,
+            ungrouped,
+            |target, group| channels.member_count(&target.route().pattern, group) > 0,
+            turn,
         )
     }
 
     /// Queues a run for the member of `group` that has left last, if there is one. The receiver is closed when the copy is
     /// committed or acknowledged, and gets an item if it was dropped instead.
-    pub(super) fn dispatch_to_absent(
+    pub(super) fn dispatch_to_offline_member(
         &self,
-        run: &Accepted<'_>,
+        batch: &AcceptedBatch<'_>,
         group: &str,
-        batch: &mut Batch,
+        turn: &mut TurnContext,
     ) -> Option<async_channel::Receiver<()>> {
-        let targets = self.select(run.channel, false, |_, other| other != group, batch);
+        let targets = self.select_targets(batch.channel, false, |_, other| other != group, turn);
         if targets.is_empty() {
             return None;
         }
-        let (sender, refusals) = async_channel::bounded(1);
-        self.dispatch(run, targets, Some(Waiter::Task(sender)), batch);
-        Some(refusals)
+        let (sender, failures) = async_channel::bounded(1);
+        self.dispatch(batch, targets, Some(AckWaiter::Task(sender)), turn);
+        Some(failures)
     }
 
     /// Returns whether a channel has a shared subscription whose members are all away. Its copy of a durable message is queued
     /// after the message's commit.
-    pub(in super::super) fn has_absent_group(&self, channel: &str, batch: &mut Batch) -> bool {
-        !self.select_accepted(channel, false, batch).is_empty()
+    pub(in super::super) fn has_offline_group(&self, channel: &str, turn: &mut TurnContext) -> bool {
+        !self.select_accepted(channel, false, turn).is_empty()
     }
 
     /// Returns whether a target may read a channel.
-    fn may_receive(&self, target: &Target, channel: &str) -> bool {
-        self.server.access.may_see(Some(&target.session.login), Kind::Channel, channel)
+    fn can_receive(&self, target: &Target, channel: &str) -> bool {
+        self.server.access.can_see(Some(&target.session.login), SubjectKind::Channel, channel)
     }
 
     /// Returns whether a target has published a run, and does not want its own messages.
-    fn is_own(&self, run: &Accepted<'_>, target: &Target) -> bool {
-        let publisher = run.publisher.filter(|_| target.route().filter.has(NO_LOCAL));
+    fn is_suppressed_echo(&self, batch: &AcceptedBatch<'_>, target: &Target) -> bool {
+        let publisher = batch.publisher.filter(|_| target.route().filter.has_option(NO_LOCAL));
         publisher.is_some_and(|client| {
-            self.session(target.session.key).is_some_and(|it| it.client.key == client.key)
+            self.connected_session(target.session.key).is_some_and(|session| session.client.key == client.key)
         })
     }
 
@@ -205,73 +205,73 @@ impl Mqtt {
     /// hub has not counted as subscribers. `waiter` takes the place of the publisher.
     fn dispatch(
         &self,
-        run: &Accepted<'_>,
+        batch: &AcceptedBatch<'_>,
         mut targets: Vec<Target>,
-        waiter: Option<Waiter>,
-        batch: &mut Batch,
+        waiter: Option<AckWaiter>,
+        turn: &mut TurnContext,
     ) -> u64 {
         if targets.is_empty() {
             return 0;
         }
-        let messages = messages(run);
+        let messages = queueable_messages(batch);
         // Other protocols promise nothing about sessions, so only MQTT publishers have a receipt.
-        let publisher = run.publisher.filter(|_| !messages.is_empty() && run.receipt.is_some());
-        let pending = publisher.map(|client| PendingCommand::with_receipt(client, run.receipt));
-        let waiter = waiter.or(pending.map(Waiter::Publisher)).map(Arc::new);
-        let deadline = batch.now.instant + self.timeout();
-        let hold = || waiter.as_ref().map(|waiter| Hold::new(waiter, deadline));
+        let publisher = batch.publisher.filter(|_| !messages.is_empty() && batch.receipt.is_some());
+        let pending = publisher.map(|client| PendingCommand::with_receipt(client, batch.receipt));
+        let waiter = waiter.or(pending.map(AckWaiter::Publisher)).map(Arc::new);
+        let deadline = turn.now.instant + self.timeout();
+        let hold = || waiter.as_ref().map(|waiter| AckHold::new(waiter, deadline));
 
         // The history of a durable channel and the jobs of groups have transactions of their own.
-        let is_only_write = run.first_id.position().is_none() && batch.matched_groups == 0;
-        let packet_ids = || PacketIds::of(run.receipt).filter(|_| is_only_write);
+        let is_only_write = batch.first_id.position().is_none() && turn.matched_groups == 0;
+        let packet_ids = || PacketIds::from_receipt(batch.receipt).filter(|_| is_only_write);
         let mut connected = Vec::new();
 
         targets.retain(|target| {
             let (stored, filter) = (&target.session, &target.route().filter);
-            let Some(session) = self.connection_of(stored.key, stored.fence.session) else { return true };
-            let (is_own, mut state) = (self.is_own(run, target), session.state.lock());
-            if state.link.is_none() {
+            let Some(session) = self.connected_session_by_id(stored.key, stored.fence.session) else { return true };
+            let (is_echo, mut state) = (self.is_suppressed_echo(batch, target), session.state.lock());
+            if state.outbound.is_none() {
                 return true;
             }
-            if state.has_filter(filter) && !is_own {
-                for (id, terms, item) in &messages {
-                    let entry = Entry::new((*id, filter.number), filter.delivery(terms));
-                    let entry = Entry { hold: hold(), group: target.group.clone(), ..entry };
-                    session.deliver(&mut state, entry, run.channel, item, batch);
+            if state.has_filter(filter) && !is_echo {
+                for (id, attrs, item) in &messages {
+                    let entry = QueueEntry::new((*id, filter.number), filter.delivery(attrs));
+                    let entry = QueueEntry { hold: hold(), group: target.group.clone(), ..entry };
+                    session.deliver(&mut state, entry, batch.channel, item, turn);
                 }
                 connected.extend(packet_ids().map(|_| session.clone()));
             }
             false
         });
-        let absent = targets.iter().filter(|target| !self.is_elsewhere(&target.session)).count();
+        let offline = targets.iter().filter(|target| !self.is_connected_to_peer(&target.session)).count();
         // Copies that were sent at once are usually acknowledged before they are stored.
         let must_store = !targets.is_empty() || connected.iter().any(|session| session.is_backed_up());
         if !must_store || messages.is_empty() {
-            return absent as u64;
+            return offline as u64;
         }
 
         let hold = hold();
         let (buffered, capacity) = (self.buffer.bytes(), quota::capacity(&self.server.hub.limits));
-        batch.pressed |= buffered > capacity / 16;
+        turn.congested |= buffered > capacity / 16;
         if buffered > capacity / 2 || !memory::may_hold(buffered) {
-            let refusal =
-                Refusal::new(Code::Storage, "the database does not keep up with persistent sessions");
-            self.log(targets.first().map_or("", |target| &target.session.name), &refusal, batch);
+            let error =
+                ProtocolError::new(Code::Storage, "the database does not keep up with persistent sessions");
+            self.log_rejection(targets.first().map_or("", |target| &target.session.name), &error, turn);
             return 0;
         }
 
-        batch.worked(messages.iter().map(|(.., item)| STORED / 4 + item.payload.len()).sum());
-        let is_urgent = hold.is_some() || absent < targets.len();
+        turn.consume_budget(messages.iter().map(|(.., item)| MESSAGE_COST / 4 + item.payload.len()).sum());
+        let is_urgent = hold.is_some() || offline < targets.len();
         // A resent message is dropped once its id is stored, so the copies in memory must not be committed later than that.
-        connected.iter().for_each(|session| session.save_all(batch));
+        connected.iter().for_each(|session| session.save_all(turn));
         let packet_ids = packet_ids().map(PacketIds::claim);
-        let write = Write::Enqueue(Run { packet_ids, ..Run::new(run.channel, &messages, targets, hold) });
-        self.buffer.push(write, batch.now.instant + if is_urgent { Duration::ZERO } else { LINGER });
-        absent as u64
+        let write = SessionWrite::Enqueue(EnqueueBatch { packet_ids, ..EnqueueBatch::new(batch.channel, &messages, targets, hold) });
+        self.buffer.push(write, turn.now.instant + if is_urgent { Duration::ZERO } else { LINGER });
+        offline as u64
     }
 
     /// Returns whether a session is connected to a linked server.
-    pub(super) fn is_elsewhere(&self, session: &Stored) -> bool {
+    pub(super) fn is_connected_to_peer(&self, session: &StoredSession) -> bool {
         session.holder.as_ref().is_some_and(|holder| self.server.cluster.peers.is_linked(holder))
     }
 
@@ -280,42 +280,42 @@ impl Mqtt {
         &self,
         proxy: &Arc<Client>,
         targets: impl IntoIterator<Item = Target>,
-        batch: &mut Batch,
+        turn: &mut TurnContext,
     ) {
         for target in targets.into_iter().filter(|target| target.route().group.is_none()) {
-            batch.worked(STORED);
+            turn.consume_budget(MESSAGE_COST);
             let (number, pattern) = (target.route().filter.number, target.route().pattern.clone());
             let subscription =
-                Subscription { number, handler: Some(Arc::new(Discard)), ..Subscription::to(pattern) };
-            let _ = self.server.hub.channels.subscribe(proxy, subscription, usize::MAX, batch.now);
+                Subscription { number, handler: Some(Arc::new(Discard)), ..Subscription::new(pattern) };
+            let _ = self.server.hub.channels.subscribe(proxy, subscription, usize::MAX, turn.now);
         }
     }
 }
 
 /// Returns whether a job has added durable messages.
-fn has_runs(job: &dyn Job) -> bool {
-    let mut has_runs = false;
-    job.each_run(&mut |_| has_runs = true);
-    has_runs
+fn has_batches(job: &dyn WriteOp) -> bool {
+    let mut found = false;
+    job.for_each_batch(&mut |_| found = true);
+    found
 }
 
 /// Returns the messages of a run that sessions queue: those with QoS 1 or 2.
-fn messages<'a>(run: &Accepted<'a>) -> Vec<(MessageId, Terms, &'a Item<'a>)> {
+fn queueable_messages<'a>(batch: &AcceptedBatch<'a>) -> Vec<(MessageId, MessageAttributes, &'a Item<'a>)> {
     let all =
-        run.items.iter().enumerate().map(|(n, item)| (run.first_id.after(n), Terms::of(item.headers), item));
-    all.filter(|(_, terms, _)| terms.qos > 0).collect()
+        batch.items.iter().enumerate().map(|(n, item)| (batch.first_id.after(n), MessageAttributes::from_headers(item.headers), item));
+    all.filter(|(_, attrs, _)| attrs.qos > 0).collect()
 }
 
-/// Takes no messages. Those for a proxy's session come through [`PublishHook::forwarded`].
+/// Takes no messages. Those for a proxy's session come through [`PublishHook::on_forwarded`].
 struct Discard;
 
 impl Handler for Discard {
-    fn take<'a>(
+    fn on_messages<'a>(
         &self,
         _: &mut dyn ExactSizeIterator<Item = MessageRef<'a>>,
         _: Option<u64>,
-        _: &mut Batch,
-    ) -> Take {
-        Take::First(0, 0)
+        _: &mut TurnContext,
+    ) -> HandlerAction {
+        HandlerAction::QueueFirst(0, 0)
     }
 }

@@ -1,10 +1,10 @@
 //! Makes every server apply a subscription to the messages that are published after its `SUBACK`.
 //!
-//! The subscriber's server waits until each linked server has confirmed the subscription, or for one [`LEASE`]. In turn, a server
+//! The subscriber's server waits until each linked server has confirmed the subscription, or for one [`INDEX_LEASE`]. In turn, a server
 //! accepts messages with QoS 1 and 2 only for one lease after it has read the sessions. Each poll renews that, so only a server
 //! that was stalled makes its publishers wait.
 
-use super::super::index::Stored;
+use super::super::index::StoredSession;
 use super::{Mqtt, Runtime};
 use crate::rt;
 use futures::future::join_all;
@@ -13,20 +13,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long an index is trusted after its read has begun: one and a half polls.
-pub(super) const LEASE: Duration = Duration::from_millis(1_500);
+pub(super) const INDEX_LEASE: Duration = Duration::from_millis(1_500);
 
 impl Mqtt {
     /// Waits until the linked servers have applied what is committed. Those that fail to, or take too long, are sent the
     /// `changed` sessions. Otherwise they would acknowledge messages without passing them to these sessions.
-    pub(super) async fn await_servers(&self, changed: &[Arc<Stored>]) {
-        let (Runtime { sync, push, .. }, expiry) = (self.runtime(), Instant::now() + LEASE);
-        let update = |to: Arc<str>| async move {
-            if sync.call(to.clone(), (), self.timeout()).await || !self.is_shared {
+    pub(super) async fn await_peers(&self, changed: &[Arc<StoredSession>]) {
+        let (Runtime { sync_rpc, push_rpc, .. }, expiry) = (self.runtime(), Instant::now() + INDEX_LEASE);
+        let update = |peer: Arc<str>| async move {
+            if sync_rpc.call(peer.clone(), (), self.timeout()).await || !self.has_shared_database {
                 return;
             }
             // This needs no database, so a server that runs at all replies soon.
             let pushes =
-                changed.iter().map(|session| push.call(to.clone(), session.to_row(), self.timeout() / 4));
+                changed.iter().map(|session| push_rpc.call(peer.clone(), session.to_row(), self.timeout() / 4));
             if join_all(pushes).await.contains(&false) {
                 rt::sleep(expiry.saturating_duration_since(Instant::now())).await;
             }
@@ -44,7 +44,7 @@ impl Mqtt {
         };
         let (this, pending, refreshed) = (self.clone(), PendingCommand::new(client), self.buffer.sync());
         rt::spawn(async move {
-            if rt::before(Instant::now() + this.timeout(), refreshed).await != Some(Ok(())) {
+            if rt::timeout_at(Instant::now() + this.timeout(), refreshed).await != Some(Ok(())) {
                 this.index_expiry.lock().take_if(|current| *current == expiry);
             }
             drop(pending);

@@ -3,17 +3,17 @@
 //! They go through one durable queue, which any server consumes. A persistent session's messages move there in the transaction
 //! that deletes it, and those of other sessions through the write-behind buffer.
 
-use super::super::buffer::{Redelivery, Write};
-use super::super::filter::{Filter, Parsed};
-use super::super::message::{self, Terms};
-use super::super::queue::{Entry, Group};
-use super::super::session::{Session, STORED};
+use super::super::buffer::{Redelivery, SessionWrite};
+use super::super::filter::{TopicFilter, ParsedFilter};
+use super::super::message::{self, MessageAttributes};
+use super::super::queue::{QueueEntry, SharedGroup};
+use super::super::session::{Session, MESSAGE_COST};
 use super::super::{quota, record};
 use super::timers::CLAIM;
 use super::{Mqtt, Runtime};
 use crate::engine::Hint;
 use crate::rt;
-use hubbub_hub::{Accepted, Batch, Item, Now, Principal, Run};
+use hubbub_hub::{AcceptedBatch, TurnContext, Item, Now, Principal, MessageBatch};
 use hubbub_shared::limits::MAX_SHARED_ATTEMPTS;
 use hubbub_store::repository::queue::Job;
 use hubbub_store::repository::redeliveries;
@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 /// The pause after a claim that has filled a member's queue by half, so that one slow member does not bring down the next.
 /// A guess.
-const BACKPRESSURE: Duration = Duration::from_millis(100);
+const BACKPRESSURE_DELAY: Duration = Duration::from_millis(100);
 /// The delay before a job is claimed again. A guess.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How often a job is claimed while no member can be reached. A guess at a minute, in which links return.
@@ -33,7 +33,7 @@ const MAX_CLAIMS: u32 = 30;
 enum Outcome {
     /// A connected member has it, or nobody is to get it.
     Done,
-    /// It is on its way into the queue of an absent member. See [`Mqtt::dispatch_to_absent`].
+    /// It is on its way into the queue of an absent member. See [`Mqtt::dispatch_to_offline_member`].
     Storing(async_channel::Receiver<()>),
     /// A member may exist, but cannot be reached now.
     Unreachable,
@@ -41,12 +41,12 @@ enum Outcome {
 
 impl Mqtt {
     /// Queues the entries that an ended session has only in memory.
-    pub(super) fn queue_redelivery(&self, session: &Session, batch: &mut Batch) {
+    pub(super) fn queue_redelivery(&self, session: &Session, turn: &mut TurnContext) {
         let entries = session.take_redeliverable();
         if entries.is_empty() || self.runtime.get().is_none() {
             return;
         }
-        batch.worked(entries.iter().map(Entry::bytes).sum());
+        turn.consume_budget(entries.iter().map(QueueEntry::bytes).sum());
         if self.buffer.bytes() > quota::capacity(&self.server.hub.limits) / 2 {
             return self.log_dropped(entries.len(), "the database does not keep up");
         }
@@ -58,7 +58,7 @@ impl Mqtt {
             owner: client.tenant().to_string(),
             dropped: AtomicUsize::new(0),
         };
-        self.buffer.push(Write::Redeliver(redelivery), batch.now.instant);
+        self.buffer.push(SessionWrite::Redeliver(redelivery), turn.now.instant);
     }
 
     /// Logs that so many `messages` go to no other member, unless there are none.
@@ -66,7 +66,7 @@ impl Mqtt {
         if messages == 0 {
             return;
         }
-        if let Some(left_out) = self.log_limit.lock().one_more(Instant::now()) {
+        if let Some(left_out) = self.log_limit.lock().try_acquire(Instant::now()) {
             log::warn!(messages, reason, left_out; "dropped unacknowledged messages of a shared subscription");
         }
     }
@@ -77,7 +77,7 @@ impl Mqtt {
     }
 
     /// Consumes the queue until the server drains.
-    pub(super) async fn redeliver(self: Arc<Self>) {
+    pub(super) async fn run_redelivery(self: Arc<Self>) {
         let Runtime { engine, writer, .. } = self.runtime();
         let consumer = engine.queue(redeliveries::QUEUE).consumer();
         loop {
@@ -93,19 +93,19 @@ impl Mqtt {
                 return;
             }
 
-            let (mut batch, mut is_pressed, mut outcomes) = (Batch::new(Now::read()), false, Vec::new());
+            let (mut turn, mut is_congested, mut outcomes) = (TurnContext::new(Now::read()), false, Vec::new());
             for job in &jobs {
-                outcomes.push(self.redeliver_job(job, &mut batch));
-                is_pressed |= batch.pressed;
-                writer.pace(&mut batch).await;
+                outcomes.push(self.redeliver_job(job, &mut turn));
+                is_congested |= turn.congested;
+                writer.yield_if_needed(&mut turn).await;
             }
-            writer.finish(batch).await;
+            writer.finish_turn(turn).await;
 
             let (mut done, mut failed, mut abandoned) = (Vec::new(), Vec::new(), 0);
             for (job, outcome) in jobs.iter().zip(outcomes) {
                 let has_failed = match outcome {
                     Outcome::Done => false,
-                    Outcome::Storing(refusals) => refusals.recv().await.is_ok(),
+                    Outcome::Storing(failures) => failures.recv().await.is_ok(),
                     Outcome::Unreachable => {
                         abandoned += usize::from(job.attempts >= MAX_CLAIMS);
                         job.attempts < MAX_CLAIMS
@@ -122,62 +122,62 @@ impl Mqtt {
             // If these fail, the jobs are claimed again when their leases expire.
             let _ = engine.store.transact_relaxed(move |sql| redeliveries::ack(sql, &done)).await;
             let _ = consumer.nack(failed, RETRY_DELAY).await;
-            if is_pressed {
-                rt::sleep(BACKPRESSURE).await;
+            if is_congested {
+                rt::sleep(BACKPRESSURE_DELAY).await;
             }
         }
     }
 
-    fn redeliver_job(&self, job: &Job, batch: &mut Batch) -> Outcome {
+    fn redeliver_job(&self, job: &Job, turn: &mut TurnContext) -> Outcome {
         let Some((entry, principal)) = record::decode_redelivery(job) else { return Outcome::Done };
-        batch.worked(STORED + entry.bytes());
-        let (Some(group), Some(message)) = (entry.group, entry.message) else { return Outcome::Done };
-        let (channel, mut draft) = *message;
-        let terms = Terms::of(draft.headers.as_json());
-        if terms.expires_ms <= batch.now.unix_ms {
+        turn.consume_budget(MESSAGE_COST + entry.bytes());
+        let (Some(group), Some(content)) = (entry.group, entry.message) else { return Outcome::Done };
+        let (channel, mut message) = *content;
+        let attrs = MessageAttributes::from_headers(message.headers.as_json());
+        if attrs.expires_ms <= turn.now.unix_ms {
             return Outcome::Done;
         }
 
         // A message that has only waited behind others has not failed.
-        let attempts = terms.attempts.unwrap_or(0).saturating_add(u8::from(entry.delivery.packet != 0));
+        let attempts = attrs.attempts.unwrap_or(0).saturating_add(u8::from(entry.delivery.packet_id != 0));
         if attempts >= MAX_SHARED_ATTEMPTS {
             self.log_dropped(1, "too many members have left it unacknowledged");
             return Outcome::Done;
         }
-        message::set_attempts(&mut draft, attempts);
+        message::set_attempts(&mut message, attempts);
 
         // Members whose rights are unchanged come first. Those with the rights of the ended session may have moved.
-        let items = [draft.item()];
-        let outcome = self.pass_to_group(&channel, &items, &group.name, batch).or_else(|| {
-            let name = self.current_name(&group, principal, &channel).filter(|name| **name != *group.name)?;
-            self.pass_to_group(&channel, &items, &name, batch)
+        let items = [message.item()];
+        let outcome = self.deliver_to_group(&channel, &items, &group.name, turn).or_else(|| {
+            let name = self.current_group_name(&group, principal, &channel).filter(|name| **name != *group.name)?;
+            self.deliver_to_group(&channel, &items, &name, turn)
         });
         match outcome {
             Some(outcome) => outcome,
-            None if self.is_shared && self.server.cluster.may_lack_servers(batch.now) => Outcome::Unreachable,
+            None if self.has_shared_database && self.server.cluster.may_have_unknown_interest(turn.now) => Outcome::Unreachable,
             // The group has ended.
             None => Outcome::Done,
         }
     }
 
     /// Returns the internal name that a group has under the current rights of a principal.
-    fn current_name(&self, group: &Group, principal: Principal, channel: &str) -> Option<Arc<str>> {
-        let Parsed { group: name, pattern, parent } = Filter::new(&group.filter, 0, 0).parse().ok()?;
+    fn current_group_name(&self, group: &SharedGroup, principal: Principal, channel: &str) -> Option<Arc<str>> {
+        let ParsedFilter { group: name, pattern, parent } = TopicFilter::new(&group.filter, 0, 0).parse().ok()?;
         let pattern = parent.filter(|parent| parent.as_str() == channel).unwrap_or(pattern);
-        Some(self.server.queue_group(Some(&self.server.access.login(principal)), &pattern, &name?))
+        Some(self.server.queue_group_name(Some(&self.server.access.login(principal)), &pattern, &name?))
     }
 
     /// Delivers a message to a connected member, or else queues it for an absent one. Returns `None` if there is neither.
-    fn pass_to_group(
+    fn deliver_to_group(
         &self,
         channel: &str,
         items: &[Item<'_>; 1],
         group: &str,
-        batch: &mut Batch,
+        turn: &mut TurnContext,
     ) -> Option<Outcome> {
-        let (hub, at) = (&self.server.hub, batch.stamp);
-        let first_id = hub.channels.history.next_id(batch.now.unix_ms, 1);
-        let run = Run {
+        let (hub, at) = (&self.server.hub, turn.timestamp);
+        let first_id = hub.channels.history.next_id(turn.now.unix_ms, 1);
+        let batch = MessageBatch {
             channel,
             origin: &hub.origin,
             from: &hub.name,
@@ -186,14 +186,14 @@ impl Mqtt {
             first_seq: 0,
             first_id,
             items,
-            once: &[],
-            previous: 0,
+            idempotency_keys: &[],
+            previous_position: 0,
         };
-        match hub.channels.redeliver(&run, group, batch) {
+        match hub.channels.redeliver(&batch, group, turn) {
             Ok(true) => Some(Outcome::Done),
             Ok(false) => {
-                let run = Accepted { channel, first_id, items, publisher: None, receipt: None };
-                self.dispatch_to_absent(&run, group, batch).map(Outcome::Storing)
+                let batch = AcceptedBatch { channel, first_id, items, publisher: None, receipt: None };
+                self.dispatch_to_offline_member(&batch, group, turn).map(Outcome::Storing)
             }
             Err(_) => Some(Outcome::Unreachable),
         }

@@ -3,13 +3,13 @@
 //! The accepting server sends the messages over the mesh. Its publisher waits for the reply, which the other server sends once
 //! its holds have ended.
 
-use super::super::buffer::{Progress, Run, Write};
-use super::super::hold::{Hold, Waiter};
-use super::super::queue::Entry;
-use super::super::record::Key;
+use super::super::buffer::{QueueProgress, EnqueueBatch, SessionWrite};
+use super::super::hold::{AckHold, AckWaiter};
+use super::super::queue::QueueEntry;
+use super::super::record::SessionKey;
 use super::Mqtt;
 use crate::rt;
-use hubbub_hub::Batch;
+use hubbub_hub::TurnContext;
 use hubbub_store::repository::sessions::{Fence, SessionId};
 use serde::{Deserialize, Serialize};
 use std::future::Future;
@@ -17,34 +17,34 @@ use std::sync::Arc;
 
 /// Messages for a session that is connected to the receiver.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Relayed {
+pub(super) struct RelayRequest {
     key: String,
     session: SessionId,
-    entries: Vec<Entry>,
+    entries: Vec<QueueEntry>,
     /// Whether their publisher waits for the reply.
     is_held: bool,
 }
 
 impl Mqtt {
     /// Sends a run that could not be committed to the servers where its targets are connected, and removes these targets.
-    pub(super) fn relay(&self, Run { channel, messages, targets, hold, .. }: &mut Run) {
+    pub(super) fn relay(&self, EnqueueBatch { channel, messages, targets, hold, .. }: &mut EnqueueBatch) {
         targets.retain(|target| {
             let (session, filter) = (&target.session, &target.route().filter);
-            let Some(holder) = session.holder.clone().filter(|_| self.is_elsewhere(session)) else {
+            let Some(holder) = session.holder.clone().filter(|_| self.is_connected_to_peer(session)) else {
                 return true;
             };
-            let entries = messages.iter().map(|(id, terms, draft)| {
-                let entry = Entry::new((*id, filter.number), filter.delivery(terms));
-                Entry { group: target.group.clone(), ..entry }.with(channel, &draft.item())
+            let entries = messages.iter().map(|(id, attrs, message)| {
+                let entry = QueueEntry::new((*id, filter.number), filter.delivery(attrs));
+                QueueEntry { group: target.group.clone(), ..entry }.with_message(channel, &message.item())
             });
-            let relayed = Relayed {
+            let request = RelayRequest {
                 key: session.key.to_string(),
                 session: session.fence.session,
                 entries: entries.collect(),
                 is_held: hold.is_some(),
             };
-            let reply = self.runtime().relay.call(holder, relayed, self.timeout());
-            let hold = hold.as_ref().and_then(Hold::fork);
+            let reply = self.runtime().relay_rpc.call(holder, request, self.timeout());
+            let hold = hold.as_ref().and_then(AckHold::fork);
             rt::spawn(async move {
                 if let (true, Some(hold)) = (reply.await, hold) {
                     hold.release();
@@ -55,27 +55,27 @@ impl Mqtt {
     }
 
     /// Delivers relayed messages. The future returns whether all their holds were released.
-    pub(super) fn receive(&self, relayed: Relayed, batch: &mut Batch) -> impl Future<Output = bool> {
-        let Relayed { key, session: id, entries, is_held } = relayed;
-        let ((sender, refusals), now) = (async_channel::bounded(1), batch.now.instant);
-        let waiter = Arc::new(Waiter::Task(sender));
-        let hold = || is_held.then(|| Hold::new(&waiter, now + self.timeout()));
+    pub(super) fn receive_relayed(&self, request: RelayRequest, turn: &mut TurnContext) -> impl Future<Output = bool> {
+        let RelayRequest { key, session: id, entries, is_held } = request;
+        let ((sender, failures), now) = (async_channel::bounded(1), turn.now.instant);
+        let waiter = Arc::new(AckWaiter::Task(sender));
+        let hold = || is_held.then(|| AckHold::new(&waiter, now + self.timeout()));
 
-        if let Some(session) = Key::parse(&key).and_then(|key| self.connection_of(key, id)) {
+        if let Some(session) = SessionKey::parse(&key).and_then(|key| self.connected_session_by_id(key, id)) {
             let mut state = session.state.lock();
             for mut entry in entries {
                 entry.hold = hold();
-                if let Some((channel, draft)) = entry.message.take().as_deref() {
-                    session.deliver(&mut state, entry, channel, &draft.item(), batch);
+                if let Some((channel, message)) = entry.message.take().as_deref() {
+                    session.deliver(&mut state, entry, channel, &message.item(), turn);
                 }
             }
         } else if let Some(hold) = hold() {
             // The client has left. The publisher is refused, and repeats its messages.
             drop(hold);
         } else {
-            let progress = Progress { add: entries, ..Progress::default() };
-            self.buffer.push(Write::Progress(Fence { session: id, token: 0 }, progress), now);
+            let progress = QueueProgress { add: entries, ..QueueProgress::default() };
+            self.buffer.push(SessionWrite::Progress(Fence { session: id, token: 0 }, progress), now);
         }
-        async move { refusals.recv().await.is_err() }
+        async move { failures.recv().await.is_err() }
     }
 }

@@ -1,16 +1,16 @@
 //! Wills, and the durable timers that publish delayed ones and expire sessions. Any server claims a timer.
 
-use super::super::message::{self, Terms};
+use super::super::message::{self, MessageAttributes};
 use super::super::record::{PendingWill, Will};
 use super::{Mqtt, Runtime};
 use crate::engine::{Engine, Hint};
-use crate::operations::{Caller, Receipt};
+use crate::operations::{Caller, PublishFuture};
 use crate::rt;
 use futures::future::join_all;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Batch, Now};
+use hubbub_hub::{TurnContext, Now};
 use hubbub_shared::names::ClientName;
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::refusal::ProtocolError;
 use hubbub_store::repository::queue::{Claim, Lease};
 use hubbub_store::repository::sessions;
 use std::sync::Arc;
@@ -36,16 +36,16 @@ impl Mqtt {
                 return;
             }
 
-            let (mut batch, mut receipts, mut dropped) = (Batch::new(Now::read()), Vec::new(), Vec::new());
+            let (mut turn, mut receipts, mut dropped) = (TurnContext::new(Now::read()), Vec::new(), Vec::new());
             for job in jobs {
                 let will = serde_json::from_str(&job.metadata).ok();
-                match will.and_then(|will| self.publish_will(will, Some(job.lease), &mut batch)) {
+                match will.and_then(|will| self.publish_will(will, Some(job.lease), &mut turn)) {
                     Some(receipt) => receipts.push(receipt),
                     None => dropped.push(job.lease),
                 }
-                writer.pace(&mut batch).await;
+                writer.yield_if_needed(&mut turn).await;
             }
-            writer.finish(batch).await;
+            writer.finish_turn(turn).await;
 
             // A timer whose commit fails is claimed again when its lease expires.
             join_all(receipts).await;
@@ -58,27 +58,27 @@ impl Mqtt {
         &self,
         pending: PendingWill,
         timer: Option<Lease>,
-        batch: &mut Batch,
-    ) -> Option<Receipt> {
+        turn: &mut TurnContext,
+    ) -> Option<PublishFuture> {
         let PendingWill { will, name, principal, ip, owner } = pending;
-        let Will { channel, mut draft, expiry_s, .. } = *will;
+        let Will { channel, mut message, expiry_s, .. } = *will;
         let (server, now_ms, owner) =
-            (&self.server, batch.now.unix_ms, Tenant::parse(&owner).unwrap_or_default());
-        message::expire(&mut draft, expiry_s, now_ms);
-        let is_retained = Terms::of(draft.headers.as_json()).retain;
+            (&self.server, turn.now.unix_ms, Tenant::parse(&owner).unwrap_or_default());
+        message::set_expiry(&mut message, expiry_s, now_ms);
+        let is_retained = MessageAttributes::from_headers(message.headers.as_json()).retain;
 
-        let publish = || -> Result<Receipt, Refusal> {
+        let publish = || -> Result<PublishFuture, ProtocolError> {
             let login = Arc::new(server.access.login(principal));
-            server.access.standing(&login, ip, now_ms)?;
+            server.access.validate_login(&login, ip, now_ms)?;
             let caller = Caller::deferred(ClientName::parse(&name)?, login, &server.access, now_ms)?;
             if is_retained {
-                self.retained.check(owner, &channel, &draft)?;
+                self.retained.check(owner, &channel, &message)?;
             }
-            server.publish_message(&caller, &channel, &draft, timer, batch)
+            server.publish_message(&caller, &channel, &message, timer, turn)
         };
-        let receipt = publish().inspect_err(|refusal| self.log(&name, refusal, batch)).ok()?;
+        let receipt = publish().inspect_err(|error| self.log_rejection(&name, error, turn)).ok()?;
         if is_retained {
-            self.retained.set(owner, &channel, draft);
+            self.retained.set(owner, &channel, message);
         }
         Some(receipt)
     }
@@ -104,23 +104,23 @@ async fn expire_sessions(engine: Engine) {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::engine::{self, Claimed};
+    use crate::engine::{self, ClaimOutcome};
     use crate::net::writer::Writer;
     use crate::store::Store;
     use hubbub_hub::Hub;
-    use hubbub_store::repository::sessions::{Attach, Change, Identity};
+    use hubbub_store::repository::sessions::{AttachRequest, Change, Identity};
     use hubbub_store::Sqlite;
 
     #[test]
-    fn a_clock_jump_pauses_the_expiry_of_sessions_but_not_their_wills() {
+    fn clock_jump_pauses_session_expiry_but_not_wills() {
         let hub = Arc::new(Hub::new("alpha", "alpha-1", Default::default(), Vec::new()));
         let store =
             Arc::new(Store::start(Box::new(Sqlite::in_memory(1 << 24).unwrap()), None, &hub).unwrap());
-        rt::spawn(engine::run_completions(store.clone(), Writer::start(hub)));
+        rt::spawn(engine::run_store_callbacks(store.clone(), Writer::start(hub)));
         let engine = Engine { store: store.clone(), hints: Arc::default() };
         let identity = Identity { key: "app".into(), expiry_s: 60, ..Identity::default() };
-        let first = Attach { identity, expected: None, is_clean: false, may_expire: false };
-        let again = first.clone();
+        let first = AttachRequest { identity, expected: None, is_clean: false, may_expire: false };
+        let resume = first.clone();
 
         rt::run(async move {
             let overdue = store.transact(move |sql| {
@@ -132,16 +132,16 @@ mod tests {
                 )?;
                 sessions::backdate(sql, fence.session, "app", 86_400_000).map(|()| fence)
             });
-            let again = Attach { expected: Some(overdue.await.unwrap()), ..again };
+            let resume = AttachRequest { expected: Some(overdue.await.unwrap()), ..resume };
             store.simulate_clock_jump();
 
-            let is_due = |claimed: Result<_, _>| matches!(claimed.unwrap(), Claimed::Jobs(_));
+            let is_due = |claimed: Result<_, _>| matches!(claimed.unwrap(), ClaimOutcome::Jobs(_));
             let expiries = engine.queue(sessions::EXPIRIES);
             assert!(!is_due(expiries.expiry_consumer().try_claim(CLAIM).await));
             assert!(is_due(expiries.consumer().try_claim(CLAIM).await));
             assert!(is_due(engine.queue(sessions::WILLS).consumer().try_claim(CLAIM).await));
             assert!(
-                store.transact(move |sql| sessions::attach(sql, &again)).await.unwrap().unwrap().is_resumed
+                store.transact(move |sql| sessions::attach(sql, &resume)).await.unwrap().unwrap().is_resumed
             );
         });
     }

@@ -1,16 +1,16 @@
 //! `hubbub legacy blob busy`: many clients at once. Each sends the four requests of the old benchmark, on a
 //! connection each, and checks every response. The figures of the old servers are printed beside.
 
-use super::wire::{Framing, Server};
-use crate::bench::report::{a_second, round, Delays};
-use crate::bench::run::watch;
+use super::wire::{Framing, Endpoint};
+use crate::bench::report::{per_second, round, Latencies};
+use crate::bench::run::with_progress;
 use crate::connect::Globals;
 use crate::exit::{Exit, Failure};
-use crate::legacy::connection::make_room;
+use crate::legacy::connection::raise_fd_limit;
 use crate::output::Output;
 use crate::style::Style;
-use crate::table::{Side, Table};
-use crate::units::grouped;
+use crate::table::{Align, Table};
+use crate::units::format_count;
 use async_process::{Command, Stdio};
 use clap::Args;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -25,13 +25,13 @@ const MAX_CLIENTS: u64 = 10_000;
 /// The same for clients that are processes: each has its memory.
 const MAX_PROCESSES: u64 = 1_000;
 /// Descriptors of a client that is a process: its output, its error output, what tells of its end.
-const DESCRIPTORS_OF_A_PROCESS: u64 = 4;
+const FDS_PER_PROCESS: u64 = 4;
 /// What ten clients took with the old servers, their start included: at first, and when optimised.
-const OLD: [(&str, f64); 2] = [("the old server at first", 24.059), ("the old server optimised", 0.059)];
+const BASELINES: [(&str, f64); 2] = [("the old server at first", 24.059), ("the old server optimised", 0.059)];
 /// How many clients those were.
-const OLD_CLIENTS: u64 = 10;
+const BASELINE_CLIENTS: u64 = 10;
 /// Requests of a client.
-const REQUESTS: u64 = 4;
+const REQUESTS_PER_CLIENT: u64 = 4;
 
 /// Measure many clients at once, each with the four requests of the old benchmark
 ///
@@ -58,7 +58,7 @@ pub struct BusyArgs {
 
 /// The requests of the old benchmark, and how their responses begin, end, and how long they are. Python's integers
 /// gave the numbers.
-const WORK: [(&str, &str, &str, usize); REQUESTS as usize] = [
+const WORKLOAD: [(&str, &str, &str, usize); REQUESTS_PER_CLIENT as usize] = [
     ("{\"factor\": 75757575}", "[3, 5, 5, 73, 101, 137]", "", 23),
     ("{\"palindrome\": \"was it a cat i saw\"}", "true", "", 4),
     ("{\"fibonacci\": 121212}", "288645624314486011", "156798005827502544", 25_332),
@@ -67,118 +67,118 @@ const WORK: [(&str, &str, &str, usize); REQUESTS as usize] = [
 
 /// What one client found.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Findings {
+struct ClientResult {
     /// Microseconds that each right answer took, from connecting on.
-    took_us: Vec<f64>,
+    latencies_us: Vec<f64>,
     /// What went wrong with the others, and the exit codes of that.
-    wrong: Vec<(u8, String)>,
+    failures: Vec<(u8, String)>,
 }
 
 /// The figures of a run.
-struct Figures {
+struct Report {
     clients: u64,
     processes: bool,
-    time: Duration,
-    requests: Delays,
-    each_client: Delays,
+    elapsed: Duration,
+    request_latencies: Latencies,
+    completion_times: Latencies,
     /// Right answers.
-    right: u64,
-    wrong: Vec<(u8, String)>,
+    succeeded: u64,
+    failures: Vec<(u8, String)>,
 }
 
 /// `hubbub legacy blob busy`
 pub async fn run(
     globals: &Globals,
     args: BusyArgs,
-    server: impl Future<Output = Result<Server, Failure>>,
+    server: impl Future<Output = Result<Endpoint, Failure>>,
 ) -> Result<(), Failure> {
     if args.processes && args.clients > MAX_PROCESSES {
-        return Err(Failure::local(format!("{MAX_PROCESSES} clients are the most with --processes")));
+        return Err(Failure::usage(format!("{MAX_PROCESSES} clients are the most with --processes")));
     }
-    let each = if args.processes { DESCRIPTORS_OF_A_PROCESS } else { 1 };
-    make_room(args.clients * each)?;
+    let fds_per_client = if args.processes { FDS_PER_PROCESS } else { 1 };
+    raise_fd_limit(args.clients * fds_per_client)?;
     let server = server.await?;
-    let done = AtomicU64::new(0);
+    let completed = AtomicU64::new(0);
     let start = Instant::now();
-    let run = async {
-        let (mut requests, mut each_client) = (Delays::new(), Delays::new());
-        let (mut right, mut wrong) = (0, Vec::new());
+    let run_clients = async {
+        let (mut request_latencies, mut completion_times) = (Latencies::new(), Latencies::new());
+        let (mut succeeded, mut failures) = (0, Vec::new());
         let mut clients: FuturesUnordered<_> = (0..args.clients)
             .map(|_| async {
                 match args.processes {
-                    true => process(&server).await,
-                    false => one_client(&server).await,
+                    true => run_client_process(&server).await,
+                    false => run_client(&server).await,
                 }
             })
             .collect();
-        while let Some(findings) = clients.next().await {
-            each_client.record(start.elapsed());
-            right += findings.took_us.len() as u64;
-            for us in findings.took_us {
-                requests.record(Duration::try_from_secs_f64(us / 1e6).unwrap_or_default());
+        while let Some(result) = clients.next().await {
+            completion_times.record(start.elapsed());
+            succeeded += result.latencies_us.len() as u64;
+            for us in result.latencies_us {
+                request_latencies.record(Duration::try_from_secs_f64(us / 1e6).unwrap_or_default());
             }
-            wrong.extend(findings.wrong);
-            done.fetch_add(1, Ordering::Relaxed);
+            failures.extend(result.failures);
+            completed.fetch_add(1, Ordering::Relaxed);
         }
-        (requests, each_client, right, wrong)
+        (request_latencies, completion_times, succeeded, failures)
     };
-    let (requests, each_client, right, wrong) =
-        watch(run, args.clients, || done.load(Ordering::Relaxed)).await;
+    let (request_latencies, completion_times, succeeded, failures) =
+        with_progress(run_clients, args.clients, || completed.load(Ordering::Relaxed)).await;
     let (clients, processes) = (args.clients, args.processes);
-    let figures = Figures { clients, processes, time: start.elapsed(), requests, each_client, right, wrong };
+    let report = Report { clients, processes, elapsed: start.elapsed(), request_latencies, completion_times, succeeded, failures };
     let mut out = Output::new();
     match globals.json {
-        true => out.text(&format!("{}\n", figures.json()))?,
-        false => out.text(&figures.text(out.style))?,
+        true => out.text(&format!("{}\n", report.json()))?,
+        false => out.text(&report.text(out.style))?,
     }
     out.flush()?;
-    figures.trouble().map_or(Ok(()), Err)
+    report.failure().map_or(Ok(()), Err)
 }
 
 /// `hubbub legacy blob busy-client`: run by `busy --processes`, which reads its one line.
-pub async fn client(server: &Server) -> Result<(), Failure> {
-    let findings = one_client(server).await;
+pub async fn run_child(server: &Endpoint) -> Result<(), Failure> {
+    let result = run_client(server).await;
     let mut out = Output::new();
-    out.text(&format!("{}\n", serde_json::to_string(&findings).expect("numbers and texts become JSON")))?;
+    out.text(&format!("{}\n", serde_json::to_string(&result).expect("numbers and texts become JSON")))?;
     out.flush()
 }
 
 /// The four requests, one after the other.
-async fn one_client(server: &Server) -> Findings {
-    let mut findings = Findings::default();
-    for (text, start, end, length) in WORK {
-        let before = Instant::now();
-        let answer = server.ask(text).await.map_err(|broken| broken.at(server.addr));
-        let took = before.elapsed();
-        let checked = answer.and_then(|answer| {
-            if answer.len() == length && answer.starts_with(start) && answer.ends_with(end) {
+async fn run_client(server: &Endpoint) -> ClientResult {
+    let mut result = ClientResult::default();
+    for (request, prefix, suffix, length) in WORKLOAD {
+        let started = Instant::now();
+        let response = server.request(request).await.map_err(|error| error.into_failure(server.addr));
+        let latency = started.elapsed();
+        let checked = response.and_then(|response| {
+            if response.len() == length && response.starts_with(prefix) && response.ends_with(suffix) {
                 return Ok(());
             }
-            let (begins, bytes) = (answer.chars().take(40).collect::<String>(), answer.len());
-            let why = format!("{text}: {begins} instead of {start}{end} ({bytes} bytes, not {length})");
-            Err(Failure::new(Exit::Refused, why))
+            let (actual, bytes) = (response.chars().take(40).collect::<String>(), response.len());
+            let message = format!("{request}: {actual} instead of {prefix}{suffix} ({bytes} bytes, not {length})");
+            Err(Failure::new(Exit::Rejected, message))
         });
         match checked {
-            Ok(()) => findings.took_us.push(took.as_nanos() as f64 / 1e3),
-            Err(failure) => findings.wrong.push((failure.exit as u8, failure.message)),
+            Ok(()) => result.latencies_us.push(latency.as_nanos() as f64 / 1e3),
+            Err(failure) => result.failures.push((failure.exit as u8, failure.message)),
         }
     }
-    findings
+    result
 }
 
 /// One client in a process of its own; its end is waited for.
-async fn process(server: &Server) -> Findings {
-    run_process(server).await.unwrap_or_else(|why| {
-        let wrong = (Exit::Usage as u8, format!("a client's process: {why}"));
-        Findings { took_us: Vec::new(), wrong: vec![wrong; REQUESTS as usize] }
+async fn run_client_process(server: &Endpoint) -> ClientResult {
+    spawn_and_collect(server).await.unwrap_or_else(|message| {
+        let failure = (Exit::Usage as u8, format!("a client's process: {message}"));
+        ClientResult { latencies_us: Vec::new(), failures: vec![failure; REQUESTS_PER_CLIENT as usize] }
     })
 }
 
-async fn run_process(server: &Server) -> Result<Findings, String> {
+async fn spawn_and_collect(server: &Endpoint) -> Result<ClientResult, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let mut command = Command::new(program);
     command.args(["legacy", "blob", "busy-client", "--at", &server.addr.to_string()]);
-    command.args(["--timeout", &format!("{}ms", server.limit.as_millis().max(1))]);
+    command.args(["--timeout", &format!("{}ms", server.timeout.as_millis().max(1))]);
     if server.framing == Framing::Bare {
         command.arg("--bare");
     }
@@ -190,39 +190,39 @@ async fn run_process(server: &Server) -> Result<Findings, String> {
     serde_json::from_slice(&output.stdout).map_err(|error| error.to_string())
 }
 
-impl Figures {
+impl Report {
     fn failed(&self) -> u64 {
-        (self.clients * REQUESTS).saturating_sub(self.right)
+        (self.clients * REQUESTS_PER_CLIENT).saturating_sub(self.succeeded)
     }
 
     fn text(&self, style: Style) -> String {
         let mut table = Table::new(&[
-            ("", Side::Left),
-            ("CLIENTS", Side::Right),
-            ("REQUESTS", Side::Right),
-            ("FAILED", Side::Right),
-            ("SECONDS", Side::Right),
-            ("REQUESTS/S", Side::Right),
+            ("", Align::Left),
+            ("CLIENTS", Align::Right),
+            ("REQUESTS", Align::Right),
+            ("FAILED", Align::Right),
+            ("SECONDS", Align::Right),
+            ("REQUESTS/S", Align::Right),
         ]);
         let rate = |requests: u64, seconds: f64| {
-            let rate = a_second(requests, Duration::try_from_secs_f64(seconds).unwrap_or_default());
-            rate.map_or("-".into(), |rate| grouped(rate.round() as u64))
+            let rate = per_second(requests, Duration::try_from_secs_f64(seconds).unwrap_or_default());
+            rate.map_or("-".into(), |rate| format_count(rate.round() as u64))
         };
-        let seconds = self.time.as_secs_f64();
-        table.row([
+        let seconds = self.elapsed.as_secs_f64();
+        table.add_row([
             format!("this run, {}", if self.processes { "a process each" } else { "in one process" }),
-            grouped(self.clients),
-            grouped(self.clients * REQUESTS),
-            grouped(self.failed()),
+            format_count(self.clients),
+            format_count(self.clients * REQUESTS_PER_CLIENT),
+            format_count(self.failed()),
             format!("{seconds:.3}"),
-            rate(self.right, seconds),
+            rate(self.succeeded, seconds),
         ]);
-        for (what, seconds) in OLD {
-            let requests = OLD_CLIENTS * REQUESTS;
-            table.row([
-                what.into(),
-                grouped(OLD_CLIENTS),
-                grouped(requests),
+        for (label, seconds) in BASELINES {
+            let requests = BASELINE_CLIENTS * REQUESTS_PER_CLIENT;
+            table.add_row([
+                label.into(),
+                format_count(BASELINE_CLIENTS),
+                format_count(requests),
                 "0".into(),
                 format!("{seconds:.3}"),
                 rate(requests, seconds),
@@ -230,24 +230,24 @@ impl Figures {
         }
         let mut text = table.render(style);
         let mut table = Table::new(&[
-            ("DELAYS", Side::Left),
-            ("P50", Side::Right),
-            ("P90", Side::Right),
-            ("P99", Side::Right),
-            ("MAX", Side::Right),
+            ("DELAYS", Align::Left),
+            ("P50", Align::Right),
+            ("P90", Align::Right),
+            ("P99", Align::Right),
+            ("MAX", Align::Right),
         ]);
-        for (what, delays) in
-            [("a request, from connecting", &self.requests), (self.since(), &self.each_client)]
+        for (label, delays) in
+            [("a request, from connecting", &self.request_latencies), (self.completion_label(), &self.completion_times)]
         {
             let [p50, p90, p99, _, max] = delays.cells();
-            table.row([what.into(), p50, p90, p99, max]);
+            table.add_row([label.into(), p50, p90, p99, max]);
         }
         text.push('\n');
         text.push_str(&table.render(style));
         text
     }
 
-    fn since(&self) -> &'static str {
+    fn completion_label(&self) -> &'static str {
         match self.processes {
             true => "a client's end, from the start of all, its own included",
             false => "a client's end, from the start of all",
@@ -255,34 +255,34 @@ impl Figures {
     }
 
     fn json(&self) -> Value {
-        let old = OLD.map(|(what, seconds)| {
-            json!({ "what": what, "clients": OLD_CLIENTS, "requests": OLD_CLIENTS * REQUESTS, "seconds": seconds })
+        let baselines = BASELINES.map(|(label, seconds)| {
+            json!({ "what": label, "clients": BASELINE_CLIENTS, "requests": BASELINE_CLIENTS * REQUESTS_PER_CLIENT, "seconds": seconds })
         });
         json!({
             "clients": self.clients,
             "processes": self.processes,
-            "requests": self.clients * REQUESTS,
+            "requests": self.clients * REQUESTS_PER_CLIENT,
             "failed": self.failed(),
-            "seconds": round(self.time.as_secs_f64(), 6),
-            "requests_per_s": a_second(self.right, self.time).map(|rate| round(rate, 1)),
-            "request_us": self.requests.json(),
-            "client_us": self.each_client.json(),
-            "first_failure": self.wrong.first().map(|(_, why)| why),
-            "old": old,
+            "seconds": round(self.elapsed.as_secs_f64(), 6),
+            "requests_per_s": per_second(self.succeeded, self.elapsed).map(|rate| round(rate, 1)),
+            "request_us": self.request_latencies.json(),
+            "client_us": self.completion_times.json(),
+            "first_failure": self.failures.first().map(|(_, message)| message),
+            "old": baselines,
         })
     }
 
     /// What failed makes the command fail: as the first failure did, where nothing was answered at all.
-    fn trouble(&self) -> Option<Failure> {
-        let (code, why) = self.wrong.first()?;
+    fn failure(&self) -> Option<Failure> {
+        let (code, first_error) = self.failures.first()?;
         let message = format!(
-            "{} of {} requests failed; the first: {why}",
-            grouped(self.failed()),
-            grouped(self.clients * REQUESTS)
+            "{} of {} requests failed; the first: {first_error}",
+            format_count(self.failed()),
+            format_count(self.clients * REQUESTS_PER_CLIENT)
         );
-        let exits = [Exit::Usage, Exit::NoConnection, Exit::TimeLimit];
-        let exit = exits.into_iter().find(|exit| self.right == 0 && *exit as u8 == *code);
-        Some(Failure::new(exit.unwrap_or(Exit::Refused), message))
+        let exits = [Exit::Usage, Exit::NoConnection, Exit::Timeout];
+        let exit = exits.into_iter().find(|exit| self.succeeded == 0 && *exit as u8 == *code);
+        Some(Failure::new(exit.unwrap_or(Exit::Rejected), message))
     }
 }
 
@@ -290,25 +290,25 @@ impl Figures {
 mod tests {
     use super::*;
 
-    fn run_of(right: u64, wrong: Vec<(u8, String)>) -> Figures {
-        let mut requests = Delays::new();
-        (1..=100).for_each(|ms| requests.record(Duration::from_millis(ms)));
-        let time = Duration::from_millis(500);
-        Figures {
+    fn sample_report(succeeded: u64, failures: Vec<(u8, String)>) -> Report {
+        let mut request_latencies = Latencies::new();
+        (1..=100).for_each(|ms| request_latencies.record(Duration::from_millis(ms)));
+        let elapsed = Duration::from_millis(500);
+        Report {
             clients: 100,
             processes: false,
-            time,
-            each_client: requests.clone(),
-            requests,
-            right,
-            wrong,
+            elapsed,
+            completion_times: request_latencies.clone(),
+            request_latencies,
+            succeeded,
+            failures,
         }
     }
 
     #[test]
-    fn the_old_figures_stand_beside() {
+    fn report_includes_baselines() {
         assert_eq!(
-            run_of(400, Vec::new()).text(Style::PLAIN),
+            sample_report(400, Vec::new()).text(Style::PLAIN),
             "                          CLIENTS  REQUESTS  FAILED  SECONDS  REQUESTS/S\n\
              this run, in one process      100       400       0    0.500         800\n\
              the old server at first        10        40       0   24.059           2\n\
@@ -318,19 +318,19 @@ mod tests {
              a request, from connecting             50.0 ms  90.0 ms  99.0 ms  100 ms\n\
              a client's end, from the start of all  50.0 ms  90.0 ms  99.0 ms  100 ms\n"
         );
-        let json = run_of(400, Vec::new()).json();
+        let json = sample_report(400, Vec::new()).json();
         assert_eq!((&json["failed"], &json["requests_per_s"]), (&0.into(), &800.0.into()));
         assert_eq!(json["old"][1]["seconds"], 0.059);
     }
 
     #[test]
-    fn a_failure_is_told_and_nothing_at_all_is_no_connection() {
-        let wrong = |code: Exit| vec![(code as u8, "it is gone".to_owned())];
-        assert!(run_of(400, Vec::new()).trouble().is_none());
-        let some = run_of(399, wrong(Exit::NoConnection)).trouble().expect("a failure");
-        assert_eq!(some.exit, Exit::Refused);
-        assert_eq!(some.message, "1 of 400 requests failed; the first: it is gone");
-        let all = run_of(0, wrong(Exit::NoConnection)).trouble().expect("a failure");
-        assert_eq!(all.exit, Exit::NoConnection);
+    fn exit_code_distinguishes_partial_from_total_failure() {
+        let failures = |code: Exit| vec![(code as u8, "it is gone".to_owned())];
+        assert!(sample_report(400, Vec::new()).failure().is_none());
+        let partial = sample_report(399, failures(Exit::NoConnection)).failure().expect("a failure");
+        assert_eq!(partial.exit, Exit::Rejected);
+        assert_eq!(partial.message, "1 of 400 requests failed; the first: it is gone");
+        let total = sample_report(0, failures(Exit::NoConnection)).failure().expect("a failure");
+        assert_eq!(total.exit, Exit::NoConnection);
     }
 }

@@ -7,21 +7,21 @@ mod life;
 mod start;
 mod wire;
 
-use super::connection::{at_help, find};
-use crate::connect::{with_port, Globals};
+use super::connection::{at_help, select_address};
+use crate::connect::{with_default_port, Globals};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use clap::{Args, Subcommand};
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::legacy::BLOB;
 use serde_json::value::RawValue;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
-use wire::{whole_number, Framing, Request, Server};
+use wire::{parse_integer, Framing, Request, Endpoint};
 
 /// How long each step of a request may take, unless `--timeout` says otherwise. A guess: the longest
 /// permitted request takes far less, and many may be in front of it.
-const PATIENCE: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Send requests in the blob protocol, or run a server for it
 #[derive(Debug, Args)]
@@ -43,11 +43,11 @@ pub struct BlobArgs {
     #[arg(long, global = true)]
     bare: bool,
     #[command(subcommand)]
-    kind: Kind,
+    command: BlobCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Kind {
+enum BlobCommand {
     /// Print the prime factors of a number
     #[command(after_help = "\
 Examples:
@@ -55,7 +55,7 @@ Examples:
   hubbub legacy blob factor 18446744073709551557 --at 127.0.0.1:9500")]
     Factor {
         /// The number
-        #[arg(value_parser = whole_number, allow_negative_numbers = true)]
+        #[arg(value_parser = parse_integer, allow_negative_numbers = true)]
         number: String,
     },
     /// Tell whether a text is a palindrome; white space does not count
@@ -75,7 +75,7 @@ Examples:
   hubbub legacy blob fibonacci 121212 | wc -c")]
     Fibonacci {
         /// Its index; the numbers of 0 and 1 are 0 and 1
-        #[arg(value_parser = whole_number, allow_negative_numbers = true)]
+        #[arg(value_parser = parse_integer, allow_negative_numbers = true)]
         index: String,
     },
     /// Send one request of each kind, and log what is sent and received
@@ -111,48 +111,48 @@ Examples:
 /// `hubbub legacy blob`
 pub async fn run(globals: &Globals, args: BlobArgs) -> Result<Exit, Failure> {
     let at = args.at.as_deref();
-    let framing = if args.bare { Framing::Bare } else { Framing::Length };
-    let limit = globals.timeout.unwrap_or(PATIENCE);
-    let server = async { Ok(Server { addr: find(at, &BLOB, limit).await?, framing, limit }) };
-    match args.kind {
-        Kind::Factor { number } => one(globals, &server.await?, Request::Factor(number)).await,
-        Kind::Palindrome { text } => one(globals, &server.await?, Request::Palindrome(text.join(" "))).await,
-        Kind::Fibonacci { index } => one(globals, &server.await?, Request::Fibonacci(index)).await,
-        Kind::Demo => demo::run(globals, &server.await?).await,
-        Kind::Busy(args) => busy::run(globals, args, server).await,
-        Kind::BusyClient => busy::client(&server.await?).await,
-        Kind::Start(args) => start::run(globals, place(at)?, args).await,
-        Kind::Status => return life::status(globals, place(at)?),
-        Kind::Shutdown => life::shutdown(globals, place(at)?).await,
-        Kind::InSession(args) => Err(start::in_session(args)),
+    let framing = if args.bare { Framing::Bare } else { Framing::LengthPrefixed };
+    let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
+    let server = async { Ok(Endpoint { addr: select_address(at, &BLOB, timeout).await?, framing, timeout }) };
+    match args.command {
+        BlobCommand::Factor { number } => send_and_print(globals, &server.await?, Request::Factor(number)).await,
+        BlobCommand::Palindrome { text } => send_and_print(globals, &server.await?, Request::Palindrome(text.join(" "))).await,
+        BlobCommand::Fibonacci { index } => send_and_print(globals, &server.await?, Request::Fibonacci(index)).await,
+        BlobCommand::Demo => demo::run(globals, &server.await?).await,
+        BlobCommand::Busy(args) => busy::run(globals, args, server).await,
+        BlobCommand::BusyClient => busy::run_child(&server.await?).await,
+        BlobCommand::Start(args) => start::run(globals, resolve_listen_addr(at)?, args).await,
+        BlobCommand::Status => return life::status(globals, resolve_listen_addr(at)?),
+        BlobCommand::Shutdown => life::shutdown(globals, resolve_listen_addr(at)?).await,
+        BlobCommand::InSession(args) => Err(start::exec_in_new_session(args)),
     }?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// The address of a server that need not be there: it is compared, or told to a new server. If a name has
 /// several, the first of IPv4, where the default is.
-fn place(at: Option<&str>) -> Result<Option<SocketAddr>, Failure> {
+fn resolve_listen_addr(at: Option<&str>) -> Result<Option<SocketAddr>, Failure> {
     let Some(at) = at else { return Ok(None) };
     let port = BLOB.port;
-    let found: Vec<SocketAddr> =
-        with_port(at, port).to_socket_addrs().map_or_else(|_| Vec::new(), Iterator::collect);
-    let first = found.iter().find(|addr| addr.is_ipv4()).or(found.first()).copied();
+    let addrs: Vec<SocketAddr> =
+        with_default_port(at, port).to_socket_addrs().map_or_else(|_| Vec::new(), Iterator::collect);
+    let first = addrs.iter().find(|addr| addr.is_ipv4()).or(addrs.first()).copied();
     first.map(Some).ok_or_else(|| {
-        let right = format!("{}, localhost:{port} or {port}", BLOB.addr());
-        Failure::local(format!("--at: {} is not an address such as {right}", shown(at)))
+        let examples = format!("{}, localhost:{port} or {port}", BLOB.addr());
+        Failure::usage(format!("--at: {} is not an address such as {examples}", escape_text(at)))
     })
 }
 
 /// Sends one request and prints the response as it came; with `--json` without its spaces.
-async fn one(globals: &Globals, server: &Server, request: Request) -> Result<(), Failure> {
-    let answer = server.ask(&request.json()).await.map_err(|broken| broken.at(server.addr))?;
-    if let Some(refused) = wire::refusal(&answer) {
-        return Err(refused);
+async fn send_and_print(globals: &Globals, server: &Endpoint, request: Request) -> Result<(), Failure> {
+    let response = server.request(&request.json()).await.map_err(|error| error.into_failure(server.addr))?;
+    if let Some(failure) = wire::parse_error(&response) {
+        return Err(failure);
     }
     let mut out = Output::new();
     match globals.json {
-        true => out.json(&RawValue::from_string(answer).expect("the response was read as JSON"))?,
-        false => out.text(&format!("{}\n", shown(&answer)))?,
+        true => out.json(&RawValue::from_string(response).expect("the response was read as JSON"))?,
+        false => out.text(&format!("{}\n", escape_text(&response)))?,
     }
     out.flush()
 }

@@ -1,15 +1,15 @@
 //! `hubbub legacy blob start`: runs a `hubbubd` for the blob protocol in the background, in a session of its own,
 //! so that it outlives this command and its terminal. One such server runs at a time.
 
-use super::life::{servers, Server, BLOB};
-use crate::connect::{data_folder, Globals};
+use super::life::{find_servers, RunningServer, BLOB};
+use crate::connect::{default_data_dir, Globals};
 use crate::exit::{Exit, Failure};
-use crate::legacy::connection::{within, Broken};
-use crate::legacy::hubbubd::{cannot_use, find_program, serving, tail, PROGRAM};
-use crate::output::{aside, Output};
+use crate::legacy::connection::{with_timeout, RequestError};
+use crate::legacy::hubbubd::{path_failure, find_program, wait_until_ready, tail, PROGRAM};
+use crate::output::{print_notice, Output};
 use async_process::{Command, Stdio};
 use clap::Args;
-use hubbub_shared::run::Serving;
+use hubbub_shared::run::ReadyInfo;
 use nix::fcntl::{fcntl, FcntlArg, FdFlag};
 use rustix::fs::{flock, FlockOperation};
 use rustix::io::Errno;
@@ -25,15 +25,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Its log, in its data folder. The previous log is kept beside it, with `.old` after its name.
-const LOG: &str = "hubbubd.log";
+const LOG_FILE: &str = "hubbubd.log";
 /// The file in the data folder that `start` locks, so that two at the same moment run one after the other.
-const LOCK: &str = "start.lock";
+const LOCK_FILE: &str = "start.lock";
 /// The file in the data folder that appears when it serves.
-const READY: &str = "ready.json";
+const READY_FILE: &str = "ready.json";
 /// How long it may take to serve, unless `--timeout` says otherwise. It takes milliseconds.
-const PATIENCE: Duration = Duration::from_secs(15);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Variables that this server must not inherit: they say who another server is, what it serves and when it stops.
-const NOT_FOR_IT: &[&str] = &[
+const EXCLUDED_ENV_VARS: &[&str] = &[
     "HUBBUB_CONFIG",
     "HUBBUB_JOIN",
     "HUBBUB_LAN",
@@ -78,34 +78,34 @@ pub struct SessionArgs {
 
 /// `hubbub legacy blob start`
 pub async fn run(globals: &Globals, at: Option<SocketAddr>, args: StartArgs) -> Result<(), Failure> {
-    if let Some(server) = servers(globals).first() {
-        return Err(already(server));
+    if let Some(server) = find_servers(globals).first() {
+        return Err(already_running(server));
     }
-    let limit = globals.timeout.unwrap_or(PATIENCE);
+    let timeout = globals.timeout.unwrap_or(STARTUP_TIMEOUT);
     let program = find_program(args.hubbubd.as_deref())?;
     let data_dir = match &globals.data_dir {
-        Some(given) => given.clone(),
-        None => data_folder(|key| std::env::var_os(key)).map(|usual| usual.join(BLOB)).ok_or_else(|| {
-            Failure::local("neither XDG_DATA_HOME nor HOME is set: name the server's folder with --data-dir")
+        Some(dir) => dir.clone(),
+        None => default_data_dir(|key| std::env::var_os(key)).map(|base| base.join(BLOB)).ok_or_else(|| {
+            Failure::usage("neither XDG_DATA_HOME nor HOME is set: name the server's folder with --data-dir")
         })?,
     };
-    let data_dir = std::path::absolute(&data_dir).map_err(|error| cannot_use(&data_dir, error))?;
+    let data_dir = std::path::absolute(&data_dir).map_err(|error| path_failure(&data_dir, error))?;
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(&data_dir)
-        .map_err(|error| cannot_use(&data_dir, error))?;
-    let _alone = alone(&data_dir.join(LOCK), limit).await?;
-    if let Some(server) = servers(globals).first() {
-        return Err(already(server));
+        .map_err(|error| path_failure(&data_dir, error))?;
+    let _lock = acquire_start_lock(&data_dir.join(LOCK_FILE), timeout).await?;
+    if let Some(server) = find_servers(globals).first() {
+        return Err(already_running(server));
     }
-    let (ready, log_path) = (data_dir.join(READY), data_dir.join(LOG));
-    match fs::remove_file(&ready) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(cannot_use(&ready, error)),
+    let (ready_file, log_path) = (data_dir.join(READY_FILE), data_dir.join(LOG_FILE));
+    match fs::remove_file(&ready_file) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(path_failure(&ready_file, error)),
         _ => {}
     }
-    let log = new_log(&log_path).map_err(|error| cannot_use(&log_path, error))?;
-    let mut command = in_background(&program, log).map_err(|error| cannot_use(&log_path, error))?;
+    let log = rotate_log(&log_path).map_err(|error| path_failure(&log_path, error))?;
+    let mut command = detached_command(&program, log).map_err(|error| path_failure(&log_path, error))?;
     let protocol = at.map_or(BLOB.to_owned(), |addr| format!("{BLOB}={addr}"));
     command.args(["--name", BLOB, "--cluster", BLOB, "--legacy", &protocol]);
     command.args(["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--log-format", "text"]);
@@ -113,60 +113,60 @@ pub async fn run(globals: &Globals, at: Option<SocketAddr>, args: StartArgs) -> 
     if std::env::var_os("HUBBUB_LOG_LEVEL").is_none() {
         command.args(["--log-level", "warn"]);
     }
-    command.arg("--ready-file").arg(&ready).arg("--data-dir").arg(&data_dir);
+    command.arg("--ready-file").arg(&ready_file).arg("--data-dir").arg(&data_dir);
     if let Some(run_dir) = &globals.run_dir {
-        let run_dir = std::path::absolute(run_dir).map_err(|error| cannot_use(run_dir, error))?;
+        let run_dir = std::path::absolute(run_dir).map_err(|error| path_failure(run_dir, error))?;
         command.arg("--run-dir").arg(run_dir);
     }
     command.current_dir(&data_dir);
-    let mut child = command.spawn().map_err(|error| cannot_use(&program, error))?;
-    let why = match serving(&mut child, &ready, limit).await {
-        Ok(serving) => return started(globals, &serving, &log_path),
+    let mut child = command.spawn().map_err(|error| path_failure(&program, error))?;
+    let failure = match wait_until_ready(&mut child, &ready_file, timeout).await {
+        Ok(info) => return print_started(globals, &info, &log_path),
         Err(Some(status)) => {
-            let how = crate::exec::status_in_words(status);
-            Failure::new(Exit::Refused, format!("{PROGRAM} ended before it served, {how}"))
+            let exit_status = crate::exec::describe_status(status);
+            Failure::new(Exit::Rejected, format!("{PROGRAM} ended before it served, {exit_status}"))
         }
         Err(None) => {
             let _ = child.kill();
             // Until it has ended, it counts as a running server.
             let _ = child.status().await;
-            let limit = humantime::format_duration(limit);
-            Failure::time_limit(format!("{PROGRAM} was not ready after {limit} and was stopped"))
+            let timeout = humantime::format_duration(timeout);
+            Failure::timeout(format!("{PROGRAM} was not ready after {timeout} and was stopped"))
         }
     };
     // Somebody else may have started one at the same moment.
-    Err(servers(globals).first().map_or_else(|| with_log(why, &log_path), already))
+    Err(find_servers(globals).first().map_or_else(|| with_log_tail(failure, &log_path), already_running))
 }
 
-fn started(globals: &Globals, serving: &Serving, log: &Path) -> Result<(), Failure> {
-    let Some(addr) = serving.legacy.get(BLOB) else {
-        return Err(Failure::new(Exit::Refused, format!("this {PROGRAM} does not know the blob protocol")));
+fn print_started(globals: &Globals, info: &ReadyInfo, log: &Path) -> Result<(), Failure> {
+    let Some(addr) = info.legacy.get(BLOB) else {
+        return Err(Failure::new(Exit::Rejected, format!("this {PROGRAM} does not know the blob protocol")));
     };
     let mut out = Output::new();
     match globals.json {
-        true => out.text(&format!("{}\n", json!({ "pid": serving.pid, "address": addr, "log": log })))?,
-        false => out.text(&format!("blob server started: pid {}, {addr}\n", serving.pid))?,
+        true => out.text(&format!("{}\n", json!({ "pid": info.pid, "address": addr, "log": log })))?,
+        false => out.text(&format!("blob server started: pid {}, {addr}\n", info.pid))?,
     }
     out.flush()
 }
 
 /// `hubbub legacy blob in-session`: `start` runs it to give the server a session of its own. It returns only if
 /// that fails.
-pub fn in_session(args: SessionArgs) -> Failure {
+pub fn exec_in_new_session(args: SessionArgs) -> Failure {
     // This fails for the leader of a process group, which has no terminal here either way.
     let _ = rustix::process::setsid();
-    if let Err(error) = keep_from_children() {
-        return Failure::local(format!("cannot look at the descriptors of this process: {error}"));
+    if let Err(error) = set_cloexec_on_inherited_fds() {
+        return Failure::usage(format!("cannot look at the descriptors of this process: {error}"));
     }
-    let mut words = args.program.iter();
-    let program = words.next().map_or(OsStr::new(PROGRAM), OsString::as_os_str);
-    let error = std::process::Command::new(program).args(words).exec();
-    Failure::local(format!("cannot run {}: {error}", program.display()))
+    let mut argv = args.program.iter();
+    let program = argv.next().map_or(OsStr::new(PROGRAM), OsString::as_os_str);
+    let error = std::process::Command::new(program).args(argv).exec();
+    Failure::usage(format!("cannot run {}: {error}", program.display()))
 }
 
 /// Closes all descriptors but the first three when this process becomes the server. It may have inherited a lock,
 /// or a pipe that somebody reads to its end.
-fn keep_from_children() -> io::Result<()> {
+fn set_cloexec_on_inherited_fds() -> io::Result<()> {
     let names = fs::read_dir("/proc/self/fd")?.map(|entry| Ok(entry?.file_name()));
     for name in names.collect::<io::Result<Vec<_>>>()? {
         let Some(fd) = name.to_str().and_then(|name| name.parse::<RawFd>().ok()).filter(|fd| *fd > 2) else {
@@ -181,42 +181,42 @@ fn keep_from_children() -> io::Result<()> {
     Ok(())
 }
 
-fn already(server: &Server) -> Failure {
-    let place = server.place();
-    let whose = match server.is_own() {
+fn already_running(server: &RunningServer) -> Failure {
+    let location = server.pid_and_addr();
+    let suffix = match server.is_managed() {
         true => String::new(),
-        false => format!(" (the hub {})", server.run.serving.name),
+        false => format!(" (the hub {})", server.run_file.ready.name),
     };
-    Failure::new(Exit::Refused, format!("already running: {place}{whose}"))
+    Failure::new(Exit::Rejected, format!("already running: {location}{suffix}"))
 }
 
 /// Waits until no other `start` uses this folder. The lock lasts as long as the file is open.
-async fn alone(path: &Path, limit: Duration) -> Result<File, Failure> {
+async fn acquire_start_lock(path: &Path, timeout: Duration) -> Result<File, Failure> {
     let opened = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path);
-    let file = opened.map_err(|error| cannot_use(path, error))?;
+    let file = opened.map_err(|error| path_failure(path, error))?;
     let lock = async_std::task::spawn_blocking(move || loop {
         match flock(&file, FlockOperation::LockExclusive) {
             Err(Errno::INTR) => {}
-            answer => break answer.map(|()| file),
+            result => break result.map(|()| file),
         }
     });
-    within(limit, async { lock.await.map_err(|errno| Broken::Io(errno.into())) }).await.map_err(|broken| {
-        match broken {
-            Broken::TimeLimit(limit) => Failure::time_limit(format!(
+    with_timeout(timeout, async { lock.await.map_err(|errno| RequestError::Io(errno.into())) }).await.map_err(|error| {
+        match error {
+            RequestError::Timeout(timeout) => Failure::timeout(format!(
                 "another `hubbub legacy blob start` has held {} for {}",
                 path.display(),
-                humantime::format_duration(limit)
+                humantime::format_duration(timeout)
             )),
-            broken => broken.at(path.display()),
+            error => error.into_failure(path.display()),
         }
     })
 }
 
 /// The command without the server's own arguments: this program, which becomes the server.
-fn in_background(program: &Path, log: File) -> io::Result<Command> {
+fn detached_command(program: &Path, log: File) -> io::Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["legacy", "blob", "in-session", "--"]).arg(program);
-    for variable in NOT_FOR_IT {
+    for variable in EXCLUDED_ENV_VARS {
         command.env_remove(variable);
     }
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
@@ -224,7 +224,7 @@ fn in_background(program: &Path, log: File) -> io::Result<Command> {
 }
 
 /// A new log; the previous one is kept beside it.
-fn new_log(path: &Path) -> io::Result<File> {
+fn rotate_log(path: &Path) -> io::Result<File> {
     let mut old = path.as_os_str().to_owned();
     old.push(".old");
     match fs::rename(path, &old) {
@@ -235,11 +235,11 @@ fn new_log(path: &Path) -> io::Result<File> {
 }
 
 /// Shows the end of the server's log, and adds the log's path to the message.
-fn with_log(why: Failure, log: &Path) -> Failure {
+fn with_log_tail(failure: Failure, log: &Path) -> Failure {
     let lines = tail(log).unwrap_or_default();
-    lines.iter().for_each(|line| aside(line));
-    let what = if lines.is_empty() { "it wrote nothing to" } else { "above is the end of" };
-    Failure { message: format!("{}; {what} {}", why.message, log.display()), ..why }
+    lines.iter().for_each(|line| print_notice(line));
+    let note = if lines.is_empty() { "it wrote nothing to" } else { "above is the end of" };
+    Failure { message: format!("{}; {note} {}", failure.message, log.display()), ..failure }
 }
 
 #[cfg(test)]
@@ -248,12 +248,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_previous_log_is_kept() {
+    fn rotation_preserves_previous_log() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(LOG);
-        drop(new_log(&path).unwrap());
+        let path = dir.path().join(LOG_FILE);
+        drop(rotate_log(&path).unwrap());
         fs::write(&path, "one run").unwrap();
-        drop(new_log(&path).unwrap());
+        drop(rotate_log(&path).unwrap());
         assert_eq!(fs::read_to_string(&path).unwrap(), "");
         assert_eq!(fs::read_to_string(dir.path().join("hubbubd.log.old")).unwrap(), "one run");
     }

@@ -1,8 +1,8 @@
 //! The blob protocol from the client's side: a request, its framing, and one response of bounded length. One
-//! connection carries one request. Reading a response is pure; [`Talk`] has the connection.
+//! connection carries one request. Reading a response is pure; [`Connection`] has the connection.
 
 use crate::exit::{Exit, Failure};
-use crate::legacy::connection::{within, Broken};
+use crate::legacy::connection::{with_timeout, RequestError};
 use async_io::Async;
 use futures::{AsyncReadExt, AsyncWriteExt};
 use serde::Deserialize;
@@ -11,9 +11,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 /// Bytes of an answer at most. A guess with much room: the millionth Fibonacci number has 208,988 digits.
-pub const MAX_ANSWER: usize = 16 << 20;
+pub const MAX_RESPONSE_LEN: usize = 16 << 20;
 /// Bytes read at once.
-const CHUNK: usize = 8 << 10;
+const READ_BUFFER_SIZE: usize = 8 << 10;
 
 /// A request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,13 +31,13 @@ impl Request {
     pub fn json(&self) -> String {
         match self {
             Request::Factor(number) => format!("{{\"factor\": {number}}}"),
-            Request::Palindrome(text) => format!("{{\"palindrome\": {}}}", in_ascii(text)),
+            Request::Palindrome(text) => format!("{{\"palindrome\": {}}}", quote_ascii(text)),
             Request::Fibonacci(number) => format!("{{\"fibonacci\": {number}}}"),
         }
     }
 }
 
-fn in_ascii(text: &str) -> String {
+fn quote_ascii(text: &str) -> String {
     let quoted = serde_json::Value::from(text).to_string();
     let mut out = String::with_capacity(quoted.len());
     let mut utf16 = [0; 2];
@@ -53,7 +53,7 @@ fn in_ascii(text: &str) -> String {
 }
 
 /// A whole number as JSON has it: without zeros before it.
-pub fn whole_number(text: &str) -> Result<String, String> {
+pub fn parse_integer(text: &str) -> Result<String, String> {
     let (sign, digits) = text.strip_prefix('-').map_or(("", text), |digits| ("-", digits));
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err("try a whole number such as 75".into());
@@ -66,58 +66,58 @@ pub fn whole_number(text: &str) -> Result<String, String> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Framing {
     /// Four bytes of length, the lowest first.
-    Length,
+    LengthPrefixed,
     /// JSON alone; an answer ends with its line.
     Bare,
 }
 
 /// An answer on its way.
 #[derive(Debug)]
-struct Incoming {
+struct ResponseDecoder {
     framing: Framing,
     bytes: Vec<u8>,
 }
 
-impl Incoming {
+impl ResponseDecoder {
     fn new(framing: Framing) -> Self {
-        Incoming { framing, bytes: Vec::new() }
+        ResponseDecoder { framing, bytes: Vec::new() }
     }
 
     /// Takes what has come; the answer, when it is whole. Only what is there takes memory, whatever
     /// length is announced.
-    fn take(&mut self, bytes: &[u8]) -> Result<Option<String>, String> {
-        let before = self.bytes.len();
+    fn feed(&mut self, bytes: &[u8]) -> Result<Option<String>, String> {
+        let offset = self.bytes.len();
         self.bytes.extend_from_slice(bytes);
         match self.framing {
-            Framing::Length => {
+            Framing::LengthPrefixed => {
                 let Some((head, body)) = self.bytes.split_first_chunk::<4>() else { return Ok(None) };
-                let announced = u32::from_le_bytes(*head) as usize;
-                if announced > MAX_ANSWER {
+                let declared = u32::from_le_bytes(*head) as usize;
+                if declared > MAX_RESPONSE_LEN {
                     return Err(format!(
-                        "it announces {announced} bytes; {MAX_ANSWER} are the most that is read"
+                        "it announces {declared} bytes; {MAX_RESPONSE_LEN} are the most that is read"
                     ));
                 }
                 match body.len() {
-                    have if have < announced => Ok(None),
-                    have if have == announced => text(body).map(Some),
-                    _ => Err(format!("it goes on after the {announced} bytes that it announced")),
+                    len if len < declared => Ok(None),
+                    len if len == declared => validate_json(body).map(Some),
+                    _ => Err(format!("it goes on after the {declared} bytes that it announced")),
                 }
             }
             // The end was not in what came before.
             Framing::Bare => match memchr::memchr(b'\n', bytes) {
-                Some(end) if end + 1 == bytes.len() => text(&self.bytes[..before + end]).map(Some),
+                Some(end) if end + 1 == bytes.len() => validate_json(&self.bytes[..offset + end]).map(Some),
                 Some(_) => Err("it goes on after its line".into()),
-                None if self.bytes.len() > MAX_ANSWER => Err(format!("it is longer than {MAX_ANSWER} bytes")),
+                None if self.bytes.len() > MAX_RESPONSE_LEN => Err(format!("it is longer than {MAX_RESPONSE_LEN} bytes")),
                 None => Ok(None),
             },
         }
     }
 
     /// The connection has ended before the answer has.
-    fn cut_off(&self) -> String {
+    fn truncation_message(&self) -> String {
         match (self.framing, self.bytes.split_first_chunk::<4>()) {
             (_, None) if self.bytes.is_empty() => "it closed the connection without an answer".into(),
-            (Framing::Length, Some((head, body))) => {
+            (Framing::LengthPrefixed, Some((head, body))) => {
                 format!("its answer ends after {} of {} bytes", body.len(), u32::from_le_bytes(*head))
             }
             _ => format!("its answer ends after {} bytes", self.bytes.len()),
@@ -125,8 +125,8 @@ impl Incoming {
     }
 }
 
-fn text(answer: &[u8]) -> Result<String, String> {
-    let text = std::str::from_utf8(answer).map_err(|_| "its answer is not UTF-8".to_owned())?;
+fn validate_json(response: &[u8]) -> Result<String, String> {
+    let text = std::str::from_utf8(response).map_err(|_| "its answer is not UTF-8".to_owned())?;
     match serde_json::from_str::<&RawValue>(text) {
         Ok(_) => Ok(text.to_owned()),
         Err(error) => Err(format!("its answer is no JSON: {error}")),
@@ -134,77 +134,77 @@ fn text(answer: &[u8]) -> Result<String, String> {
 }
 
 /// The server's refusal, if the response is one.
-pub fn refusal(answer: &str) -> Option<Failure> {
+pub fn parse_error(response: &str) -> Option<Failure> {
     #[derive(Deserialize)]
-    struct Refused {
+    struct ErrorResponse {
         error: String,
     }
-    let refused = answer.starts_with('{').then(|| serde_json::from_str::<Refused>(answer).ok()).flatten()?;
-    Some(Failure::new(Exit::Refused, refused.error))
+    let parsed = response.starts_with('{').then(|| serde_json::from_str::<ErrorResponse>(response).ok()).flatten()?;
+    Some(Failure::new(Exit::Rejected, parsed.error))
 }
 
 /// A server of the blob protocol, and how to talk to it.
 #[derive(Debug, Clone, Copy)]
-pub struct Server {
+pub struct Endpoint {
     /// Where it is.
     pub addr: SocketAddr,
     /// How requests are framed.
     pub framing: Framing,
     /// For each step: to connect, to send, to answer.
-    pub limit: Duration,
+    pub timeout: Duration,
 }
 
 /// One request and its answer.
-pub struct Talk {
+pub struct Connection {
     stream: Async<TcpStream>,
-    server: Server,
+    endpoint: Endpoint,
 }
 
-impl Server {
+impl Endpoint {
     /// Connects.
-    pub async fn open(&self) -> Result<Talk, Broken> {
+    pub async fn connect(&self) -> Result<Connection, RequestError> {
         let connect = async { Ok(Async::<TcpStream>::connect(self.addr).await?) };
-        Ok(Talk { stream: within(self.limit, connect).await?, server: *self })
+        Ok(Connection { stream: with_timeout(self.timeout, connect).await?, endpoint: *self })
     }
 
     /// Sends a request on a new connection, and reads the response.
-    pub async fn ask(&self, request: &str) -> Result<String, Broken> {
-        let mut talk = self.open().await?;
-        talk.send(request).await?;
-        talk.receive().await
+    pub async fn request(&self, request: &str) -> Result<String, RequestError> {
+        let mut connection = self.connect().await?;
+        connection.send(request).await?;
+        connection.receive().await
     }
 }
 
-impl Talk {
+impl Connection {
     /// Sends the request.
-    pub async fn send(&mut self, request: &str) -> Result<(), Broken> {
+    pub async fn send(&mut self, request: &str) -> Result<(), RequestError> {
         let mut bytes = Vec::with_capacity(4 + request.len());
-        if self.server.framing == Framing::Length {
+        if self.endpoint.framing == Framing::LengthPrefixed {
             let length =
-                u32::try_from(request.len()).map_err(|_| Broken::Wrong("the request is too long".into()))?;
+                u32::try_from(request.len()).map_err(|_| RequestError::Protocol("the request is too long".into()))?;
             bytes.extend_from_slice(&length.to_le_bytes());
         }
         bytes.extend_from_slice(request.as_bytes());
-        within(self.server.limit, async { Ok(self.stream.write_all(&bytes).await?) }).await
+        with_timeout(self.endpoint.timeout, async { Ok(self.stream.write_all(&bytes).await?) }).await
     }
 
     /// Reads the answer. The connection is of no use after it.
-    pub async fn receive(self) -> Result<String, Broken> {
-        let Talk { mut stream, server } = self;
-        let read = async {
-            let mut incoming = Incoming::new(server.framing);
-            let mut buffer = vec![0; CHUNK];
+    pub async fn receive(self) -> Result<String, RequestError> {
+        let Connection { mut stream, endpoint } = self;
+        let read_response = async {
+            let mut decoder = ResponseDecoder::new(endpoint.framing);
+            let mut buffer = vec![0; READ_BUFFER_SIZE];
             loop {
                 let read = stream.read(&mut buffer).await?;
                 if read == 0 {
-                    return Err(Broken::Cut(incoming.cut_off()));
+                    return Err(RequestError::Truncated(decoder.truncation_message()));
                 }
-                if let Some(answer) = incoming.take(&buffer[..read]).map_err(Broken::Wrong)? {
-                    return Ok(answer);
+                if let Some(response) = decoder.feed(&buffer[..read]).map_err(RequestError::Protocol)? {
+                    return Ok(response);
                 }
             }
         };
-        within(server.limit, read).await
+        with_timeout(endpoint.timeout, read_response).await
     }
 }
 
@@ -214,12 +214,12 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
 
-    fn framed(answer: &[u8]) -> Vec<u8> {
-        [&(answer.len() as u32).to_le_bytes(), answer].concat()
+    fn framed(response: &[u8]) -> Vec<u8> {
+        [&(response.len() as u32).to_le_bytes(), response].concat()
     }
 
     #[test]
-    fn requests_are_spaced_as_the_old_clients_had_them() {
+    fn request_encoding_matches_original_clients() {
         assert_eq!(Request::Factor("75".into()).json(), "{\"factor\": 75}");
         assert_eq!(Request::Factor("75".into()).json().len(), 14);
         assert_eq!(
@@ -234,66 +234,66 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_whole() {
-        for (typed, meant) in [("75", "75"), ("0075", "75"), ("0", "0"), ("-0", "0"), ("-3", "-3")] {
-            assert_eq!(whole_number(typed).as_deref(), Ok(meant));
+    fn integers_are_validated_and_normalized() {
+        for (input, expected) in [("75", "75"), ("0075", "75"), ("0", "0"), ("-0", "0"), ("-3", "-3")] {
+            assert_eq!(parse_integer(input).as_deref(), Ok(expected));
         }
         let long = "9".repeat(100);
-        assert_eq!(whole_number(&long), Ok(long.clone()));
-        for wrong in ["", "-", "7.5", "1e3", "seven", "+7", "٣"] {
-            assert!(whole_number(wrong).is_err(), "{wrong}");
+        assert_eq!(parse_integer(&long), Ok(long.clone()));
+        for invalid in ["", "-", "7.5", "1e3", "seven", "+7", "٣"] {
+            assert!(parse_integer(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn an_answer_is_whole_wherever_it_is_cut() {
-        let whole = framed(b"[3, 5, 5]");
-        for cut in 0..whole.len() {
-            let mut incoming = Incoming::new(Framing::Length);
-            assert_eq!(incoming.take(&whole[..cut]), Ok(None));
-            assert_eq!(incoming.take(&whole[cut..]), Ok(Some("[3, 5, 5]".into())));
+    fn response_is_decoded_at_any_split_point() {
+        let encoded = framed(b"[3, 5, 5]");
+        for split in 0..encoded.len() {
+            let mut decoder = ResponseDecoder::new(Framing::LengthPrefixed);
+            assert_eq!(decoder.feed(&encoded[..split]), Ok(None));
+            assert_eq!(decoder.feed(&encoded[split..]), Ok(Some("[3, 5, 5]".into())));
         }
-        let mut bare = Incoming::new(Framing::Bare);
-        assert_eq!(bare.take(b"[3, 5,"), Ok(None));
-        assert_eq!(bare.take(b" 5]\n"), Ok(Some("[3, 5, 5]".into())));
+        let mut bare = ResponseDecoder::new(Framing::Bare);
+        assert_eq!(bare.feed(b"[3, 5,"), Ok(None));
+        assert_eq!(bare.feed(b" 5]\n"), Ok(Some("[3, 5, 5]".into())));
     }
 
     proptest! {
         #[test]
-        fn any_pieces_are_the_same_answer(words in vec(".{0,20}", 0..20), sizes in vec(1_usize..30, 1..40)) {
+        fn decoding_is_independent_of_chunking(words in vec(".{0,20}", 0..20), sizes in vec(1_usize..30, 1..40)) {
             let json = serde_json::to_string(&words).expect("texts become JSON");
-            for (framing, whole) in [
-                (Framing::Length, framed(json.as_bytes())),
+            for (framing, encoded) in [
+                (Framing::LengthPrefixed, framed(json.as_bytes())),
                 (Framing::Bare, format!("{json}\n").into_bytes()),
             ] {
-                let (mut incoming, mut rest) = (Incoming::new(framing), &whole[..]);
+                let (mut decoder, mut rest) = (ResponseDecoder::new(framing), &encoded[..]);
                 let mut sizes = sizes.iter().cycle();
                 loop {
-                    let (piece, left) = rest.split_at(rest.len().min(*sizes.next().expect("they repeat")));
-                    rest = left;
-                    let taken = incoming.take(piece);
+                    let (chunk, tail) = rest.split_at(rest.len().min(*sizes.next().expect("they repeat")));
+                    rest = tail;
+                    let result = decoder.feed(chunk);
                     if rest.is_empty() {
-                        prop_assert_eq!(taken, Ok(Some(json.clone())));
+                        prop_assert_eq!(result, Ok(Some(json.clone())));
                         break;
                     }
-                    prop_assert_eq!(taken, Ok(None));
-                    prop_assert!(incoming.cut_off().contains("ends after"));
+                    prop_assert_eq!(result, Ok(None));
+                    prop_assert!(decoder.truncation_message().contains("ends after"));
                 }
             }
         }
 
         #[test]
-        fn whatever_comes_is_an_answer_or_told(pieces in vec(vec(any::<u8>(), 0..20), 0..10), bare: bool) {
-            let mut incoming = Incoming::new(if bare { Framing::Bare } else { Framing::Length });
-            for piece in pieces {
-                match incoming.take(&piece) {
+        fn arbitrary_input_yields_json_or_error(chunks in vec(vec(any::<u8>(), 0..20), 0..10), bare: bool) {
+            let mut decoder = ResponseDecoder::new(if bare { Framing::Bare } else { Framing::LengthPrefixed });
+            for chunk in chunks {
+                match decoder.feed(&chunk) {
                     Ok(None) => {}
-                    Ok(Some(answer)) => {
-                        prop_assert!(serde_json::from_str::<serde_json::Value>(&answer).is_ok());
+                    Ok(Some(response)) => {
+                        prop_assert!(serde_json::from_str::<serde_json::Value>(&response).is_ok());
                         break;
                     }
-                    Err(why) => {
-                        prop_assert!(!why.is_empty());
+                    Err(message) => {
+                        prop_assert!(!message.is_empty());
                         break;
                     }
                 }
@@ -302,34 +302,34 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_answer_is_told() {
-        let told = |framing, bytes: &[u8]| Incoming::new(framing).take(bytes).expect_err("no answer");
-        let huge = told(Framing::Length, &[0xff; 4]);
-        assert!(huge.contains("4294967295") && huge.contains(&MAX_ANSWER.to_string()), "{huge}");
-        assert!(told(Framing::Length, &[framed(b"1"), vec![b'2']].concat()).contains("goes on"));
-        assert!(told(Framing::Length, &framed(b"[3, 5")).contains("no JSON"));
-        assert!(told(Framing::Length, &framed(b"")).contains("no JSON"));
-        assert!(told(Framing::Length, &framed(b"\xff")).contains("UTF-8"));
-        assert!(told(Framing::Bare, b"1\n2").contains("goes on"));
-        assert!(told(Framing::Bare, &vec![b'1'; MAX_ANSWER + 1]).contains("longer"));
+    fn malformed_responses_are_rejected() {
+        let error_for = |framing, bytes: &[u8]| ResponseDecoder::new(framing).feed(bytes).expect_err("no answer");
+        let huge = error_for(Framing::LengthPrefixed, &[0xff; 4]);
+        assert!(huge.contains("4294967295") && huge.contains(&MAX_RESPONSE_LEN.to_string()), "{huge}");
+        assert!(error_for(Framing::LengthPrefixed, &[framed(b"1"), vec![b'2']].concat()).contains("goes on"));
+        assert!(error_for(Framing::LengthPrefixed, &framed(b"[3, 5")).contains("no JSON"));
+        assert!(error_for(Framing::LengthPrefixed, &framed(b"")).contains("no JSON"));
+        assert!(error_for(Framing::LengthPrefixed, &framed(b"\xff")).contains("UTF-8"));
+        assert!(error_for(Framing::Bare, b"1\n2").contains("goes on"));
+        assert!(error_for(Framing::Bare, &vec![b'1'; MAX_RESPONSE_LEN + 1]).contains("longer"));
     }
 
     #[test]
-    fn a_claimed_length_takes_no_memory() {
-        let mut incoming = Incoming::new(Framing::Length);
-        assert_eq!(incoming.take(&(MAX_ANSWER as u32).to_le_bytes()), Ok(None));
-        assert!(incoming.bytes.capacity() < 1024);
-        assert_eq!(incoming.cut_off(), format!("its answer ends after 0 of {MAX_ANSWER} bytes"));
-        let nothing = Incoming::new(Framing::Length).cut_off();
-        assert_eq!(nothing, "it closed the connection without an answer");
+    fn declared_length_is_not_preallocated() {
+        let mut decoder = ResponseDecoder::new(Framing::LengthPrefixed);
+        assert_eq!(decoder.feed(&(MAX_RESPONSE_LEN as u32).to_le_bytes()), Ok(None));
+        assert!(decoder.bytes.capacity() < 1024);
+        assert_eq!(decoder.truncation_message(), format!("its answer ends after 0 of {MAX_RESPONSE_LEN} bytes"));
+        let message = ResponseDecoder::new(Framing::LengthPrefixed).truncation_message();
+        assert_eq!(message, "it closed the connection without an answer");
     }
 
     #[test]
-    fn a_refusal_is_an_object_with_an_error() {
-        let refused = refusal("{\"error\": \"invalid request\"}").expect("a refusal");
-        assert_eq!((refused.exit, refused.message.as_str()), (Exit::Refused, "invalid request"));
-        for answer in ["[3, 5, 5]", "true", "144", "{\"error\": 1}", "{}"] {
-            assert!(refusal(answer).is_none(), "{answer}");
+    fn only_error_objects_are_failures() {
+        let failure = parse_error("{\"error\": \"invalid request\"}").expect("a refusal");
+        assert_eq!((failure.exit, failure.message.as_str()), (Exit::Rejected, "invalid request"));
+        for response in ["[3, 5, 5]", "true", "144", "{\"error\": 1}", "{}"] {
+            assert!(parse_error(response).is_none(), "{response}");
         }
     }
 }

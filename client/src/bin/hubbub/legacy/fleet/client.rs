@@ -1,35 +1,35 @@
 //! `hubbub legacy fleet client`: one client of a test fleet. Another process writes the files, so that a slow disk
 //! never keeps this one from talking to the coordinator.
 
-use super::early::{local, signals, unless_stopped, Early};
-use super::folder::{self, Folder};
-use super::measure::{Measured, Sample};
+use super::early::{local_error, stop_signals, interruptible, Abort};
+use super::folder::{self, WorkDir};
+use super::measure::{ProcessMonitor, Sample};
 use super::plan::{Plan, MB};
-use super::process::{hangs, Progress, Writer, LAST_WRITE};
+use super::process::{hang_error, Progress, WriterProcess, WRITER_GRACE_PERIOD};
 use super::wire::{Coordinator, Stage};
-use crate::board::{bar, part, Board, REFRESH};
+use crate::board::{bar, elapsed_fraction, StatusArea, REFRESH_INTERVAL};
 use crate::connect::Globals;
 use crate::exit::Failure;
-use crate::output::{aside, complain, Output};
-use crate::units::some_time;
+use crate::output::{print_notice, print_error, Output};
+use crate::units::parse_timeout;
 use async_io::Timer;
 use async_signal::Signals;
 use clap::Args;
 use futures::future::{select, Either};
 use futures::{select_biased, FutureExt};
-use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::escape::escape_text;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Between two heartbeats. The protocol's.
-const HEARTBEAT: Duration = Duration::from_secs(5);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// Between two looks at the writer. The protocol's.
-const STATS: Duration = Duration::from_secs(10);
+const STATS_INTERVAL: Duration = Duration::from_secs(10);
 /// How long connecting may take, and the coordinator to close after `done`, unless `--timeout` says
 /// otherwise: the client library's own limit.
-const PATIENCE: Duration = Duration::from_secs(5);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// After this time without an id the client says that it waits. A guess: beyond any network.
-const SAYS_IT_WAITS: Duration = Duration::from_millis(700);
+const QUEUED_NOTICE_DELAY: Duration = Duration::from_millis(700);
 
 /// Run one test client
 #[derive(Debug, Args)]
@@ -45,96 +45,96 @@ Exit codes: 2 wrong parameters, or a folder or disk that cannot be used; 3 no co
 away; 128 plus the signal's number after a signal.")]
 pub struct ClientArgs {
     /// How long to write, in seconds
-    #[arg(long, value_name = "SECONDS", default_value = "15", value_parser = some_time)]
+    #[arg(long, value_name = "SECONDS", default_value = "15", value_parser = parse_timeout)]
     runtime: Duration,
     /// Size of a chunk in MB, at least 10
-    #[arg(long, value_name = "MB", default_value = "10", value_parser = megabytes)]
+    #[arg(long, value_name = "MB", default_value = "10", value_parser = parse_megabytes)]
     chunk_size: f64,
     /// Size of a file in MB
-    #[arg(long, value_name = "MB", default_value = "50", value_parser = megabytes)]
+    #[arg(long, value_name = "MB", default_value = "50", value_parser = parse_megabytes)]
     file_size: f64,
     /// The folder to write in [default: the temporary directory]
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Print only the result
     #[arg(long, short = 'q')]
     quiet: bool,
 }
 
-fn megabytes(text: &str) -> Result<f64, String> {
+fn parse_megabytes(text: &str) -> Result<f64, String> {
     text.parse().map_err(|_| "try a number of MB, such as 10 or 12.5".to_owned())
 }
 
 /// `hubbub legacy fleet client`
-pub async fn run(globals: &Globals, at: Option<&str>, args: ClientArgs) -> Result<(), Early> {
-    let plan = Plan::new(args.runtime, args.chunk_size, args.file_size).map_err(local)?;
-    let mut signals = signals()?;
-    let within = args.dir.clone().unwrap_or_else(std::env::temp_dir);
-    let folder = own_folder(&within, &plan)?;
-    let mut writer = Writer::start(&folder, &plan)?;
-    let ended = work(globals, at, &args, &plan, &mut writer, &mut signals).await;
+pub async fn run(globals: &Globals, at: Option<&str>, args: ClientArgs) -> Result<(), Abort> {
+    let plan = Plan::new(args.runtime, args.chunk_size, args.file_size).map_err(local_error)?;
+    let mut signals = stop_signals()?;
+    let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
+    let dir = create_work_dir(&parent, &plan)?;
+    let mut writer = WriterProcess::spawn(&dir, &plan)?;
+    let result = run_test(globals, at, &args, &plan, &mut writer, &mut signals).await;
     // Whatever happened: nobody writes any more when the folder goes.
     match writer.kill().await {
-        Ok(()) => drop(folder),
-        Err(why) => {
-            folder.leave();
-            if let Early::Failure(why) = why {
-                complain(&why.message);
+        Ok(()) => drop(dir),
+        Err(abort) => {
+            dir.leak();
+            if let Abort::Failure(failure) = abort {
+                print_error(&failure.message);
             }
         }
     }
-    let outcome = ended?;
+    let summary = result?;
     let mut out = Output::new();
     if globals.json {
-        out.text(&format!("{}\n", outcome.json()))?;
+        out.text(&format!("{}\n", summary.json()))?;
     } else {
-        out.text(&outcome.words(&plan))?;
+        out.text(&summary.text(&plan))?;
     }
     Ok(out.flush()?)
 }
 
 /// A folder in which there is room for two files.
-fn own_folder(within: &std::path::Path, plan: &Plan) -> Result<Folder, Early> {
-    let cannot = |error: std::io::Error| {
-        local(format!("cannot write in {}: {error}; name another folder with --dir", within.display()))
+fn create_work_dir(parent: &std::path::Path, plan: &Plan) -> Result<WorkDir, Abort> {
+    let write_error = |error: std::io::Error| {
+        local_error(format!("cannot write in {}: {error}; name another folder with --dir", parent.display()))
     };
-    let folder = Folder::make(within, folder::PREFIX).map_err(cannot)?;
-    let free = folder::free(folder.path()).map_err(cannot)?;
-    if free < plan.space() {
-        return Err(local(format!(
+    let dir = WorkDir::create(parent, folder::PREFIX).map_err(write_error)?;
+    let free = folder::available_space(dir.path()).map_err(write_error)?;
+    if free < plan.required_space() {
+        return Err(local_error(format!(
             "the disk has not enough room: two files need {:.1} MB, and {:.1} MB are free in {}; lower --file-size \
              or name another folder with --dir",
-            plan.space() as f64 / MB,
+            plan.required_space() as f64 / MB,
             free as f64 / MB,
-            within.display()
+            parent.display()
         )));
     }
-    Ok(folder)
+    Ok(dir)
 }
 
 /// What a client did.
-struct Outcome {
+struct Summary {
     id: String,
-    ran: Duration,
+    elapsed: Duration,
     files: u64,
     bytes: u64,
     /// Of the whole run: processor time by run time.
     cpu: f64,
     /// At each look.
-    memory: Vec<f64>,
+    memory_samples: Vec<f64>,
 }
 
-impl Outcome {
-    fn memory(&self) -> f64 {
-        self.memory.iter().sum::<f64>() / self.memory.len().max(1) as f64
+impl Summary {
+    fn mean_memory(&self) -> f64 {
+        self.memory_samples.iter().sum::<f64>() / self.memory_samples.len().max(1) as f64
     }
 
-    fn words(&self, plan: &Plan) -> String {
-        let (cpu, memory) = (self.cpu, self.memory());
+    fn text(&self, plan: &Plan) -> String {
+        let (cpu, memory) = (self.cpu, self.mean_memory());
         format!(
             "client {} done: {:.1} s, {} files of {} MB, {:.0} MB in all, cpu {cpu:.1} %, memory {memory:.2} %\n",
-            shown(&self.id),
-            self.ran.as_secs_f64(),
+            escape_text(&self.id),
+            self.elapsed.as_secs_f64(),
             self.files,
             plan.file_mb,
             self.bytes as f64 / MB,
@@ -146,268 +146,268 @@ impl Outcome {
         // A number, as it is everywhere; another coordinator may have others.
         let id = self.id.parse::<u64>().map_or_else(|_| self.id.clone().into(), serde_json::Value::from);
         serde_json::json!({
-            "id": id, "ran_s": round(self.ran.as_secs_f64()), "files": self.files, "bytes": self.bytes,
-            "cpu_percent": round(self.cpu), "memory_percent": round(self.memory()),
+            "id": id, "ran_s": round(self.elapsed.as_secs_f64()), "files": self.files, "bytes": self.bytes,
+            "cpu_percent": round(self.cpu), "memory_percent": round(self.mean_memory()),
         })
     }
 }
 
 /// From the trial to `done`.
-async fn work(
+async fn run_test(
     globals: &Globals,
     at: Option<&str>,
     args: &ClientArgs,
     plan: &Plan,
-    writer: &mut Writer,
+    writer: &mut WriterProcess,
     signals: &mut Signals,
-) -> Result<Outcome, Early> {
-    let took = unless_stopped(signals, writer.trial()).await??;
-    plan.fits(took).map_err(local)?;
-    let patience = globals.timeout.unwrap_or(PATIENCE);
-    let coordinator = unless_stopped(signals, Coordinator::connect(at, patience)).await??;
-    let mut run = Run {
+) -> Result<Summary, Abort> {
+    let trial_time = interruptible(signals, writer.wait_for_trial()).await??;
+    plan.check_feasible(trial_time).map_err(local_error)?;
+    let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
+    let coordinator = interruptible(signals, Coordinator::connect(at, timeout)).await??;
+    let mut session = Session {
         plan,
         quiet: args.quiet,
         coordinator,
-        board: Board::new(!args.quiet),
-        next_heartbeat: Instant::now() + HEARTBEAT,
+        status_area: StatusArea::new(!args.quiet),
+        next_heartbeat: Instant::now() + HEARTBEAT_INTERVAL,
         files: 0,
         bytes: 0,
-        memory: Vec::new(),
+        memory_samples: Vec::new(),
     };
-    let ended = run.whole(writer, signals, patience, globals.timeout).await;
-    run.board.clear();
-    ended
+    let result = session.run(writer, signals, timeout, globals.timeout).await;
+    session.status_area.clear();
+    result
 }
 
-struct Run<'a> {
+struct Session<'a> {
     plan: &'a Plan,
     quiet: bool,
     coordinator: Coordinator,
-    board: Board,
+    status_area: StatusArea,
     next_heartbeat: Instant,
     files: u64,
     bytes: u64,
-    memory: Vec<f64>,
+    memory_samples: Vec<f64>,
 }
 
-impl Run<'_> {
-    async fn whole(
+impl Session<'_> {
+    async fn run(
         &mut self,
-        writer: &mut Writer,
+        writer: &mut WriterProcess,
         signals: &mut Signals,
-        patience: Duration,
-        limit: Option<Duration>,
-    ) -> Result<Outcome, Early> {
-        let id = self.get_id(signals, limit).await?;
-        self.tell(&format!("id {} from {}", shown(&id), self.coordinator.at));
+        timeout: Duration,
+        queue_timeout: Option<Duration>,
+    ) -> Result<Summary, Abort> {
+        let id = self.request_id(signals, queue_timeout).await?;
+        self.log(&format!("id {} from {}", escape_text(&id), self.coordinator.addr));
         let sizes = format!("file_stats:{}:{}", self.plan.chunk_mb, self.plan.file_mb);
-        self.coordinator.say(&sizes).await?;
-        self.coordinator.say("ready").await?;
-        self.next_heartbeat = Instant::now() + HEARTBEAT;
-        self.run_tests(signals, patience).await?;
-        self.coordinator.say("start").await?;
+        self.coordinator.send(&sizes).await?;
+        self.coordinator.send("ready").await?;
+        self.next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
+        self.wait_for_run_tests(signals, timeout).await?;
+        self.coordinator.send("start").await?;
         self.coordinator.stage = Stage::Writing;
-        let mut measured = writer.go().await?;
-        let began = Instant::now();
-        let (writes, runs) = (writer.folder.display(), humantime::format_duration(self.plan.runtime));
-        self.tell(&format!("started: writing into {writes} for {runs}"));
-        let ran = self.write(writer, signals, &mut measured, began).await?;
+        let mut monitor = writer.start_writing().await?;
+        let started = Instant::now();
+        let (writes, runs) = (writer.dir.display(), humantime::format_duration(self.plan.runtime));
+        self.log(&format!("started: writing into {writes} for {runs}"));
+        let elapsed = self.supervise_writer(writer, signals, &mut monitor, started).await?;
         // A run shorter than the time between two looks has one too. The coordinator takes all for equal: a
         // short rest is told to nobody.
-        if self.memory.is_empty() || measured.since_last() >= STATS / 2 {
-            self.send_stats(&mut measured, began).await?;
+        if self.memory_samples.is_empty() || monitor.time_since_last_sample() >= STATS_INTERVAL / 2 {
+            self.send_stats(&mut monitor, started).await?;
         }
-        let cpu = measured.whole_cpu(ran).map_err(unmeasured)?;
-        unless_stopped(signals, writer.finish()).await??;
-        self.coordinator.say("done").await?;
-        self.closed(signals, patience).await?;
-        self.tell("done");
-        let memory = std::mem::take(&mut self.memory);
-        Ok(Outcome { id, ran, files: self.files, bytes: self.bytes, cpu, memory })
+        let cpu = monitor.average_cpu(elapsed).map_err(monitor_error)?;
+        interruptible(signals, writer.finish()).await??;
+        self.coordinator.send("done").await?;
+        self.wait_for_close(signals, timeout).await?;
+        self.log("done");
+        let memory_samples = std::mem::take(&mut self.memory_samples);
+        Ok(Summary { id, elapsed, files: self.files, bytes: self.bytes, cpu, memory_samples })
     }
 
-    fn tell(&mut self, what: &str) {
+    fn log(&mut self, message: &str) {
         if !self.quiet {
-            self.board.clear();
-            aside(what);
+            self.status_area.clear();
+            print_notice(message);
         }
     }
 
     /// Asks for an id. Where five run already that takes until one of them has gone.
-    async fn get_id(&mut self, signals: &mut Signals, limit: Option<Duration>) -> Result<String, Early> {
-        self.coordinator.say("get_cid").await?;
-        let until = limit.map(|limit| Instant::now() + limit);
-        let mut says_at = Some(Instant::now() + SAYS_IT_WAITS);
+    async fn request_id(&mut self, signals: &mut Signals, queue_timeout: Option<Duration>) -> Result<String, Abort> {
+        self.coordinator.send("get_cid").await?;
+        let deadline = queue_timeout.map(|limit| Instant::now() + limit);
+        let mut notice_at = Some(Instant::now() + QUEUED_NOTICE_DELAY);
         loop {
-            let due = [until, says_at].into_iter().flatten().min();
-            let answer = match due {
-                None => Some(self.coordinator.answer(signals).await?),
+            let due = [deadline, notice_at].into_iter().flatten().min();
+            let response = match due {
+                None => Some(self.coordinator.recv(signals).await?),
                 Some(due) => {
-                    let answer = self.coordinator.answer(signals);
-                    futures::pin_mut!(answer);
-                    match select(answer, Timer::at(due)).await {
-                        Either::Left((answer, _)) => Some(answer?),
+                    let response = self.coordinator.recv(signals);
+                    futures::pin_mut!(response);
+                    match select(response, Timer::at(due)).await {
+                        Either::Left((response, _)) => Some(response?),
                         Either::Right(_) => None,
                     }
                 }
             };
-            match answer.as_deref().map(|line| (line, line.strip_prefix("set_cid:"))) {
+            match response.as_deref().map(|line| (line, line.strip_prefix("set_cid:"))) {
                 Some((_, Some(id))) => {
-                    self.coordinator.stage = Stage::Named;
+                    self.coordinator.stage = Stage::IdAssigned;
                     return Ok(id.to_owned());
                 }
-                Some((other, None)) => return Err(self.coordinator.is_none(other)),
-                None if until.is_some_and(|until| Instant::now() >= until) => {
+                Some((other, None)) => return Err(self.coordinator.not_a_coordinator(other)),
+                None if deadline.is_some_and(|deadline| Instant::now() >= deadline) => {
                     let message = "the time limit is over, and no place was free";
-                    return Err(Failure::time_limit(message).into());
+                    return Err(Failure::timeout(message).into());
                 }
                 None => {
-                    says_at = None;
-                    self.coordinator.stage = Stage::Waiting;
-                    self.tell("waiting in line: as many run already as may run at once");
+                    notice_at = None;
+                    self.coordinator.stage = Stage::Queued;
+                    self.log("waiting in line: as many run already as may run at once");
                 }
             }
         }
     }
 
     /// Waits until it is told to run.
-    async fn run_tests(&mut self, signals: &mut Signals, patience: Duration) -> Result<(), Early> {
-        let told = async {
+    async fn wait_for_run_tests(&mut self, signals: &mut Signals, timeout: Duration) -> Result<(), Abort> {
+        let wait = async {
             loop {
-                let line = self.answer(signals).await?;
+                let line = self.recv_with_heartbeats(signals).await?;
                 if line == "run_tests" {
                     return Ok(());
                 }
-                self.tell(&unknown(&line));
+                self.log(&unexpected_line_message(&line));
             }
         };
-        futures::pin_mut!(told);
-        match select(told, Timer::after(patience)).await {
-            Either::Left((told, _)) => told,
+        futures::pin_mut!(wait);
+        match select(wait, Timer::after(timeout)).await {
+            Either::Left((result, _)) => result,
             Either::Right(_) => {
-                Err(Failure::time_limit("the coordinator gave an id, and did not say run_tests").into())
+                Err(Failure::timeout("the coordinator gave an id, and did not say run_tests").into())
             }
         }
     }
 
     /// The coordinator's next line, with heartbeats while it does not come.
-    async fn answer(&mut self, signals: &mut Signals) -> Result<String, Early> {
+    async fn recv_with_heartbeats(&mut self, signals: &mut Signals) -> Result<String, Abort> {
         loop {
             {
-                let answer = self.coordinator.answer(signals);
-                futures::pin_mut!(answer);
-                if let Either::Left((answer, _)) = select(answer, Timer::at(self.next_heartbeat)).await {
-                    return answer;
+                let line = self.coordinator.recv(signals);
+                futures::pin_mut!(line);
+                if let Either::Left((line, _)) = select(line, Timer::at(self.next_heartbeat)).await {
+                    return line;
                 }
             }
             self.heartbeat_if_due().await?;
         }
     }
 
-    async fn heartbeat_if_due(&mut self) -> Result<(), Early> {
+    async fn heartbeat_if_due(&mut self) -> Result<(), Abort> {
         let now = Instant::now();
         if now >= self.next_heartbeat {
             // From the last due moment, not from now: they do not drift apart.
-            self.next_heartbeat = (self.next_heartbeat + HEARTBEAT).max(now);
-            self.coordinator.say("hb").await?;
-            self.tell("heartbeat");
+            self.next_heartbeat = (self.next_heartbeat + HEARTBEAT_INTERVAL).max(now);
+            self.coordinator.send("hb").await?;
+            self.log("heartbeat");
         }
         Ok(())
     }
 
     /// Until the writer says that its time is over, and how long it was: what it tells is passed on, and
     /// heartbeats and stats are sent when they are due.
-    async fn write(
+    async fn supervise_writer(
         &mut self,
-        writer: &mut Writer,
+        writer: &mut WriterProcess,
         signals: &mut Signals,
-        measured: &mut Measured,
-        began: Instant,
-    ) -> Result<Duration, Early> {
-        let limit = began + self.plan.runtime + LAST_WRITE;
-        let mut next_stats = began + STATS;
-        let mut next_look = began;
+        monitor: &mut ProcessMonitor,
+        started: Instant,
+    ) -> Result<Duration, Abort> {
+        let deadline = started + self.plan.runtime + WRITER_GRACE_PERIOD;
+        let mut next_stats = started + STATS_INTERVAL;
+        let mut next_redraw = started;
         loop {
             let now = Instant::now();
             self.heartbeat_if_due().await?;
             if now >= next_stats {
                 // From the last due moment, unless this one was missed, too.
-                next_stats = Some(next_stats + STATS).filter(|next| *next > now).unwrap_or(now + STATS);
-                self.send_stats(measured, began).await?;
+                next_stats = Some(next_stats + STATS_INTERVAL).filter(|next| *next > now).unwrap_or(now + STATS_INTERVAL);
+                self.send_stats(monitor, started).await?;
             }
-            if now >= next_look {
-                next_look = now + REFRESH;
-                self.show(now - began);
+            if now >= next_redraw {
+                next_redraw = now + REFRESH_INTERVAL;
+                self.draw_progress(now - started);
             }
-            let due = limit.min(self.next_heartbeat).min(next_stats).min(next_look);
-            let told = {
+            let due = deadline.min(self.next_heartbeat).min(next_stats).min(next_redraw);
+            let event = {
                 select_biased! {
-                    line = self.coordinator.answer(signals).fuse() => Told::Coordinator(line?),
-                    line = writer.told().fuse() => Told::Writer(line?),
+                    line = self.coordinator.recv(signals).fuse() => Event::Coordinator(line?),
+                    progress = writer.next_progress().fuse() => Event::Writer(progress?),
                     // Only when the writer has nothing to say: who stood still reads all that it said before.
-                    _ = FutureExt::fuse(Timer::at(due)) => Told::Nothing,
+                    _ = FutureExt::fuse(Timer::at(due)) => Event::Tick,
                 }
             };
-            match told {
-                Told::Nothing if Instant::now() >= limit => {
-                    return Err(hangs("time"));
+            match event {
+                Event::Tick if Instant::now() >= deadline => {
+                    return Err(hang_error("time"));
                 }
-                Told::Nothing => {}
-                Told::Coordinator(line) => self.tell(&unknown(&line)),
-                Told::Writer(Progress::Over(ran)) => return Ok(ran),
-                Told::Writer(Progress::Wrote(bytes)) => {
+                Event::Tick => {}
+                Event::Coordinator(line) => self.log(&unexpected_line_message(&line)),
+                Event::Writer(Progress::Finished(elapsed)) => return Ok(elapsed),
+                Event::Writer(Progress::Wrote(bytes)) => {
                     writer.acknowledge().await;
                     self.bytes = bytes;
                 }
-                Told::Writer(Progress::Rolled(files)) => {
+                Event::Writer(Progress::Rolled(files)) => {
                     self.files = files;
-                    self.coordinator.say("file_roll").await?;
-                    self.tell(&format!("file {files} is full"));
+                    self.coordinator.send("file_roll").await?;
+                    self.log(&format!("file {files} is full"));
                 }
-                Told::Writer(Progress::Trial(_)) => {}
+                Event::Writer(Progress::Trial(_)) => {}
             }
         }
     }
 
-    async fn send_stats(&mut self, measured: &mut Measured, began: Instant) -> Result<(), Early> {
-        let Sample { cpu, memory } = measured.sample().map_err(unmeasured)?;
-        self.memory.push(memory);
-        self.coordinator.say(&format!("send_stats:{cpu:.2}:{memory:.3}")).await?;
-        let seconds = began.elapsed().as_secs_f64().round();
-        self.tell(&format!("after {seconds} s: cpu {cpu:.1} %, memory {memory:.2} %"));
+    async fn send_stats(&mut self, monitor: &mut ProcessMonitor, started: Instant) -> Result<(), Abort> {
+        let Sample { cpu, memory } = monitor.sample().map_err(monitor_error)?;
+        self.memory_samples.push(memory);
+        self.coordinator.send(&format!("send_stats:{cpu:.2}:{memory:.3}")).await?;
+        let seconds = started.elapsed().as_secs_f64().round();
+        self.log(&format!("after {seconds} s: cpu {cpu:.1} %, memory {memory:.2} %"));
         Ok(())
     }
 
-    fn show(&mut self, passed: Duration) {
+    fn draw_progress(&mut self, elapsed: Duration) {
         let row = format!(
             "{}  {} of {} s, {} files, {:.0} MB",
-            bar(part(passed, self.plan.runtime)),
-            passed.as_secs(),
+            bar(elapsed_fraction(elapsed, self.plan.runtime)),
+            elapsed.as_secs(),
             self.plan.runtime.as_secs(),
             self.files,
             self.bytes as f64 / MB
         );
-        self.board.draw(&[row]);
+        self.status_area.draw(&[row]);
     }
 
     /// Waits for the coordinator to close, as it does after `done`.
-    async fn closed(&mut self, signals: &mut Signals, patience: Duration) -> Result<(), Early> {
-        let until = Instant::now() + patience;
+    async fn wait_for_close(&mut self, signals: &mut Signals, timeout: Duration) -> Result<(), Abort> {
+        let deadline = Instant::now() + timeout;
         loop {
             let line = {
                 let line = self.coordinator.lines.next();
                 futures::pin_mut!(line);
-                match unless_stopped(signals, select(line, Timer::at(until))).await? {
+                match interruptible(signals, select(line, Timer::at(deadline))).await? {
                     Either::Left((line, _)) => line,
                     Either::Right(_) => {
                         let message = "the coordinator did not close the connection after done";
-                        return Err(Failure::time_limit(message).into());
+                        return Err(Failure::timeout(message).into());
                     }
                 }
             };
             match line {
-                Ok(Some(line)) => self.tell(&unknown(&line)),
+                Ok(Some(line)) => self.log(&unexpected_line_message(&line)),
                 // A reset comes after all was said.
                 Ok(None) | Err(_) => return Ok(()),
             }
@@ -415,16 +415,16 @@ impl Run<'_> {
     }
 }
 
-enum Told {
-    Nothing,
+enum Event {
+    Tick,
     Coordinator(String),
     Writer(Progress),
 }
 
-fn unmeasured(error: std::io::Error) -> Early {
-    local(format!("cannot measure the writer: {error}"))
+fn monitor_error(error: std::io::Error) -> Abort {
+    local_error(format!("cannot measure the writer: {error}"))
 }
 
-fn unknown(line: &str) -> String {
+fn unexpected_line_message(line: &str) -> String {
     format!("the coordinator said what makes no sense here: {line}")
 }

@@ -9,21 +9,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// How often a folder is tried to be removed in which somebody may still write. A guess.
-const TRIES: u32 = 50;
+const REMOVE_ATTEMPTS: u32 = 50;
 
 /// A folder that goes with this.
-pub struct Folder(PathBuf);
+pub struct WorkDir(PathBuf);
 
 /// How the names of the folders of test clients begin.
 pub const PREFIX: &str = "hubbub-fleet";
 
-impl Folder {
+impl WorkDir {
     /// Makes a folder of its own in another one.
-    pub fn make(within: &Path, prefix: &str) -> io::Result<Folder> {
+    pub fn create(parent: &Path, prefix: &str) -> io::Result<WorkDir> {
         loop {
-            let path = within.join(format!("{prefix}-{:08x}", fastrand::u32(..)));
+            let path = parent.join(format!("{prefix}-{:08x}", fastrand::u32(..)));
             match DirBuilder::new().mode(0o700).create(&path) {
-                Ok(()) => return Ok(Folder(path)),
+                Ok(()) => return Ok(WorkDir(path)),
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error),
             }
@@ -31,7 +31,7 @@ impl Folder {
     }
 
     /// Leaves it where it is: to remove it would last for ever.
-    pub fn leave(self) {
+    pub fn leak(self) {
         std::mem::forget(self);
     }
 
@@ -41,23 +41,23 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for WorkDir {
     fn drop(&mut self) {
         remove(&self.0);
     }
 }
 
-/// Whether this is a folder that [`Folder::make`] has just made, of this user: what is in it may go.
+/// Whether this is a folder that [`WorkDir::create`] has just made, of this user: what is in it may go.
 pub fn is_fresh(path: &Path) -> io::Result<bool> {
-    let about = fs::symlink_metadata(path)?;
-    let is_named = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
-    let is_own = about.is_dir() && about.uid() == geteuid().as_raw();
-    Ok(is_named && is_own && fs::read_dir(path)?.next().is_none())
+    let metadata = fs::symlink_metadata(path)?;
+    let has_prefix = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
+    let is_owned = metadata.is_dir() && metadata.uid() == geteuid().as_raw();
+    Ok(has_prefix && is_owned && fs::read_dir(path)?.next().is_none())
 }
 
 /// Removes a folder with all that is in it, also while somebody makes more.
 pub fn remove(path: &Path) {
-    for _ in 0..TRIES {
+    for _ in 0..REMOVE_ATTEMPTS {
         match fs::remove_dir_all(path) {
             Ok(()) => return,
             Err(error) if error.kind() == io::ErrorKind::NotFound && !path.exists() => return,
@@ -67,9 +67,9 @@ pub fn remove(path: &Path) {
 }
 
 /// Bytes that this user may still write where a path is.
-pub fn free(path: &Path) -> io::Result<u64> {
-    let about = rustix::fs::statvfs(path)?;
-    Ok(about.f_bavail.saturating_mul(about.f_frsize))
+pub fn available_space(path: &Path) -> io::Result<u64> {
+    let stats = rustix::fs::statvfs(path)?;
+    Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
 }
 
 #[cfg(test)]
@@ -78,16 +78,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_goes_with_all_that_is_in_it() {
-        let within = tempfile::tempdir().unwrap();
-        let folder = Folder::make(within.path(), PREFIX).unwrap();
-        assert!(is_fresh(folder.path()).unwrap());
-        fs::write(folder.path().join("file"), "x").unwrap();
-        assert!(!is_fresh(folder.path()).unwrap(), "somebody's files are in it");
-        assert!(!is_fresh(within.path()).unwrap(), "it has another name");
-        assert!(free(folder.path()).unwrap() > 0);
-        drop(folder);
-        assert_eq!(fs::read_dir(within.path()).unwrap().count(), 0);
-        assert!(Folder::make(&within.path().join("absent"), "fleet").is_err());
+    fn drop_removes_directory_recursively() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = WorkDir::create(parent.path(), PREFIX).unwrap();
+        assert!(is_fresh(dir.path()).unwrap());
+        fs::write(dir.path().join("file"), "x").unwrap();
+        assert!(!is_fresh(dir.path()).unwrap(), "somebody's files are in it");
+        assert!(!is_fresh(parent.path()).unwrap(), "it has another name");
+        assert!(available_space(dir.path()).unwrap() > 0);
+        drop(dir);
+        assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 0);
+        assert!(WorkDir::create(&parent.path().join("absent"), "fleet").is_err());
     }
 }

@@ -16,7 +16,7 @@ use super::connection::at_help;
 use crate::connect::Globals;
 use crate::exit::Failure;
 use clap::{Args, Subcommand};
-use early::Early;
+use early::Abort;
 use hubbub_shared::legacy::FLEET;
 
 /// Run test clients that write files, and print the reports of their runs
@@ -35,11 +35,11 @@ pub struct FleetArgs {
     #[arg(long, global = true, value_name = "ADDR", help = at_help(&FLEET))]
     at: Option<String>,
     #[command(subcommand)]
-    kind: Kind,
+    command: FleetCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Kind {
+enum FleetCommand {
     Client(client::ClientArgs),
     Demo(demo::DemoArgs),
     Report(reports::ReportArgs),
@@ -50,20 +50,20 @@ enum Kind {
 
 /// `hubbub legacy fleet`
 pub async fn run(globals: &Globals, args: FleetArgs) -> Result<(), Failure> {
-    let instead = match args.kind {
-        Kind::Demo(_) => Some("fleet demo starts a coordinator of its own"),
-        Kind::Report(_) | Kind::Runs(_) => Some("fleet report and runs ask the hub, which --server names"),
-        Kind::Client(_) | Kind::Writer(_) => None,
+    let hint = match args.command {
+        FleetCommand::Demo(_) => Some("fleet demo starts a coordinator of its own"),
+        FleetCommand::Report(_) | FleetCommand::Runs(_) => Some("fleet report and runs ask the hub, which --server names"),
+        FleetCommand::Client(_) | FleetCommand::Writer(_) => None,
     };
-    if let (Some(instead), Some(_)) = (instead, &args.at) {
-        return Err(Failure::local(format!("--at is for fleet client; {instead}")));
+    if let (Some(hint), Some(_)) = (hint, &args.at) {
+        return Err(Failure::usage(format!("--at is for fleet client; {hint}")));
     }
-    match args.kind {
-        Kind::Client(inner) => client::run(globals, args.at.as_deref(), inner).await,
-        Kind::Demo(args) => demo::run(globals, args).await,
-        Kind::Report(args) => return reports::report(globals, args).await,
-        Kind::Runs(args) => return reports::runs(globals, args).await,
-        Kind::Writer(args) => return writer::run(&args),
+    match args.command {
+        FleetCommand::Client(inner) => client::run(globals, args.at.as_deref(), inner).await,
+        FleetCommand::Demo(args) => demo::run(globals, args).await,
+        FleetCommand::Report(args) => return reports::report(globals, args).await,
+        FleetCommand::Runs(args) => return reports::runs(globals, args).await,
+        FleetCommand::Writer(args) => return writer::run(&args),
     }
-    .map_err(Early::into_failure)
+    .map_err(Abort::into_failure)
 }

@@ -1,15 +1,15 @@
 //! `hubbub legacy fleet report` and `runs`: the reports of ended runs, from the hub's history.
 
-use crate::connect::{Globals, Lost};
+use crate::connect::{Globals, OnDisconnect};
 use crate::exit::{Exit, Failure};
-use crate::output::{complain, Output};
+use crate::output::{print_error, Output};
 use crate::show;
-use crate::table::{lasted, Side, Table};
+use crate::table::{format_seconds, Align, Table};
 use clap::Args;
 use hubbub_client::reply::HistoryReply;
 use hubbub_client::Error;
-use hubbub_shared::encoding::escape::shown;
-use hubbub_shared::fleet::{Report, REPORTS};
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::fleet::{Report, REPORTS_CHANNEL};
 use hubbub_shared::refusal::Code;
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -36,17 +36,17 @@ pub struct RunsArgs {}
 
 /// `hubbub legacy fleet report`
 pub async fn report(globals: &Globals, args: ReportArgs) -> Result<(), Failure> {
-    let reports = remembered(globals).await?;
+    let reports = fetch_reports(globals).await?;
     let found = match &args.run {
         None => reports.into_iter().next_back(),
         Some(run) => reports.into_iter().rev().find(|(_, report)| report.run == *run),
     };
     let Some((raw, report)) = found else {
         return Err(Failure::new(
-            Exit::Refused,
+            Exit::Rejected,
             match &args.run {
                 Some(run) => {
-                    format!("the hub remembers no run {}; hubbub legacy fleet runs lists them", shown(run))
+                    format!("the hub remembers no run {}; hubbub legacy fleet runs lists them", escape_text(run))
                 }
                 None => "this hub has no reports of finished fleet runs".to_owned(),
             },
@@ -56,14 +56,14 @@ pub async fn report(globals: &Globals, args: ReportArgs) -> Result<(), Failure> 
     if globals.json {
         out.json(&raw)?;
     } else {
-        out.text(&for_people(&report))?;
+        out.text(&format_report(&report))?;
     }
     out.flush()
 }
 
 /// `hubbub legacy fleet runs`
 pub async fn runs(globals: &Globals, _: RunsArgs) -> Result<(), Failure> {
-    let reports = remembered(globals).await?;
+    let reports = fetch_reports(globals).await?;
     let mut out = Output::new();
     if globals.json {
         for (raw, _) in &reports {
@@ -72,18 +72,18 @@ pub async fn runs(globals: &Globals, _: RunsArgs) -> Result<(), Failure> {
         return out.flush();
     }
     let mut table = Table::new(&[
-        ("RUN", Side::Left),
-        ("STARTED", Side::Left),
-        ("TOOK", Side::Right),
-        ("CLIENTS", Side::Right),
-        ("PASSED", Side::Right),
-        ("ABORTED", Side::Right),
+        ("RUN", Align::Left),
+        ("STARTED", Align::Left),
+        ("TOOK", Align::Right),
+        ("CLIENTS", Align::Right),
+        ("PASSED", Align::Right),
+        ("ABORTED", Align::Right),
     ]);
     for (_, report) in &reports {
-        table.row([
+        table.add_row([
             report.run.clone(),
             report.started_at.clone(),
-            lasted(report.seconds),
+            format_seconds(report.seconds),
             report.clients.len().to_string(),
             report.passed.to_string(),
             report.aborted.to_string(),
@@ -94,26 +94,26 @@ pub async fn runs(globals: &Globals, _: RunsArgs) -> Result<(), Failure> {
 }
 
 /// A report as text. It came over a channel on which anybody may publish: nothing in it moves a cursor.
-pub fn for_people(report: &Report) -> String {
-    report.to_text().lines().map(|line| shown(line) + "\n").collect()
+pub fn format_report(report: &Report) -> String {
+    report.to_text().lines().map(|line| escape_text(line) + "\n").collect()
 }
 
 /// The reports that the hub has, the oldest first, as they came and as they are read.
-async fn remembered(globals: &Globals) -> Result<Vec<(Box<RawValue>, Report)>, Failure> {
-    let client = globals.connect(Lost::End).await?;
-    let asked: Result<HistoryReply, Error> = client.command("history", json!({ "channel": REPORTS })).await;
+async fn fetch_reports(globals: &Globals) -> Result<Vec<(Box<RawValue>, Report)>, Failure> {
+    let client = globals.connect(OnDisconnect::Exit).await?;
+    let result: Result<HistoryReply, Error> = client.command("history", json!({ "channel": REPORTS_CHANNEL })).await;
     let _ = client.close().await;
-    let history = match asked {
+    let history = match result {
         Ok(history) => history,
-        Err(Error::Refused(refusal)) if refusal.code == Code::NoSuchChannel => HistoryReply::default(),
+        Err(Error::Rejected(error)) if error.code == Code::NoSuchChannel => HistoryReply::default(),
         Err(error) => return Err(error.into()),
     };
-    if let Some(words) = show::missing(&history.missing) {
-        complain(&words);
+    if let Some(warning) = show::missing_servers_warning(&history.missing) {
+        print_error(&warning);
     }
-    let read = |data: Box<RawValue>| {
+    let parse = |data: Box<RawValue>| {
         let report = serde_json::from_str(data.get()).ok()?;
         Some((data, report))
     };
-    Ok(history.messages.into_iter().filter_map(|message| read(message.data)).collect())
+    Ok(history.messages.into_iter().filter_map(|message| parse(message.data)).collect())
 }

@@ -1,16 +1,19 @@
-//! The writer of a test client: a process of its own, so that its processor time and memory are its
-//! own. It tells on standard output how it fares and listens on standard input: first it writes a trial
-//! chunk, at `go` it begins, each byte after that acknowledges a chunk. When its run time is over it writes no
-//! more, says so, and can be measured until its input ends; it ends with its input, or when its parent dies.
-//! Then its folder goes. It is a few chunks ahead of its parent at the most: where that stands still
-//! (Ctrl-Z), nothing is written.
+//! The writer process of a test client.
+//!
+//! It is a separate process so that its CPU and memory usage can be measured in isolation. It writes a
+//! trial chunk, waits for `go` on stdin, and then writes files until its run time has elapsed. Each further
+//! byte on stdin acknowledges one chunk. Only a few chunks may be unacknowledged, so suspending the parent
+//! (Ctrl-Z) also pauses the writer. When stdin closes or the parent dies, the writer removes its directory
+//! and exits.
+//!
+//! Progress is reported on stdout:
 //!
 //! ```text
-//! trial MICROSECONDS      a chunk was written in this time
-//! wrote BYTES             a chunk more, bytes in all
-//! roll FILES              a file is full, so many by now
-//! over MICROSECONDS       the run time is over; so long it was
-//! failed MESSAGE          the end
+//! trial MICROSECONDS      duration of the trial chunk
+//! wrote BYTES             a chunk was written; total bytes so far
+//! roll FILES              a file was completed; total files so far
+//! over MICROSECONDS       the run time has elapsed; actual time spent writing
+//! failed MESSAGE          a fatal error
 //! ```
 
 use super::folder;
@@ -26,19 +29,19 @@ use std::sync::mpsc::{sync_channel, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 /// Bytes that are written at once. A guess: large enough that the calls cost nothing.
-const BLOCK: usize = 1 << 20;
+const BLOCK_SIZE: usize = 1 << 20;
 
 /// Chunks that are written and not acknowledged, at the most. A guess: the parent acknowledges at once, and
 /// on a disk in memory this is some 25 ms of its time; it is 80 MB of the smallest chunks.
-const AHEAD: usize = 8;
+const MAX_UNACKED_CHUNKS: usize = 8;
 /// What acknowledges a chunk.
-pub const ACKNOWLEDGED: u8 = b'.';
+pub const ACK_BYTE: u8 = b'.';
 
 /// Write files (what `hubbub legacy fleet client` runs)
 #[derive(Debug, Args)]
 pub struct WriterArgs {
     /// The folder, which goes at the end
-    folder: PathBuf,
+    dir: PathBuf,
     /// Bytes of a chunk
     chunk: u64,
     /// Bytes of a file
@@ -50,82 +53,82 @@ pub struct WriterArgs {
 /// `hubbub legacy fleet writer`
 pub fn run(args: &WriterArgs) -> Result<(), Failure> {
     // It is removed with all that is in it.
-    if !folder::is_fresh(&args.folder).unwrap_or(false) {
+    if !folder::is_fresh(&args.dir).unwrap_or(false) {
         let message = "the writer takes a fresh folder of `hubbub legacy fleet client`, which starts it";
-        return Err(Failure::local(message));
+        return Err(Failure::usage(message));
     }
     // What asks for an end removes the folder: so it is in place before anything can.
-    let told = end_with_signal(args.folder.clone());
+    let signal_handler = spawn_signal_handler(args.dir.clone());
     // The parent's death is told by a signal, and by the end of the input, whichever is first; one that has
     // died before this line, by the input alone.
-    let parent = set_parent_process_death_signal(Some(rustix::process::Signal::TERM));
-    told.and(parent.map_err(io::Error::from))
-        .map_err(|error| Failure::local(format!("cannot watch over the parent process: {error}")))?;
+    let death_signal = set_parent_process_death_signal(Some(rustix::process::Signal::TERM));
+    signal_handler.and(death_signal.map_err(io::Error::from))
+        .map_err(|error| Failure::usage(format!("cannot watch over the parent process: {error}")))?;
     let mut writer = Writer::new(args);
     let mut stdin = io::stdin().lock();
-    let ended = (|| {
-        let began = Instant::now();
-        writer.chunk(args.chunk.min(args.file), None)?;
-        let took = began.elapsed();
-        writer.discard()?;
-        say(&format!("trial {}", took.as_micros()))?;
+    let result = (|| {
+        let started = Instant::now();
+        writer.write_chunk(args.chunk.min(args.file), None)?;
+        let elapsed = started.elapsed();
+        writer.discard_trial()?;
+        report(&format!("trial {}", elapsed.as_micros()))?;
         let mut line = String::new();
         if stdin.read_line(&mut line)? == 0 {
             return Ok(());
         }
         drop(stdin);
-        let began = Instant::now();
-        let acknowledged = acknowledged(args.folder.clone())?;
-        writer.write_until(began + Duration::from_micros(args.runtime), &acknowledged)?;
-        say(&format!("over {}", began.elapsed().as_micros()))?;
+        let started = Instant::now();
+        let acks = spawn_ack_reader(args.dir.clone())?;
+        writer.write_until(started + Duration::from_micros(args.runtime), &acks)?;
+        report(&format!("over {}", started.elapsed().as_micros()))?;
         // What it took is still to be looked at.
-        while acknowledged.recv().is_ok() {}
+        while acks.recv().is_ok() {}
         Ok(())
     })();
-    if let Err(error) = ended {
-        let message = writer.in_words(&error);
+    if let Err(error) = result {
+        let message = writer.describe_error(&error);
         // Who hears it removes the folder too; nobody may be there to hear it.
-        let _ = say(&format!("failed {message}"));
-        folder::remove(&args.folder);
-        return Err(Failure::quiet(Exit::Usage));
+        let _ = report(&format!("failed {message}"));
+        folder::remove(&args.dir);
+        return Err(Failure::silent(Exit::Usage));
     }
-    folder::remove(&args.folder);
+    folder::remove(&args.dir);
     Ok(())
 }
 
-fn say(line: &str) -> io::Result<()> {
+fn report(line: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     writeln!(out, "{line}")?;
     out.flush()
 }
 
 /// Removes the folder and ends the process at a signal.
-fn end_with_signal(folder: PathBuf) -> io::Result<()> {
+fn spawn_signal_handler(dir: PathBuf) -> io::Result<()> {
     let mut signals = Signals::new([Signal::Term, Signal::Int, Signal::Hup])?;
-    thread("signals", move || {
+    spawn_thread("signals", move || {
         futures::executor::block_on(signals.next());
-        folder::remove(&folder);
+        folder::remove(&dir);
         std::process::exit(0);
     })
 }
 
 /// The same when the input ends; each byte that comes before is passed on.
-fn acknowledged(folder: PathBuf) -> io::Result<Receiver<()>> {
+fn spawn_ack_reader(dir: PathBuf) -> io::Result<Receiver<()>> {
     // More are not under way.
-    let (to, from) = sync_channel(AHEAD);
-    thread("input", move || {
+    let (sender, receiver) = sync_channel(MAX_UNACKED_CHUNKS);
+    spawn_thread("input", move || {
         for byte in io::stdin().lock().bytes() {
-            if byte.is_err() || to.send(()).is_err() {
+            if byte.is_err() || sender.send(()).is_err() {
                 break;
             }
         }
-        folder::remove(&folder);
+        folder::remove(&dir);
         std::process::exit(0);
     })?;
-    Ok(from)
+    Ok(receiver)
 }
 
-fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     std::thread::Builder::new().name(name.to_owned()).spawn(work).map(drop)
 }
 
@@ -133,98 +136,98 @@ struct Writer<'a> {
     args: &'a WriterArgs,
     /// What is written again and again: nothing that a disk could make smaller.
     block: Vec<u8>,
-    open: Option<(File, u64)>,
+    current_file: Option<(File, u64)>,
     /// Files that are full.
-    full: u64,
-    written: u64,
+    completed_files: u64,
+    bytes_written: u64,
 }
 
 impl<'a> Writer<'a> {
     fn new(args: &'a WriterArgs) -> Self {
-        let mut block = vec![0; BLOCK];
+        let mut block = vec![0; BLOCK_SIZE];
         fastrand::fill(&mut block);
-        Writer { args, block, open: None, full: 0, written: 0 }
+        Writer { args, block, current_file: None, completed_files: 0, bytes_written: 0 }
     }
 
     fn path(&self, number: u64) -> PathBuf {
-        self.args.folder.join(format!("file-{number}"))
+        self.args.dir.join(format!("file-{number}"))
     }
 
     /// Fills one file after the other until the time is over; never far ahead of what is acknowledged.
-    fn write_until(&mut self, end: Instant, acknowledged: &Receiver<()>) -> io::Result<()> {
-        let mut ahead = 0;
+    fn write_until(&mut self, deadline: Instant, acks: &Receiver<()>) -> io::Result<()> {
+        let mut unacked = 0;
         loop {
-            ahead -= acknowledged.try_iter().count().min(ahead);
-            if ahead == AHEAD {
-                match acknowledged.recv_timeout(end.saturating_duration_since(Instant::now())) {
-                    Ok(()) => ahead -= 1,
+            unacked -= acks.try_iter().count().min(unacked);
+            if unacked == MAX_UNACKED_CHUNKS {
+                match acks.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+                    Ok(()) => unacked -= 1,
                     Err(RecvTimeoutError::Timeout) => return Ok(()),
                     // Where its input has ended, the process ends, too.
                     Err(RecvTimeoutError::Disconnected) => return Err(ErrorKind::UnexpectedEof.into()),
                 }
             }
-            ahead += 1;
-            let in_file = self.open.as_ref().map_or(0, |(_, bytes)| *bytes);
-            if !self.chunk(self.args.chunk.min(self.args.file - in_file), Some(end))? {
+            unacked += 1;
+            let file_len = self.current_file.as_ref().map_or(0, |(_, bytes)| *bytes);
+            if !self.write_chunk(self.args.chunk.min(self.args.file - file_len), Some(deadline))? {
                 return Ok(());
             }
-            say(&format!("wrote {}", self.written))?;
-            if self.open.as_ref().is_some_and(|(_, bytes)| *bytes >= self.args.file) {
-                self.open = None;
-                self.full += 1;
+            report(&format!("wrote {}", self.bytes_written))?;
+            if self.current_file.as_ref().is_some_and(|(_, bytes)| *bytes >= self.args.file) {
+                self.current_file = None;
+                self.completed_files += 1;
                 // Two files are on the disk at the most: the last full one, and the next.
-                if let Some(before) = self.full.checked_sub(2) {
-                    remove_file(&self.path(before))?;
+                if let Some(oldest) = self.completed_files.checked_sub(2) {
+                    remove_file(&self.path(oldest))?;
                 }
-                say(&format!("roll {}", self.full))?;
+                report(&format!("roll {}", self.completed_files))?;
             }
         }
     }
 
     /// Writes one chunk to the disk. One that is begun when the time is over stays a part, which counts for
     /// nothing: then it is not whole.
-    fn chunk(&mut self, bytes: u64, end: Option<Instant>) -> io::Result<bool> {
-        if self.open.is_none() {
-            let file = OpenOptions::new().write(true).create_new(true).open(self.path(self.full))?;
-            self.open = Some((file, 0));
+    fn write_chunk(&mut self, bytes: u64, deadline: Option<Instant>) -> io::Result<bool> {
+        if self.current_file.is_none() {
+            let file = OpenOptions::new().write(true).create_new(true).open(self.path(self.completed_files))?;
+            self.current_file = Some((file, 0));
         }
-        let Some((file, in_file)) = &mut self.open else { return Ok(false) };
-        let mut left = bytes;
-        while left > 0 {
-            if end.is_some_and(|end| Instant::now() >= end) {
+        let Some((file, file_len)) = &mut self.current_file else { return Ok(false) };
+        let mut remaining = bytes;
+        while remaining > 0 {
+            if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                 return Ok(false);
             }
-            let stamp = self.written.to_le_bytes();
-            self.block[..stamp.len()].copy_from_slice(&stamp);
-            let piece = usize::try_from(left).map_or(BLOCK, |left| left.min(BLOCK));
-            file.write_all(&self.block[..piece])?;
-            left -= piece as u64;
-            *in_file += piece as u64;
-            self.written += piece as u64;
+            let marker = self.bytes_written.to_le_bytes();
+            self.block[..marker.len()].copy_from_slice(&marker);
+            let len = usize::try_from(remaining).map_or(BLOCK_SIZE, |remaining| remaining.min(BLOCK_SIZE));
+            file.write_all(&self.block[..len])?;
+            remaining -= len as u64;
+            *file_len += len as u64;
+            self.bytes_written += len as u64;
         }
         file.sync_data()?;
         Ok(true)
     }
 
     /// Forgets what was written for a trial.
-    fn discard(&mut self) -> io::Result<()> {
-        (self.open, self.written) = (None, 0);
+    fn discard_trial(&mut self) -> io::Result<()> {
+        (self.current_file, self.bytes_written) = (None, 0);
         remove_file(&self.path(0))
     }
 
-    fn in_words(&self, error: &io::Error) -> String {
-        let folder = self.args.folder.parent().unwrap_or(&self.args.folder).display();
+    fn describe_error(&self, error: &io::Error) -> String {
+        let dir = self.args.dir.parent().unwrap_or(&self.args.dir).display();
         if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
-            return format!("cannot write in {folder}: {error}");
+            return format!("cannot write in {dir}: {error}");
         }
-        let in_file = self.open.as_ref().map_or(0, |(_, bytes)| *bytes);
+        let file_len = self.current_file.as_ref().map_or(0, |(_, bytes)| *bytes);
         let mb = |bytes: u64| bytes as f64 / super::plan::MB;
         let free =
-            folder::free(&self.args.folder).map_or_else(|e| e.to_string(), |b| format!("{:.1} MB", mb(b)));
+            folder::available_space(&self.args.dir).map_or_else(|e| e.to_string(), |b| format!("{:.1} MB", mb(b)));
         format!(
-            "the disk is full: file {} needed {:.1} MB more, and {free} were free in {folder}",
-            self.full + 1,
-            mb(self.args.file - in_file.min(self.args.file)),
+            "the disk is full: file {} needed {:.1} MB more, and {free} were free in {dir}",
+            self.completed_files + 1,
+            mb(self.args.file - file_len.min(self.args.file)),
         )
     }
 }

@@ -1,9 +1,9 @@
 //! Gets the 81 bytes that a points server sends, and the two points in them.
 
-use crate::legacy::connection::{within, Broken};
+use crate::legacy::connection::{with_timeout, RequestError};
 use async_io::Async;
 use futures::AsyncReadExt;
-use hubbub_shared::points::{points, BEFORE, BEHIND, END, LENGTH, RANDOM, START};
+use hubbub_shared::points::{decode_points, PREFIX, SUFFIX, RANDOM_END, RESPONSE_LEN, RANDOM_LEN, RANDOM_START};
 use std::fmt;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
@@ -14,53 +14,53 @@ pub struct Points {
     pub a: [f64; 2],
     pub b: [f64; 2],
     /// The random bytes that they are made of.
-    pub bytes: [u8; RANDOM],
+    pub bytes: [u8; RANDOM_LEN],
 }
 
 /// Connects and reads to the end, which must come after the right bytes.
-pub async fn ask(addr: SocketAddr, limit: Duration) -> Result<Points, Broken> {
+pub async fn fetch_points(addr: SocketAddr, timeout: Duration) -> Result<Points, RequestError> {
     let receive = async {
         let mut stream = Async::<TcpStream>::connect(addr).await?;
         // One byte more than expected: nothing more is read, whatever this server is.
-        let mut bytes = [0; LENGTH + 1];
-        let mut have = 0;
-        while have < bytes.len() {
-            match stream.read(&mut bytes[have..]).await? {
+        let mut bytes = [0; RESPONSE_LEN + 1];
+        let mut len = 0;
+        while len < bytes.len() {
+            match stream.read(&mut bytes[len..]).await? {
                 0 => break,
-                read => have += read,
+                read => len += read,
             }
         }
-        read(&bytes[..have])
+        parse_response(&bytes[..len])
     };
-    within(limit, receive).await
+    with_timeout(timeout, receive).await
 }
 
 /// Reads a response that has ended.
-fn read(bytes: &[u8]) -> Result<Points, Broken> {
-    let wrong = |what| Err(Broken::Wrong(what));
+fn parse_response(bytes: &[u8]) -> Result<Points, RequestError> {
+    let protocol_error = |message| Err(RequestError::Protocol(message));
     if bytes.is_empty() {
-        return Err(Broken::Closed);
+        return Err(RequestError::Closed);
     }
-    for (at, byte) in bytes.iter().enumerate().take(LENGTH) {
-        let fixed = match at {
-            0..START => BEFORE[at],
-            START..END => continue,
-            _ => BEHIND[at - END],
+    for (index, byte) in bytes.iter().enumerate().take(RESPONSE_LEN) {
+        let expected = match index {
+            0..RANDOM_START => PREFIX[index],
+            RANDOM_START..RANDOM_END => continue,
+            _ => SUFFIX[index - RANDOM_END],
         };
-        if *byte != fixed {
-            return wrong(format!("this is not a points server: byte {at} is {byte:#04x}, not {fixed:#04x}"));
+        if *byte != expected {
+            return protocol_error(format!("this is not a points server: byte {index} is {byte:#04x}, not {expected:#04x}"));
         }
     }
     match bytes.len() {
-        LENGTH => {}
-        fewer @ ..LENGTH => {
-            return Err(Broken::Cut(format!("it closed the connection after {fewer} of {LENGTH} bytes")))
+        RESPONSE_LEN => {}
+        len @ ..RESPONSE_LEN => {
+            return Err(RequestError::Truncated(format!("it closed the connection after {len} of {RESPONSE_LEN} bytes")))
         }
-        _ => return wrong(format!("it sends more than the {LENGTH} bytes of a points server")),
+        _ => return protocol_error(format!("it sends more than the {RESPONSE_LEN} bytes of a points server")),
     }
-    let mut random = [0; RANDOM];
-    random.copy_from_slice(&bytes[START..END]);
-    let [a, b] = points(&random);
+    let mut random = [0; RANDOM_LEN];
+    random.copy_from_slice(&bytes[RANDOM_START..RANDOM_END]);
+    let [a, b] = decode_points(&random);
     Ok(Points { a, b, bytes: random })
 }
 
@@ -75,44 +75,44 @@ impl fmt::Display for Points {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hubbub_shared::points::frame;
+    use hubbub_shared::points::encode_response;
 
-    fn of(numbers: [u32; 4]) -> [u8; LENGTH] {
-        let mut random = [0; RANDOM];
+    fn response_with(numbers: [u32; 4]) -> [u8; RESPONSE_LEN] {
+        let mut random = [0; RANDOM_LEN];
         for (bytes, number) in random.chunks_exact_mut(4).zip(numbers) {
             bytes.copy_from_slice(&number.to_le_bytes());
         }
-        frame(&random)
+        encode_response(&random)
     }
 
     #[test]
-    fn the_documents_points_are_read_from_their_bytes() {
-        let bytes = of([853_531_890, 3_646_191_456, 2_673_400_256, 1_713_150_221]);
+    fn documented_example_is_decoded() {
+        let bytes = response_with([853_531_890, 3_646_191_456, 2_673_400_256, 1_713_150_221]);
         assert_eq!(
-            read(&bytes).expect("an answer").to_string(),
+            parse_response(&bytes).expect("an answer").to_string(),
             "First point:  A ( -0.602543241252, 0.697890207567 )\n\
              Second point: B ( 0.244899004988, -0.202252262552 )\n"
         );
     }
 
     #[test]
-    fn every_fixed_byte_counts_and_no_random_one() {
-        let right = of([1, 2, 3, 4]);
-        for at in 0..LENGTH {
-            let mut bytes = right;
-            bytes[at] ^= 0x20;
-            assert_eq!(read(&bytes).is_ok(), (START..END).contains(&at), "{at}");
+    fn fixed_bytes_and_length_are_validated() {
+        let valid = response_with([1, 2, 3, 4]);
+        for index in 0..RESPONSE_LEN {
+            let mut bytes = valid;
+            bytes[index] ^= 0x20;
+            assert_eq!(parse_response(&bytes).is_ok(), (RANDOM_START..RANDOM_END).contains(&index), "{index}");
         }
-        assert!(matches!(read(&[]), Err(Broken::Closed)));
-        for cut in 1..LENGTH {
-            let why = read(&right[..cut]).expect_err("it is cut");
-            assert!(matches!(&why, Broken::Cut(why) if why.contains("closed the connection")), "{why:?}");
+        assert!(matches!(parse_response(&[]), Err(RequestError::Closed)));
+        for len in 1..RESPONSE_LEN {
+            let error = parse_response(&valid[..len]).expect_err("it is cut");
+            assert!(matches!(&error, RequestError::Truncated(message) if message.contains("closed the connection")), "{error:?}");
         }
-        let wrong = |bytes: &[u8], what: &str| {
-            let why = read(bytes).expect_err("it is wrong");
-            assert!(matches!(&why, Broken::Wrong(why) if why.contains(what)), "{why:?}");
+        let assert_rejected = |bytes: &[u8], expected: &str| {
+            let error = parse_response(bytes).expect_err("it is wrong");
+            assert!(matches!(&error, RequestError::Protocol(message) if message.contains(expected)), "{error:?}");
         };
-        wrong(&[&right[..], b"x"].concat(), "more than the 81 bytes");
-        wrong(b"ok 1 hubbub", "byte 0 is 0x6f, not 0x59");
+        assert_rejected(&[&valid[..], b"x"].concat(), "more than the 81 bytes");
+        assert_rejected(b"ok 1 hubbub", "byte 0 is 0x6f, not 0x59");
     }
 }

@@ -1,9 +1,9 @@
 //! Many clients of a points server at the same time, and how each of them fared. All run on one thread: ten
 //! thousand clients are ten thousand sockets.
 
-use super::answer::ask;
-use crate::bench::report::Delays;
-use crate::legacy::connection::{Broken, CLOSED};
+use super::answer::fetch_points;
+use crate::bench::report::Latencies;
+use crate::legacy::connection::{RequestError, CLOSED_MESSAGE};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::cell::Cell;
 use std::io;
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 /// Why a client was not served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reason {
+pub enum FailureKind {
     Refused,
     Reset,
     /// Closed without a byte: what a server does that is full.
@@ -25,198 +25,198 @@ pub enum Reason {
 }
 
 /// How many reasons there are.
-pub const REASON_COUNT: usize = 6;
+pub const FAILURE_KIND_COUNT: usize = 6;
 
 /// All reasons, with their names in tables and in JSON.
-pub const REASONS: [(Reason, &str, &str); REASON_COUNT] = [
-    (Reason::Refused, "REFUSED", "refused"),
-    (Reason::Reset, "RESET", "reset"),
-    (Reason::Closed, "CLOSED", "closed"),
-    (Reason::TimedOut, "TIMED OUT", "timed_out"),
-    (Reason::WrongBytes, "WRONG BYTES", "wrong_bytes"),
-    (Reason::Other, "OTHER", "other"),
+pub const FAILURE_KINDS: [(FailureKind, &str, &str); FAILURE_KIND_COUNT] = [
+    (FailureKind::Refused, "REFUSED", "refused"),
+    (FailureKind::Reset, "RESET", "reset"),
+    (FailureKind::Closed, "CLOSED", "closed"),
+    (FailureKind::TimedOut, "TIMED OUT", "timed_out"),
+    (FailureKind::WrongBytes, "WRONG BYTES", "wrong_bytes"),
+    (FailureKind::Other, "OTHER", "other"),
 ];
 
 /// What became of a crowd.
 #[derive(Debug)]
-pub struct Outcome {
+pub struct LoadResult {
     pub clients: u64,
     /// From connecting to the end of the answer, of those that were served.
-    pub delays: Delays,
-    /// How many failed, in the order of [`REASONS`].
-    pub failed: [u64; REASON_COUNT],
+    pub latencies: Latencies,
+    /// How many failed, in the order of [`FAILURE_KINDS`].
+    pub failed: [u64; FAILURE_KIND_COUNT],
     /// The first failure in words.
     pub first_failure: Option<String>,
     /// The most clients that were under way at the same time, from connecting on.
-    pub most_at_once: u64,
-    pub time: Duration,
+    pub peak_concurrency: u64,
+    pub elapsed: Duration,
 }
 
-impl Outcome {
+impl LoadResult {
     fn new(clients: u64) -> Self {
-        Outcome {
+        LoadResult {
             clients,
-            delays: Delays::new(),
-            failed: [0; REASON_COUNT],
+            latencies: Latencies::new(),
+            failed: [0; FAILURE_KIND_COUNT],
             first_failure: None,
-            most_at_once: 0,
-            time: Duration::ZERO,
+            peak_concurrency: 0,
+            elapsed: Duration::ZERO,
         }
     }
 
     /// How many were served.
     pub fn served(&self) -> u64 {
-        self.delays.count()
+        self.latencies.count()
     }
 
     /// How many failed for a reason.
-    pub fn failed_by(&self, reason: Reason) -> u64 {
-        REASONS.iter().zip(self.failed).find(|((one, ..), _)| *one == reason).map_or(0, |(_, count)| count)
+    pub fn failure_count(&self, kind: FailureKind) -> u64 {
+        FAILURE_KINDS.iter().zip(self.failed).find(|((candidate, ..), _)| *candidate == kind).map_or(0, |(_, count)| count)
     }
 
-    fn fail(&mut self, broken: Broken) {
-        let reason = reason(&broken);
-        let counts = REASONS.iter().zip(&mut self.failed);
-        counts.filter(|((one, ..), _)| *one == reason).for_each(|(_, count)| *count += 1);
-        self.first_failure.get_or_insert_with(|| match broken {
-            Broken::Io(error) => error.to_string(),
-            Broken::TimeLimit(limit) => format!("no answer in {}", humantime::format_duration(limit)),
-            Broken::Closed => format!("it {CLOSED}"),
-            Broken::Cut(what) | Broken::Wrong(what) => what,
+    fn record_failure(&mut self, error: RequestError) {
+        let kind = classify(&error);
+        let counts = FAILURE_KINDS.iter().zip(&mut self.failed);
+        counts.filter(|((candidate, ..), _)| *candidate == kind).for_each(|(_, count)| *count += 1);
+        self.first_failure.get_or_insert_with(|| match error {
+            RequestError::Io(error) => error.to_string(),
+            RequestError::Timeout(timeout) => format!("no answer in {}", humantime::format_duration(timeout)),
+            RequestError::Closed => format!("it {CLOSED_MESSAGE}"),
+            RequestError::Truncated(message) | RequestError::Protocol(message) => message,
         });
     }
 }
 
-fn reason(broken: &Broken) -> Reason {
-    match broken {
-        Broken::TimeLimit(_) => Reason::TimedOut,
-        Broken::Closed => Reason::Closed,
-        Broken::Cut(_) | Broken::Wrong(_) => Reason::WrongBytes,
-        Broken::Io(error) => match error.kind() {
-            io::ErrorKind::ConnectionRefused => Reason::Refused,
+fn classify(error: &RequestError) -> FailureKind {
+    match error {
+        RequestError::Timeout(_) => FailureKind::TimedOut,
+        RequestError::Closed => FailureKind::Closed,
+        RequestError::Truncated(_) | RequestError::Protocol(_) => FailureKind::WrongBytes,
+        RequestError::Io(error) => match error.kind() {
+            io::ErrorKind::ConnectionRefused => FailureKind::Refused,
             io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted | io::ErrorKind::BrokenPipe => {
-                Reason::Reset
+                FailureKind::Reset
             }
             // The kernel's own limit on connecting.
-            io::ErrorKind::TimedOut => Reason::TimedOut,
-            _ => Reason::Other,
+            io::ErrorKind::TimedOut => FailureKind::TimedOut,
+            _ => FailureKind::Other,
         },
     }
 }
 
 /// Counts a client as long as it is under way.
-struct UnderWay<'a>(&'a Cell<u64>);
+struct InFlightGuard<'a>(&'a Cell<u64>);
 
-impl<'a> UnderWay<'a> {
-    fn new(now: &'a Cell<u64>, most: &Cell<u64>) -> Self {
-        now.set(now.get() + 1);
-        most.set(most.get().max(now.get()));
-        UnderWay(now)
+impl<'a> InFlightGuard<'a> {
+    fn new(in_flight: &'a Cell<u64>, peak: &Cell<u64>) -> Self {
+        in_flight.set(in_flight.get() + 1);
+        peak.set(peak.get().max(in_flight.get()));
+        InFlightGuard(in_flight)
     }
 }
 
-impl Drop for UnderWay<'_> {
+impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
         self.0.set(self.0.get() - 1);
     }
 }
 
-/// Has so many clients ask, `at_once` of them at the same time: each that ends makes room for another.
+/// Has so many clients ask, `concurrency` of them at the same time: each that ends makes room for another.
 /// `done` counts those that have ended.
-pub async fn gather(
+pub async fn run_load(
     addr: SocketAddr,
     clients: u64,
-    at_once: u64,
-    limit: Duration,
-    done: &AtomicU64,
-) -> Outcome {
-    let (now, most) = (Cell::new(0), Cell::new(0));
+    concurrency: u64,
+    timeout: Duration,
+    completed: &AtomicU64,
+) -> LoadResult {
+    let (in_flight, peak) = (Cell::new(0), Cell::new(0));
     let client = || async {
         let start = Instant::now();
-        let _under_way = UnderWay::new(&now, &most);
-        ask(addr, limit).await.map(|_| start.elapsed())
+        let _guard = InFlightGuard::new(&in_flight, &peak);
+        fetch_points(addr, timeout).await.map(|_| start.elapsed())
     };
-    let mut outcome = Outcome::new(clients);
+    let mut result = LoadResult::new(clients);
     let start = Instant::now();
-    let mut running: FuturesUnordered<_> = (0..at_once.min(clients)).map(|_| client()).collect();
-    let mut left = clients - running.len() as u64;
-    while let Some(ended) = running.next().await {
-        match ended {
-            Ok(took) => outcome.delays.record(took),
-            Err(broken) => outcome.fail(broken),
+    let mut running: FuturesUnordered<_> = (0..concurrency.min(clients)).map(|_| client()).collect();
+    let mut remaining = clients - running.len() as u64;
+    while let Some(finished) = running.next().await {
+        match finished {
+            Ok(latency) => result.latencies.record(latency),
+            Err(error) => result.record_failure(error),
         }
-        done.fetch_add(1, Ordering::Relaxed);
-        if left > 0 {
-            left -= 1;
+        completed.fetch_add(1, Ordering::Relaxed);
+        if remaining > 0 {
+            remaining -= 1;
             running.push(client());
         }
     }
-    outcome.time = start.elapsed();
-    outcome.most_at_once = most.get();
-    outcome
+    result.elapsed = start.elapsed();
+    result.peak_concurrency = peak.get();
+    result
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hubbub_shared::points::frame;
+    use hubbub_shared::points::encode_response;
     use rustix::net::{bind, getsockname, socket, AddressFamily, SocketType};
     use std::io::Write;
     use std::net::{TcpListener, TcpStream};
 
     /// A server that does this with each client, one after the other.
-    fn server(serve: impl Fn(TcpStream) + Send + 'static) -> SocketAddr {
+    fn spawn_server(serve: impl Fn(TcpStream) + Send + 'static) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let addr = listener.local_addr().expect("an address");
         std::thread::spawn(move || listener.incoming().flatten().for_each(serve));
         addr
     }
 
-    fn outcome(addr: SocketAddr, clients: u64, at_once: u64, limit: Duration) -> Outcome {
-        async_io::block_on(gather(addr, clients, at_once, limit, &AtomicU64::new(0)))
+    fn run_test(addr: SocketAddr, clients: u64, concurrency: u64, timeout: Duration) -> LoadResult {
+        async_io::block_on(run_load(addr, clients, concurrency, timeout, &AtomicU64::new(0)))
     }
 
-    const LIMIT: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     #[test]
-    fn fifty_clients_are_served_by_sevens() {
-        let addr = server(|mut client| client.write_all(&frame(&[7; 16])).expect("it is there"));
-        let outcome = outcome(addr, 50, 7, LIMIT);
-        assert_eq!((outcome.served(), outcome.failed), (50, [0; REASON_COUNT]));
-        assert!((1..=7).contains(&outcome.most_at_once), "{}", outcome.most_at_once);
-        assert!(outcome.delays.max() <= outcome.time && outcome.first_failure.is_none());
-    }
-
-    #[test]
-    fn all_start_before_one_ends() {
-        let addr = server(|mut client| client.write_all(&frame(&[7; 16])).expect("it is there"));
-        let outcome = outcome(addr, 60, 50, LIMIT);
-        assert_eq!((outcome.served(), outcome.most_at_once), (60, 50));
+    fn concurrency_limit_is_respected() {
+        let addr = spawn_server(|mut client| client.write_all(&encode_response(&[7; 16])).expect("it is there"));
+        let result = run_test(addr, 50, 7, TIMEOUT);
+        assert_eq!((result.served(), result.failed), (50, [0; FAILURE_KIND_COUNT]));
+        assert!((1..=7).contains(&result.peak_concurrency), "{}", result.peak_concurrency);
+        assert!(result.latencies.max() <= result.elapsed && result.first_failure.is_none());
     }
 
     #[test]
-    fn each_failure_has_its_reason() {
+    fn requested_concurrency_is_reached() {
+        let addr = spawn_server(|mut client| client.write_all(&encode_response(&[7; 16])).expect("it is there"));
+        let result = run_test(addr, 60, 50, TIMEOUT);
+        assert_eq!((result.served(), result.peak_concurrency), (60, 50));
+    }
+
+    #[test]
+    fn failures_are_classified() {
         // Bound and not listening: nobody else can have the port meanwhile.
-        let held = socket(AddressFamily::INET, SocketType::STREAM, None).expect("a socket");
-        bind(&held, &SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
-        let closed = getsockname(&held).ok().and_then(|addr| addr.try_into().ok()).expect("an address");
-        let refused = outcome(closed, 3, 3, LIMIT);
-        assert_eq!((refused.served(), refused.failed_by(Reason::Refused)), (0, 3));
-        let cut = server(|mut client| client.write_all(&frame(&[7; 16])[..80]).expect("it is there"));
-        let cut = outcome(cut, 2, 2, LIMIT);
-        assert_eq!(cut.failed_by(Reason::WrongBytes), 2);
-        assert_eq!(cut.first_failure.as_deref(), Some("it closed the connection after 80 of 81 bytes"));
-        let full = outcome(server(drop), 2, 2, LIMIT);
-        assert_eq!(full.failed_by(Reason::Closed), 2);
+        let reserved = socket(AddressFamily::INET, SocketType::STREAM, None).expect("a socket");
+        bind(&reserved, &SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
+        let closed = getsockname(&reserved).ok().and_then(|addr| addr.try_into().ok()).expect("an address");
+        let refused = run_test(closed, 3, 3, TIMEOUT);
+        assert_eq!((refused.served(), refused.failure_count(FailureKind::Refused)), (0, 3));
+        let truncated = spawn_server(|mut client| client.write_all(&encode_response(&[7; 16])[..80]).expect("it is there"));
+        let truncated = run_test(truncated, 2, 2, TIMEOUT);
+        assert_eq!(truncated.failure_count(FailureKind::WrongBytes), 2);
+        assert_eq!(truncated.first_failure.as_deref(), Some("it closed the connection after 80 of 81 bytes"));
+        let full = run_test(spawn_server(drop), 2, 2, TIMEOUT);
+        assert_eq!(full.failure_count(FailureKind::Closed), 2);
         assert_eq!(full.first_failure.as_deref(), Some("it closed the connection without a byte"));
-        let held = std::sync::Mutex::new(Vec::new());
-        let silent = server(move |client| held.lock().expect("no panic").push(client));
-        let silent = outcome(silent, 2, 1, Duration::from_millis(50));
-        assert_eq!((silent.failed_by(Reason::TimedOut), silent.most_at_once), (2, 1));
-        let reset = server(|client| {
+        let connections = std::sync::Mutex::new(Vec::new());
+        let unresponsive = spawn_server(move |client| connections.lock().expect("no panic").push(client));
+        let unresponsive = run_test(unresponsive, 2, 1, Duration::from_millis(50));
+        assert_eq!((unresponsive.failure_count(FailureKind::TimedOut), unresponsive.peak_concurrency), (2, 1));
+        let reset = spawn_server(|client| {
             // Without waiting for anything, the close is a reset.
             rustix::net::sockopt::set_socket_linger(&client, Some(Duration::ZERO)).expect("an option");
         });
-        assert_eq!(outcome(reset, 2, 2, LIMIT).failed_by(Reason::Reset), 2);
+        assert_eq!(run_test(reset, 2, 2, TIMEOUT).failure_count(FailureKind::Reset), 2);
     }
 }

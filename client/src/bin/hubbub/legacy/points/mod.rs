@@ -8,16 +8,16 @@ mod crowd;
 mod outcome;
 mod plot;
 
-use super::connection::{at_help, find, make_room};
-use crate::bench::run::watch;
+use super::connection::{at_help, select_address, raise_fd_limit};
+use crate::bench::run::with_progress;
 use crate::connect::Globals;
 use crate::exit::Failure;
 use crate::output::Output;
-use blocking::{Blocking, BACKLOG};
+use blocking::{BlockingServer, BACKLOG};
 use clap::Args;
-use crowd::{gather, Outcome};
+use crowd::{run_load, LoadResult};
 use hubbub_shared::legacy::POINTS;
-use outcome::{Report, Side};
+use outcome::{Report, ServerResult};
 use serde_json::json;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -27,12 +27,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// How long a single client waits, unless `--timeout` says otherwise.
-const PATIENCE: Duration = Duration::from_secs(5);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for each of many clients. TCP retries a connection that was not accepted after 1, 3, 7 and 15
 /// seconds.
-const CROWD_PATIENCE: Duration = Duration::from_secs(30);
+const LOAD_TEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The range of local ports that Linux uses for connections.
-const PORT_RANGE: &str = "/proc/sys/net/ipv4/ip_local_port_range";
+const PORT_RANGE_PATH: &str = "/proc/sys/net/ipv4/ip_local_port_range";
 /// More clients than this are a typo.
 const MAX_CLIENTS: u64 = 1_000_000;
 
@@ -68,11 +68,11 @@ pub struct PointsArgs {
 /// `hubbub legacy points`
 pub async fn run(globals: &Globals, args: PointsArgs) -> Result<(), Failure> {
     if let Some(clients) = args.clients {
-        return experiment(globals, &args, clients).await;
+        return load_test(globals, &args, clients).await;
     }
-    let limit = globals.timeout.unwrap_or(PATIENCE);
-    let addr = find(args.at.as_deref(), &POINTS, limit).await?;
-    let points = answer::ask(addr, limit).await.map_err(|broken| broken.at(addr))?;
+    let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
+    let addr = select_address(args.at.as_deref(), &POINTS, timeout).await?;
+    let points = answer::fetch_points(addr, timeout).await.map_err(|error| error.into_failure(addr))?;
     let mut out = Output::new();
     match globals.json {
         true => {
@@ -85,27 +85,27 @@ pub async fn run(globals: &Globals, args: PointsArgs) -> Result<(), Failure> {
 }
 
 /// `hubbub legacy points --clients N`
-async fn experiment(globals: &Globals, args: &PointsArgs, clients: u64) -> Result<(), Failure> {
-    let at_once = args.at_once.unwrap_or(clients).min(clients);
-    check_ports(at_once, std::fs::read_to_string(PORT_RANGE).ok().as_deref())?;
-    make_room(at_once)?;
-    let limit = globals.timeout.unwrap_or(CROWD_PATIENCE);
-    let mut svg = args.svg.as_deref().map(open).transpose()?;
-    let addr = find(args.at.as_deref(), &POINTS, limit).await?;
-    let mut sides = vec![Side {
+async fn load_test(globals: &Globals, args: &PointsArgs, clients: u64) -> Result<(), Failure> {
+    let concurrency = args.at_once.unwrap_or(clients).min(clients);
+    check_ports(concurrency, std::fs::read_to_string(PORT_RANGE_PATH).ok().as_deref())?;
+    raise_fd_limit(concurrency)?;
+    let timeout = globals.timeout.unwrap_or(LOAD_TEST_TIMEOUT);
+    let mut svg = args.svg.as_deref().map(open_plot_file).transpose()?;
+    let addr = select_address(args.at.as_deref(), &POINTS, timeout).await?;
+    let mut servers = vec![ServerResult {
         name: format!("the server at {addr}"),
-        outcome: measure(addr, clients, at_once, limit).await,
+        result: measure(addr, clients, concurrency, timeout).await,
     }];
     if !args.no_comparison {
-        let cannot = |error| Failure::local(format!("cannot start the blocking server: {error}"));
-        let blocking = Blocking::start().map_err(cannot)?;
-        let outcome = measure(blocking.addr(), clients, at_once, limit).await;
-        sides.push(Side { name: format!("blocking, backlog {BACKLOG}"), outcome });
+        let start_failure = |error| Failure::usage(format!("cannot start the blocking server: {error}"));
+        let blocking = BlockingServer::start().map_err(start_failure)?;
+        let result = measure(blocking.addr(), clients, concurrency, timeout).await;
+        servers.push(ServerResult { name: format!("blocking, backlog {BACKLOG}"), result });
     }
-    let report = Report { clients, at_once, limit, sides };
+    let report = Report { clients, concurrency, timeout, servers };
     if let (Some(file), Some(path)) = (&mut svg, &args.svg) {
         let written = file.set_len(0).and_then(|()| file.write_all(plot::draw(&report).as_bytes()));
-        written.map_err(|error| cannot_write(path, error))?;
+        written.map_err(|error| write_failure(path, error))?;
     }
     let mut out = Output::new();
     match globals.json {
@@ -113,38 +113,38 @@ async fn experiment(globals: &Globals, args: &PointsArgs, clients: u64) -> Resul
         false => out.text(&report.text(out.style))?,
     }
     out.flush()?;
-    report.trouble().map_or(Ok(()), Err)
+    report.failure().map_or(Ok(()), Err)
 }
 
-async fn measure(addr: SocketAddr, clients: u64, at_once: u64, limit: Duration) -> Outcome {
-    let done = AtomicU64::new(0);
-    let crowd = gather(addr, clients, at_once, limit, &done);
-    watch(crowd, clients, || done.load(Ordering::Relaxed)).await
+async fn measure(addr: SocketAddr, clients: u64, concurrency: u64, timeout: Duration) -> LoadResult {
+    let completed = AtomicU64::new(0);
+    let load = run_load(addr, clients, concurrency, timeout, &completed);
+    with_progress(load, clients, || completed.load(Ordering::Relaxed)).await
 }
 
 /// Opens the plot's file before anything is measured, so that no run is lost for it.
-fn open(path: &Path) -> Result<File, Failure> {
+fn open_plot_file(path: &Path) -> Result<File, Failure> {
     let opened = OpenOptions::new().write(true).create(true).truncate(false).open(path);
-    opened.map_err(|error| cannot_write(path, error))
+    opened.map_err(|error| write_failure(path, error))
 }
 
-fn cannot_write(path: &Path, error: std::io::Error) -> Failure {
-    Failure::local(format!("cannot write {}: {error}", path.display()))
+fn write_failure(path: &Path, error: std::io::Error) -> Failure {
+    Failure::usage(format!("cannot write {}: {error}", path.display()))
 }
 
 /// All connections of one machine to one address and port differ by their local port only.
-fn check_ports(at_once: u64, range: Option<&str>) -> Result<(), Failure> {
+fn check_ports(concurrency: u64, range: Option<&str>) -> Result<(), Failure> {
     let Some((first, last)) = range.and_then(|range| {
-        let mut ends = range.split_whitespace().map(|end| end.parse::<u64>().ok());
-        Some((ends.next()??, ends.next()??))
+        let mut bounds = range.split_whitespace().map(|bound| bound.parse::<u64>().ok());
+        Some((bounds.next()??, bounds.next()??))
     }) else {
         return Ok(());
     };
     let ports = (last + 1).saturating_sub(first);
-    match at_once > ports {
+    match concurrency > ports {
         false => Ok(()),
-        true => Err(Failure::local(format!(
-            "{at_once} connections at once to one address need as many local ports, and this machine has {ports} \
+        true => Err(Failure::usage(format!(
+            "{concurrency} connections at once to one address need as many local ports, and this machine has {ports} \
              ({first} to {last}, net.ipv4.ip_local_port_range): widen that (sysctl, up to 1024 to 65535), or take \
              fewer at once; --clients may be as many as you like"
         ))),
@@ -157,7 +157,7 @@ mod tests {
     use crate::exit::Exit;
 
     #[test]
-    fn more_at_once_than_there_are_ports_is_refused_with_what_limits() {
+    fn concurrency_beyond_port_range_is_rejected() {
         let range = Some("32768\t60999\n");
         assert!(check_ports(28_232, range).is_ok());
         let failure = check_ports(28_233, range).expect_err("there are too few");

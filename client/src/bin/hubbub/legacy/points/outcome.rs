@@ -1,86 +1,86 @@
 //! The result of the measurement: two tables for people, one object for programs. Pure.
 
 use super::blocking::BACKLOG;
-use super::crowd::{Outcome, Reason, REASONS};
+use super::crowd::{LoadResult, FailureKind, FAILURE_KINDS};
 use crate::bench::report::round;
 use crate::exit::{Exit, Failure};
 use crate::style::Style;
-use crate::table::{Side as Flush, Table};
-use crate::units::grouped;
+use crate::table::{Align, Table};
+use crate::units::format_count;
 use serde_json::{json, Map, Value};
 use std::time::Duration;
 
 /// How one server fared.
 #[derive(Debug)]
-pub struct Side {
+pub struct ServerResult {
     pub name: String,
-    pub outcome: Outcome,
+    pub result: LoadResult,
 }
 
 /// The result: the measured server first, then the one that it is compared with.
 #[derive(Debug)]
 pub struct Report {
     pub clients: u64,
-    pub at_once: u64,
-    pub limit: Duration,
-    pub sides: Vec<Side>,
+    pub concurrency: u64,
+    pub timeout: Duration,
+    pub servers: Vec<ServerResult>,
 }
 
 /// Keys of the sides in JSON.
-const KEYS: [&str; 2] = ["door", "blocking"];
+const JSON_KEYS: [&str; 2] = ["door", "blocking"];
 
 impl Report {
     /// For people.
     pub fn text(&self, style: Style) -> String {
         let mut text = format!(
             "{} clients, {} at once, {} for each\n\n",
-            grouped(self.clients),
-            grouped(self.at_once),
-            humantime::format_duration(self.limit)
+            format_count(self.clients),
+            format_count(self.concurrency),
+            humantime::format_duration(self.timeout)
         );
         let mut table = Table::new(&[
-            ("", Flush::Left),
-            ("SERVED", Flush::Right),
-            (REASONS[0].1, Flush::Right),
-            (REASONS[1].1, Flush::Right),
-            (REASONS[2].1, Flush::Right),
-            (REASONS[3].1, Flush::Right),
-            (REASONS[4].1, Flush::Right),
-            (REASONS[5].1, Flush::Right),
-            ("MOST AT ONCE", Flush::Right),
-            ("SECONDS", Flush::Right),
+            ("", Align::Left),
+            ("SERVED", Align::Right),
+            (FAILURE_KINDS[0].1, Align::Right),
+            (FAILURE_KINDS[1].1, Align::Right),
+            (FAILURE_KINDS[2].1, Align::Right),
+            (FAILURE_KINDS[3].1, Align::Right),
+            (FAILURE_KINDS[4].1, Align::Right),
+            (FAILURE_KINDS[5].1, Align::Right),
+            ("MOST AT ONCE", Align::Right),
+            ("SECONDS", Align::Right),
         ]);
-        for Side { name, outcome } in &self.sides {
-            let [refused, reset, closed, timed_out, wrong, other] = outcome.failed.map(grouped);
-            table.row([
+        for ServerResult { name, result } in &self.servers {
+            let [refused, reset, closed, timed_out, wrong, other] = result.failed.map(format_count);
+            table.add_row([
                 name.clone(),
-                grouped(outcome.served()),
+                format_count(result.served()),
                 refused,
                 reset,
                 closed,
                 timed_out,
                 wrong,
                 other,
-                grouped(outcome.most_at_once),
-                format!("{:.3}", outcome.time.as_secs_f64()),
+                format_count(result.peak_concurrency),
+                format!("{:.3}", result.elapsed.as_secs_f64()),
             ]);
         }
         text.push_str(&table.render(style));
         let mut table = Table::new(&[
-            ("DELAYS, CONNECT TO CLOSE", Flush::Left),
-            ("P50", Flush::Right),
-            ("P90", Flush::Right),
-            ("P99", Flush::Right),
-            ("P99.9", Flush::Right),
-            ("MAX", Flush::Right),
+            ("DELAYS, CONNECT TO CLOSE", Align::Left),
+            ("P50", Align::Right),
+            ("P90", Align::Right),
+            ("P99", Align::Right),
+            ("P99.9", Align::Right),
+            ("MAX", Align::Right),
         ]);
-        for Side { name, outcome } in &self.sides {
-            let [p50, p90, p99, p99_9, max] = outcome.delays.cells();
-            table.row([name.clone(), p50, p90, p99, p99_9, max]);
+        for ServerResult { name, result } in &self.servers {
+            let [p50, p90, p99, p99_9, max] = result.latencies.cells();
+            table.add_row([name.clone(), p50, p90, p99, p99_9, max]);
         }
         text.push('\n');
         text.push_str(&table.render(style));
-        if self.sides.len() > 1 {
+        if self.servers.len() > 1 {
             text.push_str(&format!(
                 "\nThe blocking server serves one client after the other, and {BACKLOG} may wait. The others are not \
                  refused:\nTCP tries them again after 1, 3, 7 and 15 s. Where Linux had to answer with SYN cookies, \
@@ -92,47 +92,47 @@ impl Report {
 
     /// For programs.
     pub fn json(&self) -> Value {
-        let mut all = Map::new();
-        all.insert("clients".into(), self.clients.into());
-        all.insert("at_once".into(), self.at_once.into());
-        all.insert("limit_s".into(), self.limit.as_secs_f64().into());
-        for (key, Side { name, outcome }) in KEYS.iter().zip(&self.sides) {
-            let counts = REASONS.iter().zip(outcome.failed);
+        let mut object = Map::new();
+        object.insert("clients".into(), self.clients.into());
+        object.insert("at_once".into(), self.concurrency.into());
+        object.insert("limit_s".into(), self.timeout.as_secs_f64().into());
+        for (key, ServerResult { name, result }) in JSON_KEYS.iter().zip(&self.servers) {
+            let counts = FAILURE_KINDS.iter().zip(result.failed);
             let failed: Map<String, Value> =
                 counts.map(|((_, _, key), count)| ((*key).to_owned(), count.into())).collect();
-            let side = json!({
+            let server = json!({
                 "name": name,
-                "served": outcome.served(),
+                "served": result.served(),
                 "failed": failed,
-                "first_failure": outcome.first_failure,
-                "most_at_once": outcome.most_at_once,
-                "seconds": round(outcome.time.as_secs_f64(), 6),
-                "delay_us": outcome.delays.json(),
+                "first_failure": result.first_failure,
+                "most_at_once": result.peak_concurrency,
+                "seconds": round(result.elapsed.as_secs_f64(), 6),
+                "delay_us": result.latencies.json(),
             });
-            all.insert((*key).into(), side);
+            object.insert((*key).into(), server);
         }
-        if self.sides.len() > 1 {
-            all[KEYS[1]]["backlog"] = BACKLOG.into();
+        if self.servers.len() > 1 {
+            object[JSON_KEYS[1]]["backlog"] = BACKLOG.into();
         }
-        all.into()
+        object.into()
     }
 
     /// The command fails if the measured server did not serve everybody. Failures of the other one are a result.
-    pub fn trouble(&self) -> Option<Failure> {
-        let Side { name, outcome } = self.sides.first()?;
-        let why = outcome.first_failure.as_ref()?;
-        let failed = outcome.clients - outcome.served();
-        let (of, failed) = (grouped(outcome.clients), grouped(failed));
-        let exit = if outcome.failed_by(Reason::Refused) == outcome.clients {
+    pub fn failure(&self) -> Option<Failure> {
+        let ServerResult { name, result } = self.servers.first()?;
+        let first_error = result.first_failure.as_ref()?;
+        let failed = result.clients - result.served();
+        let (total, failed) = (format_count(result.clients), format_count(failed));
+        let exit = if result.failure_count(FailureKind::Refused) == result.clients {
             Exit::NoConnection
-        } else if outcome.failed_by(Reason::TimedOut) == outcome.clients {
-            Exit::TimeLimit
+        } else if result.failure_count(FailureKind::TimedOut) == result.clients {
+            Exit::Timeout
         } else {
-            Exit::Refused
+            Exit::Rejected
         };
         Some(Failure::new(
             exit,
-            format!("{name}: {failed} of {of} clients were not served; the first: {why}"),
+            format!("{name}: {failed} of {total} clients were not served; the first: {first_error}"),
         ))
     }
 }
@@ -140,32 +140,32 @@ impl Report {
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use crate::bench::report::Delays;
+    use crate::bench::report::Latencies;
 
     /// A thousand clients, of which the blocking server lets five time out.
     pub fn example() -> Report {
-        let outcome = |scale: u64, served: u64| {
-            let mut delays = Delays::new();
-            (1..=served).for_each(|n| delays.record(Duration::from_micros(n * scale)));
+        let result = |scale: u64, served: u64| {
+            let mut latencies = Latencies::new();
+            (1..=served).for_each(|n| latencies.record(Duration::from_micros(n * scale)));
             let failed = [0, 0, 0, 1000 - served, 0, 0];
             let first_failure = (served < 1000).then(|| "no answer in 30s".to_owned());
-            let time = Duration::from_micros(served * scale);
-            Outcome { clients: 1000, delays, failed, first_failure, most_at_once: 500, time }
+            let elapsed = Duration::from_micros(served * scale);
+            LoadResult { clients: 1000, latencies, failed, first_failure, peak_concurrency: 500, elapsed }
         };
-        let side = |name: &str, outcome| Side { name: name.into(), outcome };
+        let server = |name: &str, result| ServerResult { name: name.into(), result };
         Report {
             clients: 1000,
-            at_once: 500,
-            limit: Duration::from_secs(30),
-            sides: vec![
-                side("the server at 127.0.0.1:5000", outcome(10, 1000)),
-                side("blocking, backlog 128", outcome(1000, 995)),
+            concurrency: 500,
+            timeout: Duration::from_secs(30),
+            servers: vec![
+                server("the server at 127.0.0.1:5000", result(10, 1000)),
+                server("blocking, backlog 128", result(1000, 995)),
             ],
         }
     }
 
     #[test]
-    fn people_see_both_side_by_side() {
+    fn text_report_lists_both_servers() {
         let text = example().text(Style::PLAIN);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "1,000 clients, 500 at once, 30s for each");
@@ -182,7 +182,7 @@ pub mod tests {
     }
 
     #[test]
-    fn programs_see_one_object() {
+    fn json_report_has_both_servers() {
         let json = example().json();
         assert_eq!(
             (&json["door"]["served"], &json["blocking"]["failed"]["timed_out"]),
@@ -193,14 +193,14 @@ pub mod tests {
     }
 
     #[test]
-    fn only_failures_of_the_measured_server_count() {
+    fn only_server_under_test_affects_exit_code() {
         let mut report = example();
-        assert!(report.trouble().is_none());
-        report.sides.swap(0, 1);
-        let failure = report.trouble().expect("five were not served");
-        assert_eq!(failure.exit, Exit::Refused);
+        assert!(report.failure().is_none());
+        report.servers.swap(0, 1);
+        let failure = report.failure().expect("five were not served");
+        assert_eq!(failure.exit, Exit::Rejected);
         assert!(failure.message.contains("5 of 1,000 clients were not served"), "{}", failure.message);
-        report.sides[0].outcome.failed = [1000, 0, 0, 0, 0, 0];
-        assert_eq!(report.trouble().map(|failure| failure.exit), Some(Exit::NoConnection));
+        report.servers[0].result.failed = [1000, 0, 0, 0, 0, 0];
+        assert_eq!(report.failure().map(|failure| failure.exit), Some(Exit::NoConnection));
     }
 }

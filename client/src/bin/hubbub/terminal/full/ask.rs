@@ -1,8 +1,8 @@
 //! Sends the state's questions to the hub: one answer each. A question without an answer is asked again when
 //! it is due.
 
-use super::app::{Answer, Question};
-use super::conversation::Person;
+use super::app::{QueryResult, Query};
+use super::conversation::Member;
 use hubbub_client::reply::{
     ChannelsReply, ClientInfo, ClientsReply, HistoryReply, ServersReply, ServicesReply, TextReply, TopicReply,
 };
@@ -12,77 +12,77 @@ use serde_json::{json, Value};
 use std::time::Instant;
 
 /// Asks, and waits for the answer. `history`: how many past messages to fetch.
-pub async fn ask(client: Client, question: Question, history: u32) -> Answer {
-    let answer = put(&client, &question, history).await;
-    answer.unwrap_or(Answer::Nothing(question))
+pub async fn run_query(client: Client, query: Query, history_limit: u32) -> QueryResult {
+    let result = try_query(&client, &query, history_limit).await;
+    result.unwrap_or(QueryResult::NoData(query))
 }
 
-async fn put(client: &Client, question: &Question, history: u32) -> Result<Answer, Error> {
-    Ok(match question {
-        Question::Ping => {
+async fn try_query(client: &Client, query: &Query, history_limit: u32) -> Result<QueryResult, Error> {
+    Ok(match query {
+        Query::Ping => {
             let start = Instant::now();
-            let _: IgnoredAny = get(client, "ping", json!({})).await?;
-            Answer::Ping(u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX))
+            let _: IgnoredAny = command(client, "ping", json!({})).await?;
+            QueryResult::Ping(u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX))
         }
-        Question::Servers => {
-            let reply: ServersReply = get(client, "servers", json!({})).await?;
+        Query::Servers => {
+            let reply: ServersReply = command(client, "servers", json!({})).await?;
             let alive = reply.servers.into_iter().filter(|server| server.state == "alive");
-            Answer::Servers(alive.map(|server| server.name).collect())
+            QueryResult::Servers(alive.map(|server| server.name).collect())
         }
-        Question::Where(name) => {
-            let there: Result<ClientInfo, Error> = get(client, "whois", json!({ "name": name })).await;
-            match there {
-                Ok(client) => Answer::Where(name.clone(), Some(client.server)),
-                Err(Error::Refused(refusal)) if refusal.code == Code::NoSuchClient => {
-                    Answer::Where(name.clone(), None)
+        Query::UserServer(name) => {
+            let reply: Result<ClientInfo, Error> = command(client, "whois", json!({ "name": name })).await;
+            match reply {
+                Ok(client) => QueryResult::UserServer(name.clone(), Some(client.server)),
+                Err(Error::Rejected(error)) if error.code == Code::NoSuchClient => {
+                    QueryResult::UserServer(name.clone(), None)
                 }
-                Err(why) => return Err(why),
+                Err(error) => return Err(error),
             }
         }
-        Question::People(channel) => {
-            let reply: ClientsReply = get(client, "who", json!({ "channel": channel })).await?;
-            let people = reply.clients.iter().map(|c| Person::new(&c.name, &c.server)).collect();
-            Answer::People(channel.clone(), people)
+        Query::Members(channel) => {
+            let reply: ClientsReply = command(client, "who", json!({ "channel": channel })).await?;
+            let members = reply.clients.iter().map(|c| Member::new(&c.name, &c.server)).collect();
+            QueryResult::Members(channel.clone(), members)
         }
-        Question::Topic(channel) => {
-            let reply: TopicReply = get(client, "topic", json!({ "channel": channel })).await?;
-            Answer::Topic(channel.clone(), reply)
+        Query::Topic(channel) => {
+            let reply: TopicReply = command(client, "topic", json!({ "channel": channel })).await?;
+            QueryResult::Topic(channel.clone(), reply)
         }
-        Question::Past(channel) => {
-            let args = json!({ "channel": channel, "limit": history });
-            match get::<HistoryReply>(client, "history", args).await {
-                Ok(reply) => Answer::Past(channel.clone(), reply.messages),
-                Err(Error::Refused(refusal)) if refusal.code == Code::Storage => {
-                    Answer::PastUnavailable(channel.clone())
+        Query::History(channel) => {
+            let args = json!({ "channel": channel, "limit": history_limit });
+            match command::<HistoryReply>(client, "history", args).await {
+                Ok(reply) => QueryResult::History(channel.clone(), reply.messages),
+                Err(Error::Rejected(error)) if error.code == Code::Storage => {
+                    QueryResult::HistoryUnavailable(channel.clone())
                 }
-                Err(why) => return Err(why),
+                Err(error) => return Err(error),
             }
         }
-        Question::Channels => {
-            let reply: ChannelsReply = get(client, "channels", json!({})).await?;
-            Answer::Channels(reply.channels.into_iter().map(|channel| channel.name).collect())
+        Query::Channels => {
+            let reply: ChannelsReply = command(client, "channels", json!({})).await?;
+            QueryResult::Channels(reply.channels.into_iter().map(|channel| channel.name).collect())
         }
-        Question::Clients => {
-            let reply: ClientsReply = get(client, "clients", json!({})).await?;
-            Answer::Clients(reply.clients.into_iter().map(|client| client.name).collect())
+        Query::Clients => {
+            let reply: ClientsReply = command(client, "clients", json!({})).await?;
+            QueryResult::Clients(reply.clients.into_iter().map(|client| client.name).collect())
         }
-        Question::Services => {
-            let reply: ServicesReply = get(client, "services", json!({})).await?;
-            Answer::Services(reply.services.into_iter().map(|service| service.name).collect())
+        Query::Services => {
+            let reply: ServicesReply = command(client, "services", json!({})).await?;
+            QueryResult::Services(reply.services.into_iter().map(|service| service.name).collect())
         }
-        Question::Away(words) => {
-            let me: ClientInfo = get(client, "whoami", json!({})).await?;
+        Query::SetAway(text) => {
+            let info: ClientInfo = command(client, "whoami", json!({})).await?;
             // This may have been done even without an answer. Then it must be undone, too.
-            let _: Result<TextReply, Error> = get(client, "welcome", json!({ "text": words })).await;
-            Answer::Away { words: words.clone(), before: me.welcome.unwrap_or_default() }
+            let _: Result<TextReply, Error> = command(client, "welcome", json!({ "text": text })).await;
+            QueryResult::AwaySet { text: text.clone(), previous_welcome: info.welcome.unwrap_or_default() }
         }
-        Question::Welcome(words) => {
-            let _: TextReply = get(client, "welcome", json!({ "text": words })).await?;
-            Answer::Nothing(question.clone())
+        Query::SetWelcome(text) => {
+            let _: TextReply = command(client, "welcome", json!({ "text": text })).await?;
+            QueryResult::NoData(query.clone())
         }
     })
 }
 
-async fn get<T: DeserializeOwned>(client: &Client, op: &str, args: Value) -> Result<T, Error> {
+async fn command<T: DeserializeOwned>(client: &Client, op: &str, args: Value) -> Result<T, Error> {
     client.command(op, args).await
 }

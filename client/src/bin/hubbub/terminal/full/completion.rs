@@ -1,25 +1,25 @@
 //! Tab completion. This file has the rules for commands, their arguments, and names in text, and the state of
 //! the popup. Pure: the caller provides the names.
 
-use crate::terminal::local::{Local, LOCALS};
-use hubbub_shared::command::{Arg, Kind, Op, Spoken, Verb, VERBS};
+use crate::terminal::local::{LocalCommand, LOCAL_COMMANDS};
+use hubbub_shared::command::{Arg, ArgKind, Op, Encodings, CommandSpec, COMMANDS};
 use hubbub_shared::encoding::text;
 
 /// Maximum number of candidates. The popup shows a dozen; with fifty, people type another letter.
 pub const MAX_CANDIDATES: usize = 50;
 
 /// Matches inside a word count from this many letters on.
-const MIN_INSIDE: usize = 2;
+const MIN_SUBSTRING_LEN: usize = 2;
 
 /// The kind of an argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wanted {
+pub enum ArgType {
     /// A command, without its slash.
     Command,
     /// A channel.
     Channel,
     /// A client.
-    Person,
+    User,
     /// A service.
     Service,
     /// One of a few words.
@@ -27,12 +27,12 @@ pub enum Wanted {
     /// Text up to the end of the line, with people, `@people` and `#channels` in it.
     Text,
     /// Something that cannot be completed.
-    Nothing,
+    Other,
 }
 
 /// One command, as completion sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Row<'a> {
+pub struct CommandInfo<'a> {
     /// Its name, without the slash.
     pub name: &'a str,
     /// Other names, offered where they are typed.
@@ -41,58 +41,58 @@ pub struct Row<'a> {
     pub usage: &'a str,
     /// One line of help.
     pub about: &'a str,
-    /// What its arguments are, in order. [`Wanted::Text`] stands for all that follow.
-    pub wants: Vec<Wanted>,
+    /// What its arguments are, in order. [`ArgType::Text`] stands for all that follow.
+    pub arg_types: Vec<ArgType>,
     /// Whether the last argument may be given many times.
     pub repeats: bool,
     /// Names of `name=VALUE` arguments, which are not counted among the others.
     pub flags: Vec<&'a str>,
 }
 
-impl Row<'static> {
+impl CommandInfo<'static> {
     /// The row of a command of the hub.
-    pub fn of(verb: &'static Verb) -> Self {
-        Row {
-            name: verb.name,
-            aliases: verb.aliases,
-            usage: verb.usage,
-            about: verb.about,
-            wants: (0..positional(verb).count()).map(|argument| wanted(verb, argument)).collect(),
-            repeats: positional(verb).last().is_some_and(|arg| arg.kind == Kind::Words),
-            flags: verb.args.iter().filter(|arg| arg.kind == Kind::Flag).map(|arg| arg.name).collect(),
+    pub fn from_spec(spec: &'static CommandSpec) -> Self {
+        CommandInfo {
+            name: spec.name,
+            aliases: spec.aliases,
+            usage: spec.usage,
+            about: spec.about,
+            arg_types: (0..positional(spec).count()).map(|index| spec_arg_type(spec, index)).collect(),
+            repeats: positional(spec).last().is_some_and(|arg| arg.kind == ArgKind::Words),
+            flags: spec.args.iter().filter(|arg| arg.kind == ArgKind::Flag).map(|arg| arg.name).collect(),
         }
     }
 
     /// The row of a command of the terminal.
-    fn local(local: &'static Local) -> Self {
-        Row {
+    fn from_local(local: &'static LocalCommand) -> Self {
+        CommandInfo {
             name: local.name,
             aliases: local.aliases,
             usage: local.usage,
             about: local.about,
-            wants: local.wants.to_vec(),
-            ..Row::default()
+            arg_types: local.arg_types.to_vec(),
+            ..CommandInfo::default()
         }
     }
 
     /// The rows of all commands that can be typed.
-    pub fn table() -> Vec<Self> {
-        let hub = VERBS.iter().filter(|verb| verb.spoken != Spoken::JsonOnly).map(Row::of);
-        hub.chain(LOCALS.iter().map(Row::local)).collect()
+    pub fn all() -> Vec<Self> {
+        let hub = COMMANDS.iter().filter(|spec| spec.encodings != Encodings::JsonOnly).map(CommandInfo::from_spec);
+        hub.chain(LOCAL_COMMANDS.iter().map(CommandInfo::from_local)).collect()
     }
 }
 
-impl Row<'_> {
-    fn is_called(&self, word: &str) -> bool {
+impl CommandInfo<'_> {
+    fn has_name(&self, word: &str) -> bool {
         self.name.eq_ignore_ascii_case(word) || self.aliases.iter().any(|a| a.eq_ignore_ascii_case(word))
     }
 
-    fn wanted(&self, argument: usize) -> Wanted {
-        match (self.wants.get(argument), self.wants.last()) {
-            (Some(wanted), _) => *wanted,
-            (None, Some(Wanted::Text)) => Wanted::Text,
+    fn arg_type(&self, index: usize) -> ArgType {
+        match (self.arg_types.get(index), self.arg_types.last()) {
+            (Some(arg_type), _) => *arg_type,
+            (None, Some(ArgType::Text)) => ArgType::Text,
             (None, Some(last)) if self.repeats => *last,
-            _ => Wanted::Nothing,
+            _ => ArgType::Other,
         }
     }
 
@@ -102,36 +102,36 @@ impl Row<'_> {
 }
 
 /// The arguments that are told apart by their place.
-fn positional(verb: &Verb) -> impl Iterator<Item = &Arg> {
-    verb.args.iter().filter(|arg| !matches!(arg.kind, Kind::Flag | Kind::JsonOnly))
+fn positional(spec: &CommandSpec) -> impl Iterator<Item = &Arg> {
+    spec.args.iter().filter(|arg| !matches!(arg.kind, ArgKind::Flag | ArgKind::JsonOnly))
 }
 
 /// What the n-th argument of a command of the hub is, from 0, by the table.
-pub fn wanted(verb: &Verb, argument: usize) -> Wanted {
+pub fn spec_arg_type(spec: &CommandSpec, index: usize) -> ArgType {
     let repeated =
-        positional(verb).last().filter(|arg| matches!(arg.kind, Kind::Words | Kind::Rest | Kind::Data));
-    let Some(arg) = positional(verb).nth(argument).or(repeated) else { return Wanted::Nothing };
-    match (arg.kind, arg.name, verb.op) {
-        (Kind::Choice(choices), ..) => Wanted::Choice(choices),
-        (.., Op::Help) if argument == 0 => Wanted::Command,
-        (.., Op::Help) => Wanted::Nothing,
-        (Kind::Rest | Kind::Data, ..) => Wanted::Text,
-        (_, "channel" | "channels", _) => Wanted::Channel,
-        (_, "service", _) => Wanted::Service,
-        (_, "to", _) | (_, "name", Op::Whois) => Wanted::Person,
-        _ => Wanted::Nothing,
+        positional(spec).last().filter(|arg| matches!(arg.kind, ArgKind::Words | ArgKind::RestOfLine | ArgKind::Data));
+    let Some(arg) = positional(spec).nth(index).or(repeated) else { return ArgType::Other };
+    match (arg.kind, arg.name, spec.op) {
+        (ArgKind::Choice(choices), ..) => ArgType::Choice(choices),
+        (.., Op::Help) if index == 0 => ArgType::Command,
+        (.., Op::Help) => ArgType::Other,
+        (ArgKind::RestOfLine | ArgKind::Data, ..) => ArgType::Text,
+        (_, "channel" | "channels", _) => ArgType::Channel,
+        (_, "service", _) => ArgType::Service,
+        (_, "to", _) | (_, "name", Op::Whois) => ArgType::User,
+        _ => ArgType::Other,
     }
 }
 
 /// Everything that can be completed. Recently used names come first.
 #[derive(Debug, Clone, Copy)]
-pub struct Known<'a> {
+pub struct CompletionSources<'a> {
     /// All commands.
-    pub commands: &'a [Row<'a>],
+    pub commands: &'a [CommandInfo<'a>],
     /// Channels, without `#`.
     pub channels: &'a [String],
     /// Clients.
-    pub people: &'a [String],
+    pub users: &'a [String],
     /// Services.
     pub services: &'a [String],
 }
@@ -157,77 +157,77 @@ pub struct Completion {
 }
 
 /// The word at the cursor, and its context.
-struct Place<'a> {
+struct Word<'a> {
     start: usize,
     end: usize,
     /// The part of the word before the cursor.
-    typed: &'a str,
-    asked: Asked,
+    prefix: &'a str,
+    context: WordContext,
 }
 
-enum Asked {
+enum WordContext {
     /// `/wh`
-    Slash,
-    Argument(Wanted),
+    CommandName,
+    Argument(ArgType),
     Text,
 }
 
-impl<'a> Place<'a> {
-    fn of(line: &'a str, cursor: usize, commands: &[Row<'_>]) -> Self {
+impl<'a> Word<'a> {
+    fn at_cursor(line: &'a str, cursor: usize, commands: &[CommandInfo<'_>]) -> Self {
         let cursor = line.floor_char_boundary(cursor);
-        let (before, behind) = line.split_at(cursor);
+        let (before, after) = line.split_at(cursor);
         let start = before
             .char_indices()
             .rev()
             .find(|(_, c)| c.is_whitespace())
-            .map_or(0, |(at, c)| at + c.len_utf8());
-        let end = behind.find(char::is_whitespace).map_or(line.len(), |at| cursor + at);
+            .map_or(0, |(pos, c)| pos + c.len_utf8());
+        let end = after.find(char::is_whitespace).map_or(line.len(), |pos| cursor + pos);
         let is_command = line.starts_with('/') && !line.starts_with("//");
-        let asked = match () {
-            () if !is_command => Asked::Text,
-            () if start == 0 => Asked::Slash,
-            () => match argument(&line[..start], commands) {
-                Wanted::Text => Asked::Text,
-                wanted => Asked::Argument(wanted),
+        let context = match () {
+            () if !is_command => WordContext::Text,
+            () if start == 0 => WordContext::CommandName,
+            () => match next_arg_type(&line[..start], commands) {
+                ArgType::Text => WordContext::Text,
+                arg_type => WordContext::Argument(arg_type),
             },
         };
-        Place { start, end, typed: &before[start..], asked }
+        Word { start, end, prefix: &before[start..], context }
     }
 }
 
 /// The kind of the argument after these words of a command.
-fn argument(before: &str, commands: &[Row<'_>]) -> Wanted {
+fn next_arg_type(before: &str, commands: &[CommandInfo<'_>]) -> ArgType {
     let mut words = text::split_arguments(&before[1..]);
     // `/ name` is no command.
     let name = words.next().filter(|name| before[1..].starts_with(name));
-    let Some(row) = name.and_then(|name| commands.iter().find(|row| row.is_called(name))) else {
-        return Wanted::Nothing;
+    let Some(command) = name.and_then(|name| commands.iter().find(|command| command.has_name(name))) else {
+        return ArgType::Other;
     };
-    row.wanted(words.filter(|word| !row.is_flag(word)).count())
+    command.arg_type(words.filter(|word| !command.is_flag(word)).count())
 }
 
-/// The list that completes the word at the cursor, for callers that fetch it first. Never [`Wanted::Text`]:
+/// The list that completes the word at the cursor, for callers that fetch it first. Never [`ArgType::Text`]:
 /// in text it is a person or a channel, depending on how the word starts.
-pub fn wants(line: &str, cursor: usize, commands: &[Row<'_>]) -> Wanted {
-    let place = Place::of(line, cursor, commands);
-    match place.asked {
-        Asked::Slash => Wanted::Command,
-        Asked::Argument(wanted) => wanted,
-        Asked::Text if place.typed.starts_with('#') => Wanted::Channel,
-        Asked::Text if place.typed.is_empty() => Wanted::Nothing,
-        Asked::Text => Wanted::Person,
+pub fn arg_type_at_cursor(line: &str, cursor: usize, commands: &[CommandInfo<'_>]) -> ArgType {
+    let word = Word::at_cursor(line, cursor, commands);
+    match word.context {
+        WordContext::CommandName => ArgType::Command,
+        WordContext::Argument(arg_type) => arg_type,
+        WordContext::Text if word.prefix.starts_with('#') => ArgType::Channel,
+        WordContext::Text if word.prefix.is_empty() => ArgType::Other,
+        WordContext::Text => ArgType::User,
     }
 }
 
 /// What the word at the cursor may become; none if nothing is known that fits. What stands before
 /// the cursor is looked for, and the whole word is replaced. A cursor that is no place in the line
 /// counts as the nearest before it.
-pub fn complete(line: &str, cursor: usize, known: &Known<'_>) -> Option<Completion> {
-    let Place { start, mut end, typed, asked } = Place::of(line, cursor, known.commands);
-    let mut candidates = match asked {
-        Asked::Slash => commands(typed.strip_prefix('/').unwrap_or(typed), known.commands, "/"),
-        Asked::Argument(wanted) => arguments(wanted, typed, known),
-        Asked::Text => in_text(typed, line[..start].trim().is_empty(), known),
+pub fn complete(line: &str, cursor: usize, sources: &CompletionSources<'_>) -> Option<Completion> {
+    let Word { start, mut end, prefix, context } = Word::at_cursor(line, cursor, sources.commands);
+    let mut candidates = match context {
+        WordContext::CommandName => command_candidates(prefix.strip_prefix('/').unwrap_or(prefix), sources.commands, "/"),
+        WordContext::Argument(arg_type) => argument_candidates(arg_type, prefix, sources),
+        WordContext::Text => text_candidates(prefix, line[..start].trim().is_empty(), sources),
     };
     // The word is complete already: only the space is missing.
     if let [only] = &mut candidates[..] {
@@ -242,82 +242,82 @@ pub fn complete(line: &str, cursor: usize, known: &Known<'_>) -> Option<Completi
     (!candidates.is_empty()).then_some(Completion { start, end, candidates })
 }
 
-fn arguments(wanted: Wanted, typed: &str, known: &Known<'_>) -> Vec<Candidate> {
+fn argument_candidates(arg_type: ArgType, prefix: &str, sources: &CompletionSources<'_>) -> Vec<Candidate> {
     // People type `#` or `@` where the hub wants the bare name.
-    let name = typed.trim_start_matches(match wanted {
-        Wanted::Channel => &['#', '"'][..],
-        Wanted::Person => &['@'],
+    let name = prefix.trim_start_matches(match arg_type {
+        ArgType::Channel => &['#', '"'][..],
+        ArgType::User => &['@'],
         _ => &['/'],
     });
-    match wanted {
-        Wanted::Command => commands(name, known.commands, ""),
-        Wanted::Channel => names(name, known.channels, "", " "),
-        Wanted::Person => names(name, known.people, "", " "),
-        Wanted::Service => names(typed, known.services, "", " "),
-        Wanted::Choice(choices) => names(typed, choices, "", " "),
-        Wanted::Text | Wanted::Nothing => Vec::new(),
+    match arg_type {
+        ArgType::Command => command_candidates(name, sources.commands, ""),
+        ArgType::Channel => name_candidates(name, sources.channels, "", " "),
+        ArgType::User => name_candidates(name, sources.users, "", " "),
+        ArgType::Service => name_candidates(prefix, sources.services, "", " "),
+        ArgType::Choice(choices) => name_candidates(prefix, choices, "", " "),
+        ArgType::Text | ArgType::Other => Vec::new(),
     }
 }
 
-fn in_text(typed: &str, first: bool, known: &Known<'_>) -> Vec<Candidate> {
-    match (typed.chars().next(), first) {
+fn text_candidates(prefix: &str, is_first_word: bool, sources: &CompletionSources<'_>) -> Vec<Candidate> {
+    match (prefix.chars().next(), is_first_word) {
         (None, _) => Vec::new(),
-        (Some('@'), _) => names(&typed[1..], known.people, "@", ""),
-        (Some('#'), _) => names(&typed[1..], known.channels, "#", ""),
+        (Some('@'), _) => name_candidates(&prefix[1..], sources.users, "@", ""),
+        (Some('#'), _) => name_candidates(&prefix[1..], sources.channels, "#", ""),
         // `eve:` was completed before, or typed by somebody who knows.
-        (_, true) => names(typed.trim_end_matches([':', ',']), known.people, "", ": "),
-        (_, false) => names(typed, known.people, "", " "),
+        (_, true) => name_candidates(prefix.trim_end_matches([':', ',']), sources.users, "", ": "),
+        (_, false) => name_candidates(prefix, sources.users, "", " "),
     }
 }
 
-fn names(typed: &str, list: &[impl AsRef<str>], before: &str, behind: &str) -> Vec<Candidate> {
-    let mut ranked: Vec<&str> = ranked(list.iter().map(AsRef::as_ref), |name| rank(typed, name));
+fn name_candidates(prefix: &str, list: &[impl AsRef<str>], sigil: &str, suffix: &str) -> Vec<Candidate> {
+    let mut best: Vec<&str> = best_matches(list.iter().map(AsRef::as_ref), |name| rank(prefix, name));
     // An exact match comes first, and clients without a name, such as scripts, come last.
-    ranked.sort_by_key(|name| (!name.eq_ignore_ascii_case(typed), name.starts_with("anon-")));
-    ranked
+    best.sort_by_key(|name| (!name.eq_ignore_ascii_case(prefix), name.starts_with("anon-")));
+    best
         .into_iter()
         .map(|name| Candidate {
-            text: format!("{before}{}{behind}", text::quoted(name)),
+            text: format!("{sigil}{}{suffix}", text::quoted(name)),
             about: String::new(),
         })
         .collect()
 }
 
 /// Commands by their names, then by other names where those alone begin like what was typed.
-fn commands(typed: &str, rows: &[Row<'_>], before: &str) -> Vec<Candidate> {
-    let alias = |row: &Row<'_>| {
-        let fits = row.aliases.iter().copied().filter(|alias| rank(typed, alias) == Some(0));
-        fits.min_by_key(|alias| alias.len())
+fn command_candidates(prefix: &str, commands: &[CommandInfo<'_>], sigil: &str) -> Vec<Candidate> {
+    let alias = |command: &CommandInfo<'_>| {
+        let matching = command.aliases.iter().copied().filter(|alias| rank(prefix, alias) == Some(0));
+        matching.min_by_key(|alias| alias.len())
     };
-    let mut found = ranked(rows.iter(), |row| match (rank(typed, row.name), alias(row)) {
+    let mut found = best_matches(commands.iter(), |command| match (rank(prefix, command.name), alias(command)) {
         (Some(0), _) => Some(0),
         (_, Some(_)) => Some(1),
-        (Some(other), None) => Some(other + 1),
+        (Some(class), None) => Some(class + 1),
         (None, None) => None,
     });
-    found.sort_by_key(|row| !row.is_called(typed));
+    found.sort_by_key(|command| !command.has_name(prefix));
     let mut candidates = Vec::with_capacity(found.len());
-    for row in found {
-        let other = alias(row).filter(|_| rank(typed, row.name) != Some(0));
-        let space = if row.usage.is_empty() { "" } else { " " };
-        let text = format!("{before}{}{space}", other.unwrap_or(row.name));
-        let usage = match other {
-            Some(_) => format!("= {}{space}{}", row.name, row.usage),
-            None => row.usage.to_string(),
+    for command in found {
+        let matched_alias = alias(command).filter(|_| rank(prefix, command.name) != Some(0));
+        let space = if command.usage.is_empty() { "" } else { " " };
+        let text = format!("{sigil}{}{space}", matched_alias.unwrap_or(command.name));
+        let usage = match matched_alias {
+            Some(_) => format!("= {}{space}{}", command.name, command.usage),
+            None => command.usage.to_string(),
         };
         let about =
-            if usage.is_empty() { row.about.to_string() } else { format!("{usage} · {}", row.about) };
+            if usage.is_empty() { command.about.to_string() } else { format!("{usage} · {}", command.about) };
         candidates.push(Candidate { text, about });
     }
     candidates
 }
 
 /// Classes of [`rank`], and the one that the other names of commands stand in.
-const CLASSES: usize = 4;
+const RANK_CLASSES: usize = 4;
 
 /// The best of a list, class by class, each in the order of the list; what stands twice comes once.
-fn ranked<T: PartialEq + Copy>(list: impl Iterator<Item = T>, rank: impl Fn(T) -> Option<usize>) -> Vec<T> {
-    let mut classes: [Vec<T>; CLASSES] = Default::default();
+fn best_matches<T: PartialEq + Copy>(list: impl Iterator<Item = T>, rank: impl Fn(T) -> Option<usize>) -> Vec<T> {
+    let mut classes: [Vec<T>; RANK_CLASSES] = Default::default();
     for item in list {
         let Some(class) = rank(item).and_then(|class| classes.get_mut(class)) else { continue };
         if class.len() < MAX_CANDIDATES && !class.contains(&item) {
@@ -331,40 +331,40 @@ fn ranked<T: PartialEq + Copy>(list: impl Iterator<Item = T>, rank: impl Fn(T) -
 
 /// How well a name fits what was typed: 0 begins with it, 1 has a part that does (`ops.db` and
 /// `db`), 2 holds it somewhere. The case of ASCII letters does not count.
-fn rank(typed: &str, name: &str) -> Option<usize> {
-    let (typed, name) = (typed.as_bytes(), name.as_bytes());
-    if typed.is_empty() {
+fn rank(prefix: &str, name: &str) -> Option<usize> {
+    let (prefix, name) = (prefix.as_bytes(), name.as_bytes());
+    if prefix.is_empty() {
         return Some(0);
     }
-    let mut inside = None;
-    for (at, part) in name.windows(typed.len()).enumerate() {
-        if !part.eq_ignore_ascii_case(typed) {
+    let mut substring_rank = None;
+    for (pos, part) in name.windows(prefix.len()).enumerate() {
+        if !part.eq_ignore_ascii_case(prefix) {
             continue;
         }
-        match at.checked_sub(1).map(|before| name[before]) {
+        match pos.checked_sub(1).map(|before| name[before]) {
             None => return Some(0),
-            Some(border) if border.is_ascii() && !border.is_ascii_alphanumeric() => return Some(1),
-            Some(_) if typed.len() >= MIN_INSIDE => inside = Some(2),
+            Some(separator) if separator.is_ascii() && !separator.is_ascii_alphanumeric() => return Some(1),
+            Some(_) if prefix.len() >= MIN_SUBSTRING_LEN => substring_rank = Some(2),
             Some(_) => {}
         }
     }
-    inside
+    substring_rank
 }
 
 /// The open popup: the completion, the text it was made for, and the selected candidate.
 #[derive(Debug, Clone)]
-pub struct Cycle {
+pub struct CompletionMenu {
     line: String,
     cursor: usize,
     completion: Completion,
     /// None: the text is as it was typed.
-    at: Option<usize>,
+    selected: Option<usize>,
 }
 
-impl Cycle {
+impl CompletionMenu {
     /// Opens a popup; nothing is chosen yet.
     pub fn new(line: &str, cursor: usize, completion: Completion) -> Self {
-        Cycle { line: line.to_string(), cursor: line.floor_char_boundary(cursor), completion, at: None }
+        CompletionMenu { line: line.to_string(), cursor: line.floor_char_boundary(cursor), completion, selected: None }
     }
 
     /// All candidates, for the popup.
@@ -373,36 +373,36 @@ impl Cycle {
     }
 
     /// Which one is chosen.
-    pub fn index(&self) -> Option<usize> {
-        self.at
+    pub fn selected_index(&self) -> Option<usize> {
+        self.selected
     }
 
     /// The one that is chosen.
-    pub fn current(&self) -> Option<&Candidate> {
-        self.completion.candidates.get(self.at?)
+    pub fn selected(&self) -> Option<&Candidate> {
+        self.completion.candidates.get(self.selected?)
     }
 
     /// Chooses the next; behind the last comes the first.
     pub fn next(&mut self) -> Option<&Candidate> {
         let count = self.candidates().len();
-        self.at = self.at.map_or(0, |at| at + 1).checked_rem(count);
-        self.current()
+        self.selected = self.selected.map_or(0, |index| index + 1).checked_rem(count);
+        self.selected()
     }
 
     /// Chooses the one before; before the first comes the last.
     pub fn previous(&mut self) -> Option<&Candidate> {
         let count = self.candidates().len();
-        self.at = self.at.filter(|at| *at > 0).unwrap_or(count).checked_sub(1);
-        self.current()
+        self.selected = self.selected.filter(|index| *index > 0).unwrap_or(count).checked_sub(1);
+        self.selected()
     }
 
     /// The text with the chosen candidate in it, and the cursor behind that; the text as it was
     /// where none is chosen.
     pub fn apply(&self) -> (String, usize) {
         let Completion { start, end, .. } = self.completion;
-        match (self.current(), self.line.get(..start), self.line.get(end..)) {
-            (Some(candidate), Some(before), Some(behind)) => {
-                (format!("{before}{}{behind}", candidate.text), start + candidate.text.len())
+        match (self.selected(), self.line.get(..start), self.line.get(end..)) {
+            (Some(candidate), Some(before), Some(after)) => {
+                (format!("{before}{}{after}", candidate.text), start + candidate.text.len())
             }
             _ => (self.line.clone(), self.cursor),
         }
@@ -410,7 +410,7 @@ impl Cycle {
 
     /// Cancels: restores the text and the cursor.
     pub fn revert(&mut self) -> (String, usize) {
-        self.at = None;
+        self.selected = None;
         self.apply()
     }
 }

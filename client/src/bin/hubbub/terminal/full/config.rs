@@ -5,11 +5,11 @@
 
 mod values;
 
-use crate::connect::config_folder;
+use crate::connect::config_dir;
 use crate::exit::Failure;
 use crate::terminal::full::keys::Keymap;
 use crate::terminal::full::theme;
-use hubbub_shared::names::{nearest, quote, Pattern};
+use hubbub_shared::names::{closest_match, quote, Pattern};
 use hubbub_shared::settings;
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -28,7 +28,7 @@ pub struct Config {
     /// The name to take, unless the command line gives one. Default: none, the hub gives a guest's name.
     pub name: Option<String>,
     /// The colours. Default: auto.
-    pub theme: theme::Choice,
+    pub theme: theme::ThemeChoice,
     /// Channels to join at the start, besides those of the last session. Default: none. Each costs its
     /// history and its messages.
     pub join: Vec<Pattern>,
@@ -59,7 +59,7 @@ pub struct Config {
     /// Short: everybody sees one come and go.
     pub away_after: Option<Duration>,
     /// What rings. Default: mentions.
-    pub bell: Bell,
+    pub bell: BellPolicy,
     /// Whether the terminal's title tells what is unread. Default: true.
     pub title: bool,
     /// Frames a second at the most, 10 to 240. Default: 100. Few: what one types appears late (one frame:
@@ -71,7 +71,7 @@ pub struct Config {
 
 /// What rings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Bell {
+pub enum BellPolicy {
     /// Mentions, direct messages and high priority.
     Mentions,
     /// Every message that is not shown or not one's own.
@@ -84,7 +84,7 @@ impl Default for Config {
     fn default() -> Self {
         Config {
             name: None,
-            theme: theme::Choice::Auto,
+            theme: theme::ThemeChoice::Auto,
             join: Vec::new(),
             rejoin: true,
             people: true,
@@ -96,7 +96,7 @@ impl Default for Config {
             time: "%H:%M".into(),
             highlight: Vec::new(),
             away_after: Some(Duration::from_secs(15 * 60)),
-            bell: Bell::Mentions,
+            bell: BellPolicy::Mentions,
             title: true,
             frames: 100,
             keys: Keymap::default(),
@@ -107,102 +107,102 @@ impl Default for Config {
 /// The value of a key in the file.
 type Value<'a> = &'a Spanned<DeValue<'a>>;
 /// Takes a value into the configuration.
-type Set = fn(&mut Config, Value<'_>) -> Result<(), Mistake>;
+type Setter = fn(&mut Config, Value<'_>) -> Result<(), ConfigError>;
 
 /// Every key of the file. `[keys]` is one of them.
-const OPTIONS: &[(&str, Set)] = &[
+const OPTIONS: &[(&str, Setter)] = &[
     ("name", |config, value| values::name(value).map(|name| config.name = name)),
     ("theme", |config, value| values::one_of(value, theme::CHOICES).map(|theme| config.theme = theme)),
     ("join", |config, value| values::patterns(value).map(|join| config.join = join)),
-    ("rejoin", |config, value| values::yes_no(value).map(|rejoin| config.rejoin = rejoin)),
-    ("people", |config, value| values::yes_no(value).map(|people| config.people = people)),
-    ("conversations", |config, value| values::yes_no(value).map(|shown| config.conversations = shown)),
-    ("mouse", |config, value| values::yes_no(value).map(|mouse| config.mouse = mouse)),
-    ("scrollback", |config, value| values::count(value, 100..=1_000_000).map(|n| config.scrollback = n)),
-    ("history", |config, value| values::count(value, 0..=1000).map(|n| config.history = n)),
-    ("paste-lines", |config, value| values::count(value, 0..=1000).map(|n| config.paste_lines = n)),
+    ("rejoin", |config, value| values::boolean(value).map(|rejoin| config.rejoin = rejoin)),
+    ("people", |config, value| values::boolean(value).map(|people| config.people = people)),
+    ("conversations", |config, value| values::boolean(value).map(|shown| config.conversations = shown)),
+    ("mouse", |config, value| values::boolean(value).map(|mouse| config.mouse = mouse)),
+    ("scrollback", |config, value| values::integer(value, 100..=1_000_000).map(|n| config.scrollback = n)),
+    ("history", |config, value| values::integer(value, 0..=1000).map(|n| config.history = n)),
+    ("paste-lines", |config, value| values::integer(value, 0..=1000).map(|n| config.paste_lines = n)),
     ("time", |config, value| values::time(value).map(|time| config.time = time)),
     ("highlight", |config, value| values::words(value).map(|words| config.highlight = words)),
     ("away-after", |config, value| values::away_after(value).map(|time| config.away_after = time)),
-    ("bell", |config, value| values::one_of(value, BELLS).map(|bell| config.bell = bell)),
-    ("title", |config, value| values::yes_no(value).map(|title| config.title = title)),
-    ("frames", |config, value| values::count(value, 10..=240).map(|n| config.frames = n)),
+    ("bell", |config, value| values::one_of(value, BELL_POLICIES).map(|bell| config.bell = bell)),
+    ("title", |config, value| values::boolean(value).map(|title| config.title = title)),
+    ("frames", |config, value| values::integer(value, 10..=240).map(|n| config.frames = n)),
     ("keys", |config, value| values::keys(value).map(|keys| config.keys = keys)),
 ];
 
-const BELLS: &[(&str, Bell)] = &[("mentions", Bell::Mentions), ("all", Bell::All), ("never", Bell::Never)];
+const BELL_POLICIES: &[(&str, BellPolicy)] = &[("mentions", BellPolicy::Mentions), ("all", BellPolicy::All), ("never", BellPolicy::Never)];
 
 /// What is wrong, where in the text, and under which key, where that is not the option itself.
 #[derive(Debug)]
-struct Mistake {
-    at: Range<usize>,
-    why: String,
+struct ConfigError {
+    span: Range<usize>,
+    message: String,
     key: Option<String>,
 }
 
-impl Mistake {
-    fn new(at: Range<usize>, why: impl Into<String>) -> Self {
-        Mistake { at, why: why.into(), key: None }
+impl ConfigError {
+    fn new(span: Range<usize>, message: impl Into<String>) -> Self {
+        ConfigError { span, message: message.into(), key: None }
     }
 }
 
 /// Reads the given file, or the user's. A given file must exist; without a user's file the defaults apply.
-pub fn load(given: Option<&Path>) -> Result<Config, Failure> {
-    let Some(path) = given.map(Path::to_owned).or_else(file) else {
+pub fn load(explicit_path: Option<&Path>) -> Result<Config, Failure> {
+    let Some(path) = explicit_path.map(Path::to_owned).or_else(default_path) else {
         return Ok(Config::default());
     };
     let text = match settings::read(&path) {
-        Err(e) if e.kind() == ErrorKind::NotFound && given.is_none() => return Ok(Config::default()),
-        text => text.map_err(|e| Failure::local(e.to_string()))?,
+        Err(e) if e.kind() == ErrorKind::NotFound && explicit_path.is_none() => return Ok(Config::default()),
+        text => text.map_err(|e| Failure::usage(e.to_string()))?,
     };
-    let place = |line, column| format!("{}:{line}:{column}", path.display());
-    read(&text, place).map_err(Failure::local)
+    let location = |line, column| format!("{}:{line}:{column}", path.display());
+    parse_with_locations(&text, location).map_err(Failure::usage)
 }
 
 /// The user's file, where it is looked for when none is given.
-pub fn file() -> Option<PathBuf> {
-    config_folder().map(|folder| folder.join("terminal.toml"))
+pub fn default_path() -> Option<PathBuf> {
+    config_dir().map(|dir| dir.join("terminal.toml"))
 }
 
 /// Parses a file's text. Returns all mistakes, one per line.
 #[cfg(test)]
 pub fn parse(text: &str) -> Result<Config, String> {
-    read(text, |line, column| format!("line {line}, column {column}"))
+    parse_with_locations(text, |line, column| format!("line {line}, column {column}"))
 }
 
-fn read(text: &str, place: impl Fn(usize, usize) -> String) -> Result<Config, String> {
-    let mut told = Vec::new();
-    let mut tell = |at: usize, why: String| {
-        let (line, column) = settings::position(text, at);
-        told.push((at, format!("{}: {why}", place(line, column))));
+fn parse_with_locations(text: &str, location: impl Fn(usize, usize) -> String) -> Result<Config, String> {
+    let mut errors = Vec::new();
+    let mut report = |offset: usize, message: String| {
+        let (line, column) = settings::position(text, offset);
+        errors.push((offset, format!("{}: {message}", location(line, column))));
     };
     let mut config = Config::default();
     match settings::parse(text) {
-        Err((at, why)) => tell(at, why),
+        Err((offset, message)) => report(offset, message),
         Ok(table) => {
             for (key, value) in table.iter() {
                 let Some((name, set)) = OPTIONS.iter().find(|(name, _)| *name == key.get_ref().as_ref())
                 else {
-                    tell(key.span().start, unknown(key.get_ref()));
+                    report(key.span().start, unknown_setting(key.get_ref()));
                     continue;
                 };
-                if let Err(Mistake { at, why, key }) = set(&mut config, value) {
-                    tell(at.start, format!("{}: {why}", key.as_deref().unwrap_or(name)));
+                if let Err(ConfigError { span, message, key }) = set(&mut config, value) {
+                    report(span.start, format!("{}: {message}", key.as_deref().unwrap_or(name)));
                 }
             }
         }
     }
-    if told.is_empty() {
+    if errors.is_empty() {
         return Ok(config);
     }
-    told.sort();
-    Err(told.into_iter().map(|(_, line)| line).collect::<Vec<_>>().join("\n"))
+    errors.sort();
+    Err(errors.into_iter().map(|(_, line)| line).collect::<Vec<_>>().join("\n"))
 }
 
-fn unknown(key: &str) -> String {
+fn unknown_setting(key: &str) -> String {
     let names = || OPTIONS.iter().map(|(name, _)| *name);
-    match nearest(key, names()) {
-        Some(meant) => format!("there is no {}; is {meant} meant?", quote(key)),
+    match closest_match(key, names()) {
+        Some(suggestion) => format!("there is no {}; is {suggestion} meant?", quote(key)),
         None => {
             let all = names().collect::<Vec<_>>().join(", ");
             format!("there is no {}; there are {all}", quote(key))

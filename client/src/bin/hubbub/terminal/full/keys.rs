@@ -1,20 +1,20 @@
 //! The key table: every action of the full-screen terminal with its name in the configuration, its default
 //! keys, and one line of help. The help, `docs/guides/terminal.md` and the configuration's `[keys]` all come from
-//! [`KEYS`]. [`chord`] parses keys, [`keymap`] finds the action of a key. The actions themselves are in
+//! [`BINDINGS`]. [`chord`] parses keys, [`keymap`] finds the action of a key. The actions themselves are in
 //! `app/press.rs`.
 
 mod chord;
 mod keymap;
 
 #[allow(unused_imports)] // the whole of what this table offers, whoever asks for it
-pub use chord::{parse_key, pretty_key, show_key, Chord};
+pub use chord::{parse_key, pretty_key, format_key, Chord};
 #[allow(unused_imports)]
-pub use keymap::{HelpLine, Keymap, Wrong};
+pub use keymap::{HelpLine, Keymap, KeymapError};
 
 /// What a key does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[allow(missing_docs)] // `KEYS` says what each one does
-pub enum Press {
+#[allow(missing_docs)] // `BINDINGS` says what each one does
+pub enum KeyAction {
     // Anywhere
     Help,
     Switcher,
@@ -64,7 +64,7 @@ pub enum Press {
     // List
     ListUp,
     ListDown,
-    ListTake,
+    ListAccept,
     ListErase,
     ListEraseAll,
     ListClose,
@@ -80,14 +80,14 @@ pub enum Press {
     CopyTop,
     CopyBottom,
     CopyMark,
-    CopyTake,
+    CopySelection,
     CopyExpand,
     CopyClose,
 }
 
 /// The mode in which a key counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Place {
+pub enum KeyContext {
     /// In all modes.
     Anywhere,
     /// In the input box.
@@ -100,41 +100,41 @@ pub enum Place {
     Copy,
 }
 
-impl Place {
+impl KeyContext {
     /// All places, in the order of the help.
-    pub const ALL: [Place; 5] = [Place::Anywhere, Place::Typing, Place::List, Place::Search, Place::Copy];
+    pub const ALL: [KeyContext; 5] = [KeyContext::Anywhere, KeyContext::Typing, KeyContext::List, KeyContext::Search, KeyContext::Copy];
 
     /// The heading of this mode in the help.
     pub fn heading(self) -> &'static str {
         match self {
-            Place::Anywhere => "Anywhere",
-            Place::Typing => "While typing",
-            Place::List => "In the switcher, completions and the search in typed lines",
-            Place::Search => "In the search of a conversation",
-            Place::Copy => "In copy mode",
+            KeyContext::Anywhere => "Anywhere",
+            KeyContext::Typing => "While typing",
+            KeyContext::List => "In the switcher, completions and the search in typed lines",
+            KeyContext::Search => "In the search of a conversation",
+            KeyContext::Copy => "In copy mode",
         }
     }
 
     /// Whether plain characters are text here, so that they cannot be keys.
-    pub fn takes_text(self) -> bool {
-        self != Place::Copy
+    pub fn accepts_text(self) -> bool {
+        self != KeyContext::Copy
     }
 
     /// Whether the same key would conflict in both modes.
-    fn meets(self, other: Place) -> bool {
-        self == other || self == Place::Anywhere || other == Place::Anywhere
+    fn overlaps(self, other: KeyContext) -> bool {
+        self == other || self == KeyContext::Anywhere || other == KeyContext::Anywhere
     }
 }
 
 /// An action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Row {
+pub struct Binding {
     /// The action.
-    pub press: Press,
+    pub action: KeyAction,
     /// The action's name in the configuration.
     pub name: &'static str,
     /// The mode in which its keys count.
-    pub place: Place,
+    pub context: KeyContext,
     /// Its default keys, as [`parse_key`] reads them.
     pub keys: &'static [&'static str],
     /// One line for the help.
@@ -142,26 +142,26 @@ pub struct Row {
 }
 
 const fn row(
-    place: Place,
-    press: Press,
+    context: KeyContext,
+    action: KeyAction,
     name: &'static str,
     keys: &'static [&'static str],
     about: &'static str,
-) -> Row {
-    Row { press, name, place, keys, about }
+) -> Binding {
+    Binding { action, name, context, keys, about }
 }
 
-const fn conversation(number: u8, name: &'static str, keys: &'static [&'static str]) -> Row {
-    row(Place::Anywhere, Press::Conversation(number), name, keys, "Go to the conversation at this place")
+const fn conversation(number: u8, name: &'static str, keys: &'static [&'static str]) -> Binding {
+    row(KeyContext::Anywhere, KeyAction::Conversation(number), name, keys, "Go to the conversation at this place")
 }
 
 /// Every action, in the order of the help.
 #[rustfmt::skip] // a table is read by its columns
-pub const KEYS: &[Row] = {
-    use Place::{Anywhere, Copy, List, Search, Typing};
+pub const BINDINGS: &[Binding] = {
+    use KeyContext::{Anywhere, Copy, List, Search, Typing};
     &[
-        row(Anywhere, Press::Help, "help", &["f1"], "Show this help, or hide it"),
-        row(Anywhere, Press::Switcher, "switcher", &["ctrl-k"], "Choose a conversation by a few letters of its name"),
+        row(Anywhere, KeyAction::Help, "help", &["f1"], "Show this help, or hide it"),
+        row(Anywhere, KeyAction::Switcher, "switcher", &["ctrl-k"], "Choose a conversation by a few letters of its name"),
         conversation(1, "conversation-1", &["alt-1"]),
         conversation(2, "conversation-2", &["alt-2"]),
         conversation(3, "conversation-3", &["alt-3"]),
@@ -171,80 +171,80 @@ pub const KEYS: &[Row] = {
         conversation(7, "conversation-7", &["alt-7"]),
         conversation(8, "conversation-8", &["alt-8"]),
         conversation(9, "conversation-9", &["alt-9"]),
-        row(Anywhere, Press::PreviousConversation, "previous-conversation", &["alt-up", "alt-left"], "Go to the conversation above"),
-        row(Anywhere, Press::NextConversation, "next-conversation", &["alt-down", "alt-right"], "Go to the conversation below"),
-        row(Anywhere, Press::NextUnread, "next-unread", &["alt-a"], "Go to the next conversation with something unread, mentions first"),
-        row(Anywhere, Press::PageUp, "page-up", &["page-up"], "Show older messages, a page"),
-        row(Anywhere, Press::PageDown, "page-down", &["page-down"], "Show newer messages, a page"),
-        row(Anywhere, Press::ScrollUp, "scroll-up", &["shift-up", "ctrl-up"], "Show older messages, a line"),
-        row(Anywhere, Press::ScrollDown, "scroll-down", &["shift-down", "ctrl-down"], "Show newer messages, a line"),
-        row(Anywhere, Press::Oldest, "oldest", &["ctrl-home"], "Go to the oldest message that is kept"),
-        row(Anywhere, Press::Newest, "newest", &["ctrl-end"], "Go to the newest message"),
-        row(Anywhere, Press::People, "people", &["alt-p"], "Show who is in the channel, or hide it"),
-        row(Anywhere, Press::Conversations, "conversations", &["alt-b"], "Show the list of conversations, or hide it"),
-        row(Anywhere, Press::Search, "search", &["ctrl-f"], "Search in the conversation"),
-        row(Anywhere, Press::CopyMode, "copy-mode", &["alt-c"], "Start copy mode, or end it"),
-        row(Anywhere, Press::Expand, "expand", &["alt-e"], "Unfold JSON and long messages, or fold them"),
-        row(Anywhere, Press::Mute, "mute", &["alt-m"], "Mute the conversation, or unmute it"),
-        row(Anywhere, Press::Redraw, "redraw", &["ctrl-l"], "Redraw the screen"),
-        row(Anywhere, Press::Suspend, "suspend", &["ctrl-z"], "Go back to the shell for a while; fg returns"),
-        row(Anywhere, Press::Interrupt, "interrupt", &["ctrl-c"], "Quit; press it twice"),
+        row(Anywhere, KeyAction::PreviousConversation, "previous-conversation", &["alt-up", "alt-left"], "Go to the conversation above"),
+        row(Anywhere, KeyAction::NextConversation, "next-conversation", &["alt-down", "alt-right"], "Go to the conversation below"),
+        row(Anywhere, KeyAction::NextUnread, "next-unread", &["alt-a"], "Go to the next conversation with something unread, mentions first"),
+        row(Anywhere, KeyAction::PageUp, "page-up", &["page-up"], "Show older messages, a page"),
+        row(Anywhere, KeyAction::PageDown, "page-down", &["page-down"], "Show newer messages, a page"),
+        row(Anywhere, KeyAction::ScrollUp, "scroll-up", &["shift-up", "ctrl-up"], "Show older messages, a line"),
+        row(Anywhere, KeyAction::ScrollDown, "scroll-down", &["shift-down", "ctrl-down"], "Show newer messages, a line"),
+        row(Anywhere, KeyAction::Oldest, "oldest", &["ctrl-home"], "Go to the oldest message that is kept"),
+        row(Anywhere, KeyAction::Newest, "newest", &["ctrl-end"], "Go to the newest message"),
+        row(Anywhere, KeyAction::People, "people", &["alt-p"], "Show who is in the channel, or hide it"),
+        row(Anywhere, KeyAction::Conversations, "conversations", &["alt-b"], "Show the list of conversations, or hide it"),
+        row(Anywhere, KeyAction::Search, "search", &["ctrl-f"], "Search in the conversation"),
+        row(Anywhere, KeyAction::CopyMode, "copy-mode", &["alt-c"], "Start copy mode, or end it"),
+        row(Anywhere, KeyAction::Expand, "expand", &["alt-e"], "Unfold JSON and long messages, or fold them"),
+        row(Anywhere, KeyAction::Mute, "mute", &["alt-m"], "Mute the conversation, or unmute it"),
+        row(Anywhere, KeyAction::Redraw, "redraw", &["ctrl-l"], "Redraw the screen"),
+        row(Anywhere, KeyAction::Suspend, "suspend", &["ctrl-z"], "Go back to the shell for a while; fg returns"),
+        row(Anywhere, KeyAction::Interrupt, "interrupt", &["ctrl-c"], "Quit; press it twice"),
 
-        row(Typing, Press::Send, "send", &["enter"], "Send what was typed"),
-        row(Typing, Press::NewLine, "new-line", &["alt-enter", "shift-enter", "ctrl-j"], "Start another line of the same message"),
-        row(Typing, Press::Complete, "complete", &["tab"], "Complete a command, channel, name or service"),
-        row(Typing, Press::CompleteBack, "complete-back", &["shift-tab"], "The same, from the end of the list"),
-        row(Typing, Press::Up, "up", &["up"], "Go a line up; on the first line, to what was typed earlier"),
-        row(Typing, Press::Down, "down", &["down"], "Go a line down; on the last line, to what was typed later"),
-        row(Typing, Press::HistoryEarlier, "history-earlier", &["ctrl-p"], "Show the line typed before"),
-        row(Typing, Press::HistoryLater, "history-later", &["ctrl-n"], "Show the line typed after"),
-        row(Typing, Press::HistorySearch, "history-search", &["ctrl-r"], "Search the lines typed before"),
-        row(Typing, Press::Left, "left", &["left"], "Go a character to the left"),
-        row(Typing, Press::Right, "right", &["right"], "Go a character to the right"),
-        row(Typing, Press::WordLeft, "word-left", &["ctrl-left"], "Go a word to the left"),
-        row(Typing, Press::WordRight, "word-right", &["ctrl-right"], "Go a word to the right"),
-        row(Typing, Press::LineStart, "line-start", &["home", "ctrl-a"], "Go to the start of the line"),
-        row(Typing, Press::LineEnd, "line-end", &["end", "ctrl-e"], "Go to the end of the line; first to the newest message, if older ones are shown"),
-        row(Typing, Press::DeleteBack, "delete-back", &["backspace", "ctrl-h"], "Delete the character before the cursor"),
-        row(Typing, Press::DeleteForward, "delete-forward", &["delete", "ctrl-d"], "Delete the character under the cursor; Ctrl-D on an empty line asks to quit"),
-        row(Typing, Press::DeleteWord, "delete-word", &["ctrl-w", "alt-backspace"], "Delete the word before the cursor"),
-        row(Typing, Press::DeleteToStart, "delete-to-start", &["ctrl-u"], "Delete all before the cursor in the line"),
-        row(Typing, Press::DeleteToEnd, "delete-to-end", &["alt-k"], "Delete all after the cursor in the line"),
-        row(Typing, Press::Undo, "undo", &["ctrl-_", "alt-z"], "Undo the last change"),
-        row(Typing, Press::Cancel, "cancel", &["esc"], "Close what is open"),
+        row(Typing, KeyAction::Send, "send", &["enter"], "Send what was typed"),
+        row(Typing, KeyAction::NewLine, "new-line", &["alt-enter", "shift-enter", "ctrl-j"], "Start another line of the same message"),
+        row(Typing, KeyAction::Complete, "complete", &["tab"], "Complete a command, channel, name or service"),
+        row(Typing, KeyAction::CompleteBack, "complete-back", &["shift-tab"], "The same, from the end of the list"),
+        row(Typing, KeyAction::Up, "up", &["up"], "Go a line up; on the first line, to what was typed earlier"),
+        row(Typing, KeyAction::Down, "down", &["down"], "Go a line down; on the last line, to what was typed later"),
+        row(Typing, KeyAction::HistoryEarlier, "history-earlier", &["ctrl-p"], "Show the line typed before"),
+        row(Typing, KeyAction::HistoryLater, "history-later", &["ctrl-n"], "Show the line typed after"),
+        row(Typing, KeyAction::HistorySearch, "history-search", &["ctrl-r"], "Search the lines typed before"),
+        row(Typing, KeyAction::Left, "left", &["left"], "Go a character to the left"),
+        row(Typing, KeyAction::Right, "right", &["right"], "Go a character to the right"),
+        row(Typing, KeyAction::WordLeft, "word-left", &["ctrl-left"], "Go a word to the left"),
+        row(Typing, KeyAction::WordRight, "word-right", &["ctrl-right"], "Go a word to the right"),
+        row(Typing, KeyAction::LineStart, "line-start", &["home", "ctrl-a"], "Go to the start of the line"),
+        row(Typing, KeyAction::LineEnd, "line-end", &["end", "ctrl-e"], "Go to the end of the line; first to the newest message, if older ones are shown"),
+        row(Typing, KeyAction::DeleteBack, "delete-back", &["backspace", "ctrl-h"], "Delete the character before the cursor"),
+        row(Typing, KeyAction::DeleteForward, "delete-forward", &["delete", "ctrl-d"], "Delete the character under the cursor; Ctrl-D on an empty line asks to quit"),
+        row(Typing, KeyAction::DeleteWord, "delete-word", &["ctrl-w", "alt-backspace"], "Delete the word before the cursor"),
+        row(Typing, KeyAction::DeleteToStart, "delete-to-start", &["ctrl-u"], "Delete all before the cursor in the line"),
+        row(Typing, KeyAction::DeleteToEnd, "delete-to-end", &["alt-k"], "Delete all after the cursor in the line"),
+        row(Typing, KeyAction::Undo, "undo", &["ctrl-_", "alt-z"], "Undo the last change"),
+        row(Typing, KeyAction::Cancel, "cancel", &["esc"], "Close what is open"),
 
-        row(List, Press::ListUp, "list-up", &["up", "ctrl-p", "shift-tab"], "Go up"),
-        row(List, Press::ListDown, "list-down", &["down", "ctrl-n", "ctrl-r"], "Go down"),
-        row(List, Press::ListTake, "list-take", &["enter", "tab"], "Take what is selected"),
-        row(List, Press::ListErase, "list-erase", &["backspace", "ctrl-h"], "Delete the last character typed"),
-        row(List, Press::ListEraseAll, "list-erase-all", &["ctrl-u", "ctrl-w"], "Delete all that was typed"),
-        row(List, Press::ListClose, "list-close", &["esc"], "Close the list"),
+        row(List, KeyAction::ListUp, "list-up", &["up", "ctrl-p", "shift-tab"], "Go up"),
+        row(List, KeyAction::ListDown, "list-down", &["down", "ctrl-n", "ctrl-r"], "Go down"),
+        row(List, KeyAction::ListAccept, "list-take", &["enter", "tab"], "Take what is selected"),
+        row(List, KeyAction::ListErase, "list-erase", &["backspace", "ctrl-h"], "Delete the last character typed"),
+        row(List, KeyAction::ListEraseAll, "list-erase-all", &["ctrl-u", "ctrl-w"], "Delete all that was typed"),
+        row(List, KeyAction::ListClose, "list-close", &["esc"], "Close the list"),
 
-        row(Search, Press::SearchOlder, "search-older", &["enter", "up", "ctrl-p"], "Go to the match before"),
-        row(Search, Press::SearchNewer, "search-newer", &["down", "shift-enter", "ctrl-n"], "Go to the match after"),
-        row(Search, Press::SearchErase, "search-erase", &["backspace", "ctrl-h"], "Delete the last character typed"),
-        row(Search, Press::SearchEraseAll, "search-erase-all", &["ctrl-u", "ctrl-w"], "Delete all that was typed"),
-        row(Search, Press::SearchClose, "search-close", &["esc"], "End the search"),
+        row(Search, KeyAction::SearchOlder, "search-older", &["enter", "up", "ctrl-p"], "Go to the match before"),
+        row(Search, KeyAction::SearchNewer, "search-newer", &["down", "shift-enter", "ctrl-n"], "Go to the match after"),
+        row(Search, KeyAction::SearchErase, "search-erase", &["backspace", "ctrl-h"], "Delete the last character typed"),
+        row(Search, KeyAction::SearchEraseAll, "search-erase-all", &["ctrl-u", "ctrl-w"], "Delete all that was typed"),
+        row(Search, KeyAction::SearchClose, "search-close", &["esc"], "End the search"),
 
-        row(Copy, Press::CopyUp, "copy-up", &["up", "k"], "Go to the message above"),
-        row(Copy, Press::CopyDown, "copy-down", &["down", "j"], "Go to the message below"),
-        row(Copy, Press::CopyTop, "copy-top", &["g", "home"], "Go to the oldest message"),
-        row(Copy, Press::CopyBottom, "copy-bottom", &["shift-g", "end"], "Go to the newest message"),
-        row(Copy, Press::CopyMark, "copy-mark", &["space"], "Mark the message, or unmark it"),
-        row(Copy, Press::CopyTake, "copy-take", &["enter", "y"], "Copy what is marked, or the message, and end copy mode"),
-        row(Copy, Press::CopyExpand, "copy-expand", &["e"], "Unfold the message, or fold it"),
-        row(Copy, Press::CopyClose, "copy-close", &["esc", "q"], "End copy mode"),
+        row(Copy, KeyAction::CopyUp, "copy-up", &["up", "k"], "Go to the message above"),
+        row(Copy, KeyAction::CopyDown, "copy-down", &["down", "j"], "Go to the message below"),
+        row(Copy, KeyAction::CopyTop, "copy-top", &["g", "home"], "Go to the oldest message"),
+        row(Copy, KeyAction::CopyBottom, "copy-bottom", &["shift-g", "end"], "Go to the newest message"),
+        row(Copy, KeyAction::CopyMark, "copy-mark", &["space"], "Mark the message, or unmark it"),
+        row(Copy, KeyAction::CopySelection, "copy-take", &["enter", "y"], "Copy what is marked, or the message, and end copy mode"),
+        row(Copy, KeyAction::CopyExpand, "copy-expand", &["e"], "Unfold the message, or fold it"),
+        row(Copy, KeyAction::CopyClose, "copy-close", &["esc", "q"], "End copy mode"),
     ]
 };
 
 /// The default keys as Markdown, one table for each mode, for `docs/guides/terminal.md`.
 #[cfg(test)]
 pub fn markdown() -> String {
-    let usual = Keymap::default();
+    let keymap = Keymap::default();
     let mut out = String::new();
-    for place in Place::ALL {
-        out.push_str(&format!("### {}\n\n| Keys | Does | Name |\n|---|---|---|\n", place.heading()));
-        for line in usual.help(place) {
+    for context in KeyContext::ALL {
+        out.push_str(&format!("### {}\n\n| Keys | Does | Name |\n|---|---|---|\n", context.heading()));
+        for line in keymap.help(context) {
             let keys: Vec<String> = line.keys.iter().map(|key| format!("`{key}`")).collect();
             out.push_str(&format!("| {} | {} | `{}` |\n", keys.join(", "), line.about, line.name));
         }

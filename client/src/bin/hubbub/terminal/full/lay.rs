@@ -1,10 +1,10 @@
 //! Lays out entries as rows of a given width: time, sender, wrapped text, rules between days. Pure: an entry
 //! in, rows out. All text from others passes through `safe.rs` here, so the code after it need not check.
 
-use super::entry::{Entry, Said, What, ME};
-use super::json::{self, Token};
-use super::mention::find;
-use super::safe::{cells, cut, safe, safe_line, width};
+use super::entry::{Entry, ChatMessage, EntryKind, ACTION_PREFIX};
+use super::json::{self, Highlight};
+use super::mention::find_ignore_case;
+use super::safe::{cells, truncate, sanitize, sanitize_line, width};
 use super::theme::Theme;
 use super::wrap::wrap;
 use chrono::{DateTime, Local, NaiveDateTime};
@@ -14,16 +14,16 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 /// Rows of a folded entry. A guess: what fits in a glance.
-const MAX_ROWS: usize = 12;
+const MAX_FOLDED_ROWS: usize = 12;
 /// Rows of an expanded entry. A guess; copying takes all of it.
 const MAX_EXPANDED_ROWS: usize = 1_000;
 /// Bytes of a folded text to process: more than its rows can hold.
-const MAX_BYTES: usize = 16 << 10;
+const MAX_FOLDED_BYTES: usize = 16 << 10;
 /// The same for an expanded text.
 const MAX_EXPANDED_BYTES: usize = 256 << 10;
 /// From this width on senders have a column of their own. A guess: on narrower screens the text needs the
 /// room.
-const WIDE: usize = 56;
+const WIDE_LAYOUT_COLUMNS: usize = 56;
 /// Columns for senders.
 const NAME_COLUMNS: usize = 12;
 /// Indentation where senders have no column.
@@ -31,31 +31,31 @@ const INDENT: usize = 2;
 
 /// How to lay out entries.
 #[derive(Clone)]
-pub struct Lay<'a> {
+pub struct LayoutOptions<'a> {
     /// Columns.
     pub width: usize,
     /// Colours.
     pub theme: &'a Theme,
     /// The strftime format of times.
-    pub time: &'a str,
+    pub time_format: &'a str,
     /// Converts milliseconds of UTC to local time.
     pub clock: fn(i64) -> NaiveDateTime,
     /// A text to highlight.
-    pub found: Option<&'a str>,
+    pub search: Option<&'a str>,
     /// The key that expands entries.
-    pub expand: String,
+    pub expand_key: String,
 }
 
 /// A part of a row in one style.
-pub type Piece = (String, Style);
+pub type Segment = (String, Style);
 
 /// One row of a conversation.
 #[derive(Debug, Clone, Default)]
 pub struct Row {
     /// Its parts, from the left.
-    pub pieces: Vec<Piece>,
+    pub segments: Vec<Segment>,
     /// The entry that it belongs to.
-    pub entry: Option<u64>,
+    pub entry_id: Option<u64>,
 }
 
 /// Local time, in the time zone of the machine.
@@ -65,79 +65,79 @@ pub fn local_clock(millis: i64) -> NaiveDateTime {
 }
 
 /// The rows of an entry. If it is on another day than the one before, a rule with the date comes first.
-pub fn rows(entry: &Entry, before: Option<&Entry>, lay: &Lay<'_>) -> Vec<Row> {
+pub fn layout_entry(entry: &Entry, previous: Option<&Entry>, options: &LayoutOptions<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
-    let day = |entry: &Entry| (lay.clock)(entry.at).date();
-    if before.is_none_or(|before| day(before) != day(entry)) {
-        let words = day(entry).format("%a %d %b %Y").to_string();
-        rows.push(rule(&words, lay.theme.dim, lay.width));
+    let day = |entry: &Entry| (options.clock)(entry.timestamp).date();
+    if previous.is_none_or(|previous| day(previous) != day(entry)) {
+        let date = day(entry).format("%a %d %b %Y").to_string();
+        rows.push(rule(&date, options.theme.dim, options.width));
     }
-    match &entry.what {
-        What::Said(said) => push_said(said, entry, lay, &mut rows),
-        What::Notice(text) => {
-            push_block(("*", lay.theme.notice), text, lay.theme.notice, entry, lay, &mut rows)
+    match &entry.kind {
+        EntryKind::Message(message) => push_message(message, entry, options, &mut rows),
+        EntryKind::Notice(text) => {
+            push_block(("*", options.theme.notice), text, options.theme.notice, entry, options, &mut rows)
         }
-        What::Error(text) => push_block(("!", lay.theme.error), text, lay.theme.error, entry, lay, &mut rows),
-        What::Reply(text) => push_block(("", lay.theme.dim), text, lay.theme.text, entry, lay, &mut rows),
-        What::Gap(words) => rows.push(rule(words, lay.theme.gap, lay.width)),
+        EntryKind::Error(text) => push_block(("!", options.theme.error), text, options.theme.error, entry, options, &mut rows),
+        EntryKind::Reply(text) => push_block(("", options.theme.dim), text, options.theme.text, entry, options, &mut rows),
+        EntryKind::Gap(label) => rows.push(rule(label, options.theme.gap, options.width)),
     }
     for row in &mut rows {
-        row.entry = Some(entry.id);
+        row.entry_id = Some(entry.id);
     }
     rows
 }
 
 /// A line across, with words in it.
-pub fn rule(words: &str, style: Style, columns: usize) -> Row {
-    let words = cut(&safe_line(words), columns.saturating_sub(6)).into_owned();
+pub fn rule(label: &str, style: Style, columns: usize) -> Row {
+    let label = truncate(&sanitize_line(label), columns.saturating_sub(6)).into_owned();
     let left = 3.min(columns);
-    let mut line = format!("{} {words} ", "─".repeat(left));
+    let mut line = format!("{} {label} ", "─".repeat(left));
     let used = width(&line);
     line.push_str(&"─".repeat(columns.saturating_sub(used)));
-    Row { pieces: vec![(cut(&line, columns).into_owned(), style)], entry: None }
+    Row { segments: vec![(truncate(&line, columns).into_owned(), style)], entry_id: None }
 }
 
-fn push_said(said: &Said, entry: &Entry, lay: &Lay<'_>, rows: &mut Vec<Row>) {
-    let name_style = if said.own { lay.theme.own } else { lay.theme.name(&said.from) };
-    let text_style = match said.priority {
-        ..=DEFAULT_PRIORITY if said.mention => lay.theme.mention,
-        priority => lay.theme.priority(priority),
+fn push_message(message: &ChatMessage, entry: &Entry, options: &LayoutOptions<'_>, rows: &mut Vec<Row>) {
+    let name_style = if message.own { options.theme.own } else { options.theme.name(&message.from) };
+    let text_style = match message.priority {
+        ..=DEFAULT_PRIORITY if message.mention => options.theme.mention,
+        priority => options.theme.priority(priority),
     };
-    let mut body = body_of(said, entry.expanded, lay.theme);
-    let mut head = Head { name: safe_line(&said.from).into_owned(), name_style };
-    if !json::is_structured(said.data.get()) && body.text.starts_with(ME) {
-        body.text.replace_range(..ME.len(), &format!("{} ", head.name));
+    let mut body = message_body(message, entry.expanded, options.theme);
+    let mut head = Head { name: sanitize_line(&message.from).into_owned(), name_style };
+    if !json::is_structured(message.data.get()) && body.text.starts_with(ACTION_PREFIX) {
+        body.text.replace_range(..ACTION_PREFIX.len(), &format!("{} ", head.name));
         body.spans.insert(0, (0..head.name.len(), name_style));
-        head = Head { name: "*".to_owned(), name_style: lay.theme.notice };
+        head = Head { name: "*".to_owned(), name_style: options.theme.notice };
     }
-    if !said.before.is_empty() {
-        body.begin(&safe_line(&said.before), text_style.add_modifier(Modifier::BOLD));
+    if !message.prefix.is_empty() {
+        body.prepend(&sanitize_line(&message.prefix), text_style.add_modifier(Modifier::BOLD));
     }
-    if let Some(channel) = &said.channel {
-        body.begin(&format!("[{}] ", safe_line(channel)), lay.theme.dim);
+    if let Some(channel) = &message.channel {
+        body.prepend(&format!("[{}] ", sanitize_line(channel)), options.theme.dim);
     }
     // Where the text goes on, its end is not here.
-    if !said.after.is_empty() && body.more == 0 {
+    if !message.suffix.is_empty() && body.truncated_bytes == 0 {
         let end = body.text.len();
-        body.text.push_str(&safe_line(&said.after));
-        body.spans.push((end..body.text.len(), lay.theme.dim));
+        body.text.push_str(&sanitize_line(&message.suffix));
+        body.spans.push((end..body.text.len(), options.theme.dim));
     }
-    push_rows(&head, &body, text_style, entry, lay, rows);
+    push_rows(&head, &body, text_style, entry, options, rows);
 }
 
 fn push_block(
-    (mark, mark_style): (&str, Style),
+    (marker, marker_style): (&str, Style),
     text: &str,
     style: Style,
     entry: &Entry,
-    lay: &Lay<'_>,
+    options: &LayoutOptions<'_>,
     rows: &mut Vec<Row>,
 ) {
-    let head = Head { name: mark.to_owned(), name_style: mark_style };
-    let body = Body { text: safe(trim_end(text)).into_owned(), spans: Vec::new(), more: 0 };
+    let head = Head { name: marker.to_owned(), name_style: marker_style };
+    let body = Body { text: sanitize(trim_end(text)).into_owned(), spans: Vec::new(), truncated_bytes: 0 };
     // Answers to commands are never folded.
-    let entry = Entry { expanded: true, what: What::Notice("".into()), ..*entry };
-    push_rows(&head, &body, style, &entry, lay, rows);
+    let entry = Entry { expanded: true, kind: EntryKind::Notice("".into()), ..*entry };
+    push_rows(&head, &body, style, &entry, options, rows);
 }
 
 fn trim_end(text: &str) -> &str {
@@ -155,83 +155,83 @@ struct Body {
     text: String,
     spans: Vec<(Range<usize>, Style)>,
     /// Bytes that were left out.
-    more: usize,
+    truncated_bytes: usize,
 }
 
 impl Body {
     /// Puts something before the text.
-    fn begin(&mut self, before: &str, style: Style) {
+    fn prepend(&mut self, prefix: &str, style: Style) {
         for (range, _) in &mut self.spans {
-            *range = range.start + before.len()..range.end + before.len();
+            *range = range.start + prefix.len()..range.end + prefix.len();
         }
-        self.spans.insert(0, (0..before.len(), style));
-        self.text.insert_str(0, before);
+        self.spans.insert(0, (0..prefix.len(), style));
+        self.text.insert_str(0, prefix);
     }
 }
 
-fn body_of(said: &Said, expanded: bool, theme: &Theme) -> Body {
-    let raw = said.data.get();
+fn message_body(message: &ChatMessage, expanded: bool, theme: &Theme) -> Body {
+    let raw = message.data.get();
     if json::is_structured(raw) {
-        let marked = said.marked(expanded);
+        let highlighted = message.highlighted_json(expanded);
         let style = |token| match token {
-            Token::Key => theme.key,
-            Token::String => theme.string,
-            Token::Number => theme.number,
-            Token::Word => theme.word,
-            Token::Punctuation => theme.punctuation,
+            Highlight::Key => theme.json_key,
+            Highlight::String => theme.json_string,
+            Highlight::Number => theme.json_number,
+            Highlight::Literal => theme.json_literal,
+            Highlight::Punctuation => theme.json_punctuation,
         };
-        let end = floor(&marked.text, MAX_EXPANDED_BYTES);
-        let spans = marked.spans.iter().take_while(|(range, _)| range.start < end);
+        let end = floor_boundary(&highlighted.text, MAX_EXPANDED_BYTES);
+        let spans = highlighted.spans.iter().take_while(|(range, _)| range.start < end);
         let spans = spans.map(|(range, token)| (range.clone(), style(*token))).collect();
-        return Body { text: marked.text[..end].to_owned(), spans, more: marked.text.len() - end };
+        return Body { text: highlighted.text[..end].to_owned(), spans, truncated_bytes: highlighted.text.len() - end };
     }
-    let text = said.text();
-    let most = if expanded { MAX_EXPANDED_BYTES } else { MAX_BYTES };
-    let end = floor(&text, most);
-    Body { text: safe(&text[..end]).into_owned(), spans: Vec::new(), more: text.len() - end }
+    let text = message.text();
+    let max_bytes = if expanded { MAX_EXPANDED_BYTES } else { MAX_FOLDED_BYTES };
+    let end = floor_boundary(&text, max_bytes);
+    Body { text: sanitize(&text[..end]).into_owned(), spans: Vec::new(), truncated_bytes: text.len() - end }
 }
 
-fn floor(text: &str, most: usize) -> usize {
-    (0..=most.min(text.len())).rev().find(|&at| text.is_char_boundary(at)).unwrap_or(0)
+fn floor_boundary(text: &str, max_bytes: usize) -> usize {
+    (0..=max_bytes.min(text.len())).rev().find(|&offset| text.is_char_boundary(offset)).unwrap_or(0)
 }
 
-fn push_rows(head: &Head, body: &Body, style: Style, entry: &Entry, lay: &Lay<'_>, rows: &mut Vec<Row>) {
-    let time = (lay.clock)(entry.at).format(lay.time).to_string();
-    let (first, rest) = gutters(head, &time, lay);
-    let columns = |gutter: &[Piece]| gutter.iter().map(|(text, _)| width(text)).sum::<usize>();
-    let room = |gutter: &[Piece]| lay.width.saturating_sub(columns(gutter)).max(1);
-    let ranges = wrap(&body.text, room(&first), room(&rest));
-    let most = if entry.expanded { MAX_EXPANDED_ROWS } else { MAX_ROWS };
-    let shown = if ranges.len() > most { most - 1 } else { ranges.len() };
-    let found = found_in(&body.text, lay);
-    for (nth, range) in ranges.iter().take(shown).enumerate() {
-        let mut pieces = if nth == 0 { first.clone() } else { rest.clone() };
-        push_pieces(&body.text, range.clone(), style, &body.spans, (&found, lay.theme.found), &mut pieces);
-        rows.push(Row { pieces, entry: None });
+fn push_rows(head: &Head, body: &Body, style: Style, entry: &Entry, options: &LayoutOptions<'_>, rows: &mut Vec<Row>) {
+    let time = (options.clock)(entry.timestamp).format(options.time_format).to_string();
+    let (first, rest) = gutters(head, &time, options);
+    let columns = |gutter: &[Segment]| gutter.iter().map(|(text, _)| width(text)).sum::<usize>();
+    let available = |gutter: &[Segment]| options.width.saturating_sub(columns(gutter)).max(1);
+    let ranges = wrap(&body.text, available(&first), available(&rest));
+    let max_rows = if entry.expanded { MAX_EXPANDED_ROWS } else { MAX_FOLDED_ROWS };
+    let visible = if ranges.len() > max_rows { max_rows - 1 } else { ranges.len() };
+    let matches = search_matches(&body.text, options);
+    for (index, range) in ranges.iter().take(visible).enumerate() {
+        let mut segments = if index == 0 { first.clone() } else { rest.clone() };
+        push_segments(&body.text, range.clone(), style, &body.spans, (&matches, options.theme.search_match), &mut segments);
+        rows.push(Row { segments, entry_id: None });
     }
-    let hidden = ranges.len() - shown;
-    if hidden > 0 || body.more > 0 {
-        let words = match (hidden, body.more, entry.expanded) {
-            (_, 0, false) => format!("… {hidden} more rows, {} shows them", lay.expand),
-            (_, more, false) => format!("… much more, {more} bytes at least, {} shows it", lay.expand),
-            (_, more, true) => format!("… {hidden} more rows and {more} bytes; copy mode takes all"),
+    let hidden = ranges.len() - visible;
+    if hidden > 0 || body.truncated_bytes > 0 {
+        let hint = match (hidden, body.truncated_bytes, entry.expanded) {
+            (_, 0, false) => format!("… {hidden} more rows, {} shows them", options.expand_key),
+            (_, truncated_bytes, false) => format!("… much more, {truncated_bytes} bytes at least, {} shows it", options.expand_key),
+            (_, truncated_bytes, true) => format!("… {hidden} more rows and {truncated_bytes} bytes; copy mode takes all"),
         };
-        let mut pieces = rest;
-        let room = room(&pieces);
-        pieces.push((cut(&words, room).into_owned(), lay.theme.dim));
-        rows.push(Row { pieces, entry: None });
+        let mut segments = rest;
+        let available = available(&segments);
+        segments.push((truncate(&hint, available).into_owned(), options.theme.dim));
+        rows.push(Row { segments, entry_id: None });
     }
 }
 
 /// The left parts of the first row and of all others.
-fn gutters(head: &Head, time: &str, lay: &Lay<'_>) -> (Vec<Piece>, Vec<Piece>) {
-    let (dim, plain) = (lay.theme.dim, lay.theme.text);
-    let name = cut(&head.name, NAME_COLUMNS).into_owned();
+fn gutters(head: &Head, time: &str, options: &LayoutOptions<'_>) -> (Vec<Segment>, Vec<Segment>) {
+    let (dim, plain) = (options.theme.dim, options.theme.text);
+    let name = truncate(&head.name, NAME_COLUMNS).into_owned();
     // Entries without a sender need no column for one.
-    if lay.width >= WIDE && !name.is_empty() {
+    if options.width >= WIDE_LAYOUT_COLUMNS && !name.is_empty() {
         let pad = " ".repeat(NAME_COLUMNS.saturating_sub(width(&name)));
         let first = vec![
-            (format!("{time} "), lay.theme.time),
+            (format!("{time} "), options.theme.time),
             (pad, plain),
             (name, head.name_style),
             (" │ ".to_owned(), dim),
@@ -240,25 +240,25 @@ fn gutters(head: &Head, time: &str, lay: &Lay<'_>) -> (Vec<Piece>, Vec<Piece>) {
         return (first, vec![(blank, plain), (" │ ".to_owned(), dim)]);
     }
     let mut first = Vec::new();
-    if lay.width >= 30 {
-        first.push((format!("{time} "), lay.theme.time));
+    if options.width >= 30 {
+        first.push((format!("{time} "), options.theme.time));
     }
     if !name.is_empty() {
         first.push((name, head.name_style));
         first.push((" ".to_owned(), plain));
     }
-    (first, vec![(" ".repeat(INDENT.min(lay.width / 4)), plain)])
+    (first, vec![(" ".repeat(INDENT.min(options.width / 4)), plain)])
 }
 
 /// The matches of the search text.
-fn found_in(text: &str, lay: &Lay<'_>) -> Vec<Range<usize>> {
-    let Some(part) = lay.found.filter(|part| !part.is_empty()) else { return Vec::new() };
+fn search_matches(text: &str, options: &LayoutOptions<'_>) -> Vec<Range<usize>> {
+    let Some(needle) = options.search.filter(|needle| !needle.is_empty()) else { return Vec::new() };
     let (mut ranges, mut from) = (Vec::new(), 0);
-    while let Some(at) = find(text, part, from) {
-        from = at + part.len();
+    while let Some(start) = find_ignore_case(text, needle, from) {
+        from = start + needle.len();
         // A match of bytes that begins or ends within a character is none.
-        if text.is_char_boundary(at) && text.is_char_boundary(from) {
-            ranges.push(at..from);
+        if text.is_char_boundary(start) && text.is_char_boundary(from) {
+            ranges.push(start..from);
         }
     }
     ranges
@@ -266,42 +266,42 @@ fn found_in(text: &str, lay: &Lay<'_>) -> Vec<Range<usize>> {
 
 /// Appends a range of a text in pieces of one style each: that of its span, and over it that of a
 /// match.
-fn push_pieces(
+fn push_segments(
     text: &str,
     range: Range<usize>,
-    plain: Style,
+    base_style: Style,
     spans: &[(Range<usize>, Style)],
-    (found, found_style): (&[Range<usize>], Style),
-    pieces: &mut Vec<Piece>,
+    (matches, match_style): (&[Range<usize>], Style),
+    segments: &mut Vec<Segment>,
 ) {
-    let mut at = range.start;
-    while at < range.end {
-        let span = spans.get(spans.partition_point(|(span, _)| span.end <= at));
-        let hit = found.get(found.partition_point(|hit| hit.end <= at));
+    let mut pos = range.start;
+    while pos < range.end {
+        let span = spans.get(spans.partition_point(|(span, _)| span.end <= pos));
+        let hit = matches.get(matches.partition_point(|hit| hit.end <= pos));
         let mut end = range.end;
-        let mut style = plain;
-        if let Some((span, look)) = span {
-            end = end.min(if span.start > at { span.start } else { span.end });
-            style = if span.start <= at { plain.patch(*look) } else { style };
+        let mut style = base_style;
+        if let Some((span, span_style)) = span {
+            end = end.min(if span.start > pos { span.start } else { span.end });
+            style = if span.start <= pos { base_style.patch(*span_style) } else { style };
         }
         if let Some(hit) = hit {
-            end = end.min(if hit.start > at { hit.start } else { hit.end });
+            end = end.min(if hit.start > pos { hit.start } else { hit.end });
         }
-        pieces.push((text[at..end].to_owned(), style));
-        if hit.is_some_and(|hit| hit.start <= at) {
-            if let Some(last) = pieces.last_mut() {
-                last.1 = last.1.patch(found_style);
+        segments.push((text[pos..end].to_owned(), style));
+        if hit.is_some_and(|hit| hit.start <= pos) {
+            if let Some(last) = segments.last_mut() {
+                last.1 = last.1.patch(match_style);
             }
         }
-        at = end;
+        pos = end;
     }
 }
 
 /// Draws pieces into cells from a position on, up to a column. Every character gets the number of cells that
 /// a terminal gives it.
-pub fn draw(pieces: &[Piece], buffer: &mut ratatui::buffer::Buffer, (x, y): (u16, u16), end: u16) {
+pub fn draw_segments(segments: &[Segment], buffer: &mut ratatui::buffer::Buffer, (x, y): (u16, u16), end: u16) {
     let mut x = x;
-    for (text, style) in pieces {
+    for (text, style) in segments {
         for (symbol, columns) in cells(text) {
             if columns == 0 || x.saturating_add(columns) > end {
                 if columns == 0 {
@@ -325,7 +325,7 @@ pub fn draw(pieces: &[Piece], buffer: &mut ratatui::buffer::Buffer, (x, y): (u16
 
 /// Pads or cuts a text to a number of columns.
 pub fn fit(text: &str, columns: usize) -> String {
-    let text: Cow<'_, str> = cut(text, columns);
+    let text: Cow<'_, str> = truncate(text, columns);
     let pad = columns.saturating_sub(width(&text));
     format!("{text}{}", " ".repeat(pad))
 }

@@ -1,17 +1,17 @@
 //! Which rows of a scrollback are visible: the newest, or those up to a fixed row that stays in place when
 //! messages arrive or the screen is resized. Pure.
 
-use super::lay::{rows, Lay, Row};
+use super::lay::{layout_entry, LayoutOptions, Row};
 use super::scrollback::Scrollback;
 
 /// What the last row of the view shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Place {
+pub enum ScrollPosition {
     /// The newest row there is.
     #[default]
     Newest,
     /// A row of an entry.
-    At {
+    Anchored {
         /// The entry.
         id: u64,
         /// How many of its rows are below the view.
@@ -21,22 +21,22 @@ pub enum Place {
 
 /// A place as an index, which holds until the scrollback changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Spot {
+struct Anchor {
     index: usize,
     below: usize,
 }
 
-impl Place {
+impl ScrollPosition {
     /// Whether it follows what arrives.
-    pub fn follows(self) -> bool {
-        self == Place::Newest
+    pub fn is_following(self) -> bool {
+        self == ScrollPosition::Newest
     }
 
     /// How many entries are below the view.
     pub fn entries_below(self, scrollback: &Scrollback) -> usize {
         match self {
-            Place::Newest => 0,
-            Place::At { id, .. } => {
+            ScrollPosition::Newest => 0,
+            ScrollPosition::Anchored { id, .. } => {
                 let last = scrollback.len().saturating_sub(1);
                 last - scrollback.index_of(id).unwrap_or(0).min(last)
             }
@@ -44,114 +44,114 @@ impl Place {
     }
 
     /// The rows of the view, from the top; fewer than `height` only when there are no more.
-    pub fn view(self, scrollback: &Scrollback, lay: &Lay<'_>, height: usize) -> Vec<Row> {
-        let spot = self.spot(scrollback, lay).and_then(|spot| full(spot, scrollback, lay, height));
-        let Some(spot) = spot else { return Vec::new() };
-        let mut view: Vec<Row> = Vec::new();
-        let mut hidden = spot.below;
-        for index in (0..=spot.index).rev() {
-            let mut some = rows_at(scrollback, index, lay);
-            some.truncate(some.len().saturating_sub(hidden));
+    pub fn visible_rows(self, scrollback: &Scrollback, options: &LayoutOptions<'_>, height: usize) -> Vec<Row> {
+        let anchor = self.resolve(scrollback, options).and_then(|anchor| fill_viewport(anchor, scrollback, options, height));
+        let Some(anchor) = anchor else { return Vec::new() };
+        let mut visible: Vec<Row> = Vec::new();
+        let mut hidden = anchor.below;
+        for index in (0..=anchor.index).rev() {
+            let mut entry_rows = rows_at(scrollback, index, options);
+            entry_rows.truncate(entry_rows.len().saturating_sub(hidden));
             hidden = 0;
-            view.extend(some.into_iter().rev());
-            if view.len() >= height {
+            visible.extend(entry_rows.into_iter().rev());
+            if visible.len() >= height {
                 break;
             }
         }
-        view.truncate(height);
-        view.reverse();
-        view
+        visible.truncate(height);
+        visible.reverse();
+        visible
     }
 
     /// The place this many rows further up (down, if negative). The view stays full as long as there are
     /// rows.
-    pub fn scrolled(self, up: isize, scrollback: &Scrollback, lay: &Lay<'_>, height: usize) -> Place {
-        let Some(spot) = self.spot(scrollback, lay) else { return Place::Newest };
+    pub fn scrolled(self, up: isize, scrollback: &Scrollback, options: &LayoutOptions<'_>, height: usize) -> ScrollPosition {
+        let Some(anchor) = self.resolve(scrollback, options) else { return ScrollPosition::Newest };
         let moved = match up {
-            0.. => raise(spot, up.unsigned_abs(), scrollback, lay),
-            _ => lower(spot, up.unsigned_abs(), scrollback, lay),
+            0.. => move_up(anchor, up.unsigned_abs(), scrollback, options),
+            _ => move_down(anchor, up.unsigned_abs(), scrollback, options),
         };
-        moved.and_then(|moved| full(moved, scrollback, lay, height)).map_or(Place::Newest, |spot| {
-            let newest = spot.index + 1 >= scrollback.len() && spot.below == 0;
-            match scrollback.get(spot.index) {
-                Some(entry) if !newest => Place::At { id: entry.id, below: spot.below },
-                _ => Place::Newest,
+        moved.and_then(|moved| fill_viewport(moved, scrollback, options, height)).map_or(ScrollPosition::Newest, |anchor| {
+            let is_newest = anchor.index + 1 >= scrollback.len() && anchor.below == 0;
+            match scrollback.get(anchor.index) {
+                Some(entry) if !is_newest => ScrollPosition::Anchored { id: entry.id, below: anchor.below },
+                _ => ScrollPosition::Newest,
             }
         })
     }
 
     /// The place that shows the oldest rows.
-    pub fn oldest(scrollback: &Scrollback, lay: &Lay<'_>, height: usize) -> Place {
+    pub fn oldest(scrollback: &Scrollback, options: &LayoutOptions<'_>, height: usize) -> ScrollPosition {
         match scrollback.get(0) {
-            Some(entry) => Place::At { id: entry.id, below: 0 }.scrolled(0, scrollback, lay, height),
-            None => Place::Newest,
+            Some(entry) => ScrollPosition::Anchored { id: entry.id, below: 0 }.scrolled(0, scrollback, options, height),
+            None => ScrollPosition::Newest,
         }
     }
 
     /// The place that shows an entry with some rows below it.
-    pub fn showing(id: u64, scrollback: &Scrollback, lay: &Lay<'_>, height: usize) -> Place {
-        let place = Place::At { id, below: 0 };
-        place.scrolled(-isize::try_from(height / 3).unwrap_or(0), scrollback, lay, height)
+    pub fn showing(id: u64, scrollback: &Scrollback, options: &LayoutOptions<'_>, height: usize) -> ScrollPosition {
+        let position = ScrollPosition::Anchored { id, below: 0 };
+        position.scrolled(-isize::try_from(height / 3).unwrap_or(0), scrollback, options, height)
     }
 
-    fn spot(self, scrollback: &Scrollback, lay: &Lay<'_>) -> Option<Spot> {
+    fn resolve(self, scrollback: &Scrollback, options: &LayoutOptions<'_>) -> Option<Anchor> {
         let last = scrollback.len().checked_sub(1)?;
         Some(match self {
-            Place::Newest => Spot { index: last, below: 0 },
-            Place::At { id, below } => {
+            ScrollPosition::Newest => Anchor { index: last, below: 0 },
+            ScrollPosition::Anchored { id, below } => {
                 // The entry is gone: use the oldest that is left.
                 let index = scrollback.index_of(id).unwrap_or(0);
                 // At another width it may have fewer rows.
-                let most = rows_at(scrollback, index, lay).len().saturating_sub(1);
-                Spot { index, below: below.min(most) }
+                let max_below = rows_at(scrollback, index, options).len().saturating_sub(1);
+                Anchor { index, below: below.min(max_below) }
             }
         })
     }
 }
 
-fn rows_at(scrollback: &Scrollback, index: usize, lay: &Lay<'_>) -> Vec<Row> {
-    let before = index.checked_sub(1).and_then(|before| scrollback.get(before));
-    scrollback.get(index).map(|entry| rows(entry, before, lay)).unwrap_or_default()
+fn rows_at(scrollback: &Scrollback, index: usize, options: &LayoutOptions<'_>) -> Vec<Row> {
+    let previous = index.checked_sub(1).and_then(|previous| scrollback.get(previous));
+    scrollback.get(index).map(|entry| layout_entry(entry, previous, options)).unwrap_or_default()
 }
 
-fn raise(mut spot: Spot, mut up: usize, scrollback: &Scrollback, lay: &Lay<'_>) -> Option<Spot> {
+fn move_up(mut anchor: Anchor, mut up: usize, scrollback: &Scrollback, options: &LayoutOptions<'_>) -> Option<Anchor> {
     loop {
-        let above = rows_at(scrollback, spot.index, lay).len().saturating_sub(spot.below);
+        let above = rows_at(scrollback, anchor.index, options).len().saturating_sub(anchor.below);
         if up < above {
-            return Some(Spot { below: spot.below + up, ..spot });
+            return Some(Anchor { below: anchor.below + up, ..anchor });
         }
         up -= above;
-        match spot.index.checked_sub(1) {
-            Some(index) => spot = Spot { index, below: 0 },
-            None => return Some(Spot { index: 0, below: above.saturating_sub(1) + spot.below }),
+        match anchor.index.checked_sub(1) {
+            Some(index) => anchor = Anchor { index, below: 0 },
+            None => return Some(Anchor { index: 0, below: above.saturating_sub(1) + anchor.below }),
         }
     }
 }
 
-fn lower(mut spot: Spot, mut down: usize, scrollback: &Scrollback, lay: &Lay<'_>) -> Option<Spot> {
+fn move_down(mut anchor: Anchor, mut down: usize, scrollback: &Scrollback, options: &LayoutOptions<'_>) -> Option<Anchor> {
     loop {
-        if down <= spot.below {
-            return Some(Spot { below: spot.below - down, ..spot });
+        if down <= anchor.below {
+            return Some(Anchor { below: anchor.below - down, ..anchor });
         }
-        down -= spot.below;
-        let index = spot.index + 1;
+        down -= anchor.below;
+        let index = anchor.index + 1;
         if index >= scrollback.len() {
-            return Some(Spot { below: 0, ..spot });
+            return Some(Anchor { below: 0, ..anchor });
         }
-        spot = Spot { index, below: rows_at(scrollback, index, lay).len() };
+        anchor = Anchor { index, below: rows_at(scrollback, index, options).len() };
     }
 }
 
 /// The nearest spot from which the view is full.
-fn full(spot: Spot, scrollback: &Scrollback, lay: &Lay<'_>, height: usize) -> Option<Spot> {
-    let mut there = rows_at(scrollback, spot.index, lay).len().saturating_sub(spot.below);
-    let mut index = spot.index;
-    while there < height && index > 0 {
+fn fill_viewport(anchor: Anchor, scrollback: &Scrollback, options: &LayoutOptions<'_>, height: usize) -> Option<Anchor> {
+    let mut available = rows_at(scrollback, anchor.index, options).len().saturating_sub(anchor.below);
+    let mut index = anchor.index;
+    while available < height && index > 0 {
         index -= 1;
-        there += rows_at(scrollback, index, lay).len();
+        available += rows_at(scrollback, index, options).len();
     }
-    match height.saturating_sub(there) {
-        0 => Some(spot),
-        missing => lower(spot, missing, scrollback, lay),
+    match height.saturating_sub(available) {
+        0 => Some(anchor),
+        missing => move_down(anchor, missing, scrollback, options),
     }
 }

@@ -1,21 +1,21 @@
 //! The loop of the full screen. It hands keys, signals, results, arrivals and the time to the state, carries
 //! out the state's effects, and draws a frame when something has changed, no more often than the eye can see.
 
-use super::app::{Answer, App, Came, Effect, Me, Question};
-use super::ask::ask;
+use super::app::{QueryResult, App, LineResult, Effect, Identity, Query};
+use super::ask::run_query;
 use super::config::{self, Config};
-use super::conversation::Kind;
-use super::remember::{Memory, Remembered};
-use super::screen::{self, Screen, Wants};
+use super::conversation::ConversationKind;
+use super::remember::{StateStore, SavedState};
+use super::screen::{self, Screen, ScreenOptions};
 use super::theme::Theme;
 use crate::connect::Globals;
-use crate::connect::Lost;
+use crate::connect::OnDisconnect;
 use crate::exit::{Exit, Failure};
-use crate::output::aside;
-use crate::terminal::history::{is_secret, History};
-use crate::terminal::inbox::Arrival;
+use crate::output::print_notice;
+use crate::terminal::history::{contains_secret, History};
+use crate::terminal::inbox::Incoming;
 use crate::terminal::line::Target;
-use crate::terminal::session::{Outcome, Session, Started, DEAD_AFTER};
+use crate::terminal::session::{Outcome, Session, Execution, IDLE_TIMEOUT};
 use async_channel::Receiver;
 use async_io::Timer;
 use async_signal::{Signal, Signals};
@@ -34,287 +34,287 @@ use std::time::{Duration, Instant};
 
 /// Messages that the library queues while the terminal is behind. Ten times its default: a terminal over a
 /// slow line may stall for seconds.
-const QUEUE: usize = 1_000_000;
+const QUEUE_CAPACITY: usize = 1_000_000;
 /// How often the state gets the time.
-const TICK: Duration = Duration::from_millis(250);
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long arrivals are processed before keys get their turn. A guess: a quarter of a frame.
-const SPELL: Duration = Duration::from_millis(3);
+const INCOMING_BUDGET: Duration = Duration::from_millis(3);
 /// How long a shutdown by signal may take, including the goodbye to the hub. A guess.
-const GRACE: Duration = Duration::from_secs(3);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 /// Keys processed before the next frame. Matters for a paste in a terminal without bracketed paste.
-const MAX_KEYS: usize = 512;
+const MAX_INPUT_EVENTS: usize = 512;
 
 /// Questions open at the same time. After a reconnect there are two for each channel, and each goes to all
 /// servers. A guess.
-const MAX_ASKING: usize = 8;
+const MAX_CONCURRENT_QUERIES: usize = 8;
 
 /// The result of a line.
-struct Done {
-    alone: bool,
+struct CompletedLine {
+    exclusive: bool,
     /// Whether there was no connection when it began.
     offline: bool,
     line: String,
     target: Option<Target>,
-    from: Kind,
+    source: ConversationKind,
     outcome: Outcome,
 }
 
-type Doing = LocalBoxFuture<'static, Done>;
+type LineFuture = LocalBoxFuture<'static, CompletedLine>;
 
 /// Runs until the user quits.
-pub async fn run(globals: &Globals, join: &[String], file: Option<&Path>) -> Result<Exit, Failure> {
-    let config = config::load(file)?;
+pub async fn run(globals: &Globals, join: &[String], config_path: Option<&Path>) -> Result<Exit, Failure> {
+    let config = config::load(config_path)?;
     let mut globals = globals.clone();
     globals.name = globals.name.or_else(|| config.name.clone());
     let signals = watch_signals()?;
-    let more = |options: hubbub_client::Options| options.direct(true).queue(QUEUE).dead_after(DEAD_AFTER);
-    let client = globals.connect_with(Lost::Reconnect, more).await?;
-    let session = Session::full(client, &globals);
-    let (memory, left) = Memory::open(&globals.server);
-    let (joins, given) = joins(&config, join, &left)?;
+    let configure = |options: hubbub_client::Options| options.direct_messages(true).queue_capacity(QUEUE_CAPACITY).idle_timeout(IDLE_TIMEOUT);
+    let client = globals.connect_with(OnDisconnect::Reconnect, configure).await?;
+    let session = Session::new_full_screen(client, &globals);
+    let (store, saved) = StateStore::open(&globals.server);
+    let (channels, cli_channels) = startup_channels(&config, join, &saved)?;
     let name = |pattern: &Pattern| pattern.as_str().to_owned();
-    let given = given.last().map(name);
-    let wanted = given.into_iter().chain(left.current.clone()).chain(joins.first().map(name)).collect();
+    let cli_channel = cli_channels.last().map(name);
+    let initial_labels = cli_channel.into_iter().chain(saved.active.clone()).chain(channels.first().map(name)).collect();
     let theme = Theme::new(config.theme, |name| std::env::var(name).ok());
-    let wants = Wants { mouse: config.mouse, title: config.title };
-    let mut app = App::new(config, theme, me(&session), now());
-    app.greet(&session.client().server().version);
-    app.restore_notes(&left.anonymous);
-    let (history, typed) = History::open();
-    app.typed = typed;
-    let screen = Screen::open(wants).map_err(unusable)?;
-    let mut shell = Shell {
+    let screen_options = ScreenOptions { mouse: config.mouse, title: config.title };
+    let mut app = App::new(config, theme, identity(&session), now());
+    app.greet(&session.client().server_info().version);
+    app.restore_anonymous(&saved.anonymous);
+    let (history, input_history) = History::open();
+    app.input_history = input_history;
+    let screen = Screen::open(screen_options).map_err(terminal_error)?;
+    let mut event_loop = EventLoop {
         app,
         session,
         screen,
         signals,
         history,
-        memory,
-        wanted,
-        left,
+        store,
+        initial_labels,
+        saved,
         unjoined: Vec::new(),
-        lines: VecDeque::new(),
-        doing: FuturesUnordered::new(),
-        questions: VecDeque::new(),
-        asking: FuturesUnordered::new(),
-        alone: false,
-        under_way: None,
+        queued_lines: VecDeque::new(),
+        running_lines: FuturesUnordered::new(),
+        queued_queries: VecDeque::new(),
+        running_queries: FuturesUnordered::new(),
+        exclusive: false,
+        exclusive_line: None,
         restored: false,
         dirty: true,
-        due: Instant::now(),
+        next_frame_at: Instant::now(),
     };
-    shell.join(joins);
-    let ended = shell.talk().await;
-    shell.keep();
-    let Shell { app, session, screen, lines, under_way, .. } = shell;
-    let farewell = session.inbox.farewell();
+    event_loop.join(channels);
+    let result = event_loop.run().await;
+    event_loop.save_state();
+    let EventLoop { app, session, screen, queued_lines, exclusive_line, .. } = event_loop;
+    let close_error = session.inbox.close_error();
     drop(screen);
     // Unsent lines are printed where the user can still read them.
-    for line in under_way.iter().filter(|line| !is_secret(line)) {
-        aside(&format!("perhaps not sent: {line}"));
+    for line in exclusive_line.iter().filter(|line| !contains_secret(line)) {
+        print_notice(&format!("perhaps not sent: {line}"));
     }
-    for (line, ..) in lines.iter().filter(|(line, ..)| !is_secret(line)) {
-        aside(&format!("not sent: {line}"));
+    for (line, ..) in queued_lines.iter().filter(|(line, ..)| !contains_secret(line)) {
+        print_notice(&format!("not sent: {line}"));
     }
-    if !app.ended {
+    if !app.closed {
         session.close().await;
     }
-    ended.map_err(unusable)?;
-    if app.ended {
-        return Err(farewell);
+    result.map_err(terminal_error)?;
+    if app.closed {
+        return Err(close_error);
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-fn unusable(error: io::Error) -> Failure {
-    Failure::local(format!("the terminal cannot be used: {error}; --plain needs less of it"))
+fn terminal_error(error: io::Error) -> Failure {
+    Failure::usage(format!("the terminal cannot be used: {error}; --plain needs less of it"))
 }
 
 /// Reports the signals that end the process. If the terminal accepts no more bytes, the loop is stuck in the
 /// middle of a frame, and the process ends without it.
 fn watch_signals() -> Result<Receiver<()>, Failure> {
-    let failed = |e: io::Error| Failure::local(format!("cannot listen to signals: {e}"));
+    let failed = |e: io::Error| Failure::usage(format!("cannot listen to signals: {e}"));
     let mut signals = Signals::new([Signal::Term, Signal::Hup, Signal::Int]).map_err(failed)?;
-    let (tell, told) = async_channel::bounded(1);
+    let (sender, receiver) = async_channel::bounded(1);
     let watch = move || {
         async_io::block_on(signals.next());
-        let _ = tell.try_send(());
-        std::thread::sleep(GRACE);
-        screen::end_at_once();
+        let _ = sender.try_send(());
+        std::thread::sleep(SHUTDOWN_GRACE);
+        screen::force_exit();
     };
     std::thread::Builder::new().name("signals".into()).spawn(watch).map_err(failed)?;
-    Ok(told)
+    Ok(receiver)
 }
 
 fn now() -> i64 {
     chrono::Utc::now().timestamp_millis()
 }
 
-fn me(session: &Session) -> Me {
-    let hello = session.client().server();
-    Me { name: hello.name, account: hello.account, server: hello.server, origin: hello.origin }
+fn identity(session: &Session) -> Identity {
+    let hello = session.client().server_info();
+    Identity { name: hello.name, account: hello.account, server: hello.server, origin: hello.origin }
 }
 
 /// What to join at the start: the channels of the last session, of the file and of the command line. Also
 /// returns the last group alone.
-fn joins(
+fn startup_channels(
     config: &Config,
-    given: &[String],
-    left: &Remembered,
+    cli_channels: &[String],
+    saved: &SavedState,
 ) -> Result<(Vec<Pattern>, Vec<Pattern>), Failure> {
     let parse = |channel: &String| {
-        Pattern::parse(channel).map_err(|refusal| Failure::local(format!("--join: {}", refusal.message)))
+        Pattern::parse(channel).map_err(|error| Failure::usage(format!("--join: {}", error.message)))
     };
-    let given = given.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
-    let mut joins: Vec<Pattern> = Vec::new();
-    let before = left.channels.iter().filter(|_| config.rejoin);
-    for pattern in before.chain(&config.join).chain(&given) {
-        if !joins.contains(pattern) {
-            joins.push(pattern.clone());
+    let cli_channels = cli_channels.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+    let mut channels: Vec<Pattern> = Vec::new();
+    let previous = saved.channels.iter().filter(|_| config.rejoin);
+    for pattern in previous.chain(&config.join).chain(&cli_channels) {
+        if !channels.contains(pattern) {
+            channels.push(pattern.clone());
         }
     }
-    Ok((joins, given))
+    Ok((channels, cli_channels))
 }
 
-struct Shell {
+struct EventLoop {
     app: App,
     session: Session,
     screen: Screen,
     signals: Receiver<()>,
     history: History,
-    memory: Memory,
+    store: StateStore,
     /// What the last session left.
-    left: Remembered,
+    saved: SavedState,
     /// Candidates for the conversation to show first, the best one first.
-    wanted: Vec<String>,
+    initial_labels: Vec<String>,
     /// Channels that could not be joined at the start. The next session tries again.
     unjoined: Vec<Pattern>,
-    lines: VecDeque<(String, Option<Target>, Kind)>,
-    doing: FuturesUnordered<Doing>,
-    questions: VecDeque<Question>,
-    asking: FuturesUnordered<LocalBoxFuture<'static, Answer>>,
+    queued_lines: VecDeque<(String, Option<Target>, ConversationKind)>,
+    running_lines: FuturesUnordered<LineFuture>,
+    queued_queries: VecDeque<Query>,
+    running_queries: FuturesUnordered<LocalBoxFuture<'static, QueryResult>>,
     /// Whether a line runs that all others wait for.
-    alone: bool,
+    exclusive: bool,
     /// That line.
-    under_way: Option<String>,
+    exclusive_line: Option<String>,
     /// Whether the last session has been restored.
     restored: bool,
     /// Whether something changed since the last frame.
     dirty: bool,
     /// When the next frame may be drawn.
-    due: Instant,
+    next_frame_at: Instant,
 }
 
-impl Shell {
+impl EventLoop {
     fn join(&mut self, channels: Vec<Pattern>) {
-        let (line, target, from) = (String::new(), None, Kind::Hub);
-        self.alone = true;
+        let (line, target, source) = (String::new(), None, ConversationKind::Hub);
+        self.exclusive = true;
         let names: Vec<String> = channels.iter().map(|pattern| pattern.as_str().to_owned()).collect();
         let joined = self.session.join(&names);
         self.unjoined = channels;
-        self.doing.push(
+        self.running_lines.push(
             joined
-                .map(move |outcome| Done { alone: true, offline: false, line, target, from, outcome })
+                .map(move |outcome| CompletedLine { exclusive: true, offline: false, line, target, source, outcome })
                 .boxed_local(),
         );
     }
 
-    async fn talk(&mut self) -> io::Result<()> {
-        let mut keys = EventStream::new();
-        let mut tick = Timer::interval(TICK);
+    async fn run(&mut self) -> io::Result<()> {
+        let mut events = EventStream::new();
+        let mut tick = Timer::interval(TICK_INTERVAL);
         loop {
-            self.app.at(now());
-            if self.act()? || self.app.ended {
+            self.app.set_now(now());
+            if self.perform_effects()? || self.app.closed {
                 return Ok(());
             }
-            if self.dirty && Instant::now() >= self.due {
+            if self.dirty && Instant::now() >= self.next_frame_at {
                 self.draw()?;
             }
-            let frame = if self.dirty { Timer::at(self.due) } else { Timer::never() };
+            let frame = if self.dirty { Timer::at(self.next_frame_at) } else { Timer::never() };
             futures::select_biased! {
                 _ = self.signals.recv().fuse() => return Ok(()),
-                key = keys.next().fuse() => match key {
-                    Some(key) => self.key(key?)?,
+                event = events.next().fuse() => match event {
+                    Some(event) => self.handle_terminal_event(event?)?,
                     None => return Ok(()),
                 },
-                done = self.doing.select_next_some() => self.done(done),
-                answer = self.asking.select_next_some() => {
-                    self.app.at(now());
-                    self.app.answered(answer);
-                    self.ask();
+                completed = self.running_lines.select_next_some() => self.finish_line(completed),
+                result = self.running_queries.select_next_some() => {
+                    self.app.set_now(now());
+                    self.app.handle_query_result(result);
+                    self.start_queries();
                     self.dirty = true;
                 }
                 _ = tick.next().fuse() => self.tick(),
                 _ = FutureExt::fuse(frame) => {}
-                arrival = self.session.inbox.next().fuse() => self.arrived(arrival),
+                incoming = self.session.inbox.next().fuse() => self.handle_incoming(incoming),
             }
             // Everything that is already there goes into the same frame.
-            poll_fn(|cx| Poll::Ready(self.take_in(&mut keys, cx))).await?;
+            poll_fn(|cx| Poll::Ready(self.drain_ready(&mut events, cx))).await?;
         }
     }
 
     /// Processes the keys that are there, and arrivals for as long as keys may wait.
-    fn take_in(&mut self, keys: &mut EventStream, cx: &mut Context<'_>) -> io::Result<()> {
-        for _ in 0..MAX_KEYS {
-            let Poll::Ready(Some(key)) = keys.poll_next_unpin(cx) else { break };
-            self.key(key?)?;
+    fn drain_ready(&mut self, events: &mut EventStream, cx: &mut Context<'_>) -> io::Result<()> {
+        for _ in 0..MAX_INPUT_EVENTS {
+            let Poll::Ready(Some(event)) = events.poll_next_unpin(cx) else { break };
+            self.handle_terminal_event(event?)?;
         }
         let start = Instant::now();
-        while start.elapsed() < SPELL {
-            let Poll::Ready(arrival) = self.session.inbox.poll(cx) else { break };
-            self.arrived(arrival);
+        while start.elapsed() < INCOMING_BUDGET {
+            let Poll::Ready(incoming) = self.session.inbox.poll(cx) else { break };
+            self.handle_incoming(incoming);
         }
         Ok(())
     }
 
-    fn arrived(&mut self, arrival: Arrival) {
-        self.app.at(now());
+    fn handle_incoming(&mut self, incoming: Incoming) {
+        self.app.set_now(now());
         // Only events change the user's name and server.
-        if matches!(arrival, Arrival::Event(_)) {
-            self.app.is(me(&self.session));
+        if matches!(incoming, Incoming::Event(_)) {
+            self.app.set_identity(identity(&self.session));
         }
         // A notice may say that a channel was closed.
-        let parted = matches!(arrival, Arrival::Parted(_) | Arrival::Event(ClientEvent::Notice(_)));
-        self.app.arrived(arrival);
-        if parted {
-            self.see_joined();
+        let may_have_unsubscribed = matches!(incoming, Incoming::Unsubscribed(_) | Incoming::Event(ClientEvent::Notice(_)));
+        self.app.handle_incoming(incoming);
+        if may_have_unsubscribed {
+            self.sync_channels();
         }
         self.dirty = true;
     }
 
     /// Tells the state which patterns are joined. Returns the new conversation, if there is one.
-    fn see_joined(&mut self) -> Option<usize> {
+    fn sync_channels(&mut self) -> Option<usize> {
         let joined: Vec<Pattern> = self.session.inbox.joined().cloned().collect();
-        self.app.joined(&joined)
+        self.app.sync_channels(&joined)
     }
 
     fn tick(&mut self) {
-        self.app.at(now());
+        self.app.set_now(now());
         // The screen shows these in seconds, or for some seconds.
-        let link = &self.app.link;
-        self.dirty |= link.lost_at.is_some() || link.waits_since.is_some() || self.app.flash.is_some();
-        self.dirty |= self.app.sending.is_some();
-        self.app.is(me(&self.session));
+        let connection = &self.app.connection;
+        self.dirty |= connection.lost_at.is_some() || connection.ping_pending_since.is_some() || self.app.flash.is_some();
+        self.dirty |= self.app.sending_since.is_some();
+        self.app.set_identity(identity(&self.session));
         self.app.tick();
         if self.restored {
-            self.keep();
+            self.save_state();
         }
     }
 
-    fn key(&mut self, event: Event) -> io::Result<()> {
-        self.app.at(now());
+    fn handle_terminal_event(&mut self, event: Event) -> io::Result<()> {
+        self.app.set_now(now());
         self.dirty = true;
         match event {
-            Event::Key(key) if key.kind != KeyEventKind::Release => self.app.pressed(&key),
+            Event::Key(key) if key.kind != KeyEventKind::Release => self.app.handle_key(&key),
             Event::Key(_) => {}
-            Event::Paste(text) => self.app.pasted(&text),
-            Event::Mouse(mouse) => self.app.mouse(mouse),
-            Event::FocusGained => self.app.focus(true),
-            Event::FocusLost => self.app.focus(false),
+            Event::Paste(text) => self.app.handle_paste(&text),
+            Event::Mouse(mouse) => self.app.handle_mouse(mouse),
+            Event::FocusGained => self.app.set_focused(true),
+            Event::FocusLost => self.app.set_focused(false),
             // The next frame reads the new size. It may equal the old one, with less on the screen.
             Event::Resize(..) => {
-                self.due = Instant::now();
-                self.screen.redraw();
+                self.next_frame_at = Instant::now();
+                self.screen.invalidate();
             }
         }
         Ok(())
@@ -324,42 +324,42 @@ impl Shell {
         let start = Instant::now();
         self.dirty = false;
         self.screen.draw(&mut self.app)?;
-        let frame = Duration::from_secs(1) / u32::from(self.app.config.frames.max(1));
+        let frame_interval = Duration::from_secs(1) / u32::from(self.app.config.frames.max(1));
         // A slow terminal gets fewer frames, so that keys get half of the time.
-        self.due = start + frame.max(2 * start.elapsed());
+        self.next_frame_at = start + frame_interval.max(2 * start.elapsed());
         Ok(())
     }
 
     /// Carries out the effects of the state. Returns whether to quit.
-    fn act(&mut self) -> io::Result<bool> {
+    fn perform_effects(&mut self) -> io::Result<bool> {
         loop {
-            let effects = self.app.effects();
-            if effects.is_empty() && !self.starts_a_line() {
-                self.ask();
+            let effects = self.app.take_effects();
+            if effects.is_empty() && !self.can_start_line() {
+                self.start_queries();
                 return Ok(false);
             }
             self.dirty = true;
             for effect in effects {
                 match effect {
-                    Effect::Line { line, target, from } => self.lines.push_back((line, target, from)),
-                    Effect::Ask(question) if self.questions.contains(&question) => {}
-                    Effect::Ask(question) => {
+                    Effect::Execute { line, target, source } => self.queued_lines.push_back((line, target, source)),
+                    Effect::Query(query) if self.queued_queries.contains(&query) => {}
+                    Effect::Query(query) => {
                         // Questions about a single channel come after all others, in order.
-                        let first = self.questions.iter().position(Question::may_wait);
-                        let place = first.filter(|_| !question.may_wait()).unwrap_or(self.questions.len());
-                        self.questions.insert(place, question);
+                        let first_low_priority = self.queued_queries.iter().position(Query::is_low_priority);
+                        let index = first_low_priority.filter(|_| !query.is_low_priority()).unwrap_or(self.queued_queries.len());
+                        self.queued_queries.insert(index, query);
                     }
-                    Effect::AskNothing => self.questions.clear(),
-                    Effect::Bell => self.screen.ring()?,
+                    Effect::CancelQueries => self.queued_queries.clear(),
+                    Effect::Bell => self.screen.ring_bell()?,
                     Effect::Copy(text) => self.screen.copy(&text)?,
-                    Effect::Typed(line) => self.history.add(&line),
-                    Effect::Mouse(on) => self.screen.mouse(on)?,
-                    Effect::Redraw => self.screen.redraw(),
+                    Effect::SaveHistory(line) => self.history.add(&line),
+                    Effect::CaptureMouse(on) => self.screen.set_mouse_capture(on)?,
+                    Effect::Redraw => self.screen.invalidate(),
                     Effect::Suspend => self.screen.suspend()?,
                     Effect::Quit => return Ok(true),
                 }
             }
-            while self.starts_a_line() {
+            while self.can_start_line() {
                 if self.start_line() {
                     return Ok(true);
                 }
@@ -368,81 +368,81 @@ impl Shell {
     }
 
     /// Sends the next questions to the hub.
-    fn ask(&mut self) {
-        while self.asking.len() < MAX_ASKING {
-            let Some(question) = self.questions.pop_front() else { return };
+    fn start_queries(&mut self) {
+        while self.running_queries.len() < MAX_CONCURRENT_QUERIES {
+            let Some(query) = self.queued_queries.pop_front() else { return };
             let (client, limit) = (self.session.client().clone(), self.app.config.history);
-            self.asking.push(ask(client, question, limit).boxed_local());
+            self.running_queries.push(run_query(client, query, limit).boxed_local());
         }
     }
 
-    fn starts_a_line(&self) -> bool {
-        !self.alone && !self.lines.is_empty()
+    fn can_start_line(&self) -> bool {
+        !self.exclusive && !self.queued_lines.is_empty()
     }
 
     /// Starts the next line. Returns whether to quit.
     fn start_line(&mut self) -> bool {
-        let Some((line, target, mut from)) = self.lines.pop_front() else { return false };
-        self.session.turn_to(target.clone());
-        let offline = self.app.link.lost_at.is_some();
-        let (alone, outcome) = match self.session.start(&line) {
-            Started::Quit => return true,
-            Started::Alone(outcome) => (true, outcome),
-            Started::Beside(outcome) => (false, outcome),
+        let Some((line, target, mut source)) = self.queued_lines.pop_front() else { return false };
+        self.session.set_target(target.clone());
+        let offline = self.app.connection.lost_at.is_some();
+        let (exclusive, outcome) = match self.session.start(&line) {
+            Execution::Quit => return true,
+            Execution::Exclusive(outcome) => (true, outcome),
+            Execution::Concurrent(outcome) => (false, outcome),
         };
         // `/query` switches at once, `/join` when the hub has agreed.
-        if let (Some(Target::Person(_)), true) =
-            (self.session.current(), self.session.current() != target.as_ref())
+        if let (Some(Target::User(_)), true) =
+            (self.session.target(), self.session.target() != target.as_ref())
         {
-            if let Some(person) = self.session.current().cloned() {
-                self.app.turn_to(&person);
+            if let Some(user) = self.session.target().cloned() {
+                self.app.activate_target(&user);
                 // The result is shown there.
-                from = self.app.here().kind.clone();
+                source = self.app.active().kind.clone();
             }
         }
-        self.alone |= alone;
-        if alone {
-            self.under_way = Some(line.clone());
-            self.app.sending = Some(self.app.now());
+        self.exclusive |= exclusive;
+        if exclusive {
+            self.exclusive_line = Some(line.clone());
+            self.app.sending_since = Some(self.app.now());
         }
-        let done = outcome.map(move |outcome| Done { alone, offline, line, target, from, outcome });
-        self.doing.push(done.boxed_local());
+        let completed = outcome.map(move |outcome| CompletedLine { exclusive, offline, line, target, source, outcome });
+        self.running_lines.push(completed.boxed_local());
         false
     }
 
     /// Applies the result of a line.
-    fn done(&mut self, mut done: Done) {
-        self.app.at(now());
+    fn finish_line(&mut self, mut completed: CompletedLine) {
+        self.app.set_now(now());
         self.dirty = true;
-        let turned = self.session.current() != done.target.as_ref();
-        self.session.apply(&mut done.outcome);
-        self.app.is(me(&self.session));
-        if let Some(person) = &done.outcome.forgot {
-            self.app.forget(person);
+        let target_changed = self.session.target() != completed.target.as_ref();
+        self.session.apply(&mut completed.outcome);
+        self.app.set_identity(identity(&self.session));
+        if let Some(user) = &completed.outcome.closed_direct {
+            self.app.close_direct(user);
         }
-        let new = self.see_joined();
-        if done.alone {
-            self.alone = false;
-            self.under_way = None;
-            self.app.sending = None;
-            let wanted = self.session.current().filter(|_| turned).cloned();
-            if self.restored && (wanted.is_some() || new.is_some()) {
-                self.app.turn_from(&done.from, wanted.as_ref(), new);
+        let added = self.sync_channels();
+        if completed.exclusive {
+            self.exclusive = false;
+            self.exclusive_line = None;
+            self.app.sending_since = None;
+            let target = self.session.target().filter(|_| target_changed).cloned();
+            if self.restored && (target.is_some() || added.is_some()) {
+                self.app.switch_after_command(&completed.source, target.as_ref(), added);
             }
         }
-        let Outcome { lines, failures, told, .. } = done.outcome;
+        let Outcome { lines, failures, sent_direct, .. } = completed.outcome;
         // A line that started offline and failed was never sent.
-        let unknown = |failure: &Failure| matches!(failure.exit, Exit::TimeLimit | Exit::NoConnection);
-        let came = Came {
-            lines: String::from_utf8_lossy(&lines).into_owned(),
-            perhaps: !done.offline && failures.iter().any(unknown),
+        let is_in_doubt = |failure: &Failure| matches!(failure.exit, Exit::Timeout | Exit::NoConnection);
+        let result = LineResult {
+            output: String::from_utf8_lossy(&lines).into_owned(),
+            in_doubt: !completed.offline && failures.iter().any(is_in_doubt),
             failures: failures.into_iter().map(|failure| failure.message).collect(),
-            told,
+            sent_direct,
         };
         if !self.restored {
             self.restore();
         }
-        self.app.came(&done.from, &done.line, came);
+        self.app.handle_line_result(&completed.source, &completed.line, result);
     }
 
     /// The first joins are done: restores the last session.
@@ -450,24 +450,24 @@ impl Shell {
         self.restored = true;
         let inbox = &self.session.inbox;
         self.unjoined.retain(|pattern| !inbox.is_joined(pattern.as_str()));
-        self.app.restore(&self.left);
-        let wanted = std::mem::take(&mut self.wanted);
+        self.app.restore(&self.saved);
+        let labels = std::mem::take(&mut self.initial_labels);
         // If the user has already switched, stay there.
-        if self.app.current == 0 {
-            self.app.begin(&wanted);
+        if self.app.active_index == 0 {
+            self.app.activate_initial(&labels);
         }
     }
 
     /// Saves the state for the next session.
-    fn keep(&mut self) {
+    fn save_state(&mut self) {
         if !self.restored {
             return;
         }
-        let mut kept = self.app.to_remember();
-        kept.channels.extend(self.unjoined.iter().cloned());
+        let mut state = self.app.saved_state();
+        state.channels.extend(self.unjoined.iter().cloned());
         // A full disk must not stop the conversation.
-        if let Err(why) = self.memory.keep(&kept) {
-            self.app.flash(why);
+        if let Err(error) = self.store.save(&state) {
+            self.app.flash(error);
         }
     }
 }

@@ -5,7 +5,7 @@
 //! A terminal counts columns character by character, and so does this file: flags and families of emoji come
 //! out as their parts. Pure. It runs for every row that is drawn, so plain ASCII is returned after one look.
 
-use hubbub_shared::encoding::escape::{escaped, is_plain, needs_escape};
+use hubbub_shared::encoding::escape::{escape_char, is_printable_ascii, needs_escape};
 use std::borrow::Cow;
 use unicode_width::UnicodeWidthChar;
 
@@ -22,9 +22,9 @@ const ELLIPSIS: char = '…';
 
 /// Why a character cannot stay as it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unfit {
+pub enum Unprintable {
     /// A line break; of CRLF only the `\n` is told.
-    Break,
+    LineBreak,
     /// A tab.
     Tab,
     /// Moves the cursor, turns the direction of text, or has a width that terminals disagree on.
@@ -35,26 +35,26 @@ pub enum Unfit {
 
 /// What a character is to a cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Class {
+enum CharClass {
     Visible(u16),
     Mark,
     /// ZWJ and ZWNJ, which shape the letters of some scripts.
     Joiner,
-    Unfit(Unfit),
+    Unprintable(Unprintable),
 }
 
-fn class(ch: char) -> Class {
+fn classify(ch: char) -> CharClass {
     match ch {
-        ' '..='~' => Class::Visible(1),
-        '\n' => Class::Unfit(Unfit::Break),
-        '\t' => Class::Unfit(Unfit::Tab),
-        '\u{200c}' | '\u{200d}' => Class::Joiner,
-        c if needs_escape(c) || is_format(c) || is_none(c) => Class::Unfit(Unfit::Control),
-        c if is_ignorable(c) => Class::Unfit(Unfit::Hidden),
+        ' '..='~' => CharClass::Visible(1),
+        '\n' => CharClass::Unprintable(Unprintable::LineBreak),
+        '\t' => CharClass::Unprintable(Unprintable::Tab),
+        '\u{200c}' | '\u{200d}' => CharClass::Joiner,
+        c if needs_escape(c) || is_format(c) || is_noncharacter(c) => CharClass::Unprintable(Unprintable::Control),
+        c if is_ignorable(c) => CharClass::Unprintable(Unprintable::Hidden),
         c => match c.width() {
-            Some(0) => Class::Mark,
-            Some(width @ 1..=2) => Class::Visible(width as u16),
-            _ => Class::Unfit(Unfit::Control),
+            Some(0) => CharClass::Mark,
+            Some(width @ 1..=2) => CharClass::Visible(width as u16),
+            _ => CharClass::Unprintable(Unprintable::Control),
         },
     }
 }
@@ -68,7 +68,7 @@ fn is_format(ch: char) -> bool {
 }
 
 /// Numbers that Unicode gives to no character, ever.
-fn is_none(ch: char) -> bool {
+fn is_noncharacter(ch: char) -> bool {
     matches!(ch, '\u{fdd0}'..='\u{fdef}') || u32::from(ch) & 0xfffe == 0xfffe
 }
 
@@ -84,66 +84,66 @@ fn is_ignorable(ch: char) -> bool {
 
 /// A text fit for cells. Line breaks stay `\n`, a tab becomes four spaces, control characters
 /// become visible escapes, what is hidden goes. Doing it twice changes nothing.
-pub fn safe(text: &str) -> Cow<'_, str> {
-    if is_plain_lines(text) {
+pub fn sanitize(text: &str) -> Cow<'_, str> {
+    if is_ascii_lines(text) {
         return Cow::Borrowed(text);
     }
-    walk(text, true, show)
+    replace_unprintable(text, true, push_replacement)
 }
 
 /// [`safe`] on one line: line breaks are shown as `⏎`.
-pub fn safe_line(text: &str) -> Cow<'_, str> {
-    if is_plain(text.as_bytes()) {
+pub fn sanitize_line(text: &str) -> Cow<'_, str> {
+    if is_printable_ascii(text.as_bytes()) {
         return Cow::Borrowed(text);
     }
-    walk(text, false, show)
+    replace_unprintable(text, false, push_replacement)
 }
 
-fn show(ch: char, why: Unfit, out: &mut String) {
-    match why {
-        Unfit::Break => out.push('⏎'),
-        Unfit::Tab => out.push_str("    "),
-        Unfit::Control => out.push_str(&escaped(ch)),
-        Unfit::Hidden => {}
+fn push_replacement(ch: char, reason: Unprintable, out: &mut String) {
+    match reason {
+        Unprintable::LineBreak => out.push('⏎'),
+        Unprintable::Tab => out.push_str("    "),
+        Unprintable::Control => out.push_str(&escape_char(ch)),
+        Unprintable::Hidden => {}
     }
 }
 
 /// Hands every character that cannot stay to `put`, which appends what is fit in its place, or
 /// nothing; all others are kept. This is what [`safe`] is made of, for those who write other escapes.
-pub fn replace(text: &str, put: impl FnMut(char, Unfit, &mut String)) -> Cow<'_, str> {
-    walk(text, false, put)
+pub fn sanitize_with(text: &str, replace: impl FnMut(char, Unprintable, &mut String)) -> Cow<'_, str> {
+    replace_unprintable(text, false, replace)
 }
 
-fn walk(text: &str, keep_breaks: bool, mut put: impl FnMut(char, Unfit, &mut String)) -> Cow<'_, str> {
+fn replace_unprintable(text: &str, keep_breaks: bool, mut replace: impl FnMut(char, Unprintable, &mut String)) -> Cow<'_, str> {
     let mut out: Option<String> = None;
     // What marks would stand behind, and how many already do. It follows what is in the result,
     // not what was in the text, so that a second pass finds nothing to do.
     let mut base: Option<char> = None;
     let mut marks = 0;
     let mut chars = text.char_indices().peekable();
-    while let Some((at, ch)) = chars.next() {
-        let why = match class(ch) {
-            Class::Visible(_) => {
+    while let Some((pos, ch)) = chars.next() {
+        let reason = match classify(ch) {
+            CharClass::Visible(_) => {
                 (base, marks) = (Some(ch), 0);
                 None
             }
-            Class::Unfit(Unfit::Break) => {
+            CharClass::Unprintable(Unprintable::LineBreak) => {
                 (base, marks) = (None, 0);
-                (!keep_breaks).then_some(Unfit::Break)
+                (!keep_breaks).then_some(Unprintable::LineBreak)
             }
-            Class::Unfit(why) => Some(why),
-            Class::Mark | Class::Joiner if base.is_none() || marks == MAX_MARKS => Some(Unfit::Hidden),
-            Class::Joiner
+            CharClass::Unprintable(reason) => Some(reason),
+            CharClass::Mark | CharClass::Joiner if base.is_none() || marks == MAX_MARKS => Some(Unprintable::Hidden),
+            CharClass::Joiner
                 if !base.is_some_and(is_letter) || !chars.peek().is_some_and(|n| is_letter(n.1)) =>
             {
-                Some(Unfit::Hidden)
+                Some(Unprintable::Hidden)
             }
-            Class::Mark | Class::Joiner => {
+            CharClass::Mark | CharClass::Joiner => {
                 marks += 1;
                 None
             }
         };
-        let Some(why) = why else {
+        let Some(reason) = reason else {
             if let Some(out) = &mut out {
                 out.push(ch);
             }
@@ -151,15 +151,15 @@ fn walk(text: &str, keep_breaks: bool, mut put: impl FnMut(char, Unfit, &mut Str
         };
         let out = out.get_or_insert_with(|| {
             let mut out = String::with_capacity(text.len() + 16);
-            out.push_str(&text[..at]);
+            out.push_str(&text[..pos]);
             out
         });
         if ch == '\r' && chars.peek().is_some_and(|n| n.1 == '\n') {
             continue;
         }
-        let before = out.len();
-        put(ch, why, out);
-        if let Some(last) = out[before..].chars().next_back() {
+        let old_len = out.len();
+        replace(ch, reason, out);
+        if let Some(last) = out[old_len..].chars().next_back() {
             (base, marks) = (Some(last), 0);
         }
     }
@@ -168,16 +168,16 @@ fn walk(text: &str, keep_breaks: bool, mut put: impl FnMut(char, Unfit, &mut Str
 
 /// Whether ZWJ and ZWNJ may stand beside it: a letter of one column, as in Persian or Hindi.
 fn is_letter(ch: char) -> bool {
-    ch.is_alphabetic() && class(ch) == Class::Visible(1)
+    ch.is_alphabetic() && classify(ch) == CharClass::Visible(1)
 }
 
-/// Whether all bytes are printable ASCII or line breaks; without an early exit, like [`is_plain`].
-fn is_plain_lines(text: &str) -> bool {
+/// Whether all bytes are printable ASCII or line breaks; without an early exit, like [`is_printable_ascii`].
+fn is_ascii_lines(text: &str) -> bool {
     text.bytes().fold(true, |plain, b| plain & ((0x20..0x7f).contains(&b) | (b == b'\n')))
 }
 
 /// The columns of one character of a safe text.
-fn columns(ch: char) -> u16 {
+fn char_width(ch: char) -> u16 {
     match ch {
         ' '..='~' => 1,
         c => c.width().map_or(0, |width| width.min(2) as u16),
@@ -187,8 +187,8 @@ fn columns(ch: char) -> u16 {
 /// What goes into the cells of a safe text: each visible character with its marks, and its 1 or 2
 /// columns. A `\n` is an item of its own with no column. Text that is not safe does no harm here,
 /// but its columns are not what a terminal makes of them.
-pub fn cells(safe: &str) -> Cells<'_> {
-    Cells { rest: safe }
+pub fn cells(text: &str) -> Cells<'_> {
+    Cells { rest: text }
 }
 
 /// See [`cells`].
@@ -218,41 +218,41 @@ impl<'a> Iterator for Cells<'a> {
 /// The bytes and columns of the first cell, which is not a line break.
 fn first_cell(text: &str) -> (usize, u16) {
     let mut chars = text.char_indices();
-    let width = chars.next().map_or(0, |(_, ch)| columns(ch));
-    let end = chars.find(|(_, ch)| *ch == '\n' || columns(*ch) > 0);
-    (end.map_or(text.len(), |(at, _)| at), width)
+    let width = chars.next().map_or(0, |(_, ch)| char_width(ch));
+    let end = chars.find(|(_, ch)| *ch == '\n' || char_width(*ch) > 0);
+    (end.map_or(text.len(), |(pos, _)| pos), width)
 }
 
 /// The columns that a safe text takes on one row.
-pub fn width(safe: &str) -> usize {
-    if is_plain(safe.as_bytes()) {
-        return safe.len();
+pub fn width(text: &str) -> usize {
+    if is_printable_ascii(text.as_bytes()) {
+        return text.len();
     }
-    cells(safe).map(|(_, width)| usize::from(width)).sum()
+    cells(text).map(|(_, width)| usize::from(width)).sum()
 }
 
 /// A safe text cut to a width, with `…` in the last column where something was left out.
-pub fn cut(safe: &str, width: usize) -> Cow<'_, str> {
+pub fn truncate(text: &str, width: usize) -> Cow<'_, str> {
     if width == 0 {
         return Cow::Borrowed("");
     }
-    let (mut at, mut used) = (0, 0);
+    let (mut pos, mut used) = (0, 0);
     // Where the ellipsis would stand.
-    let mut keep = 0;
-    for (cell, columns) in cells(safe) {
+    let mut ellipsis_at = 0;
+    for (cell, columns) in cells(text) {
         used += usize::from(columns);
         if used > width {
-            let mut out = String::with_capacity(keep + ELLIPSIS.len_utf8());
-            out.push_str(&safe[..keep]);
+            let mut out = String::with_capacity(ellipsis_at + ELLIPSIS.len_utf8());
+            out.push_str(&text[..ellipsis_at]);
             out.push(ELLIPSIS);
             return Cow::Owned(out);
         }
-        at += cell.len();
+        pos += cell.len();
         if used < width {
-            keep = at;
+            ellipsis_at = pos;
         }
     }
-    Cow::Borrowed(safe)
+    Cow::Borrowed(text)
 }
 
 #[cfg(test)]
@@ -262,88 +262,88 @@ mod tests {
     use unicode_width::UnicodeWidthStr;
 
     #[test]
-    fn plain_text_is_handed_back_as_it_is() {
+    fn printable_text_is_borrowed_unchanged() {
         for text in ["", "plain", "two\nlines", "grüße\n日本", "e\u{301}", "⠀ braille"] {
-            assert!(matches!(safe(text), Cow::Borrowed(same) if same == text), "{text}");
+            assert!(matches!(sanitize(text), Cow::Borrowed(same) if same == text), "{text}");
         }
     }
 
     #[test]
-    fn what_would_move_the_cursor_is_shown_as_an_escape() {
-        assert_eq!(safe("a\x1b[2Jb\u{7f}\u{9b}"), "a\\x1b[2Jb\\x7f\\u{9b}");
-        assert_eq!(safe("\u{202e}evil\u{2066}\u{2028}"), "\\u{202e}evil\\u{2066}\\u{2028}");
-        assert_eq!(safe("one\ntwo\r\nthree\rfour\tfive"), "one\ntwo\nthree\\x0dfour    five");
-        assert_eq!(safe_line("one\ntwo\r\nthree"), "one⏎two⏎three");
-        assert_eq!(safe("\u{fff9}a\u{600}"), "\\u{fff9}a\\u{600}");
+    fn control_characters_are_escaped() {
+        assert_eq!(sanitize("a\x1b[2Jb\u{7f}\u{9b}"), "a\\x1b[2Jb\\x7f\\u{9b}");
+        assert_eq!(sanitize("\u{202e}evil\u{2066}\u{2028}"), "\\u{202e}evil\\u{2066}\\u{2028}");
+        assert_eq!(sanitize("one\ntwo\r\nthree\rfour\tfive"), "one\ntwo\nthree\\x0dfour    five");
+        assert_eq!(sanitize_line("one\ntwo\r\nthree"), "one⏎two⏎three");
+        assert_eq!(sanitize("\u{fff9}a\u{600}"), "\\u{fff9}a\\u{600}");
     }
 
     #[test]
-    fn marks_stay_behind_what_they_mark_and_never_pile_up() {
-        assert_eq!(safe("e\u{301}"), "e\u{301}");
+    fn combining_marks_need_base_and_are_limited() {
+        assert_eq!(sanitize("e\u{301}"), "e\u{301}");
         assert_eq!(
-            safe(&format!("e{}x", "\u{301}".repeat(1000))),
+            sanitize(&format!("e{}x", "\u{301}".repeat(1000))),
             format!("e{}x", "\u{301}".repeat(MAX_MARKS))
         );
-        assert_eq!(safe("\u{301}\u{302}a\n\u{303}b"), "a\nb");
+        assert_eq!(sanitize("\u{301}\u{302}a\n\u{303}b"), "a\nb");
         // Conjoining jamo: a wide consonant, and the vowel and the final in its cell.
         assert_eq!(cells("\u{1112}\u{1161}\u{11ab}").collect::<Vec<_>>(), [("\u{1112}\u{1161}\u{11ab}", 2)]);
-        assert_eq!(safe("\u{1112}\u{1161}\u{11ab}"), "\u{1112}\u{1161}\u{11ab}");
+        assert_eq!(sanitize("\u{1112}\u{1161}\u{11ab}"), "\u{1112}\u{1161}\u{11ab}");
     }
 
     #[test]
-    fn invisible_characters_go() {
-        assert_eq!(safe("a\u{200b}b\u{2060}c\u{feff}d\u{ad}e\u{34f}f"), "abcdef");
-        assert_eq!(safe("tag\u{e0001}\u{e0041}s \u{3164}\u{115f}\u{1160}\u{ffa0}!"), "tags !");
-        assert_eq!(safe("\u{180e}\u{e0100}\u{fe00}\u{1d173}"), "");
+    fn invisible_characters_are_dropped() {
+        assert_eq!(sanitize("a\u{200b}b\u{2060}c\u{feff}d\u{ad}e\u{34f}f"), "abcdef");
+        assert_eq!(sanitize("tag\u{e0001}\u{e0041}s \u{3164}\u{115f}\u{1160}\u{ffa0}!"), "tags !");
+        assert_eq!(sanitize("\u{180e}\u{e0100}\u{fe00}\u{1d173}"), "");
     }
 
     #[test]
-    fn emoji_come_out_as_their_parts() {
-        assert_eq!(safe("❤\u{fe0f}"), "❤");
-        assert_eq!(safe("👨\u{200d}👩\u{200d}👧"), "👨👩👧");
+    fn emoji_sequences_are_split() {
+        assert_eq!(sanitize("❤\u{fe0f}"), "❤");
+        assert_eq!(sanitize("👨\u{200d}👩\u{200d}👧"), "👨👩👧");
         assert_eq!(cells("👍🏽").collect::<Vec<_>>(), [("👍", 2), ("🏽", 2)]);
         assert_eq!(cells("🇩🇪").map(|(_, width)| width).collect::<Vec<_>>(), [1, 1]);
     }
 
     #[test]
-    fn joiners_stay_between_letters_that_they_shape() {
-        assert_eq!(safe("می\u{200c}خواهم"), "می\u{200c}خواهم");
-        assert_eq!(safe("क\u{94d}\u{200d}ष"), "क\u{94d}\u{200d}ष");
-        assert_eq!(safe("a\u{200d} \u{200d}b日\u{200d}本\u{200c}"), "a b日本");
+    fn joiners_are_preserved_only_between_letters() {
+        assert_eq!(sanitize("می\u{200c}خواهم"), "می\u{200c}خواهم");
+        assert_eq!(sanitize("क\u{94d}\u{200d}ष"), "क\u{94d}\u{200d}ष");
+        assert_eq!(sanitize("a\u{200d} \u{200d}b日\u{200d}本\u{200c}"), "a b日本");
     }
 
     #[test]
-    fn every_character_there_is_becomes_cells_of_one_or_two_columns() {
+    fn every_cell_is_one_or_two_columns_wide() {
         // The planes between and behind these are empty or for private use.
         for ch in ('\0'..'\u{34000}').chain('\u{dffff}'..'\u{f0010}') {
             for text in [format!("{ch}"), format!("x{ch}")] {
-                let safe = safe(&text);
-                for (cell, width) in cells(&safe).filter(|(cell, _)| *cell != "\n") {
-                    assert!((1..=2).contains(&width), "{ch:?} is {width} wide in {safe:?}");
+                let sanitized = sanitize(&text);
+                for (cell, width) in cells(&sanitized).filter(|(cell, _)| *cell != "\n") {
+                    assert!((1..=2).contains(&width), "{ch:?} is {width} wide in {sanitized:?}");
                     assert!(cell.len() <= MAX_CELL_BYTES);
                     // The library that draws measures a cell as a whole.
-                    assert_eq!(cell.width(), usize::from(width), "{ch:?} in {safe:?}");
+                    assert_eq!(cell.width(), usize::from(width), "{ch:?} in {sanitized:?}");
                 }
             }
         }
     }
 
     #[test]
-    fn a_cut_text_says_so_in_its_last_column() {
-        assert_eq!(cut("hello", 5), "hello");
-        assert_eq!(cut("hello", 4), "hel…");
-        assert_eq!(cut("hello", 1), "…");
-        assert_eq!(cut("hello", 0), "");
-        assert_eq!(cut("日本語", 5), "日本…");
-        assert_eq!(cut("日本語", 4), "日…");
-        assert_eq!(cut("日", 1), "…");
-        assert_eq!(cut("e\u{301}e\u{301}", 1), "…");
-        assert_eq!(cut("e\u{301}e\u{301}e", 2), "e\u{301}…");
-        assert_eq!(cut("", 3), "");
+    fn truncated_text_ends_with_ellipsis() {
+        assert_eq!(truncate("hello", 5), "hello");
+        assert_eq!(truncate("hello", 4), "hel…");
+        assert_eq!(truncate("hello", 1), "…");
+        assert_eq!(truncate("hello", 0), "");
+        assert_eq!(truncate("日本語", 5), "日本…");
+        assert_eq!(truncate("日本語", 4), "日…");
+        assert_eq!(truncate("日", 1), "…");
+        assert_eq!(truncate("e\u{301}e\u{301}", 1), "…");
+        assert_eq!(truncate("e\u{301}e\u{301}e", 2), "e\u{301}…");
+        assert_eq!(truncate("", 3), "");
     }
 
     /// Strings that are made mostly of what has a rule here.
-    fn tricky() -> impl Strategy<Value = String> {
+    fn tricky_text() -> impl Strategy<Value = String> {
         let ch = prop_oneof![
             proptest::sample::select(
                 "a x\n\r\t\x1b\u{301}\u{200d}\u{200c}\u{fe0f}日👍🏽🇩ي\u{94d}क\u{1112}\u{1161}\u{202e}\u{200b}\u{e0041}⏎"
@@ -357,46 +357,46 @@ mod tests {
 
     proptest! {
         #[test]
-        fn safe_text_stays_as_it_is(text in tricky()) {
-            let once = safe(&text);
-            prop_assert_eq!(safe(&once), once.clone());
-            let line = safe_line(&text);
-            prop_assert_eq!(safe_line(&line), line.clone());
-            prop_assert_eq!(safe(&line), line.clone());
+        fn sanitizing_is_idempotent(text in tricky_text()) {
+            let once = sanitize(&text);
+            prop_assert_eq!(sanitize(&once), once.clone());
+            let line = sanitize_line(&text);
+            prop_assert_eq!(sanitize_line(&line), line.clone());
+            prop_assert_eq!(sanitize(&line), line.clone());
             prop_assert!(!line.contains('\n'));
         }
 
         #[test]
-        fn safe_text_holds_nothing_that_moves_a_terminal(text in tricky()) {
-            let safe = safe(&text);
-            prop_assert!(safe.chars().all(|c| c == '\n' || !needs_escape(c) && !c.is_control()));
-            prop_assert_eq!(cells(&safe).map(|(cell, _)| cell).collect::<String>(), safe.as_ref());
+        fn sanitized_text_has_no_control_characters(text in tricky_text()) {
+            let sanitized = sanitize(&text);
+            prop_assert!(sanitized.chars().all(|c| c == '\n' || !needs_escape(c) && !c.is_control()));
+            prop_assert_eq!(cells(&sanitized).map(|(cell, _)| cell).collect::<String>(), sanitized.as_ref());
             let mut sum = 0;
-            for (cell, width) in cells(&safe) {
+            for (cell, width) in cells(&sanitized) {
                 prop_assert!(cell == "\n" && width == 0 || (1..=2).contains(&width), "{cell:?} {width}");
                 prop_assert!(cell.len() <= MAX_CELL_BYTES);
                 prop_assert_eq!(usize::from(width), if cell == "\n" { 0 } else { cell.width() });
                 sum += usize::from(width);
             }
-            prop_assert_eq!(sum, width(&safe));
+            prop_assert_eq!(sum, width(&sanitized));
         }
 
         #[test]
-        fn a_cut_text_never_passes_its_width(text in tricky(), most in 0..30usize) {
-            let safe = safe(&text);
-            let cut = cut(&safe, most);
-            prop_assert!(width(&cut) <= most);
-            if width(&safe) <= most && most > 0 {
-                prop_assert_eq!(&cut, &safe);
-            } else if most > 0 {
-                prop_assert!(cut.ends_with(ELLIPSIS));
+        fn truncated_text_never_exceeds_width(text in tricky_text(), max_width in 0..30usize) {
+            let sanitized = sanitize(&text);
+            let truncated = truncate(&sanitized, max_width);
+            prop_assert!(width(&truncated) <= max_width);
+            if width(&sanitized) <= max_width && max_width > 0 {
+                prop_assert_eq!(&truncated, &sanitized);
+            } else if max_width > 0 {
+                prop_assert!(truncated.ends_with(ELLIPSIS));
             }
         }
 
         #[test]
-        fn text_that_is_not_safe_does_no_harm(text in any::<String>(), most in 0..30usize) {
+        fn unsanitized_text_does_not_panic(text in any::<String>(), max_width in 0..30usize) {
             prop_assert_eq!(cells(&text).map(|(cell, _)| cell).collect::<String>(), text.clone());
-            let _ = (width(&text), cut(&text, most));
+            let _ = (width(&text), truncate(&text, max_width));
         }
     }
 }

@@ -2,7 +2,7 @@
 //! panic. Nothing else writes to it.
 
 use super::app::App;
-use super::safe::safe_line;
+use super::safe::sanitize_line;
 use super::view;
 use crossterm::clipboard::CopyToClipboard;
 use crossterm::event::{
@@ -23,15 +23,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Once;
 
 /// The write buffer: one frame of a large screen.
-const BUFFER: usize = 256 << 10;
+const BUFFER_BYTES: usize = 256 << 10;
 
-/// Whether the terminal is taken over, for `give_back`.
-static TAKEN: AtomicBool = AtomicBool::new(false);
-static HOOK: Once = Once::new();
+/// Whether the terminal is taken over, for `restore_terminal`.
+static ACTIVE: AtomicBool = AtomicBool::new(false);
+static PANIC_HOOK: Once = Once::new();
 
 /// What the user wants from the terminal.
 #[derive(Debug, Clone, Copy)]
-pub struct Wants {
+pub struct ScreenOptions {
     /// Whether it reports the mouse.
     pub mouse: bool,
     /// Whether to set its title.
@@ -41,44 +41,44 @@ pub struct Wants {
 /// The terminal, while it is taken over.
 pub struct Screen {
     terminal: Terminal<CrosstermBackend<BufWriter<Stdout>>>,
-    wants: Wants,
+    options: ScreenOptions,
     title: String,
     /// Whether the next frame redraws everything.
-    whole: bool,
+    needs_full_redraw: bool,
 }
 
 impl Screen {
     /// Takes the terminal.
-    pub fn open(wants: Wants) -> io::Result<Screen> {
-        HOOK.call_once(|| {
-            let before = std::panic::take_hook();
+    pub fn open(options: ScreenOptions) -> io::Result<Screen> {
+        PANIC_HOOK.call_once(|| {
+            let previous_hook = std::panic::take_hook();
             std::panic::set_hook(Box::new(move |panic| {
-                give_back();
-                before(panic);
+                restore_terminal();
+                previous_hook(panic);
             }));
         });
-        take(wants)?;
-        let backend = CrosstermBackend::new(BufWriter::with_capacity(BUFFER, io::stdout()));
-        let terminal = Terminal::new(backend).inspect_err(|_| give_back())?;
-        Ok(Screen { terminal, wants, title: String::new(), whole: false })
+        enter_full_screen(options)?;
+        let backend = CrosstermBackend::new(BufWriter::with_capacity(BUFFER_BYTES, io::stdout()));
+        let terminal = Terminal::new(backend).inspect_err(|_| restore_terminal())?;
+        Ok(Screen { terminal, options, title: String::new(), needs_full_redraw: false })
     }
 
     /// Shows the state.
     pub fn draw(&mut self, app: &mut App) -> io::Result<()> {
         queue!(self.terminal.backend_mut(), BeginSynchronizedUpdate)?;
-        if std::mem::take(&mut self.whole) {
+        if std::mem::take(&mut self.needs_full_redraw) {
             // `clear` would query the cursor position, and the event stream would swallow the answer.
             let size = self.terminal.size()?;
             self.terminal.resize(Rect::from((Position::ORIGIN, size)))?;
         }
-        let mut places = None;
-        self.terminal.draw(|frame| places = Some(view::draw(app, frame)))?;
+        let mut layout = None;
+        self.terminal.draw(|frame| layout = Some(view::draw(app, frame)))?;
         execute!(self.terminal.backend_mut(), EndSynchronizedUpdate)?;
-        if let Some(places) = places {
-            app.screen = places;
+        if let Some(layout) = layout {
+            app.last_frame = layout;
         }
-        let title = safe_line(&app.title()).into_owned();
-        if self.wants.title && title != self.title {
+        let title = sanitize_line(&app.title()).into_owned();
+        if self.options.title && title != self.title {
             execute!(self.terminal.backend_mut(), SetTitle(&title))?;
             self.title = title;
         }
@@ -86,8 +86,8 @@ impl Screen {
     }
 
     /// Rings.
-    pub fn ring(&mut self) -> io::Result<()> {
-        execute!(self.terminal.backend_mut(), Ring)
+    pub fn ring_bell(&mut self) -> io::Result<()> {
+        execute!(self.terminal.backend_mut(), Bell)
     }
 
     /// Copies a text to the clipboard, if the terminal allows it (OSC 52).
@@ -96,74 +96,74 @@ impl Screen {
     }
 
     /// Captures the mouse, or releases it for the terminal's own selection.
-    pub fn mouse(&mut self, on: bool) -> io::Result<()> {
-        match on && self.wants.mouse {
+    pub fn set_mouse_capture(&mut self, on: bool) -> io::Result<()> {
+        match on && self.options.mouse {
             true => execute!(self.terminal.backend_mut(), EnableMouseCapture),
             false => execute!(self.terminal.backend_mut(), DisableMouseCapture),
         }
     }
 
     /// Redraws everything with the next frame.
-    pub fn redraw(&mut self) {
-        self.whole = true;
+    pub fn invalidate(&mut self) {
+        self.needs_full_redraw = true;
     }
 
     /// Restores the terminal, stops the process until somebody continues it, and takes the terminal over
     /// again.
     pub fn suspend(&mut self) -> io::Result<()> {
-        give_back();
-        let me = rustix::process::getpid();
-        rustix::process::kill_process(me, rustix::process::Signal::TSTP)?;
-        take(self.wants)?;
+        restore_terminal();
+        let pid = rustix::process::getpid();
+        rustix::process::kill_process(pid, rustix::process::Signal::TSTP)?;
+        enter_full_screen(self.options)?;
         self.title.clear();
-        self.redraw();
+        self.invalidate();
         Ok(())
     }
 }
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        give_back();
+        restore_terminal();
     }
 }
 
-fn take(wants: Wants) -> io::Result<()> {
+fn enter_full_screen(options: ScreenOptions) -> io::Result<()> {
     enable_raw_mode()?;
-    TAKEN.store(true, Ordering::SeqCst);
+    ACTIVE.store(true, Ordering::SeqCst);
     let mut out = io::stdout();
-    let taken = execute!(out, KeepTitle, EnterAlternateScreen, EnableBracketedPaste, EnableFocusChange)
-        .and_then(|()| if wants.mouse { execute!(out, EnableMouseCapture) } else { Ok(()) });
-    taken.inspect_err(|_| give_back())
+    let result = execute!(out, PushTitle, EnterAlternateScreen, EnableBracketedPaste, EnableFocusChange)
+        .and_then(|()| if options.mouse { execute!(out, EnableMouseCapture) } else { Ok(()) });
+    result.inspect_err(|_| restore_terminal())
 }
 
 /// Ends the process when the terminal accepts no more bytes. Restoring its modes needs none.
-pub fn end_at_once() -> ! {
-    if TAKEN.swap(false, Ordering::SeqCst) {
+pub fn force_exit() -> ! {
+    if ACTIVE.swap(false, Ordering::SeqCst) {
         let _ = disable_raw_mode();
     }
     std::process::exit(crate::exit::Exit::NoConnection as i32)
 }
 
 /// Restores the terminal. Does nothing the second time.
-fn give_back() {
-    if !TAKEN.swap(false, Ordering::SeqCst) {
+fn restore_terminal() {
+    if !ACTIVE.swap(false, Ordering::SeqCst) {
         return;
     }
     // Separate calls: one failure must not prevent the rest.
     let mut out = io::stdout();
     let _ = execute!(out, EndSynchronizedUpdate, DisableMouseCapture);
     let _ = execute!(out, DisableFocusChange, DisableBracketedPaste);
-    let _ = execute!(out, LeaveAlternateScreen, cursor::Show, BringTitleBack);
+    let _ = execute!(out, LeaveAlternateScreen, cursor::Show, PopTitle);
     let _ = disable_raw_mode();
     let _ = out.flush();
 }
 
 /// Rings.
-struct Ring;
+struct Bell;
 /// Saves the terminal's title (XTWINOPS).
-struct KeepTitle;
+struct PushTitle;
 /// Restores it.
-struct BringTitleBack;
+struct PopTitle;
 
 macro_rules! sequence {
     ($($name:ident $bytes:literal)*) => {$(
@@ -175,9 +175,9 @@ macro_rules! sequence {
     )*};
 }
 sequence! {
-    Ring "\x07"
-    KeepTitle "\x1b[22;0t"
-    BringTitleBack "\x1b[23;0t"
+    Bell "\x07"
+    PushTitle "\x1b[22;0t"
+    PopTitle "\x1b[23;0t"
 }
 
 #[cfg(test)]
@@ -188,30 +188,30 @@ mod tests {
     use std::io::Read;
 
     /// Names the terminal that the test below has made for the one that breaks down in it.
-    const HERE: &str = "HUBBUB_TEST_BREAKS_DOWN";
+    const CHILD_ENV: &str = "HUBBUB_TEST_BREAKS_DOWN";
 
     #[test]
-    fn a_defect_leaves_the_terminal_as_it_was_found() {
+    fn panic_restores_terminal() {
         let pair = native_pty_system().openpty(PtySize::default()).unwrap();
         let mut command = CommandBuilder::new(std::env::current_exe().unwrap());
         command.args(["--exact", "terminal::full::screen::tests::breaks_down", "--nocapture"]);
-        command.env(HERE, "1");
+        command.env(CHILD_ENV, "1");
         let mut child = pair.slave.spawn_command(command).unwrap();
         drop(pair.slave);
         let mut output = pair.master.try_clone_reader().unwrap();
-        let (mut written, mut piece) = (Vec::new(), [0; 4096]);
+        let (mut written, mut chunk) = (Vec::new(), [0; 4096]);
         // The end of a pseudo-terminal is an error on Linux.
-        while let Ok(n @ 1..) = output.read(&mut piece) {
-            written.extend_from_slice(&piece[..n]);
+        while let Ok(n @ 1..) = output.read(&mut chunk) {
+            written.extend_from_slice(&chunk[..n]);
         }
         assert!(!child.wait().unwrap().success());
         let written = String::from_utf8_lossy(&written);
-        let place = |part: &str| written.find(part).unwrap_or_else(|| panic!("no {part:?} in {written:?}"));
-        let (taken, back) = (place("\x1b[?1049h"), place("\x1b[?1049l"));
-        let told = place("a defect, on purpose");
-        assert!(taken < back && back < told, "it is told where it can be read: {written:?}");
+        let offset_of = |part: &str| written.find(part).unwrap_or_else(|| panic!("no {part:?} in {written:?}"));
+        let (entered, restored) = (offset_of("\x1b[?1049h"), offset_of("\x1b[?1049l"));
+        let reported = offset_of("a defect, on purpose");
+        assert!(entered < restored && restored < reported, "it is told where it can be read: {written:?}");
         for part in ["\x1b[?2004l", "\x1b[?1004l", "\x1b[?1000l", "\x1b[?25h", "\x1b[23;0t"] {
-            place(part);
+            offset_of(part);
         }
         let flags = format!("{:?}", pair.master.get_termios().unwrap().local_flags);
         assert!(flags.contains("ICANON") && flags.contains("ECHO"), "{flags}");
@@ -219,9 +219,9 @@ mod tests {
 
     /// Does nothing, unless the test above runs it in a terminal of its own.
     #[test]
-    fn breaks_down() {
-        if std::env::var_os(HERE).is_some() {
-            let _screen = Screen::open(Wants { mouse: true, title: true }).unwrap();
+    fn panicking_child() {
+        if std::env::var_os(CHILD_ENV).is_some() {
+            let _screen = Screen::open(ScreenOptions { mouse: true, title: true }).unwrap();
             panic!("a defect, on purpose");
         }
     }

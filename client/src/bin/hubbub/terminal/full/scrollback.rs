@@ -1,6 +1,6 @@
 //! The entries of a conversation, bounded in lines and bytes: the oldest are dropped. Pure.
 
-use super::entry::{Entry, Said, What};
+use super::entry::{Entry, ChatMessage, EntryKind};
 use std::collections::{HashMap, HashSet, VecDeque};
 
 /// Bytes of one conversation's entries. A guess: ten thousand messages of a few hundred bytes, or a few of
@@ -13,9 +13,9 @@ pub struct Scrollback {
     entries: VecDeque<Entry>,
     bytes: usize,
     next_id: u64,
-    max_lines: usize,
+    max_entries: usize,
     /// The last message of each origin that was fetched: it may still arrive.
-    fetched: HashMap<Box<str>, u64>,
+    max_fetched_seq: HashMap<Box<str>, u64>,
 }
 
 /// Origins to remember. Beyond it all are dropped, and a fetched message that arrives late is shown twice. A guess: more
@@ -24,19 +24,19 @@ const MAX_ORIGINS: usize = 256;
 
 impl Scrollback {
     /// An empty one for this many entries.
-    pub fn new(max_lines: usize) -> Self {
+    pub fn new(max_entries: usize) -> Self {
         Scrollback {
             entries: VecDeque::new(),
             bytes: 0,
             next_id: 1,
-            max_lines: max_lines.max(1),
-            fetched: HashMap::new(),
+            max_entries: max_entries.max(1),
+            max_fetched_seq: HashMap::new(),
         }
     }
 
     /// Adds a new entry, and returns its id.
-    pub fn push(&mut self, at: i64, what: What) -> u64 {
-        let entry = self.number(at, what);
+    pub fn push(&mut self, timestamp: i64, kind: EntryKind) -> u64 {
+        let entry = self.new_entry(timestamp, kind);
         let id = entry.id;
         self.entries.push_back(entry);
         self.trim();
@@ -44,22 +44,22 @@ impl Scrollback {
     }
 
     /// Adds a delivered message. `false` if it had been fetched already.
-    pub fn hear(&mut self, at: i64, said: Said) -> bool {
-        if let Some((origin, seq)) = &said.stamp {
-            let is = |entry: &Entry| stamp(entry).is_some_and(|(o, s)| o == origin && s == seq);
-            let may_be_here = self.fetched.get(origin).is_some_and(|fetched| seq <= fetched);
-            if may_be_here && self.entries.iter().rev().any(is) {
+    pub fn push_live(&mut self, timestamp: i64, message: ChatMessage) -> bool {
+        if let Some((origin, seq)) = &message.origin_seq {
+            let is_same = |entry: &Entry| origin_seq(entry).is_some_and(|(o, s)| o == origin && s == seq);
+            let may_be_duplicate = self.max_fetched_seq.get(origin).is_some_and(|max_seq| seq <= max_seq);
+            if may_be_duplicate && self.entries.iter().rev().any(is_same) {
                 return false;
             }
         }
-        self.push(at, What::Said(said));
+        self.push(timestamp, EntryKind::Message(message));
         true
     }
 
-    fn number(&mut self, at: i64, what: What) -> Entry {
-        let entry = Entry { id: self.next_id, at, what, expanded: false };
+    fn new_entry(&mut self, timestamp: i64, kind: EntryKind) -> Entry {
+        let entry = Entry { id: self.next_id, timestamp, kind, expanded: false };
         self.next_id += 1;
-        self.bytes += entry.cost();
+        self.bytes += entry.size();
         entry
     }
 
@@ -68,33 +68,33 @@ impl Scrollback {
     }
 
     /// Drops the oldest entries until the rest fits into this many bytes, or one is left.
-    pub fn trim_to(&mut self, bytes: usize) {
-        while self.entries.len() > self.max_lines || (self.bytes > bytes && self.entries.len() > 1) {
+    pub fn trim_to(&mut self, max_bytes: usize) {
+        while self.entries.len() > self.max_entries || (self.bytes > max_bytes && self.entries.len() > 1) {
             let Some(oldest) = self.entries.pop_front() else { break };
-            self.bytes -= oldest.cost();
+            self.bytes -= oldest.size();
         }
     }
 
     /// Adds earlier messages that are not here yet, each at its time. Returns how many were new.
-    pub fn fetch(&mut self, past: Vec<(i64, What)>) -> usize {
-        let known: HashSet<(Box<str>, u64)> = self.entries.iter().filter_map(stamp).cloned().collect();
+    pub fn merge_history(&mut self, history: Vec<(i64, EntryKind)>) -> usize {
+        let existing: HashSet<(Box<str>, u64)> = self.entries.iter().filter_map(origin_seq).cloned().collect();
         let mut count = 0;
-        for (at, what) in past {
-            let What::Said(said) = &what else { continue };
-            let Some(stamp) = said.stamp.clone().filter(|stamp| !known.contains(stamp)) else { continue };
-            if self.fetched.len() >= MAX_ORIGINS && !self.fetched.contains_key(&stamp.0) {
-                self.fetched.clear();
+        for (timestamp, kind) in history {
+            let EntryKind::Message(message) = &kind else { continue };
+            let Some(key) = message.origin_seq.clone().filter(|key| !existing.contains(key)) else { continue };
+            if self.max_fetched_seq.len() >= MAX_ORIGINS && !self.max_fetched_seq.contains_key(&key.0) {
+                self.max_fetched_seq.clear();
             }
-            let fetched = self.fetched.entry(stamp.0.clone()).or_default();
-            *fetched = stamp.1.max(*fetched);
-            let entry = self.number(at, what);
+            let max_seq = self.max_fetched_seq.entry(key.0.clone()).or_default();
+            *max_seq = key.1.max(*max_seq);
+            let entry = self.new_entry(timestamp, kind);
             // Notices have this machine's time and messages the hub's, so only messages are compared.
-            let earlier = |e: &Entry| matches!(e.what, What::Said(_)) && e.at <= at;
-            let place = self.entries.iter().rposition(earlier).map_or(0, |before| before + 1);
+            let is_earlier = |e: &Entry| matches!(e.kind, EntryKind::Message(_)) && e.timestamp <= timestamp;
+            let index = self.entries.iter().rposition(is_earlier).map_or(0, |before| before + 1);
             // Within one origin the sequence number decides: a millisecond is long.
-            let counted = |e: &Entry| self::stamp(e).is_some_and(|(o, s)| *o == stamp.0 && *s > stamp.1);
-            let place = self.entries.iter().position(counted).map_or(place, |after| place.min(after));
-            self.entries.insert(place, entry);
+            let has_later_seq = |e: &Entry| self::origin_seq(e).is_some_and(|(o, s)| *o == key.0 && *s > key.1);
+            let index = self.entries.iter().position(has_later_seq).map_or(index, |after| index.min(after));
+            self.entries.insert(index, entry);
             count += 1;
         }
         self.trim();
@@ -149,78 +149,78 @@ impl Scrollback {
     }
 }
 
-fn stamp(entry: &Entry) -> Option<&(Box<str>, u64)> {
-    match &entry.what {
-        What::Said(said) => said.stamp.as_ref(),
+fn origin_seq(entry: &Entry) -> Option<&(Box<str>, u64)> {
+    match &entry.kind {
+        EntryKind::Message(message) => message.origin_seq.as_ref(),
         _ => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::entry::{payload, Said};
+    use super::super::entry::{text_payload, ChatMessage};
     use super::*;
 
-    fn said(origin: &str, seq: u64) -> What {
-        What::Said(message(origin, seq))
+    fn entry_kind(origin: &str, seq: u64) -> EntryKind {
+        EntryKind::Message(message(origin, seq))
     }
 
-    fn message(origin: &str, seq: u64) -> Said {
-        Said { stamp: Some((origin.into(), seq)), ..Said::new("eve", payload(&format!("{origin} {seq}"))) }
+    fn message(origin: &str, seq: u64) -> ChatMessage {
+        ChatMessage { origin_seq: Some((origin.into(), seq)), ..ChatMessage::new("eve", text_payload(&format!("{origin} {seq}"))) }
     }
 
-    fn shown(scrollback: &Scrollback) -> Vec<String> {
-        scrollback.iter().map(|entry| entry.plain().into_owned()).collect()
+    fn texts(scrollback: &Scrollback) -> Vec<String> {
+        scrollback.iter().map(|entry| entry.plain_text().into_owned()).collect()
     }
 
     #[test]
-    fn the_oldest_go_by_lines_and_by_bytes() {
+    fn oldest_entries_are_evicted_by_count_and_size() {
         let mut scrollback = Scrollback::new(3);
         for seq in 1..=5 {
-            scrollback.push(0, said("a", seq));
+            scrollback.push(0, entry_kind("a", seq));
         }
-        assert_eq!(shown(&scrollback), ["eve: a 3", "eve: a 4", "eve: a 5"]);
-        let large = |n: usize| What::Notice("x".repeat(n).into());
+        assert_eq!(texts(&scrollback), ["eve: a 3", "eve: a 4", "eve: a 5"]);
+        let large = |n: usize| EntryKind::Notice("x".repeat(n).into());
         scrollback.push(0, large(MAX_BYTES / 2));
         scrollback.push(0, large(MAX_BYTES / 2));
         assert_eq!(scrollback.len(), 1, "one always stays");
         scrollback.push(0, large(MAX_BYTES * 2));
         assert_eq!((scrollback.len(), scrollback.bytes > MAX_BYTES), (1, true));
-        scrollback.push(0, said("a", 6));
-        assert_eq!(shown(&scrollback), ["eve: a 6"]);
-        assert_eq!(scrollback.bytes, scrollback.iter().map(Entry::cost).sum::<usize>());
+        scrollback.push(0, entry_kind("a", 6));
+        assert_eq!(texts(&scrollback), ["eve: a 6"]);
+        assert_eq!(scrollback.bytes, scrollback.iter().map(Entry::size).sum::<usize>());
     }
 
     #[test]
-    fn what_was_said_before_is_put_in_its_place_once() {
+    fn history_is_merged_in_order_without_duplicates() {
         let mut scrollback = Scrollback::new(100);
-        scrollback.push(50, What::Notice("joined".into()));
-        scrollback.push(30, said("a", 3));
-        scrollback.push(60, said("a", 6));
-        let past = vec![(10, said("a", 1)), (20, said("b", 1)), (30, said("a", 3)), (40, said("a", 4))];
-        assert_eq!(scrollback.fetch(past), 3);
+        scrollback.push(50, EntryKind::Notice("joined".into()));
+        scrollback.push(30, entry_kind("a", 3));
+        scrollback.push(60, entry_kind("a", 6));
+        let history = vec![(10, entry_kind("a", 1)), (20, entry_kind("b", 1)), (30, entry_kind("a", 3)), (40, entry_kind("a", 4))];
+        assert_eq!(scrollback.merge_history(history), 3);
         assert_eq!(
-            shown(&scrollback),
+            texts(&scrollback),
             ["eve: a 1", "eve: b 1", "* joined", "eve: a 3", "eve: a 4", "eve: a 6"]
         );
     }
 
     #[test]
-    fn what_was_fetched_may_still_arrive() {
+    fn live_duplicate_of_fetched_message_is_dropped() {
         let mut scrollback = Scrollback::new(100);
-        scrollback.hear(10, message("a", 50));
-        scrollback.fetch((1..=51).map(|seq| (seq as i64, said("a", seq))).collect());
-        assert!(!scrollback.hear(20, message("a", 51)), "it is here already");
-        assert!(scrollback.hear(30, message("a", 52)));
+        scrollback.push_live(10, message("a", 50));
+        scrollback.merge_history((1..=51).map(|seq| (seq as i64, entry_kind("a", seq))).collect());
+        assert!(!scrollback.push_live(20, message("a", 51)), "it is here already");
+        assert!(scrollback.push_live(30, message("a", 52)));
         scrollback.clear();
-        assert!(scrollback.hear(40, message("a", 40)), "it was here once");
+        assert!(scrollback.push_live(40, message("a", 40)), "it was here once");
     }
 
     #[test]
-    fn of_one_millisecond_the_count_decides() {
+    fn equal_timestamps_are_ordered_by_sequence_number() {
         let mut scrollback = Scrollback::new(100);
-        scrollback.hear(5, message("a", 3));
-        scrollback.fetch(vec![(5, said("a", 1)), (5, said("a", 2)), (5, said("b", 9))]);
-        assert_eq!(shown(&scrollback), ["eve: a 1", "eve: a 2", "eve: a 3", "eve: b 9"]);
+        scrollback.push_live(5, message("a", 3));
+        scrollback.merge_history(vec![(5, entry_kind("a", 1)), (5, entry_kind("a", 2)), (5, entry_kind("b", 9))]);
+        assert_eq!(texts(&scrollback), ["eve: a 1", "eve: a 2", "eve: a 3", "eve: b 9"]);
     }
 }

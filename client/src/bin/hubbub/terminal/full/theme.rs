@@ -8,7 +8,7 @@ use ratatui::style::{Color, Modifier, Style};
 
 /// The configured theme.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Choice {
+pub enum ThemeChoice {
     /// Follows the environment's background colour, or else dark.
     Auto,
     /// For a dark background.
@@ -20,18 +20,18 @@ pub enum Choice {
 }
 
 /// The choices as they are written.
-pub const CHOICES: &[(&str, Choice)] =
-    &[("auto", Choice::Auto), ("dark", Choice::Dark), ("light", Choice::Light), ("none", Choice::None)];
+pub const CHOICES: &[(&str, ThemeChoice)] =
+    &[("auto", ThemeChoice::Auto), ("dark", ThemeChoice::Dark), ("light", ThemeChoice::Light), ("none", ThemeChoice::None)];
 
 /// Which colours names have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Names {
+enum NamePalette {
     /// None: names are bold.
     Plain,
     /// The eight of the oldest terminals, some of them bold.
-    Few(&'static [(Color, Modifier)]),
+    Basic(&'static [(Color, Modifier)]),
     /// Of the 256.
-    Many(&'static [u8]),
+    Indexed(&'static [u8]),
 }
 
 /// A style for each role.
@@ -68,46 +68,46 @@ pub struct Theme {
     /// The status line.
     pub status: Style,
     /// The same while there is no connection.
-    pub status_bad: Style,
+    pub status_warning: Style,
     /// JSON: a key.
-    pub key: Style,
+    pub json_key: Style,
     /// JSON: a string.
-    pub string: Style,
+    pub json_string: Style,
     /// JSON: a number.
-    pub number: Style,
+    pub json_number: Style,
     /// JSON: true, false, null.
-    pub word: Style,
+    pub json_literal: Style,
     /// JSON: brackets, commas, colons.
-    pub punctuation: Style,
+    pub json_punctuation: Style,
     /// Matches of a search.
-    pub found: Style,
+    pub search_match: Style,
     /// A popup.
     pub popup: Style,
     /// The selected item of a popup.
     pub popup_selected: Style,
-    names: Names,
+    name_palette: NamePalette,
 }
 
 impl Theme {
     /// The looks for a choice and an environment: `NO_COLOR`, `TERM`, `COLORTERM`, `COLORFGBG`.
-    pub fn new(choice: Choice, env: impl Fn(&str) -> Option<String>) -> Theme {
-        let of = |key| env(key).unwrap_or_default();
-        let term = of("TERM").to_ascii_lowercase();
-        if choice == Choice::None || !of("NO_COLOR").is_empty() || term == "dumb" {
-            return Theme::plain();
+    pub fn new(choice: ThemeChoice, env: impl Fn(&str) -> Option<String>) -> Theme {
+        let var = |key| env(key).unwrap_or_default();
+        let term = var("TERM").to_ascii_lowercase();
+        if choice == ThemeChoice::None || !var("NO_COLOR").is_empty() || term == "dumb" {
+            return Theme::monochrome();
         }
         let light = match choice {
-            Choice::Light => true,
-            Choice::Auto => is_light(&of("COLORFGBG")),
-            Choice::Dark | Choice::None => false,
+            ThemeChoice::Light => true,
+            ThemeChoice::Auto => is_light(&var("COLORFGBG")),
+            ThemeChoice::Dark | ThemeChoice::None => false,
         };
-        let names = match (has_256(&term, &of("COLORTERM")), light) {
-            (true, false) => Names::Many(ON_DARK),
-            (true, true) => Names::Many(ON_LIGHT),
-            (false, false) => Names::Few(FEW_ON_DARK),
-            (false, true) => Names::Few(FEW_ON_LIGHT),
+        let name_palette = match (supports_256_colors(&term, &var("COLORTERM")), light) {
+            (true, false) => NamePalette::Indexed(ON_DARK),
+            (true, true) => NamePalette::Indexed(ON_LIGHT),
+            (false, false) => NamePalette::Basic(BASIC_ON_DARK),
+            (false, true) => NamePalette::Basic(BASIC_ON_LIGHT),
         };
-        Theme::coloured(light, names)
+        Theme::colored(light, name_palette)
     }
 
     /// The style of a message with this priority.
@@ -122,17 +122,17 @@ impl Theme {
 
     /// The style of a name. It is the same in every run and on every machine, and does not depend on case.
     pub fn name(&self, name: &str) -> Style {
-        match self.names {
-            Names::Plain => Style::new().add_modifier(Modifier::BOLD),
-            Names::Few(colours) => {
-                let (colour, modifier) = colours[pick(name, colours.len())];
-                Style::new().fg(colour).add_modifier(modifier)
+        match self.name_palette {
+            NamePalette::Plain => Style::new().add_modifier(Modifier::BOLD),
+            NamePalette::Basic(colors) => {
+                let (color, modifier) = colors[palette_index(name, colors.len())];
+                Style::new().fg(color).add_modifier(modifier)
             }
-            Names::Many(colours) => Style::new().fg(Color::Indexed(colours[pick(name, colours.len())])),
+            NamePalette::Indexed(colors) => Style::new().fg(Color::Indexed(colors[palette_index(name, colors.len())])),
         }
     }
 
-    fn plain() -> Theme {
+    fn monochrome() -> Theme {
         let plain = Style::new();
         let bold = plain.add_modifier(Modifier::BOLD);
         let dim = plain.add_modifier(Modifier::DIM);
@@ -153,31 +153,31 @@ impl Theme {
             title: reversed,
             border: dim,
             status: reversed,
-            status_bad: reversed.add_modifier(Modifier::BOLD),
-            key: bold,
-            string: plain,
-            number: plain,
-            word: plain,
-            punctuation: dim,
-            found: reversed.add_modifier(Modifier::UNDERLINED),
+            status_warning: reversed.add_modifier(Modifier::BOLD),
+            json_key: bold,
+            json_string: plain,
+            json_number: plain,
+            json_literal: plain,
+            json_punctuation: dim,
+            search_match: reversed.add_modifier(Modifier::UNDERLINED),
             popup: plain,
             popup_selected: reversed,
-            names: Names::Plain,
+            name_palette: NamePalette::Plain,
         }
     }
 
     /// Dim is a modifier and not the colour "bright black", which some palettes make the background.
-    fn coloured(light: bool, names: Names) -> Theme {
+    fn colored(light: bool, name_palette: NamePalette) -> Theme {
         let plain = Style::new();
         let bold = plain.add_modifier(Modifier::BOLD);
         let dim = plain.add_modifier(Modifier::DIM);
         let reversed = plain.add_modifier(Modifier::REVERSED);
         // The bright half cannot be read on white, and yellow and cyan neither.
-        let on = |dark, bright| plain.fg(if light { dark } else { bright });
+        let on = |on_light, on_dark| plain.fg(if light { on_light } else { on_dark });
         // Where there are eight colours, bold makes them bright.
-        let few = matches!(names, Names::Few(_));
-        let white = if few { Color::Gray } else { Color::White };
-        let bright = |colour, bright| plain.fg(if light || few { colour } else { bright });
+        let is_basic = matches!(name_palette, NamePalette::Basic(_));
+        let white = if is_basic { Color::Gray } else { Color::White };
+        let bright = |color, bright| plain.fg(if light || is_basic { color } else { bright });
         Theme {
             text: plain,
             dim,
@@ -194,16 +194,16 @@ impl Theme {
             title: plain.fg(white).bg(Color::Blue),
             border: dim,
             status: plain.fg(white).bg(Color::Blue),
-            status_bad: plain.fg(white).bg(Color::Red).add_modifier(Modifier::BOLD),
-            key: on(Color::Blue, Color::Cyan),
-            string: plain.fg(Color::Green),
-            number: bright(Color::Magenta, Color::LightMagenta),
-            word: on(Color::Red, Color::Yellow),
-            punctuation: dim,
-            found: plain.fg(Color::Black).bg(Color::Yellow),
+            status_warning: plain.fg(white).bg(Color::Red).add_modifier(Modifier::BOLD),
+            json_key: on(Color::Blue, Color::Cyan),
+            json_string: plain.fg(Color::Green),
+            json_number: bright(Color::Magenta, Color::LightMagenta),
+            json_literal: on(Color::Red, Color::Yellow),
+            json_punctuation: dim,
+            search_match: plain.fg(Color::Black).bg(Color::Yellow),
             popup: plain,
             popup_selected: reversed,
-            names,
+            name_palette,
         }
     }
 }
@@ -215,16 +215,16 @@ fn is_light(variable: &str) -> bool {
 }
 
 /// Whether a terminal has the 256 colours.
-fn has_256(term: &str, colorterm: &str) -> bool {
+fn supports_256_colors(term: &str, colorterm: &str) -> bool {
     // Terminals that do not say so in their name.
     const KNOWN: &[&str] = &["alacritty", "contour", "foot", "ghostty", "iterm", "kitty", "wezterm"];
-    let named = || KNOWN.iter().any(|known| term.contains(known));
-    !colorterm.is_empty() || term.contains("256color") || term.ends_with("-direct") || named()
+    let is_known = || KNOWN.iter().any(|known| term.contains(known));
+    !colorterm.is_empty() || term.contains("256color") || term.ends_with("-direct") || is_known()
 }
 
 /// A number below `length` for a name: 64-bit FNV-1a of the name in small letters, since names are
 /// unique without regard to case.
-fn pick(name: &str, length: usize) -> usize {
+fn palette_index(name: &str, length: usize) -> usize {
     const BASIS: u64 = 0xcbf2_9ce4_8422_2325;
     const PRIME: u64 = 0x0000_0100_0000_01b3;
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte.to_ascii_lowercase())).wrapping_mul(PRIME);
@@ -242,7 +242,7 @@ const ON_LIGHT: &[u8] = &[
     124, 160, 130, 94, 64, 28, 22, 29, 30, 24, 25, 20, 57, 92, 127, 125, 161, 54, //
 ];
 /// Names where there are eight colours: blue is too dark unless it is bold, which makes it bright.
-const FEW_ON_DARK: &[(Color, Modifier)] = &[
+const BASIC_ON_DARK: &[(Color, Modifier)] = &[
     (Color::Red, Modifier::BOLD),
     (Color::Green, Modifier::empty()),
     (Color::Green, Modifier::BOLD),
@@ -255,7 +255,7 @@ const FEW_ON_DARK: &[(Color, Modifier)] = &[
     (Color::Cyan, Modifier::BOLD),
 ];
 /// The same on white, where the others cannot be read.
-const FEW_ON_LIGHT: &[(Color, Modifier)] = &[
+const BASIC_ON_LIGHT: &[(Color, Modifier)] = &[
     (Color::Red, Modifier::empty()),
     (Color::Blue, Modifier::empty()),
     (Color::Magenta, Modifier::empty()),
@@ -269,7 +269,7 @@ mod tests {
     use super::*;
     use std::collections::{HashMap, HashSet};
 
-    fn with(choice: Choice, variables: &[(&str, &str)]) -> Theme {
+    fn theme_with(choice: ThemeChoice, variables: &[(&str, &str)]) -> Theme {
         Theme::new(choice, |key| {
             variables.iter().find(|(name, _)| *name == key).map(|(_, value)| (*value).to_owned())
         })
@@ -292,16 +292,16 @@ mod tests {
             title,
             border,
             status,
-            status_bad,
-            key,
-            string,
-            number,
-            word,
-            punctuation,
-            found,
+            status_warning,
+            json_key,
+            json_string,
+            json_number,
+            json_literal,
+            json_punctuation,
+            search_match,
             popup,
             popup_selected,
-            names: _,
+            name_palette: _,
         } = theme.clone();
         let mut all = vec![
             text,
@@ -319,13 +319,13 @@ mod tests {
             title,
             border,
             status,
-            status_bad,
-            key,
-            string,
-            number,
-            word,
-            punctuation,
-            found,
+            status_warning,
+            json_key,
+            json_string,
+            json_number,
+            json_literal,
+            json_punctuation,
+            search_match,
             popup,
             popup_selected,
         ];
@@ -350,12 +350,12 @@ mod tests {
     fn rgb(index: u8) -> [u8; 3] {
         const LEVELS: [u8; 6] = [0, 95, 135, 175, 215, 255];
         assert!((16..232).contains(&index), "{index} is not of the cube");
-        let at = usize::from(index - 16);
-        [LEVELS[at / 36], LEVELS[at / 6 % 6], LEVELS[at % 6]]
+        let offset = usize::from(index - 16);
+        [LEVELS[offset / 36], LEVELS[offset / 6 % 6], LEVELS[offset % 6]]
     }
 
     #[test]
-    fn names_can_be_read_on_their_background() {
+    fn name_colors_have_sufficient_contrast() {
         for (palette, background) in [(ON_DARK, 0.0), (ON_LIGHT, 1.0)] {
             assert!(palette.len() >= 12);
             assert_eq!(palette.iter().collect::<HashSet<_>>().len(), palette.len());
@@ -368,44 +368,44 @@ mod tests {
     }
 
     #[test]
-    fn a_name_has_one_colour_for_ever() {
-        let dark = with(Choice::Dark, &[("TERM", "xterm-256color")]);
+    fn name_color_is_stable() {
+        let dark = theme_with(ThemeChoice::Dark, &[("TERM", "xterm-256color")]);
         assert_eq!(dark.name("bob"), dark.name("BOB"));
         // Golden: another hash would give everybody another colour.
-        let golden = ["bob", "alice", "guest-1", "guest-2"].map(|name| pick(name, 1 << 16));
+        let golden = ["bob", "alice", "guest-1", "guest-2"].map(|name| palette_index(name, 1 << 16));
         assert_eq!(golden, [20045, 5052, 61776, 64889]);
     }
 
     #[test]
-    fn names_spread_over_the_palette() {
+    fn names_are_distributed_evenly_over_palette() {
         let mut counts: HashMap<usize, usize> = HashMap::new();
         for n in 0..1800 {
-            *counts.entry(pick(&format!("guest-{n}"), ON_DARK.len())).or_default() += 1;
+            *counts.entry(palette_index(&format!("guest-{n}"), ON_DARK.len())).or_default() += 1;
         }
         assert_eq!(counts.len(), ON_DARK.len());
         assert!(counts.values().all(|count| (50..=200).contains(count)), "{counts:?}");
     }
 
     #[test]
-    fn no_colour_means_none_at_all() {
+    fn monochrome_theme_uses_no_colors() {
         for theme in [
-            with(Choice::None, &[("TERM", "xterm-256color")]),
-            with(Choice::Dark, &[("NO_COLOR", "1"), ("COLORTERM", "truecolor")]),
-            with(Choice::Auto, &[("TERM", "dumb")]),
+            theme_with(ThemeChoice::None, &[("TERM", "xterm-256color")]),
+            theme_with(ThemeChoice::Dark, &[("NO_COLOR", "1"), ("COLORTERM", "truecolor")]),
+            theme_with(ThemeChoice::Auto, &[("TERM", "dumb")]),
         ] {
             assert!(styles(&theme).iter().all(|style| style.fg.is_none() && style.bg.is_none()));
-            let differ = [theme.text, theme.mention, theme.unread, theme.mentioned, theme.dim, theme.found];
-            assert_eq!(differ.iter().collect::<HashSet<_>>().len(), differ.len());
+            let distinct = [theme.text, theme.mention, theme.unread, theme.mentioned, theme.dim, theme.search_match];
+            assert_eq!(distinct.iter().collect::<HashSet<_>>().len(), distinct.len());
         }
-        let empty = with(Choice::Dark, &[("NO_COLOR", ""), ("TERM", "xterm")]);
+        let empty = theme_with(ThemeChoice::Dark, &[("NO_COLOR", ""), ("TERM", "xterm")]);
         assert!(empty.error.fg.is_some(), "an empty NO_COLOR does not count");
     }
 
     #[test]
-    fn the_environment_tells_the_background() {
-        let auto = |value| with(Choice::Auto, &[("TERM", "xterm-256color"), ("COLORFGBG", value)]);
-        let dark = with(Choice::Dark, &[("TERM", "xterm-256color")]);
-        let light = with(Choice::Light, &[("TERM", "xterm-256color")]);
+    fn auto_theme_follows_colorfgbg() {
+        let auto = |value| theme_with(ThemeChoice::Auto, &[("TERM", "xterm-256color"), ("COLORFGBG", value)]);
+        let dark = theme_with(ThemeChoice::Dark, &[("TERM", "xterm-256color")]);
+        let light = theme_with(ThemeChoice::Light, &[("TERM", "xterm-256color")]);
         assert_ne!(dark, light);
         for value in ["0;15", "0;default;15", "0;7", "0;9", "0; 15"] {
             assert_eq!(auto(value), light, "{value}");
@@ -413,27 +413,27 @@ mod tests {
         for value in ["", "15;0", "15;default", "7;8", "0;16", "15;", "x"] {
             assert_eq!(auto(value), dark, "{value}");
         }
-        assert_eq!(with(Choice::Dark, &[("TERM", "xterm-256color"), ("COLORFGBG", "0;15")]), dark);
+        assert_eq!(theme_with(ThemeChoice::Dark, &[("TERM", "xterm-256color"), ("COLORFGBG", "0;15")]), dark);
     }
 
     #[test]
-    fn old_terminals_get_eight_colours() {
-        let many = |style: &Style| matches!(style.fg, Some(Color::Indexed(_)));
+    fn basic_terminals_use_eight_colors() {
+        let is_indexed = |style: &Style| matches!(style.fg, Some(Color::Indexed(_)));
         const EIGHT: [Color; 8] = {
             use Color::{Black, Blue, Cyan, Gray, Green, Magenta, Red, Yellow};
             [Black, Red, Green, Yellow, Blue, Magenta, Cyan, Gray]
         };
-        let eight = |style: &Style| style.fg.iter().chain(&style.bg).all(|colour| EIGHT.contains(colour));
+        let is_basic = |style: &Style| style.fg.iter().chain(&style.bg).all(|color| EIGHT.contains(color));
         for variables in [&[("TERM", "linux")][..], &[("TERM", "xterm")], &[]] {
-            assert!(styles(&with(Choice::Auto, variables)).iter().all(eight), "{variables:?}");
+            assert!(styles(&theme_with(ThemeChoice::Auto, variables)).iter().all(is_basic), "{variables:?}");
         }
         for variables in
             [[("TERM", "tmux-256color")], [("TERM", "xterm-kitty")], [("COLORTERM", "truecolor")]]
         {
-            assert!(many(&with(Choice::Auto, &variables).name("bob")), "{variables:?}");
+            assert!(is_indexed(&theme_with(ThemeChoice::Auto, &variables).name("bob")), "{variables:?}");
         }
         // Only the 16 in the roles, and no role sets the background of plain text.
-        let theme = with(Choice::Light, &[("TERM", "xterm-256color")]);
+        let theme = theme_with(ThemeChoice::Light, &[("TERM", "xterm-256color")]);
         assert_eq!((theme.text, theme.popup), (Style::new(), Style::new()));
     }
 }

@@ -1,7 +1,7 @@
 //! Sprig's functions for dates and durations, and Go's layouts. gtmpl has no type for a time, so a time is the text that Go prints
 //! for one.
 
-use super::functions::{error, exactly, integer, text, Result};
+use super::functions::{error, exact_args, integer, text, Result};
 use super::sandbox::{charge, check_deadline};
 use chrono::format::{parse_and_remainder, Parsed, StrftimeItems};
 use chrono::{DateTime, Datelike, FixedOffset, Local, NaiveDate, TimeDelta, TimeZone, Timelike, Utc};
@@ -11,7 +11,7 @@ use hubbub_shared::duration;
 type Time = DateTime<FixedOffset>;
 
 /// The layout in which Go prints a time.
-const PRINTED: &str = "2006-01-02 15:04:05.999999999 -0700 MST";
+const DEFAULT_LAYOUT: &str = "2006-01-02 15:04:05.999999999 -0700 MST";
 /// The result of `toDate` for a text that does not fit its layout.
 const ZERO_TIME: &str = "0001-01-01 00:00:00 +0000 UTC";
 const ISO_DATE: &str = "2006-01-02";
@@ -19,24 +19,24 @@ const ISO_DATE: &str = "2006-01-02";
 const MAX_GROWTH: usize = 2;
 
 /// The functions.
-pub const ALL: &[(&str, Func)] = &[
-    ("now", |args| exactly::<0>(args).and_then(|_| print(now()))),
-    ("date", |args| exactly(args).and_then(|[layout, time]| format_in(&text(layout), time, "Local"))),
+pub const FUNCTIONS: &[(&str, Func)] = &[
+    ("now", |args| exact_args::<0>(args).and_then(|_| time_to_value(now()))),
+    ("date", |args| exact_args(args).and_then(|[layout, time]| format_in(&text(layout), time, "Local"))),
     ("dateInZone", date_in_zone),
-    ("htmlDate", |args| exactly(args).and_then(|[time]| format_in(ISO_DATE, time, "Local"))),
-    ("htmlDateInZone", |args| exactly(args).and_then(|[time, zone]| format_in(ISO_DATE, time, &text(zone)))),
-    ("unixEpoch", |args| exactly(args).and_then(|[time]| Ok(strict(time)?.timestamp().to_string().into()))),
-    ("dateModify", |args| modify(args)?.map_or_else(|| Ok(args[1].clone()), print)),
+    ("htmlDate", |args| exact_args(args).and_then(|[time]| format_in(ISO_DATE, time, "Local"))),
+    ("htmlDateInZone", |args| exact_args(args).and_then(|[time, zone]| format_in(ISO_DATE, time, &text(zone)))),
+    ("unixEpoch", |args| exact_args(args).and_then(|[time]| Ok(require_time(time)?.timestamp().to_string().into()))),
+    ("dateModify", |args| modify(args)?.map_or_else(|| Ok(args[1].clone()), time_to_value)),
     // The spelling of an example in ntfy's documentation.
-    ("date_modify", |args| modify(args)?.map_or_else(|| Ok(args[1].clone()), print)),
+    ("date_modify", |args| modify(args)?.map_or_else(|| Ok(args[1].clone()), time_to_value)),
     ("mustDateModify", must_modify),
-    ("toDate", |args| to_date(args)?.map_or_else(|| Ok(ZERO_TIME.into()), print)),
-    ("mustToDate", |args| print(to_date(args)?.ok_or_else(|| error("the text does not fit the layout"))?)),
-    ("ago", |args| exactly(args).and_then(|[time]| Ok(ago(lenient(time)?).into()))),
+    ("toDate", |args| to_date(args)?.map_or_else(|| Ok(ZERO_TIME.into()), time_to_value)),
+    ("mustToDate", |args| time_to_value(to_date(args)?.ok_or_else(|| error("the text does not fit the layout"))?)),
+    ("ago", |args| exact_args(args).and_then(|[time]| Ok(ago(time_or_now(time)?).into()))),
     ("duration", |args| {
-        exactly(args).map(|[seconds]| print_seconds(text(seconds).parse().unwrap_or(0)).into())
+        exact_args(args).map(|[seconds]| format_seconds(text(seconds).parse().unwrap_or(0)).into())
     }),
-    ("durationRound", |args| exactly(args).map(|[value]| round_duration(value).into())),
+    ("durationRound", |args| exact_args(args).map(|[value]| round_duration(value).into())),
 ];
 
 /// An element of a layout.
@@ -200,8 +200,8 @@ fn now() -> Time {
     Local::now().fixed_offset()
 }
 
-fn print(time: Time) -> Result {
-    format(PRINTED, time)
+fn time_to_value(time: Time) -> Result {
+    format(DEFAULT_LAYOUT, time)
 }
 
 fn out_of_range() -> gtmpl_ng::FuncError {
@@ -209,14 +209,14 @@ fn out_of_range() -> gtmpl_ng::FuncError {
 }
 
 /// Reads the result of `now` or `toDate`.
-fn strict(value: &Value) -> Result<Time> {
-    parse(PRINTED, &text(value))
+fn require_time(value: &Value) -> Result<Time> {
+    parse(DEFAULT_LAYOUT, &text(value))
         .ok_or_else(|| error("a time is expected, such as the result of now or toDate"))
 }
 
 /// Reads a time or Unix seconds. As in Sprig, anything else is the current time.
-fn lenient(value: &Value) -> Result<Time> {
-    let Value::Number(_) = value else { return Ok(strict(value).unwrap_or_else(|_| now())) };
+fn time_or_now(value: &Value) -> Result<Time> {
+    let Value::Number(_) = value else { return Ok(require_time(value).unwrap_or_else(|_| now())) };
     let time = DateTime::from_timestamp(integer(value), 0);
     time.filter(|time| (0..=9999).contains(&time.year()))
         .map(|time| time.fixed_offset())
@@ -224,7 +224,7 @@ fn lenient(value: &Value) -> Result<Time> {
 }
 
 fn format_in(layout: &str, time: &Value, zone: &str) -> Result {
-    let time = lenient(time)?;
+    let time = time_or_now(time)?;
     match zone {
         "Local" => format(layout, time.with_timezone(&Local).fixed_offset()),
         "UTC" | "" => format(layout, time.with_timezone(&Utc).fixed_offset()),
@@ -233,41 +233,41 @@ fn format_in(layout: &str, time: &Value, zone: &str) -> Result {
 }
 
 fn date_in_zone(args: &[Value]) -> Result {
-    let [layout, time, zone] = exactly(args)?;
+    let [layout, time, zone] = exact_args(args)?;
     format_in(&text(layout), time, &text(zone))
 }
 
 fn to_date(args: &[Value]) -> Result<Option<Time>> {
-    let [layout, date] = exactly(args)?.each_ref().map(text);
+    let [layout, date] = exact_args(args)?.each_ref().map(text);
     Ok(parse(&layout, &date))
 }
 
 /// Parses a duration such as `-1.5h`.
-fn signed_duration(text: &str) -> Option<TimeDelta> {
-    let length =
+fn parse_signed_duration(text: &str) -> Option<TimeDelta> {
+    let magnitude =
         TimeDelta::from_std(duration::parse(text.strip_prefix(['-', '+']).unwrap_or(text)).ok()?).ok()?;
-    Some(if text.starts_with('-') { -length } else { length })
+    Some(if text.starts_with('-') { -magnitude } else { magnitude })
 }
 
 /// Adds a duration to a time. Returns `None` if the duration is invalid.
 fn modify(args: &[Value]) -> Result<Option<Time>> {
-    let [change, time] = exactly(args)?;
-    let time = strict(time)?;
-    Ok(signed_duration(&text(change)).and_then(|change| time.checked_add_signed(change)))
+    let [change, time] = exact_args(args)?;
+    let time = require_time(time)?;
+    Ok(parse_signed_duration(&text(change)).and_then(|change| time.checked_add_signed(change)))
 }
 
 fn must_modify(args: &[Value]) -> Result {
-    print(modify(args)?.ok_or_else(|| error("a duration such as -1.5h is expected"))?)
+    time_to_value(modify(args)?.ok_or_else(|| error("a duration such as -1.5h is expected"))?)
 }
 
 fn ago(time: Time) -> String {
-    print_seconds(((now() - time).num_milliseconds() + 500).div_euclid(1000))
+    format_seconds(((now() - time).num_milliseconds() + 500).div_euclid(1000))
 }
 
 /// Prints a duration as Go does: `1h0m5s`.
-fn print_seconds(seconds: i64) -> String {
-    let (sign, all) = (if seconds < 0 { "-" } else { "" }, seconds.unsigned_abs());
-    match (all / 3600, all / 60 % 60, all % 60) {
+fn format_seconds(seconds: i64) -> String {
+    let (sign, total) = (if seconds < 0 { "-" } else { "" }, seconds.unsigned_abs());
+    match (total / 3600, total / 60 % 60, total % 60) {
         (0, 0, seconds) => format!("{sign}{seconds}s"),
         (0, minutes, seconds) => format!("{sign}{minutes}m{seconds}s"),
         (hours, minutes, seconds) => format!("{sign}{hours}h{minutes}m{seconds}s"),
@@ -279,15 +279,15 @@ fn round_duration(value: &Value) -> String {
     const DAY: i64 = 86_400;
     const UNITS: [(i64, &str); 6] =
         [(365 * DAY, "y"), (30 * DAY, "mo"), (DAY, "d"), (3600, "h"), (60, "m"), (1, "s")];
-    let length = match (value, strict(value)) {
+    let elapsed = match (value, require_time(value)) {
         (Value::Number(_), _) => TimeDelta::nanoseconds(integer(value)),
         (_, Ok(time)) => now() - time,
-        _ => signed_duration(&text(value)).unwrap_or_default(),
+        _ => parse_signed_duration(&text(value)).unwrap_or_default(),
     }
     .abs();
-    let unit = UNITS.iter().find(|(seconds, _)| length > TimeDelta::seconds(*seconds));
+    let unit = UNITS.iter().find(|(seconds, _)| elapsed > TimeDelta::seconds(*seconds));
     unit.map_or_else(
         || "0s".to_owned(),
-        |(seconds, name)| format!("{}{name}", length.num_seconds() / seconds),
+        |(seconds, name)| format!("{}{name}", elapsed.num_seconds() / seconds),
     )
 }

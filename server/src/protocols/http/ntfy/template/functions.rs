@@ -1,7 +1,7 @@
 //! The functions of templates: Go's own, and the common ones of Sprig, which ntfy offers. A function whose result can be larger
 //! than its arguments charges the sandbox's budget before it allocates.
 
-use super::sandbox::{charge, weight};
+use super::sandbox::{charge, estimated_size};
 use base64::prelude::{Engine, BASE64_STANDARD};
 use gtmpl_ng::{funcs, Func, FuncError, Number, NumberKind, Value};
 use serde_json::Value as Json;
@@ -12,35 +12,35 @@ use std::collections::{HashMap, HashSet};
 pub type Result<T = Value> = std::result::Result<T, FuncError>;
 
 /// How much escaping can enlarge a text: `\u003C` for `<`.
-const MAX_ESCAPE: usize = 6;
+const MAX_EXPANSION: usize = 6;
 /// The largest width or precision in `printf`.
 const MAX_WIDTH: usize = 999;
 
 /// The functions that are added to gtmpl's, or replace them.
-pub const ALL: &[(&str, Func)] = &[
-    ("print", |args| expanding(args, funcs::print)),
-    ("println", |args| expanding(args, funcs::println)),
-    ("printf", |args| expanding(args, printf)),
-    ("html", |args| expanding(args, funcs::html)),
-    ("js", |args| expanding(args, funcs::js)),
-    ("urlquery", |args| expanding(args, funcs::urlquery)),
+pub const FUNCTIONS: &[(&str, Func)] = &[
+    ("print", |args| call_expanding(args, funcs::print)),
+    ("println", |args| call_expanding(args, funcs::println)),
+    ("printf", |args| call_expanding(args, printf)),
+    ("html", |args| call_expanding(args, funcs::html)),
+    ("js", |args| call_expanding(args, funcs::js)),
+    ("urlquery", |args| call_expanding(args, funcs::urlquery)),
     // Strings.
-    ("toString", |args| strings(args, |[text]| text)),
-    ("upper", |args| strings(args, |[text]| text.to_uppercase())),
-    ("lower", |args| strings(args, |[text]| text.to_lowercase())),
-    ("title", |args| strings(args, |[text]| title(&text))),
-    ("quote", |args| strings(args, |[text]| Json::from(text).to_string())),
-    ("trim", |args| strings(args, |[text]| text.trim().to_owned())),
-    ("trimPrefix", |args| strings(args, |[end, text]| text.strip_prefix(&end).unwrap_or(&text).to_owned())),
-    ("trimSuffix", |args| strings(args, |[end, text]| text.strip_suffix(&end).unwrap_or(&text).to_owned())),
-    ("contains", |args| strings(args, |[part, text]| text.contains(&part))),
-    ("hasPrefix", |args| strings(args, |[part, text]| text.starts_with(&part))),
-    ("hasSuffix", |args| strings(args, |[part, text]| text.ends_with(&part))),
-    ("squote", |args| strings(args, |[text]| format!("'{text}'"))),
-    ("trimAll", |args| strings(args, |[cut, text]| trim_all(&cut, &text))),
-    ("cat", |args| expanding(args, |args| Ok(args.iter().map(text).collect::<Vec<_>>().join(" ").into()))),
+    ("toString", |args| call_with_strings(args, |[text]| text)),
+    ("upper", |args| call_with_strings(args, |[text]| text.to_uppercase())),
+    ("lower", |args| call_with_strings(args, |[text]| text.to_lowercase())),
+    ("title", |args| call_with_strings(args, |[text]| title(&text))),
+    ("quote", |args| call_with_strings(args, |[text]| Json::from(text).to_string())),
+    ("trim", |args| call_with_strings(args, |[text]| text.trim().to_owned())),
+    ("trimPrefix", |args| call_with_strings(args, |[prefix, text]| text.strip_prefix(&prefix).unwrap_or(&text).to_owned())),
+    ("trimSuffix", |args| call_with_strings(args, |[suffix, text]| text.strip_suffix(&suffix).unwrap_or(&text).to_owned())),
+    ("contains", |args| call_with_strings(args, |[part, text]| text.contains(&part))),
+    ("hasPrefix", |args| call_with_strings(args, |[part, text]| text.starts_with(&part))),
+    ("hasSuffix", |args| call_with_strings(args, |[part, text]| text.ends_with(&part))),
+    ("squote", |args| call_with_strings(args, |[text]| format!("'{text}'"))),
+    ("trimAll", |args| call_with_strings(args, |[cutset, text]| trim_all(&cutset, &text))),
+    ("cat", |args| call_expanding(args, |args| Ok(args.iter().map(text).collect::<Vec<_>>().join(" ").into()))),
     ("plural", |args| {
-        exactly(args).map(|[one, many, count]| if integer(count) == 1 { one } else { many }.clone())
+        exact_args(args).map(|[singular, plural, count]| if integer(count) == 1 { singular } else { plural }.clone())
     }),
     ("indent", |args| indent(args, "")),
     ("nindent", |args| indent(args, "\n")),
@@ -50,54 +50,54 @@ pub const ALL: &[(&str, Func)] = &[
     ("replace", replace),
     ("splitList", split_list),
     ("join", join),
-    ("toJSON", |args| expanding(args, |args| Ok(format!("{}", to_json(&exactly::<1>(args)?[0])).into()))),
+    ("toJSON", |args| call_expanding(args, |args| Ok(format!("{}", to_json(&exact_args::<1>(args)?[0])).into()))),
     ("toPrettyJSON", pretty_json),
     // Hashes and encodings.
-    ("sha1sum", |args| strings(args, |[text]| hex(&Sha1::digest(text)))),
-    ("sha256sum", |args| strings(args, |[text]| hex(&Sha256::digest(text)))),
-    ("sha512sum", |args| strings(args, |[text]| hex(&Sha512::digest(text)))),
-    ("adler32sum", |args| strings(args, |[text]| adler2::adler32_slice(text.as_bytes()).to_string())),
-    ("b64enc", |args| strings(args, |[text]| BASE64_STANDARD.encode(text))),
-    ("b64dec", |args| strings(args, |[text]| decode_base64(&text))),
+    ("sha1sum", |args| call_with_strings(args, |[text]| hex(&Sha1::digest(text)))),
+    ("sha256sum", |args| call_with_strings(args, |[text]| hex(&Sha256::digest(text)))),
+    ("sha512sum", |args| call_with_strings(args, |[text]| hex(&Sha512::digest(text)))),
+    ("adler32sum", |args| call_with_strings(args, |[text]| adler2::adler32_slice(text.as_bytes()).to_string())),
+    ("b64enc", |args| call_with_strings(args, |[text]| BASE64_STANDARD.encode(text))),
+    ("b64dec", |args| call_with_strings(args, |[text]| decode_base64(&text))),
     // Conditions.
     ("default", |args| funcs::or(&args.iter().rev().cloned().collect::<Vec<_>>())),
     ("coalesce", funcs::or),
     ("empty", funcs::not),
     ("ternary", |args| {
-        exactly(args).map(|[yes, no, is]| if *is == Value::Bool(true) { yes } else { no }.clone())
+        exact_args(args).map(|[if_true, if_false, condition]| if *condition == Value::Bool(true) { if_true } else { if_false }.clone())
     }),
     // Lists and maps.
     ("list", |args| Ok(Value::Array(args.to_vec()))),
-    ("first", |args| Ok(items(&exactly::<1>(args)?[0])?.first().cloned().unwrap_or(Value::Nil))),
-    ("last", |args| Ok(items(&exactly::<1>(args)?[0])?.last().cloned().unwrap_or(Value::Nil))),
-    ("has", |args| exactly(args).and_then(|[item, list]| Ok(items(list)?.contains(item).into()))),
-    ("rest", |args| rearrange(args, |items| drop(items.drain(..items.len().min(1))))),
-    ("initial", |args| rearrange(args, |items| drop(items.pop()))),
-    ("reverse", |args| rearrange(args, |items| items.reverse())),
-    ("sortAlpha", |args| rearrange(args, |items| items.sort_by_cached_key(text))),
-    ("uniq", |args| rearrange(args, deduplicate)),
+    ("first", |args| Ok(items(&exact_args::<1>(args)?[0])?.first().cloned().unwrap_or(Value::Nil))),
+    ("last", |args| Ok(items(&exact_args::<1>(args)?[0])?.last().cloned().unwrap_or(Value::Nil))),
+    ("has", |args| exact_args(args).and_then(|[item, list]| Ok(items(list)?.contains(item).into()))),
+    ("rest", |args| transform_list(args, |items| drop(items.drain(..items.len().min(1))))),
+    ("initial", |args| transform_list(args, |items| drop(items.pop()))),
+    ("reverse", |args| transform_list(args, |items| items.reverse())),
+    ("sortAlpha", |args| transform_list(args, |items| items.sort_by_cached_key(text))),
+    ("uniq", |args| transform_list(args, deduplicate)),
     ("until", until),
     ("dict", dictionary),
     ("get", |args| {
-        exactly(args)
+        exact_args(args)
             .and_then(|[map, key]| Ok(entries(map)?.get(&text(key)).cloned().unwrap_or_else(|| "".into())))
     }),
-    ("keys", |args| exactly(args).and_then(|[map]| Ok(sorted_keys(entries(map)?).into()))),
+    ("keys", |args| exact_args(args).and_then(|[map]| Ok(sorted_keys(entries(map)?).into()))),
     ("hasKey", has_key),
     // Numbers. As in Sprig, arithmetic drops fractions.
-    ("int", |args| exactly(args).map(|[value]| integer(value).into())),
-    ("float64", |args| exactly(args).map(|[value]| float(value).into())),
-    ("atoi", |args| strings(args, |[text]| text.parse::<i64>().unwrap_or(0))),
-    ("add1", |args| exactly(args).map(|[value]| integer(value).saturating_add(1).into())),
-    ("add", |args| integers(args, i64::checked_add)),
-    ("sub", |args| integers(args, i64::checked_sub)),
-    ("mul", |args| integers(args, i64::checked_mul)),
-    ("div", |args| integers(args, i64::checked_div)),
-    ("mod", |args| integers(args, i64::checked_rem)),
-    ("max", |args| integers(args, |a, b| Some(a.max(b)))),
-    ("min", |args| integers(args, |a, b| Some(a.min(b)))),
-    ("floor", |args| exactly(args).map(|[value]| float(value).floor().into())),
-    ("ceil", |args| exactly(args).map(|[value]| float(value).ceil().into())),
+    ("int", |args| exact_args(args).map(|[value]| integer(value).into())),
+    ("float64", |args| exact_args(args).map(|[value]| float(value).into())),
+    ("atoi", |args| call_with_strings(args, |[text]| text.parse::<i64>().unwrap_or(0))),
+    ("add1", |args| exact_args(args).map(|[value]| integer(value).saturating_add(1).into())),
+    ("add", |args| fold_integers(args, i64::checked_add)),
+    ("sub", |args| fold_integers(args, i64::checked_sub)),
+    ("mul", |args| fold_integers(args, i64::checked_mul)),
+    ("div", |args| fold_integers(args, i64::checked_div)),
+    ("mod", |args| fold_integers(args, i64::checked_rem)),
+    ("max", |args| fold_integers(args, |a, b| Some(a.max(b)))),
+    ("min", |args| fold_integers(args, |a, b| Some(a.min(b)))),
+    ("floor", |args| exact_args(args).map(|[value]| float(value).floor().into())),
+    ("ceil", |args| exact_args(args).map(|[value]| float(value).ceil().into())),
     ("round", round),
 ];
 
@@ -130,21 +130,21 @@ pub fn error(message: &str) -> FuncError {
     FuncError::Generic(message.to_owned())
 }
 
-pub fn exactly<const N: usize>(args: &[Value]) -> Result<&[Value; N]> {
+pub fn exact_args<const N: usize>(args: &[Value]) -> Result<&[Value; N]> {
     args.try_into().map_err(|_| FuncError::ExactlyXArgs("the function".to_owned(), N))
 }
 
-/// Calls a function whose result is at most [`MAX_ESCAPE`] times as large as its arguments.
-fn expanding(args: &[Value], function: impl FnOnce(&[Value]) -> Result) -> Result {
-    charge(MAX_ESCAPE * args.iter().map(weight).sum::<usize>())?;
+/// Calls a function whose result is at most [`MAX_EXPANSION`] times as large as its arguments.
+fn call_expanding(args: &[Value], function: impl FnOnce(&[Value]) -> Result) -> Result {
+    charge(MAX_EXPANSION * args.iter().map(estimated_size).sum::<usize>())?;
     function(args)
 }
 
-pub fn strings<const N: usize, T: Into<Value>>(args: &[Value], function: fn([String; N]) -> T) -> Result {
-    expanding(args, |args| Ok(function(exactly(args)?.each_ref().map(text)).into()))
+pub fn call_with_strings<const N: usize, T: Into<Value>>(args: &[Value], function: fn([String; N]) -> T) -> Result {
+    call_expanding(args, |args| Ok(function(exact_args(args)?.each_ref().map(text)).into()))
 }
 
-fn integers(args: &[Value], operation: fn(i64, i64) -> Option<i64>) -> Result {
+fn fold_integers(args: &[Value], operation: fn(i64, i64) -> Option<i64>) -> Result {
     let (first, rest) = args.split_first().ok_or_else(|| error("a number is missing"))?;
     let result = rest.iter().map(integer).try_fold(integer(first), operation);
     result.map(Into::into).ok_or_else(|| error("overflow, or division by zero"))
@@ -229,7 +229,7 @@ fn hex(bytes: &[u8]) -> String {
 fn decode_base64(text: &str) -> String {
     BASE64_STANDARD
         .decode(text)
-        .map_or_else(|why| why.to_string(), |bytes| String::from_utf8_lossy(&bytes).into_owned())
+        .map_or_else(|cause| cause.to_string(), |bytes| String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn title(text: &str) -> String {
@@ -242,41 +242,41 @@ fn title(text: &str) -> String {
 
 /// Keeps the first characters of a text, or the last ones if the count is negative.
 fn trunc(args: &[Value]) -> Result {
-    let [count, value] = exactly(args)?;
+    let [count, value] = exact_args(args)?;
     let (count, text) = (integer(count), text(value));
-    let kept = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
-    let skipped = if count < 0 { text.chars().count().saturating_sub(kept) } else { 0 };
-    Ok(text.chars().skip(skipped).take(kept).collect::<String>().into())
+    let length = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+    let skipped = if count < 0 { text.chars().count().saturating_sub(length) } else { 0 };
+    Ok(text.chars().skip(skipped).take(length).collect::<String>().into())
 }
 
 /// Returns the characters from `start` up to `end`. A negative `end` is the end of the text.
 fn substring(args: &[Value]) -> Result {
-    let [start, end, value] = exactly(args)?;
+    let [start, end, value] = exact_args(args)?;
     let start = usize::try_from(integer(start)).unwrap_or(0);
     let end = usize::try_from(integer(end)).unwrap_or(usize::MAX);
     Ok(text(value).chars().take(end).skip(start).collect::<String>().into())
 }
 
-fn trim_all(cut: &str, text: &str) -> String {
-    let cut: HashSet<char> = cut.chars().collect();
-    text.trim_matches(|c| cut.contains(&c)).to_owned()
+fn trim_all(cutset: &str, text: &str) -> String {
+    let cutset: HashSet<char> = cutset.chars().collect();
+    text.trim_matches(|c| cutset.contains(&c)).to_owned()
 }
 
-fn indent(args: &[Value], before: &str) -> Result {
-    let [count, value] = exactly(args)?;
+fn indent(args: &[Value], prefix: &str) -> Result {
+    let [count, value] = exact_args(args)?;
     let (count, text) = (usize::try_from(integer(count)).unwrap_or(0), text(value));
     charge(count.saturating_mul(text.split('\n').count()))?;
     let lines: Vec<_> = text.split('\n').map(|line| " ".repeat(count) + line).collect();
-    Ok(format!("{before}{}", lines.join("\n")).into())
+    Ok(format!("{prefix}{}", lines.join("\n")).into())
 }
 
 /// Indentation grows with the depth, so the output is charged as it is written.
 fn pretty_json(args: &[Value]) -> Result {
-    struct Charged(Vec<u8>);
+    struct ChargingWriter(Vec<u8>);
 
-    impl std::io::Write for Charged {
+    impl std::io::Write for ChargingWriter {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-            charge(bytes.len()).map_err(|why| std::io::Error::other(why.to_string()))?;
+            charge(bytes.len()).map_err(|cause| std::io::Error::other(cause.to_string()))?;
             self.0.write(bytes)
         }
 
@@ -285,16 +285,16 @@ fn pretty_json(args: &[Value]) -> Result {
         }
     }
 
-    let ([value], mut out) = (exactly(args)?, Charged(Vec::new()));
-    serde_json::to_writer_pretty(&mut out, &to_json(value)).map_err(|why| error(&why.to_string()))?;
+    let ([value], mut out) = (exact_args(args)?, ChargingWriter(Vec::new()));
+    serde_json::to_writer_pretty(&mut out, &to_json(value)).map_err(|cause| error(&cause.to_string()))?;
     Ok(String::from_utf8_lossy(&out.0).into_owned().into())
 }
 
 /// Returns a changed copy of a list.
-fn rearrange(args: &[Value], change: fn(&mut Vec<Value>)) -> Result {
-    let [list] = exactly(args)?;
+fn transform_list(args: &[Value], transform: fn(&mut Vec<Value>)) -> Result {
+    let [list] = exact_args(args)?;
     let mut items = items(list)?.to_vec();
-    change(&mut items);
+    transform(&mut items);
     Ok(Value::Array(items))
 }
 
@@ -304,14 +304,14 @@ fn deduplicate(items: &mut Vec<Value>) {
 }
 
 fn until(args: &[Value]) -> Result {
-    let [count] = exactly(args)?.each_ref().map(integer);
+    let [count] = exact_args(args)?.each_ref().map(integer);
     charge(usize::try_from(count).unwrap_or(0).saturating_mul(size_of::<Value>()))?;
     Ok(Value::Array((0..count).map(Into::into).collect()))
 }
 
 fn dictionary(args: &[Value]) -> Result {
     let entry = |pair: &[Value]| (text(&pair[0]), pair.get(1).cloned().unwrap_or_else(|| "".into()));
-    expanding(args, |args| Ok(Value::Map(args.chunks(2).map(entry).collect())))
+    call_expanding(args, |args| Ok(Value::Map(args.chunks(2).map(entry).collect())))
 }
 
 fn entries(value: &Value) -> Result<&HashMap<String, Value>> {
@@ -328,38 +328,38 @@ fn sorted_keys(map: &HashMap<String, Value>) -> Vec<String> {
 }
 
 fn repeat(args: &[Value]) -> Result {
-    let [count, value] = exactly(args)?;
+    let [count, value] = exact_args(args)?;
     let (count, text) = (usize::try_from(integer(count)).unwrap_or(0), text(value));
     charge(count.saturating_mul(text.len()))?;
     Ok(text.repeat(count).into())
 }
 
 fn replace(args: &[Value]) -> Result {
-    let [old, new, text] = exactly(args)?.each_ref().map(text);
+    let [old, new, text] = exact_args(args)?.each_ref().map(text);
     charge(text.matches(&old).count().saturating_mul(new.len()))?;
     Ok(text.replace(&old, &new).into())
 }
 
 fn split_list(args: &[Value]) -> Result {
-    let [separator, text] = exactly(args)?.each_ref().map(text);
+    let [separator, text] = exact_args(args)?.each_ref().map(text);
     charge(text.split(&separator).count() * size_of::<Value>())?;
     Ok(Value::Array(text.split(&separator).map(Into::into).collect()))
 }
 
 fn join(args: &[Value]) -> Result {
-    let [separator, list] = exactly(args)?;
+    let [separator, list] = exact_args(args)?;
     let (separator, items) = (text(separator), items(list)?);
     charge(items.len().saturating_mul(separator.len()))?;
     Ok(items.iter().map(text).collect::<Vec<_>>().join(&separator).into())
 }
 
 fn has_key(args: &[Value]) -> Result {
-    let [map, key] = exactly(args)?;
+    let [map, key] = exact_args(args)?;
     Ok(matches!(map, Value::Map(map) if map.contains_key(&text(key))).into())
 }
 
 fn round(args: &[Value]) -> Result {
-    let [value, places] = exactly(args)?;
+    let [value, places] = exact_args(args)?;
     let scale = 10_f64.powf(float(places).trunc());
     Ok(((float(value) * scale).round() / scale).into())
 }

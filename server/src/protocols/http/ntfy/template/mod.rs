@@ -7,8 +7,8 @@ mod regex;
 mod sandbox;
 mod webhooks;
 
-use super::super::problem::Problem;
-use super::super::request::{check_json_size, is_yes};
+use super::super::problem::HttpError;
+use super::super::request::{check_json_size, is_truthy};
 use super::json;
 use sandbox::Sandbox;
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ pub const FIELDS: [&str; 10] =
 pub type Fields = BTreeMap<&'static str, String>;
 
 /// The input of one rendering.
-pub struct Job {
+pub struct RenderJob {
     /// The parameter `template`: the name of a built-in format, or `yes`.
     pub name: String,
     /// The fields that the sender has set. Each is a template, and overrides the built-in format.
@@ -32,31 +32,31 @@ pub struct Job {
     pub data: Vec<u8>,
 }
 
-impl Job {
+impl RenderJob {
     /// Renders all fields.
     ///
     /// # Errors
     /// 400 if the name is unknown, the data is not JSON, or a template is invalid or exceeds a limit. 413 if the data has too
     /// many values.
-    pub fn render(self) -> Result<Fields, Problem> {
+    pub fn render(self) -> Result<Fields, HttpError> {
         check_json_size(&self.data)?;
         let data = json::parse(&self.data)
-            .map_err(|error| Problem::new(40042, format!("a template needs a JSON body: {error}")))?;
+            .map_err(|error| HttpError::new(40042, format!("a template needs a JSON body: {error}")))?;
         let mut rendered = match self.name.as_str() {
             "alertmanager" => webhooks::alertmanager(&data),
             "grafana" => webhooks::grafana(&data),
             "github" => webhooks::github(&data, self.github_event.as_deref()),
-            name if is_yes(name) => Fields::new(),
+            name if is_truthy(name) => Fields::new(),
             name => {
-                let known = "yes, grafana, alertmanager and github are known";
-                return Err(Problem::new(40047, format!("there is no template {name:?}: {known}")));
+                let expected = "yes, grafana, alertmanager and github are known";
+                return Err(HttpError::new(40047, format!("there is no template {name:?}: {expected}")));
             }
         };
 
         let sandbox = Sandbox::new(data);
         for (field, template) in self.fields {
-            let text = sandbox.render(&template).map_err(|problem| {
-                Problem::new(problem.code, format!("in the template for {field}: {}", problem.message))
+            let text = sandbox.render(&template).map_err(|error| {
+                HttpError::new(error.code, format!("in the template for {field}: {}", error.message))
             })?;
             rendered.insert(field, text);
         }

@@ -1,7 +1,7 @@
 //! Sprig's functions for regular expressions. A search takes time in proportion to the sizes of the text and of the expression, so
 //! their product is limited, and the sandbox's deadline is checked between searches.
 
-use super::functions::{error, exactly, integer, strings, text, Result};
+use super::functions::{error, exact_args, integer, call_with_strings, text, Result};
 use super::sandbox::{charge, check_deadline};
 use gtmpl_ng::{Func, Value};
 use regex_lite::{Regex, RegexBuilder};
@@ -16,7 +16,7 @@ const PROGRAM_SIZES: [usize; 4] = [1 << 10, 4 << 10, 16 << 10, 64 << 10];
 const MAX_SEARCH: usize = 1 << 29;
 
 /// The functions. Except for `regexMatch`, each fails like its `must` form.
-pub const ALL: &[(&str, Func)] = &[
+pub const FUNCTIONS: &[(&str, Func)] = &[
     ("regexMatch", is_match),
     ("mustRegexMatch", must_match),
     ("regexFind", find),
@@ -29,7 +29,7 @@ pub const ALL: &[(&str, Func)] = &[
     ("mustRegexReplaceAllLiteral", |args| replace_all(args, false)),
     ("regexSplit", split),
     ("mustRegexSplit", split),
-    ("regexQuoteMeta", |args| strings(args, |[text]| quote_meta(&text))),
+    ("regexQuoteMeta", |args| call_with_strings(args, |[text]| quote_meta(&text))),
 ];
 
 /// Compiles an expression for searches in `haystack`. The outer error is an exceeded limit, the inner one an invalid expression.
@@ -43,7 +43,7 @@ fn compile(pattern: &str, haystack: &str) -> Result<Result<Regex>> {
     let fitting = smaller.into_iter().find_map(|size| Some((build(size).ok()?, size)));
     let (regex, size) = match fitting.map_or_else(|| build(largest).map(|regex| (regex, largest)), Ok) {
         Ok(compiled) => compiled,
-        Err(why) => return Ok(Err(error(&format!("in the regular expression: {why}")))),
+        Err(cause) => return Ok(Err(error(&format!("in the regular expression: {cause}")))),
     };
     if regex.captures_len() > MAX_GROUPS + 1 || haystack.len().saturating_mul(size) > MAX_SEARCH {
         return Err(error("the regular expression is too complex for this text"));
@@ -53,23 +53,23 @@ fn compile(pattern: &str, haystack: &str) -> Result<Result<Regex>> {
 
 /// An invalid expression matches nothing.
 fn is_match(args: &[Value]) -> Result {
-    let [pattern, haystack] = exactly(args)?.each_ref().map(text);
+    let [pattern, haystack] = exact_args(args)?.each_ref().map(text);
     Ok(compile(&pattern, &haystack)?.is_ok_and(|regex| regex.is_match(&haystack)).into())
 }
 
 fn must_match(args: &[Value]) -> Result {
-    let [pattern, haystack] = exactly(args)?.each_ref().map(text);
+    let [pattern, haystack] = exact_args(args)?.each_ref().map(text);
     Ok(compile(&pattern, &haystack)??.is_match(&haystack).into())
 }
 
 fn find(args: &[Value]) -> Result {
-    let [pattern, haystack] = exactly(args)?.each_ref().map(text);
+    let [pattern, haystack] = exact_args(args)?.each_ref().map(text);
     Ok(compile(&pattern, &haystack)??.find(&haystack).map_or("", |found| found.as_str()).into())
 }
 
 /// Returns the expression, the text, and the most results. A negative count is no limit.
-fn with_count(args: &[Value]) -> Result<(Regex, String, usize)> {
-    let [pattern, haystack, count] = exactly(args)?;
+fn parse_counted_args(args: &[Value]) -> Result<(Regex, String, usize)> {
+    let [pattern, haystack, count] = exact_args(args)?;
     let haystack = text(haystack);
     Ok((
         compile(&text(pattern), &haystack)??,
@@ -85,7 +85,7 @@ fn list_item(part: &str) -> Result {
 }
 
 fn find_all(args: &[Value]) -> Result {
-    let (regex, haystack, count) = with_count(args)?;
+    let (regex, haystack, count) = parse_counted_args(args)?;
     let items: Result<_> =
         regex.find_iter(&haystack).take(count).map(|found| list_item(found.as_str())).collect();
     items.map(Value::Array)
@@ -93,12 +93,12 @@ fn find_all(args: &[Value]) -> Result {
 
 /// As in Go, an empty match at either end of the text does not split it.
 fn split(args: &[Value]) -> Result {
-    let (regex, haystack, count) = with_count(args)?;
-    let Some(cuts) = count.checked_sub(1) else { return Ok(Value::Array(Vec::new())) };
-    let inner = regex.find_iter(&haystack).filter(|found| found.end() > 0 && found.start() < haystack.len());
+    let (regex, haystack, count) = parse_counted_args(args)?;
+    let Some(max_splits) = count.checked_sub(1) else { return Ok(Value::Array(Vec::new())) };
+    let separators = regex.find_iter(&haystack).filter(|found| found.end() > 0 && found.start() < haystack.len());
 
     let (mut parts, mut start) = (Vec::new(), 0);
-    for found in inner.take(cuts) {
+    for found in separators.take(max_splits) {
         parts.push(list_item(&haystack[start..found.start()])?);
         start = found.end();
     }
@@ -107,14 +107,14 @@ fn split(args: &[Value]) -> Result {
 }
 
 /// With `expands`, `$1` and `${name}` in the replacement stand for groups.
-fn replace_all(args: &[Value], expands: bool) -> Result {
-    let [pattern, haystack, replacement] = exactly(args)?.each_ref().map(text);
+fn replace_all(args: &[Value], expand_groups: bool) -> Result {
+    let [pattern, haystack, replacement] = exact_args(args)?.each_ref().map(text);
     let regex = compile(&pattern, &haystack)??;
     // The expansion scans the rest of the replacement for each unclosed `${`.
-    if expands && replacement.len() > MAX_PATTERN {
+    if expand_groups && replacement.len() > MAX_PATTERN {
         return Err(error("the replacement is too long"));
     }
-    let references = if expands { replacement.matches('$').count() } else { 0 };
+    let references = if expand_groups { replacement.matches('$').count() } else { 0 };
 
     let (mut replaced, mut start) = (String::new(), 0);
     for groups in regex.captures_iter(&haystack) {
@@ -122,7 +122,7 @@ fn replace_all(args: &[Value], expands: bool) -> Result {
         check_deadline()?;
         charge(replacement.len() + references * found.len())?;
         replaced.push_str(&haystack[start..found.start]);
-        if expands {
+        if expand_groups {
             groups.expand(&replacement, &mut replaced);
         } else {
             replaced.push_str(&replacement);

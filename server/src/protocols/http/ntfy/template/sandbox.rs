@@ -4,7 +4,7 @@
 //! `{{print . . .}}` could exhaust the memory and `{{(((…` the stack. [`instrument`] therefore checks the nesting first, and
 //! routes every reference to data through a function that charges the copy to a budget.
 
-use super::super::super::problem::Problem;
+use super::super::super::problem::HttpError;
 use super::super::publication::MAX_TEXT;
 use super::{dates, functions, regex};
 use gtmpl_ng::{Context, FuncError, Limits, Template, Value};
@@ -45,7 +45,7 @@ impl Sandbox {
     }
 
     /// Renders a template. The errors have ntfy's codes.
-    pub fn render(&self, source: &str) -> Result<String, Problem> {
+    pub fn render(&self, source: &str) -> Result<String, HttpError> {
         if !source.contains("{{") {
             return Ok(source.to_owned());
         }
@@ -55,27 +55,27 @@ impl Sandbox {
             .with_total_iterations(MAX_ITERATIONS)
             .with_deadline(DEADLINE.get().saturating_duration_since(Instant::now()));
         let mut template = Template::with_limits(limits);
-        for functions in [functions::ALL, dates::ALL, regex::ALL] {
+        for functions in [functions::FUNCTIONS, dates::FUNCTIONS, regex::FUNCTIONS] {
             template.add_funcs(functions);
         }
         template.add_func(METER, meter);
-        template.parse(instrument(source)?).map_err(|error| problem(40043, &error))?;
+        template.parse(instrument(source)?).map_err(|error| template_error(40043, &error))?;
 
         let mut buffer = vec![0; MAX_TEXT + 1];
         let mut free = &mut buffer[..];
         let result = template.execute(&mut free, &self.data);
         let Some(length) = (!free.is_empty()).then(|| MAX_TEXT + 1 - free.len()) else {
-            return Err(Problem::new(40041, format!("the output may have at most {MAX_TEXT} bytes")));
+            return Err(HttpError::new(40041, format!("the output may have at most {MAX_TEXT} bytes")));
         };
-        result.map_err(|error| problem(40045, &error))?;
+        result.map_err(|error| template_error(40045, &error))?;
         Ok(String::from_utf8_lossy(&buffer[..length]).into_owned())
     }
 }
 
 /// Takes `bytes` from the budget, or fails if it has fewer.
 pub fn charge(bytes: usize) -> Result<(), FuncError> {
-    let left = BUDGET.get().checked_sub(bytes);
-    BUDGET.set(left.ok_or_else(|| FuncError::Generic("the template uses too much memory".to_owned()))?);
+    let remaining = BUDGET.get().checked_sub(bytes);
+    BUDGET.set(remaining.ok_or_else(|| FuncError::Generic("the template uses too much memory".to_owned()))?);
     Ok(())
 }
 
@@ -88,13 +88,13 @@ pub fn check_deadline() -> Result<(), FuncError> {
 }
 
 /// Estimates the bytes of a copy of `value`.
-pub fn weight(value: &Value) -> usize {
+pub fn estimated_size(value: &Value) -> usize {
     let heap = match value {
         Value::String(text) => text.len(),
-        Value::Array(items) => items.iter().map(weight).sum(),
+        Value::Array(items) => items.iter().map(estimated_size).sum(),
         // A hash table is up to half empty, and has at least four slots.
         Value::Map(map) => {
-            map.iter().map(|(key, item)| 2 * size_of::<Value>() + key.len() + weight(item)).sum()
+            map.iter().map(|(key, item)| 2 * size_of::<Value>() + key.len() + estimated_size(item)).sum()
         }
         _ => 0,
     };
@@ -103,20 +103,20 @@ pub fn weight(value: &Value) -> usize {
 
 fn meter(args: &[Value]) -> Result<Value, FuncError> {
     let [value] = args else { return Err(FuncError::ExactlyXArgs(METER.to_owned(), 1)) };
-    charge(weight(value))?;
+    charge(estimated_size(value))?;
     Ok(value.clone())
 }
 
-fn problem(code: u32, error: &impl ToString) -> Problem {
+fn template_error(code: u32, error: &impl ToString) -> HttpError {
     let mut message = error.to_string();
     if message.len() > MAX_ERROR {
         message.replace_range(message.floor_char_boundary(MAX_ERROR).., "…");
     }
-    Problem::new(code, message)
+    HttpError::new(code, message)
 }
 
 /// Wraps each use of the dot, a field or a variable in a call of [`METER`]. Refuses deep nesting, and recursion as ntfy does.
-fn instrument(mut rest: &str) -> Result<String, Problem> {
+fn instrument(mut rest: &str) -> Result<String, HttpError> {
     let mut out = String::new();
     // The depth outside of each open block or parenthesis.
     let (mut depth, mut outer) = (0, Vec::new());
@@ -131,13 +131,13 @@ fn instrument(mut rest: &str) -> Result<String, Problem> {
             match token {
                 // Each assignment copies its value without a charge.
                 "=" if has_parenthesis => {
-                    return Err(Problem::new(
+                    return Err(HttpError::new(
                         40043,
                         "assign a variable at the start of an action, not in parentheses",
                     ));
                 }
                 "define" | "template" | "block" | "call" => {
-                    return Err(Problem::new(40044, format!("{token} is not allowed")));
+                    return Err(HttpError::new(40044, format!("{token} is not allowed")));
                 }
                 // The `end` of the enclosing block also ends an `else if`.
                 "if" | "with" if out.trim_end().strip_suffix("else").is_some_and(starts_action) => depth += 1,
@@ -149,10 +149,10 @@ fn instrument(mut rest: &str) -> Result<String, Problem> {
                 _ => {}
             }
             if depth > MAX_DEPTH {
-                return Err(Problem::new(40043, format!("it may be nested at most {MAX_DEPTH} levels deep")));
+                return Err(HttpError::new(40043, format!("it may be nested at most {MAX_DEPTH} levels deep")));
             }
 
-            let is_declared = || [":=", "=", ","].iter().any(|sign| after.trim_start().starts_with(sign));
+            let is_declared = || [":=", "=", ","].iter().any(|operator| after.trim_start().starts_with(operator));
             let is_reference = match token.as_bytes() {
                 [b'$', ..] => !is_declared(),
                 [b'.', b'0'..=b'9', ..] => false,
@@ -164,7 +164,7 @@ fn instrument(mut rest: &str) -> Result<String, Problem> {
                 out.extend(["(", METER, " ", token, ")"]);
             } else if token.starts_with(['"', '\'', '`']) {
                 let literal =
-                    requote(token).ok_or_else(|| Problem::new(40043, "a quoted literal is malformed"))?;
+                    requote(token).ok_or_else(|| HttpError::new(40043, "a quoted literal is malformed"))?;
                 out.push_str(&literal);
             } else {
                 out.push_str(if token.starts_with("/*") { "/**/" } else { token });
@@ -202,7 +202,7 @@ fn unescape(mut rest: &str) -> Option<String> {
             'n' => ('\n'.into(), 1),
             'r' => ('\r'.into(), 1),
             't' => ('\t'.into(), 1),
-            same @ ('\\' | '"' | '\'') => (same.into(), 1),
+            literal @ ('\\' | '"' | '\'') => (literal.into(), 1),
             'x' => (hex(2)?, 3),
             'u' => (hex(4)?, 5),
             'U' => (hex(8)?, 9),
@@ -253,13 +253,13 @@ mod tests {
     use proptest::prelude::*;
     use serde_json::json;
 
-    fn render(source: &str) -> Result<String, Problem> {
+    fn render(source: &str) -> Result<String, HttpError> {
         Sandbox::new(json!({"a": {"b": "x"}, "list": [1, 2], "big": "y".repeat(1 << 20)})).render(source)
     }
 
     #[test]
-    fn instrumentation_does_not_change_the_result() {
-        for (source, wanted) in [
+    fn instrumentation_preserves_output() {
+        for (source, expected) in [
             ("{{.a.b}} . $ {{$.a.b}}{{(.a).b}}", "x . $ xx"),
             (r#"{{"}} .a \" $"}}{{`\`}}{{'"'}}{{.a.b}}"#, r#"}} .a " $\34x"#),
             (r#"{{"\\"}}{{"\\\"\u00fc!\xc3\xa9\n"}}"#, "\\\\\"ü!é\n"),
@@ -267,12 +267,12 @@ mod tests {
             ("{{$n := 0}}{{range $i, $v := .list}}{{$n = add $n $v $i}}{{end}}{{$n}}", "4"),
             ("{{if .none}}1{{else if .a}}{{with .a}}{{.b | upper}}{{end}}{{end}}", "X"),
         ] {
-            assert_eq!(render(source).as_deref(), Ok(wanted), "{source}");
+            assert_eq!(render(source).as_deref(), Ok(expected), "{source}");
         }
     }
 
     #[test]
-    fn copies_are_charged_to_the_budget() {
+    fn copies_are_charged_to_budget() {
         for source in [
             format!("{{{{eq {}}}}}", ". ".repeat(100)),
             "{{$copy := $.big}}".repeat(100),
@@ -286,8 +286,8 @@ mod tests {
             r#"{{regexReplaceAllLiteral "y" (trunc 100 .big) .big}}"#.to_owned(),
             r#"{{regexReplaceAll "y+" (trunc 99999 .big) (repeat 999 "$0")}}"#.to_owned(),
         ] {
-            let problem = render(&source).expect_err(&source);
-            assert!(problem.message.contains("too much memory"), "{source:.40}: {problem:?}");
+            let error = render(&source).expect_err(&source);
+            assert!(error.message.contains("too much memory"), "{source:.40}: {error:?}");
         }
     }
 
@@ -320,7 +320,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_template_panics(source in r#"(\{\{|\}\}|if |end|else |range |/\*|\*/|[-.$a1xué"'`\\()|:=, ]){0,20}"#) {
+        fn rendering_never_panics(source in r#"(\{\{|\}\}|if |end|else |range |/\*|\*/|[-.$a1xué"'`\\()|:=, ]){0,20}"#) {
             let _ = Sandbox::new(json!({"a": [1]})).render(&format!("{{{{{source}"));
         }
     }

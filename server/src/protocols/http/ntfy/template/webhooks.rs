@@ -9,7 +9,7 @@ const MAX_MESSAGE: usize = 4000;
 /// Bytes of one alert in a group, so that a long one does not displace the others.
 const MAX_ALERT: usize = 1500;
 /// Bytes that are reserved for a note on what was left out.
-const NOTE: usize = 64;
+const TRUNCATION_NOTE_BYTES: usize = 64;
 /// Commits of a push that are listed.
 const MAX_COMMITS: usize = 10;
 
@@ -42,20 +42,20 @@ pub fn alertmanager(json: &Value) -> Fields {
         (false, _) if resolved == 0 => format!("🚨 {total} alerts"),
         (false, _) => format!("🚨 {} firing, {resolved} resolved", total - resolved),
     };
-    fields(&format!("{state}: {}", names.join(", ")), &alert_group(json), text(&json["externalURL"]))
+    build_fields(&format!("{state}: {}", names.join(", ")), &format_alerts(json), text(&json["externalURL"]))
 }
 
 /// Formats a notification of Grafana, from unified or legacy alerting.
 pub fn grafana(json: &Value) -> Fields {
-    let sign = if is_resolved(json) || json["state"] == "ok" { "✅" } else { "🚨" };
+    let emoji = if is_resolved(json) || json["state"] == "ok" { "✅" } else { "🚨" };
     // Grafana's own text lists every alert at length. If that is too long, the compact list names more of them.
-    let (own, has_alerts) = (text(&json["message"]), !list(&json["alerts"]).is_empty());
-    let is_complete = (1..=MAX_MESSAGE).contains(&own.len()) && truncated_alerts(json) == 0;
-    let message = if has_alerts && !is_complete { alert_group(json) } else { own.to_owned() };
+    let (original, has_alerts) = (text(&json["message"]), !list(&json["alerts"]).is_empty());
+    let is_complete = (1..=MAX_MESSAGE).contains(&original.len()) && truncated_alerts(json) == 0;
+    let message = if has_alerts && !is_complete { format_alerts(json) } else { original.to_owned() };
 
     let alert = &json["alerts"][0];
-    let click = first([&alert["panelURL"], &alert["generatorURL"], &json["ruleUrl"], &json["externalURL"]]);
-    fields(&format!("{sign} {}", text(&json["title"])), &message, click)
+    let click = first_non_empty([&alert["panelURL"], &alert["generatorURL"], &json["ruleUrl"], &json["externalURL"]]);
+    build_fields(&format!("{emoji} {}", text(&json["title"])), &message, click)
 }
 
 /// Formats an event of GitHub. `event` is the header `X-GitHub-Event`.
@@ -66,20 +66,20 @@ pub fn github(json: &Value, event: Option<&str>) -> Fields {
     let (key, noun) = SUBJECTS.into_iter().find(|(key, _)| json[key].is_object()).unwrap_or_default();
     let subject = &json[key];
 
-    let mut details = first([&comment["body"], &review["body"]]).to_owned();
-    let what = match event.unwrap_or_default() {
+    let mut details = first_non_empty([&comment["body"], &review["body"]]).to_owned();
+    let summary = match event.unwrap_or_default() {
         _ if subject.is_object() => {
             if details.is_empty() && ["opened", "published", "created"].contains(&action) {
                 details = text(&subject["body"]).to_owned();
             }
-            github_change(json, subject, noun)
+            describe_github_action(json, subject, noun)
         }
         _ if json["commits"].is_array() && json["deleted"] == true => format!("deleted {reference}"),
         _ if json["commits"].is_array() => {
             let commits = list(&json["commits"]);
-            details = commit_list(commits);
+            details = format_commits(commits);
             let verb = if json["forced"] == true { "force-pushed" } else { "pushed" };
-            format!("{verb} {} to {reference}", count(commits.len(), "commit"))
+            format!("{verb} {} to {reference}", pluralize(commits.len(), "commit"))
         }
         _ if json.get("starred_at").is_some() && action == "deleted" => "removed their star".to_owned(),
         _ if json.get("starred_at").is_some() => "starred the repository".to_owned(),
@@ -90,19 +90,19 @@ pub fn github(json: &Value, event: Option<&str>) -> Fields {
         event @ ("create" | "delete") => format!("{event}d the {} {reference}", text(&json["ref_type"])),
         event => {
             let event = if event.is_empty() { "unknown" } else { event };
-            let state = first([&json["deployment_status"]["state"], &json["state"], &json["action"]]);
+            let state = first_non_empty([&json["deployment_status"]["state"], &json["state"], &json["action"]]);
             format!("caused the event {} {state}", event.replace('_', " "))
         }
     };
 
-    let message = format!("{} {}\n{details}", text(&json["sender"]["login"]), what.trim_end());
+    let message = format!("{} {}\n{details}", text(&json["sender"]["login"]), summary.trim_end());
     let pages = [comment, review, subject].map(|object| &object["html_url"]);
-    let click = first(pages.into_iter().chain([&json["compare"], &repository["html_url"]]));
-    fields(first([&repository["full_name"], &json["organization"]["login"]]), &message, click)
+    let click = first_non_empty(pages.into_iter().chain([&json["compare"], &repository["html_url"]]));
+    build_fields(first_non_empty([&repository["full_name"], &json["organization"]["login"]]), &message, click)
 }
 
 /// Describes what the sender did to a subject, such as `merged the pull request #7 Faster`.
-fn github_change(json: &Value, subject: &Value, noun: &str) -> String {
+fn describe_github_action(json: &Value, subject: &Value, noun: &str) -> String {
     let action = text(&json["action"]);
     let verb = match (action, text(&json["review"]["state"])) {
         ("created" | "", _) if json["comment"].is_object() => "commented on".to_owned(),
@@ -118,23 +118,23 @@ fn github_change(json: &Value, subject: &Value, noun: &str) -> String {
     };
     let number = subject["number"].as_u64().map(|number| format!("#{number} ")).unwrap_or_default();
     let advisory = &subject["security_advisory"]["summary"];
-    let name = first([&subject["title"], &subject["name"], &subject["tag_name"], advisory]);
+    let name = first_non_empty([&subject["title"], &subject["name"], &subject["tag_name"], advisory]);
     let result = subject["conclusion"].as_str().map(|result| format!(": {result}")).unwrap_or_default();
     format!("{verb} the {noun} {number}{name}{result}")
 }
 
-fn commit_list(commits: &[Value]) -> String {
+fn format_commits(commits: &[Value]) -> String {
     let line =
         |commit: &Value| format!("- {}\n", text(&commit["message"]).lines().next().unwrap_or_default());
     let mut out: String = commits.iter().take(MAX_COMMITS).map(line).collect();
     if commits.len() > MAX_COMMITS {
-        out += &format!("… and {}", count(commits.len() - MAX_COMMITS, "more commit"));
+        out += &format!("… and {}", pluralize(commits.len() - MAX_COMMITS, "more commit"));
     }
     out
 }
 
 /// Lists the alerts of a group, the firing ones first, and counts those that do not fit.
-fn alert_group(json: &Value) -> String {
+fn format_alerts(json: &Value) -> String {
     let mut alerts: Vec<&Value> = list(&json["alerts"]).iter().collect();
     alerts.sort_by_key(|alert| is_resolved(alert));
 
@@ -148,17 +148,17 @@ fn alert_group(json: &Value) -> String {
             if is_resolved(alert) && !is_resolved(json) {
                 lines.push("✅ Resolved:".to_owned());
             }
-            let main = ["summary", "description"];
-            lines.extend(main.iter().filter_map(|key| heading.1[key].as_str()).map(str::to_owned));
-            lines.extend(pairs(heading.1).filter(|(key, _)| !main.contains(key)).map(|(_, line)| line));
+            let leading_keys = ["summary", "description"];
+            lines.extend(leading_keys.iter().filter_map(|key| heading.1[key].as_str()).map(str::to_owned));
+            lines.extend(pairs(heading.1).filter(|(key, _)| !leading_keys.contains(key)).map(|(_, line)| line));
         }
         // The labels identify the alert, so long annotations must not displace them.
         let annotations =
-            shorten(&lines.iter().map(|line| format!("{line}\n")).collect::<String>(), MAX_ALERT);
+            truncate(&lines.iter().map(|line| format!("{line}\n")).collect::<String>(), MAX_ALERT);
         let labels = pairs(&alert["labels"]).map(|(_, pair)| pair).collect::<Vec<_>>().join(", ");
         let separator = if annotations.is_empty() || annotations.ends_with('\n') { "" } else { "\n" };
-        let entry = format!("{annotations}{separator}{}\n", shorten(&labels, MAX_ALERT));
-        if out.len() + entry.len() > MAX_MESSAGE - NOTE {
+        let entry = format!("{annotations}{separator}{}\n", truncate(&labels, MAX_ALERT));
+        if out.len() + entry.len() > MAX_MESSAGE - TRUNCATION_NOTE_BYTES {
             break;
         }
         out += &entry;
@@ -167,29 +167,29 @@ fn alert_group(json: &Value) -> String {
 
     let omitted = (alerts.len() - shown).saturating_add(truncated_alerts(json));
     if omitted > 0 {
-        out += &format!("\n… and {}", count(omitted, "more alert"));
+        out += &format!("\n… and {}", pluralize(omitted, "more alert"));
     }
     out
 }
 
-fn fields(title: &str, message: &str, click: &str) -> Fields {
+fn build_fields(title: &str, message: &str, click: &str) -> Fields {
     Fields::from([
-        ("title", shorten(title.trim(), MAX_TITLE)),
-        ("message", shorten(message.trim(), MAX_MESSAGE)),
+        ("title", truncate(title.trim(), MAX_TITLE)),
+        ("message", truncate(message.trim(), MAX_MESSAGE)),
         ("click", click.to_owned()),
     ])
 }
 
 /// Cuts a text to at most `max` bytes, and notes how much is missing.
-fn shorten(text: &str, max: usize) -> String {
+fn truncate(text: &str, max: usize) -> String {
     if text.len() <= max {
         return text.to_owned();
     }
-    let (kept, cut) = text.split_at(text.floor_char_boundary(max - NOTE));
-    format!("{kept}… ({} more characters)", cut.chars().count())
+    let (head, omitted) = text.split_at(text.floor_char_boundary(max - TRUNCATION_NOTE_BYTES));
+    format!("{head}… ({} more characters)", omitted.chars().count())
 }
 
-fn count(number: usize, noun: &str) -> String {
+fn pluralize(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
@@ -219,7 +219,7 @@ fn list(value: &Value) -> &[Value] {
 }
 
 /// Returns the first string that is not empty.
-fn first<'a>(values: impl IntoIterator<Item = &'a Value>) -> &'a str {
+fn first_non_empty<'a>(values: impl IntoIterator<Item = &'a Value>) -> &'a str {
     values.into_iter().map(text).find(|text| !text.is_empty()).unwrap_or_default()
 }
 
@@ -234,14 +234,14 @@ mod tests {
     }
 
     #[test]
-    fn firing_alerts_come_first_and_share_their_annotations() {
+    fn firing_alerts_are_listed_first_with_shared_annotations() {
         let alerts = [alert(1, "resolved"), alert(2, "firing"), alert(3, "firing")];
         let fields = alertmanager(&json!({"status": "firing", "alerts": alerts}));
-        let about = "Too hot\n312 °C\nrunbook_url: https://r\nalertname: Hot, oven:";
+        let heading = "Too hot\n312 °C\nrunbook_url: https://r\nalertname: Hot, oven:";
         assert_eq!(fields["title"], "🚨 2 firing, 1 resolved: Hot");
         assert_eq!(
             fields["message"],
-            format!("{about} 2\nalertname: Hot, oven: 3\n\n✅ Resolved:\n{about} 1")
+            format!("{heading} 2\nalertname: Hot, oven: 3\n\n✅ Resolved:\n{heading} 1")
         );
     }
 
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_text_says_how_much_is_missing() {
+    fn truncated_text_reports_omitted_length() {
         let fields = grafana(&json!({"state": "ok", "title": "CPU", "message": "é".repeat(3000)}));
         assert_eq!(fields["title"], "✅ CPU");
         let missing = 3000 - fields["message"].matches('é').count();
@@ -272,9 +272,9 @@ mod tests {
     }
 
     #[test]
-    fn github_messages_name_the_event() {
+    fn github_messages_describe_event() {
         let pull = json!({"number": 7, "title": "Faster", "merged": true});
-        for (event, mut body, wanted) in [
+        for (event, mut body, expected) in [
             ("star", json!({"action": "created", "starred_at": "2026"}), "starred the repository"),
             ("star", json!({"action": "deleted", "starred_at": null}), "removed their star"),
             (
@@ -301,7 +301,7 @@ mod tests {
             ("deploy_key", json!({"action": "created"}), "caused the event deploy key created"),
         ] {
             body["sender"] = json!({"login": "ann"});
-            assert_eq!(github(&body, Some(event))["message"], format!("ann {wanted}"));
+            assert_eq!(github(&body, Some(event))["message"], format!("ann {expected}"));
         }
     }
 }

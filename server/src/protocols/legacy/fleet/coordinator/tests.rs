@@ -15,47 +15,47 @@ impl Fleet {
         Fleet { coordinator: Coordinator::new("alpha"), now }
     }
 
-    fn pass(&mut self, seconds: u64) {
+    fn advance(&mut self, seconds: u64) {
         self.now.instant += Duration::from_secs(seconds);
         self.now.unix_ms += seconds as i64 * 1000;
     }
 
-    fn verdict(&mut self, key: u64, line: &str) -> Verdict {
+    fn handle_line(&mut self, key: u64, line: &str) -> LineOutcome {
         let line = Line::parse(line.as_bytes()).expect("a line of the table");
-        let who = || Who { client: format!("anon-{key}"), addr: format!("127.0.0.1:{key}") };
-        self.coordinator.said(key, line, who, self.now)
+        let identity = || ClientIdentity { client: format!("anon-{key}"), addr: format!("127.0.0.1:{key}") };
+        self.coordinator.handle_line(key, line, identity, self.now)
     }
 
     /// Sends a line for a client. Returns what the coordinator sends, and to whom.
-    fn says(&mut self, key: u64, line: &str) -> Vec<(u64, String)> {
-        assert_eq!(self.verdict(key, line), Verdict::Taken, "{key} said {line}");
-        said(&self.effects())
+    fn send(&mut self, key: u64, line: &str) -> Vec<(u64, String)> {
+        assert_eq!(self.handle_line(key, line), LineOutcome::Accepted, "{key} said {line}");
+        sent_lines(&self.effects())
     }
 
     fn effects(&mut self) -> Vec<Effect> {
-        std::iter::from_fn(|| self.coordinator.next()).collect()
+        std::iter::from_fn(|| self.coordinator.poll_effect()).collect()
     }
 
-    fn gone(&mut self, key: u64) -> Vec<Effect> {
-        self.coordinator.gone(key, "connection reset", self.now);
+    fn disconnect(&mut self, key: u64) -> Vec<Effect> {
+        self.coordinator.handle_disconnect(key, "connection reset", self.now);
         self.effects()
     }
 }
 
-fn said(effects: &[Effect]) -> Vec<(u64, String)> {
-    let say = |effect: &Effect| match effect {
+fn sent_lines(effects: &[Effect]) -> Vec<(u64, String)> {
+    let as_line = |effect: &Effect| match effect {
         Effect::Send(key, line) => Some((*key, line.trim_end().to_owned())),
         _ => None,
     };
-    effects.iter().filter_map(say).collect()
+    effects.iter().filter_map(as_line).collect()
 }
 
-fn told(effects: &[Effect]) -> Vec<(String, Event)> {
-    let tell = |effect: &Effect| match effect {
+fn published_events(effects: &[Effect]) -> Vec<(String, Event)> {
+    let as_event = |effect: &Effect| match effect {
         Effect::Publish(_, channel, event) => Some((channel.clone(), event.clone())),
         _ => None,
     };
-    effects.iter().filter_map(tell).collect()
+    effects.iter().filter_map(as_event).collect()
 }
 
 fn report(effects: &[Effect]) -> Option<Report> {
@@ -66,18 +66,18 @@ fn report(effects: &[Effect]) -> Option<Report> {
 }
 
 #[test]
-fn a_client_runs_from_its_id_to_the_report() {
+fn completed_session_produces_report() {
     let mut fleet = Fleet::new();
-    assert_eq!(fleet.says(1, "get_cid"), [(1, "set_cid:100".to_owned())]);
-    assert_eq!(fleet.says(1, "file_stats:10:50"), []);
-    assert_eq!(fleet.says(1, "ready"), [(1, "run_tests".to_owned())]);
-    assert_eq!(fleet.says(1, "start"), []);
+    assert_eq!(fleet.send(1, "get_cid"), [(1, "set_cid:100".to_owned())]);
+    assert_eq!(fleet.send(1, "file_stats:10:50"), []);
+    assert_eq!(fleet.send(1, "ready"), [(1, "run_tests".to_owned())]);
+    assert_eq!(fleet.send(1, "start"), []);
     for line in ["hb", "send_stats:10:1", "file_roll", "send_stats:20:2", "hb", "file_roll"] {
-        fleet.pass(2);
-        assert_eq!(fleet.says(1, line), []);
+        fleet.advance(2);
+        assert_eq!(fleet.send(1, line), []);
     }
-    fleet.pass(3);
-    assert_eq!(fleet.verdict(1, "done"), Verdict::Done);
+    fleet.advance(3);
+    assert_eq!(fleet.handle_line(1, "done"), LineOutcome::Done);
     let effects = fleet.effects();
     let report = report(&effects).expect("the run has ended");
     assert_eq!(report.run, "alpha-20260501T093000Z");
@@ -87,37 +87,37 @@ fn a_client_runs_from_its_id_to_the_report() {
     assert_eq!((client.ran_s, client.files, client.heartbeats), (15.0, 2, 2));
     assert_eq!((client.cpu_percent, client.memory_percent), (Some(15.0), Some(1.5)));
     assert_eq!((client.file_mb, client.chunk_mb), (Some(50.0), Some(10.0)));
-    let channels: Vec<String> = told(&effects).into_iter().map(|(channel, _)| channel).collect();
+    let channels: Vec<String> = published_events(&effects).into_iter().map(|(channel, _)| channel).collect();
     assert_eq!(channels, ["fleet.alpha-20260501T093000Z.100", "fleet.alpha-20260501T093000Z.report"]);
-    assert_eq!(fleet.gone(1), [], "a client that is done has left already");
+    assert_eq!(fleet.disconnect(1), [], "a client that is done has left already");
 }
 
 #[test]
-fn the_sixth_client_waits_until_one_of_five_has_left() {
+fn sixth_client_is_queued_until_slot_frees() {
     let mut fleet = Fleet::new();
     for key in 1..=5 {
-        assert_eq!(fleet.says(key, "get_cid"), [(key, format!("set_cid:{}", 99 + key))]);
+        assert_eq!(fleet.send(key, "get_cid"), [(key, format!("set_cid:{}", 99 + key))]);
     }
     for key in 6..=8 {
-        assert_eq!(fleet.verdict(key, "get_cid"), Verdict::Taken);
+        assert_eq!(fleet.handle_line(key, "get_cid"), LineOutcome::Accepted);
         let effects = fleet.effects();
-        assert_eq!(said(&effects), []);
-        let waiting = Event::Waiting { client: format!("anon-{key}"), place: key as usize - 5 };
-        assert_eq!(told(&effects), [("fleet.alpha-20260501T093000Z.line".to_owned(), waiting)]);
+        assert_eq!(sent_lines(&effects), []);
+        let waiting = Event::Waiting { client: format!("anon-{key}"), position: key as usize - 5 };
+        assert_eq!(published_events(&effects), [("fleet.alpha-20260501T093000Z.line".to_owned(), waiting)]);
     }
-    assert!(matches!(fleet.verdict(6, "hb"), Verdict::Nonsense(_)), "it has no id yet");
-    assert_eq!(said(&fleet.gone(7)), [], "clients that leave the line are forgotten");
-    fleet.pass(4);
-    assert_eq!(fleet.verdict(2, "done"), Verdict::Done);
+    assert!(matches!(fleet.handle_line(6, "hb"), LineOutcome::Invalid(_)), "it has no id yet");
+    assert_eq!(sent_lines(&fleet.disconnect(7)), [], "clients that leave the line are forgotten");
+    fleet.advance(4);
+    assert_eq!(fleet.handle_line(2, "done"), LineOutcome::Done);
     let effects = fleet.effects();
-    assert_eq!(said(&effects), [(6, "set_cid:105".to_owned())]);
-    assert!(effects.contains(&Effect::Turn(6)));
-    assert!(told(&effects).iter().any(|(_, event)| matches!(event, Event::Joined { waited_s: 4.0, .. })));
-    assert_eq!(said(&fleet.gone(5)), [(8, "set_cid:106".to_owned())]);
+    assert_eq!(sent_lines(&effects), [(6, "set_cid:105".to_owned())]);
+    assert!(effects.contains(&Effect::Activate(6)));
+    assert!(published_events(&effects).iter().any(|(_, event)| matches!(event, Event::Joined { waited_s: 4.0, .. })));
+    assert_eq!(sent_lines(&fleet.disconnect(5)), [(8, "set_cid:106".to_owned())]);
     for key in [1, 3, 4, 6] {
-        assert_eq!(report(&fleet.gone(key)), None);
+        assert_eq!(report(&fleet.disconnect(key)), None);
     }
-    let report = report(&fleet.gone(8)).expect("the last client has left");
+    let report = report(&fleet.disconnect(8)).expect("the last client has left");
     assert_eq!(
         report.clients.iter().map(|client| client.id).collect::<Vec<_>>(),
         (100..107).collect::<Vec<_>>()
@@ -126,12 +126,12 @@ fn the_sixth_client_waits_until_one_of_five_has_left() {
 }
 
 #[test]
-fn a_client_that_leaves_without_done_is_aborted() {
+fn disconnect_without_done_aborts_client() {
     let mut fleet = Fleet::new();
-    fleet.says(1, "get_cid");
-    fleet.says(1, "start");
-    fleet.pass(3);
-    let report = report(&fleet.gone(1)).expect("a report");
+    fleet.send(1, "get_cid");
+    fleet.send(1, "start");
+    fleet.advance(3);
+    let report = report(&fleet.disconnect(1)).expect("a report");
     let client = &report.clients[0];
     assert_eq!(
         (client.status, client.reason.as_str(), client.ran_s),
@@ -141,55 +141,55 @@ fn a_client_that_leaves_without_done_is_aborted() {
 }
 
 #[test]
-fn lines_out_of_order_change_nothing() {
+fn out_of_order_lines_have_no_effect() {
     let mut fleet = Fleet::new();
     for line in ["ready", "start", "hb", "file_stats:1:2", "send_stats:1:1", "file_roll"] {
-        assert_eq!(fleet.verdict(1, line), Verdict::Nonsense("get_cid comes first"), "{line}");
+        assert_eq!(fleet.handle_line(1, line), LineOutcome::Invalid("get_cid comes first"), "{line}");
     }
-    assert_eq!(fleet.verdict(1, "done"), Verdict::Done, "a client may always leave");
+    assert_eq!(fleet.handle_line(1, "done"), LineOutcome::Done, "a client may always leave");
     assert_eq!(fleet.effects(), []);
-    assert_eq!(fleet.gone(1), [], "a client that never joined starts no run");
-    fleet.says(1, "get_cid");
+    assert_eq!(fleet.disconnect(1), [], "a client that never joined starts no run");
+    fleet.send(1, "get_cid");
     for line in ["get_cid", "send_stats:1:1", "file_roll"] {
-        assert!(matches!(fleet.verdict(1, line), Verdict::Nonsense(_)), "{line}");
+        assert!(matches!(fleet.handle_line(1, line), LineOutcome::Invalid(_)), "{line}");
     }
-    fleet.says(1, "ready");
-    assert!(matches!(fleet.verdict(1, "ready"), Verdict::Nonsense(_)));
-    fleet.says(1, "start");
+    fleet.send(1, "ready");
+    assert!(matches!(fleet.handle_line(1, "ready"), LineOutcome::Invalid(_)));
+    fleet.send(1, "start");
     for line in ["ready", "start"] {
-        assert!(matches!(fleet.verdict(1, line), Verdict::Nonsense(_)), "{line}");
+        assert!(matches!(fleet.handle_line(1, line), LineOutcome::Invalid(_)), "{line}");
     }
     assert_eq!(fleet.effects(), []);
-    fleet.coordinator.report_nonsense(1, "nope".into(), "unknown");
-    assert!(matches!(told(&fleet.effects())[0].1, Event::Nonsense { id: 100, .. }));
+    fleet.coordinator.report_invalid_line(1, "nope".into(), "unknown");
+    assert!(matches!(published_events(&fleet.effects())[0].1, Event::InvalidLine { id: 100, .. }));
 }
 
 #[test]
-fn each_run_begins_at_100_and_has_a_name_of_its_own() {
+fn runs_restart_ids_and_have_unique_names() {
     let mut fleet = Fleet::new();
     let mut names = BTreeSet::new();
     for _ in 0..3 {
-        assert_eq!(fleet.says(1, "get_cid"), [(1, "set_cid:100".to_owned())]);
-        names.insert(report(&fleet.gone(1)).expect("a report").run);
+        assert_eq!(fleet.send(1, "get_cid"), [(1, "set_cid:100".to_owned())]);
+        names.insert(report(&fleet.disconnect(1)).expect("a report").run);
     }
-    let wanted = ["alpha-20260501T093000Z", "alpha-20260501T093000Z-2", "alpha-20260501T093000Z-3"];
-    assert!(names.iter().eq(wanted), "{names:?}");
-    let mut odd = Coordinator::new("a.b[c]|d");
-    assert_eq!(odd.name_run(fleet.now), "a-b-c--d-20260501T093000Z");
+    let expected = ["alpha-20260501T093000Z", "alpha-20260501T093000Z-2", "alpha-20260501T093000Z-3"];
+    assert!(names.iter().eq(expected), "{names:?}");
+    let mut coordinator = Coordinator::new("a.b[c]|d");
+    assert_eq!(coordinator.next_run_name(fleet.now), "a-b-c--d-20260501T093000Z");
 }
 
 #[test]
-fn after_a_full_run_the_next_takes_the_waiting_clients() {
+fn queued_clients_start_next_run_after_full_run() {
     let mut fleet = Fleet::new();
-    fleet.says(0, "get_cid");
-    for key in 1..MAX_OF_A_RUN {
-        fleet.says(key, "get_cid");
-        fleet.gone(key);
+    fleet.send(0, "get_cid");
+    for key in 1..MAX_CLIENTS_PER_RUN {
+        fleet.send(key, "get_cid");
+        fleet.disconnect(key);
     }
-    assert_eq!(fleet.says(5000, "get_cid"), [], "the run is full, though only one is active");
-    let effects = fleet.gone(0);
-    assert_eq!(report(&effects).expect("a report").clients.len() as u64, MAX_OF_A_RUN);
-    assert_eq!(said(&effects), [(5000, "set_cid:100".to_owned())]);
+    assert_eq!(fleet.send(5000, "get_cid"), [], "the run is full, though only one is active");
+    let effects = fleet.disconnect(0);
+    assert_eq!(report(&effects).expect("a report").clients.len() as u64, MAX_CLIENTS_PER_RUN);
+    assert_eq!(sent_lines(&effects), [(5000, "set_cid:100".to_owned())]);
     let json = report(&effects).map(|report| report.to_json().len()).expect("a report");
     assert!(json < 256 << 10, "a full report has {json} bytes");
 }
@@ -204,11 +204,11 @@ proptest! {
     fn every_run_ends(steps in proptest::collection::vec((0..9_u64, 0..9_usize), 0..200)) {
         let mut fleet = Fleet::new();
         let (mut reports, mut ids) = (Vec::new(), Vec::new());
-        let everyone_leaves = (0..9_u64).map(|key| (key, LINES.len()));
-        for (key, line) in steps.into_iter().chain(everyone_leaves) {
+        let disconnect_all = (0..9_u64).map(|key| (key, LINES.len()));
+        for (key, line) in steps.into_iter().chain(disconnect_all) {
             match LINES.get(line) {
-                Some(line) => drop(fleet.verdict(key, line)),
-                None => fleet.coordinator.gone(key, "gone", fleet.now),
+                Some(line) => drop(fleet.handle_line(key, line)),
+                None => fleet.coordinator.handle_disconnect(key, "gone", fleet.now),
             }
             for effect in fleet.effects() {
                 match effect {
@@ -226,10 +226,10 @@ proptest! {
             }
             let active = fleet.coordinator.run.as_ref().map_or(0, |run| run.active.len());
             prop_assert!(active <= MAX_ACTIVE);
-            prop_assert!(active == MAX_ACTIVE || fleet.coordinator.line.is_empty());
+            prop_assert!(active == MAX_ACTIVE || fleet.coordinator.queue.is_empty());
             prop_assert_eq!(active == 0, fleet.coordinator.run.is_none());
         }
-        prop_assert!(fleet.coordinator.run.is_none() && fleet.coordinator.line.is_empty() && ids.is_empty());
+        prop_assert!(fleet.coordinator.run.is_none() && fleet.coordinator.queue.is_empty() && ids.is_empty());
         prop_assert_eq!(reports.iter().collect::<BTreeSet<_>>().len(), reports.len());
     }
 }

@@ -1,13 +1,13 @@
 //! Adds what arrives from the hub to the right conversation, and decides whether to ring.
 
-use super::super::config::Bell;
-use super::super::conversation::Kind;
-use super::super::entry::{millis, payload, Said, What};
+use super::super::config::BellPolicy;
+use super::super::conversation::ConversationKind;
+use super::super::entry::{parse_timestamp, text_payload, ChatMessage, EntryKind};
 use super::super::mention;
-use super::{App, Me, Question};
+use super::{App, Identity, Query};
 use crate::show;
 use crate::style::Style;
-use crate::terminal::inbox::{Arrival, Asked};
+use crate::terminal::inbox::{Incoming, ServiceRequest};
 use hubbub_client::{Event, Gap, Message};
 use hubbub_shared::encoding::json as wire;
 use hubbub_shared::event::Direct;
@@ -16,227 +16,227 @@ use serde_json::value::RawValue;
 
 /// After a key press the user is assumed to look at the screen for this long, in milliseconds. A guess.
 /// Terminals that report focus are asked, too.
-const LOOKS: i64 = 10_000;
+const ATTENTION_WINDOW_MS: i64 = 10_000;
 
 /// How important a message is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Weight {
+enum Urgency {
     Low,
-    Plain,
+    Normal,
     Mention,
 }
 
 impl App {
     /// Processes one arrival.
-    pub fn arrived(&mut self, arrival: Arrival) {
-        match arrival {
-            Arrival::Message(message) => self.heard(message),
-            Arrival::Gap(gap) => self.missed(&gap),
-            Arrival::Event(event) => self.happened(event),
-            Arrival::Asked(asked) => self.was_asked(&asked),
-            Arrival::Parted(pattern) => {
-                let words =
+    pub fn handle_incoming(&mut self, incoming: Incoming) {
+        match incoming {
+            Incoming::Message(message) => self.handle_message(message),
+            Incoming::Gap(gap) => self.handle_gap(&gap),
+            Incoming::Event(event) => self.handle_event(event),
+            Incoming::Request(request) => self.handle_request(&request),
+            Incoming::Unsubscribed(pattern) => {
+                let text =
                     format!("{pattern} is no longer subscribed: the hub refused it; /join tries again");
                 let now = self.now;
-                self.everywhere_seen(|c| {
-                    c.scrollback.push(now, What::Error(words.as_str().into()));
+                self.update_hub_and_active(|c| {
+                    c.scrollback.push(now, EntryKind::Error(text.as_str().into()));
                 });
             }
-            Arrival::Ended => self.ended = true,
+            Incoming::Closed => self.closed = true,
         }
     }
 
-    fn heard(&mut self, message: Message) {
-        let Some(index) = self.channel(&message.channel) else { return };
-        self.heard = index;
-        let at = millis(&message.at);
-        let wild = self.conversations[index].name() != message.channel;
-        let channel = wild.then(|| message.channel.as_str().into());
-        let said = Said { channel, ..self.said(message) };
-        let own = said.own;
-        let weight = match said.priority {
-            _ if said.mention => Weight::Mention,
-            ..DEFAULT_PRIORITY => Weight::Low,
-            _ => Weight::Plain,
+    fn handle_message(&mut self, message: Message) {
+        let Some(index) = self.find_channel(&message.channel) else { return };
+        self.last_channel_index = index;
+        let timestamp = parse_timestamp(&message.at);
+        let is_wildcard = self.conversations[index].name() != message.channel;
+        let channel = is_wildcard.then(|| message.channel.as_str().into());
+        let message = ChatMessage { channel, ..self.prepare_message(message) };
+        let own = message.own;
+        let urgency = match message.priority {
+            _ if message.mention => Urgency::Mention,
+            ..DEFAULT_PRIORITY => Urgency::Low,
+            _ => Urgency::Normal,
         };
-        let seen = self.is_seen(index);
-        self.conversations[index].said(at, said, seen);
+        let is_visible = self.is_visible(index);
+        self.conversations[index].push_message(timestamp, message, is_visible);
         if !own {
-            self.notify(index, weight);
+            self.notify(index, urgency);
         }
     }
 
     /// A channel's message as it is shown.
-    pub(super) fn said(&self, message: Message) -> Said {
+    pub(super) fn prepare_message(&self, message: Message) -> ChatMessage {
         let own = self.is_own(&message);
-        let said = Said::of(message);
-        let is_mention = |said: &Said| {
-            said.priority > DEFAULT_PRIORITY
-                || self.is_mention(said.data.get())
-                || (!said.before.is_empty() && self.is_mention(payload(&said.before).get()))
+        let message = ChatMessage::from_message(message);
+        let is_mention = |message: &ChatMessage| {
+            message.priority > DEFAULT_PRIORITY
+                || self.is_mention(message.data.get())
+                || (!message.prefix.is_empty() && self.is_mention(text_payload(&message.prefix).get()))
         };
-        Said { own, mention: !own && is_mention(&said), ..said }
+        ChatMessage { own, mention: !own && is_mention(&message), ..message }
     }
 
     /// Whether a payload mentions the user or contains a highlighted word.
     fn is_mention(&self, raw: &str) -> bool {
-        mention::names(raw, std::slice::from_ref(&self.me.name))
-            || (!self.config.highlight.is_empty() && mention::names(raw, &self.config.highlight))
+        mention::mentions_any(raw, std::slice::from_ref(&self.identity.name))
+            || (!self.config.highlight.is_empty() && mention::mentions_any(raw, &self.config.highlight))
     }
 
-    fn missed(&mut self, gap: &Gap) {
-        let index = self.channel(&gap.channel).unwrap_or(0);
+    fn handle_gap(&mut self, gap: &Gap) {
+        let index = self.find_channel(&gap.channel).unwrap_or(0);
         let now = self.now;
         if index == 0 {
-            return self.conversations[0].notice(now, show::gap(gap));
+            return self.conversations[0].push_notice(now, show::gap(gap));
         }
-        self.conversations[index].missed(now, format!("{} missed", show::count(gap.missed, "message")));
+        self.conversations[index].push_gap(now, format!("{} missed", show::pluralize(gap.missed, "message")));
     }
 
-    fn direct(&mut self, direct: Direct) {
+    fn handle_direct(&mut self, direct: Direct) {
         // An origin is the server's name, a dash and six hex digits.
         let server = direct.origin.rsplit_once('-').map(|(server, _)| server.to_owned());
-        let at = millis(&direct.at);
-        let Some(index) = self.person_who_wrote(&direct.from, server.as_deref()) else {
-            let text = wire::string(direct.data.get()).unwrap_or(direct.data.get().into());
+        let timestamp = parse_timestamp(&direct.at);
+        let Some(index) = self.direct_for_sender(&direct.from, server.as_deref()) else {
+            let text = wire::parse_string(direct.data.get()).unwrap_or(direct.data.get().into());
             let from = server.map(|server| format!("{}@{server}", direct.from)).unwrap_or(direct.from);
-            self.conversations[0].notice(at, format!("{from} writes: {text}"));
-            return self.count_among_the_hubs();
+            self.conversations[0].push_notice(timestamp, format!("{from} writes: {text}"));
+            return self.notify_hub_conversation();
         };
-        let said = Said { mention: true, ..Said::new(direct.from, direct.data) };
-        let seen = self.is_seen(index);
-        self.conversations[index].said(at, said, seen);
-        self.notify(index, Weight::Mention);
+        let message = ChatMessage { mention: true, ..ChatMessage::new(direct.from, direct.data) };
+        let is_visible = self.is_visible(index);
+        self.conversations[index].push_message(timestamp, message, is_visible);
+        self.notify(index, Urgency::Mention);
     }
 
-    fn count_among_the_hubs(&mut self) {
-        if self.current != 0 {
+    fn notify_hub_conversation(&mut self) {
+        if self.active_index != 0 {
             self.conversations[0].unread += 1;
             self.conversations[0].mentions += 1;
         }
-        self.notify(0, Weight::Mention);
+        self.notify(0, Urgency::Mention);
     }
 
     /// Whether the user sees new messages of a conversation.
-    fn is_seen(&self, index: usize) -> bool {
-        index == self.current && self.focused && self.here().place.follows()
+    fn is_visible(&self, index: usize) -> bool {
+        index == self.active_index && self.focused && self.active().scroll.is_following()
     }
 
     /// Shows a direct message that the user sent. The hub does not echo it.
-    pub(super) fn told(&mut self, to: &str, data: Box<RawValue>) {
-        let (index, now, from) = (self.open_person(to), self.now, self.me.name.clone());
-        self.conversations[index].kept = true;
-        self.conversations[index].said(now, Said { own: true, ..Said::new(from, data) }, true);
-        if index != self.current {
+    pub(super) fn push_sent_direct(&mut self, to: &str, data: Box<RawValue>) {
+        let (index, now, from) = (self.open_direct(to), self.now, self.identity.name.clone());
+        self.conversations[index].pinned = true;
+        self.conversations[index].push_message(now, ChatMessage { own: true, ..ChatMessage::new(from, data) }, true);
+        if index != self.active_index {
             self.flash(format!("said to {to}"));
         }
     }
 
-    fn was_asked(&mut self, asked: &Asked) {
-        let text = wire::string(asked.data.get()).unwrap_or(asked.data.get().into());
-        let words = format!(
+    fn handle_request(&mut self, request: &ServiceRequest) {
+        let text = wire::parse_string(request.data.get()).unwrap_or(request.data.get().into());
+        let notice = format!(
             "{} asks {}: {text}\nanswer with /respond {} TEXT",
-            asked.from, asked.service, asked.request_id
+            request.from, request.service, request.request_id
         );
         let now = self.now;
-        self.conversations[0].notice(now, words);
-        self.count_among_the_hubs();
+        self.conversations[0].push_notice(now, notice);
+        self.notify_hub_conversation();
     }
 
-    fn happened(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Direct(direct) => return self.direct(direct),
+            Event::Direct(direct) => return self.handle_direct(direct),
             // The gap is shown in its channel.
             Event::Gap(_) => return,
-            Event::Refused(refusal) => {
+            Event::Rejected(error) => {
                 let now = self.now;
-                return self.everywhere_seen(|c| {
-                    c.scrollback.push(now, What::Error(refusal.to_string().into()));
+                return self.update_hub_and_active(|c| {
+                    c.scrollback.push(now, EntryKind::Error(error.to_string().into()));
                 });
             }
             Event::Disconnected { .. } => {
-                self.link.lost_at = Some(self.link.lost_at.unwrap_or(self.now));
-                self.ask_nothing();
+                self.connection.lost_at = Some(self.connection.lost_at.unwrap_or(self.now));
+                self.cancel_queries();
             }
             // A server may have left.
             Event::Notice(ref notice) => {
-                self.asked.servers = 0;
+                self.poll_times.servers = 0;
                 if notice.code == "access" {
                     // The conversation in which it stands may be closed with it.
                     self.flash(notice.message.clone());
                 }
             }
-            Event::Reconnected { .. } => self.came_back(),
+            Event::Reconnected { .. } => self.handle_reconnect(),
             _ => {}
         }
-        if let Some(words) = show::event(&event, Style::PLAIN) {
-            let (now, words) = (self.now, words.trim_start_matches("* ").to_owned());
-            self.everywhere_seen(|conversation| conversation.notice(now, words.clone()));
+        if let Some(text) = show::event(&event, Style::PLAIN) {
+            let (now, text) = (self.now, text.trim_start_matches("* ").to_owned());
+            self.update_hub_and_active(|conversation| conversation.push_notice(now, text.clone()));
         }
     }
 
     /// Adds something to the hub's conversation and the current one.
-    fn everywhere_seen(&mut self, mut tell: impl FnMut(&mut super::Conversation)) {
-        tell(&mut self.conversations[0]);
-        if self.current != 0 {
-            tell(&mut self.conversations[self.current]);
+    fn update_hub_and_active(&mut self, mut update: impl FnMut(&mut super::Conversation)) {
+        update(&mut self.conversations[0]);
+        if self.active_index != 0 {
+            update(&mut self.conversations[self.active_index]);
         }
     }
 
     /// The connection is back. What was said in channels meanwhile has come already.
-    fn came_back(&mut self) {
-        let lost_at = self.link.lost_at.take().unwrap_or(self.now);
+    fn handle_reconnect(&mut self) {
+        let lost_at = self.connection.lost_at.take().unwrap_or(self.now);
         let now = self.now;
         let seconds = (now - lost_at) as f64 / 1000.0;
         // The hub keeps no direct messages.
-        let is_direct = |c: &&mut super::Conversation| matches!(c.kind, Kind::Person(_) | Kind::Anonymous);
+        let is_direct = |c: &&mut super::Conversation| matches!(c.kind, ConversationKind::Direct(_) | ConversationKind::Anonymous);
         for conversation in self.conversations.iter_mut().filter(is_direct) {
-            conversation.missed(now, format!("no connection for {seconds:.1} s, what was written is lost"));
+            conversation.push_gap(now, format!("no connection for {seconds:.1} s, what was written is lost"));
         }
-        self.topics_changed();
-        self.asked = super::asking::Asked::default();
+        self.invalidate_topics();
+        self.poll_times = super::asking::PollTimes::default();
         if let Some(away) = &self.away {
-            let words = away.words.clone();
-            self.ask(Question::Welcome(words));
+            let text = away.text.clone();
+            self.send_query(Query::SetWelcome(text));
         }
     }
 
     /// Sets the user's name and server.
-    pub fn is(&mut self, me: Me) {
-        if me.origin != self.me.origin {
-            self.left = std::mem::take(&mut self.me.origin);
+    pub fn set_identity(&mut self, identity: Identity) {
+        if identity.origin != self.identity.origin {
+            self.previous_origin = std::mem::take(&mut self.identity.origin);
         }
-        self.me = me;
+        self.identity = identity;
     }
 
     /// Whether the user wrote a message here. One that the last server took may come late.
     pub(super) fn is_own(&self, message: &Message) -> bool {
-        message.from == self.me.name && (message.origin == self.me.origin || message.origin == self.left)
+        message.from == self.identity.name && (message.origin == self.identity.origin || message.origin == self.previous_origin)
     }
 
-    fn notify(&mut self, index: usize, weight: Weight) {
+    fn notify(&mut self, index: usize, urgency: Urgency) {
         if self.conversations[index].muted {
             return;
         }
-        let here = index == self.current && self.here().place.follows();
-        let looks = here && self.focused && self.now - self.pressed_at < LOOKS;
-        let rings = match self.config.bell {
-            Bell::All => weight != Weight::Low,
-            Bell::Mentions => weight == Weight::Mention,
-            Bell::Never => false,
+        let is_active = index == self.active_index && self.active().scroll.is_following();
+        let is_watching = is_active && self.focused && self.now - self.last_input_at < ATTENTION_WINDOW_MS;
+        let should_ring = match self.config.bell {
+            BellPolicy::All => urgency != Urgency::Low,
+            BellPolicy::Mentions => urgency == Urgency::Mention,
+            BellPolicy::Never => false,
         };
-        if rings && !looks {
-            self.ring();
+        if should_ring && !is_watching {
+            self.ring_bell();
         }
     }
 
     /// The terminal has gained or lost the focus.
-    pub fn focus(&mut self, focused: bool) {
+    pub fn set_focused(&mut self, focused: bool) {
         self.focused = focused;
         if focused {
-            self.pressed_at = self.now;
-            if self.here().place.follows() {
-                self.here_mut().look();
+            self.last_input_at = self.now;
+            if self.active().scroll.is_following() {
+                self.active_mut().mark_read();
             }
         }
     }

@@ -1,42 +1,42 @@
 //! Questions that the terminal asks by itself: people, topics, history, the round trip, the servers, and
 //! names for completion. Also the away state.
 
-use super::super::completion::Wanted;
-use super::super::conversation::{Kind, Person};
-use super::super::entry::{millis, What};
+use super::super::completion::ArgType;
+use super::super::conversation::{ConversationKind, Member};
+use super::super::entry::{parse_timestamp, EntryKind};
 use super::{App, Away};
 use hubbub_client::reply::TopicReply;
 use hubbub_client::Message;
 
 /// How often the round trip is measured and the servers are counted, in milliseconds. A guess.
-const EVERY: i64 = 5_000;
+const STATUS_POLL_INTERVAL_MS: i64 = 5_000;
 /// How often the people of the current channel are asked for. A tenth as often for crowds, since the answer
 /// lists everybody.
-const PEOPLE_EVERY: i64 = 5_000;
+const MEMBERS_POLL_INTERVAL_MS: i64 = 5_000;
 /// How often the topic of the current channel is asked for. The hub does not announce changes.
-const TOPIC_EVERY: i64 = 5_000;
+const TOPIC_POLL_INTERVAL_MS: i64 = 5_000;
 /// A channel with this many people is a crowd.
-const CROWD: usize = 500;
+const LARGE_CHANNEL_MEMBERS: usize = 500;
 /// How old a list for completion may be.
-const FRESH: i64 = 3_000;
+const NAME_CACHE_TTL_MS: i64 = 3_000;
 /// Names that are kept for completion.
-const MAX_KNOWN: usize = 10_000;
+const MAX_CACHED_NAMES: usize = 10_000;
 
 /// A question to the hub.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Question {
+pub enum Query {
     /// The round-trip time.
     Ping,
     /// Which servers there are.
     Servers,
     /// Which server a person is on.
-    Where(String),
+    UserServer(String),
     /// Who is in a channel.
-    People(String),
+    Members(String),
     /// The topic of a channel.
     Topic(String),
     /// The last messages of a channel.
-    Past(String),
+    History(String),
     /// Which channels there are.
     Channels,
     /// Who is connected.
@@ -44,73 +44,73 @@ pub enum Question {
     /// Which services there are.
     Services,
     /// Set the user away with this text. The answer contains the old welcome.
-    Away(String),
+    SetAway(String),
     /// Set the user's welcome.
-    Welcome(String),
+    SetWelcome(String),
 }
 
-impl Question {
+impl Query {
     /// Whether it is about a single channel. There may be many of those.
-    pub fn may_wait(&self) -> bool {
-        matches!(self, Question::Past(_) | Question::Topic(_))
+    pub fn is_low_priority(&self) -> bool {
+        matches!(self, Query::History(_) | Query::Topic(_))
     }
 }
 
 /// An answer.
 #[derive(Debug)]
 #[allow(missing_docs)] // each is named after its question
-pub enum Answer {
+pub enum QueryResult {
     Ping(u64),
     Servers(Vec<String>),
-    Where(String, Option<String>),
-    People(String, Vec<Person>),
+    UserServer(String, Option<String>),
+    Members(String, Vec<Member>),
     Topic(String, TopicReply),
-    Past(String, Vec<Message>),
-    PastUnavailable(String),
+    History(String, Vec<Message>),
+    HistoryUnavailable(String),
     Channels(Vec<String>),
     Clients(Vec<String>),
     Services(Vec<String>),
-    Away {
-        words: String,
-        before: String,
+    AwaySet {
+        text: String,
+        previous_welcome: String,
     },
     /// Done, or not answered.
-    Nothing(Question),
+    NoData(Query),
 }
 
 /// Names for completion, and when they were asked for.
 #[derive(Debug, Default)]
-pub struct Known {
+pub struct NameCache {
     /// Channels.
     pub channels: Vec<String>,
     /// Persons.
-    pub people: Vec<String>,
+    pub users: Vec<String>,
     /// Services.
     pub services: Vec<String>,
     /// The line and cursor of a completion that still waits for names.
     pub(super) pending: Option<(String, usize)>,
-    asked_at: [i64; 3],
+    requested_at: [i64; 3],
     /// Which of the three lists are on their way.
-    waiting: [bool; 3],
+    in_flight: [bool; 3],
 }
 
 /// When the repeated questions were last asked.
 #[derive(Debug, Default)]
-pub struct Asked {
+pub struct PollTimes {
     ping: i64,
     pub(super) servers: i64,
 }
 
 impl App {
-    pub(super) fn ask(&mut self, question: Question) {
-        self.effect(super::Effect::Ask(question));
+    pub(super) fn send_query(&mut self, query: Query) {
+        self.emit(super::Effect::Query(query));
     }
 
     /// Asks for the topic and the last messages of a channel.
-    pub(super) fn ask_about(&mut self, channel: &str) {
-        self.ask(Question::Topic(channel.to_owned()));
+    pub(super) fn load_channel(&mut self, channel: &str) {
+        self.send_query(Query::Topic(channel.to_owned()));
         if self.config.history > 0 {
-            self.ask(Question::Past(channel.to_owned()));
+            self.send_query(Query::History(channel.to_owned()));
         }
     }
 
@@ -118,168 +118,168 @@ impl App {
     pub fn tick(&mut self) {
         let now = self.now;
         self.flash.take_if(|(_, until)| *until < now);
-        self.bound();
+        self.enforce_memory_limit();
         if let Some(idle) = self.config.away_after {
             let idle = i64::try_from(idle.as_millis()).unwrap_or(i64::MAX);
-            if self.away.is_none() && now - self.pressed_at >= idle && self.link.lost_at.is_none() {
-                let since = (self.clock)(self.pressed_at).format("%H:%M");
-                self.go_away(format!("away since {since}"));
+            if self.away.is_none() && now - self.last_input_at >= idle && self.connection.lost_at.is_none() {
+                let since = (self.clock)(self.last_input_at).format("%H:%M");
+                self.set_away(format!("away since {since}"));
             }
         }
-        if self.link.lost_at.is_some() {
+        if self.connection.lost_at.is_some() {
             return;
         }
-        if now - self.asked.ping >= EVERY {
-            self.asked.ping = now;
-            self.link.waits_since = self.link.waits_since.or(Some(now));
-            self.ask(Question::Ping);
+        if now - self.poll_times.ping >= STATUS_POLL_INTERVAL_MS {
+            self.poll_times.ping = now;
+            self.connection.ping_pending_since = self.connection.ping_pending_since.or(Some(now));
+            self.send_query(Query::Ping);
         }
-        if now - self.asked.servers >= EVERY {
-            self.asked.servers = now;
-            self.ask(Question::Servers);
+        if now - self.poll_times.servers >= STATUS_POLL_INTERVAL_MS {
+            self.poll_times.servers = now;
+            self.send_query(Query::Servers);
         }
-        let here = self.here();
-        let every = if here.people.len() < CROWD { PEOPLE_EVERY } else { 10 * PEOPLE_EVERY };
-        let due = now - here.people_at >= every && self.show_people && self.away.is_none();
-        if let Some(channel) = here.channel().filter(|_| due) {
-            self.here_mut().people_at = now;
-            self.ask(Question::People(channel));
+        let active = self.active();
+        let interval = if active.members.len() < LARGE_CHANNEL_MEMBERS { MEMBERS_POLL_INTERVAL_MS } else { 10 * MEMBERS_POLL_INTERVAL_MS };
+        let due = now - active.members_polled_at >= interval && self.show_members && self.away.is_none();
+        if let Some(channel) = active.channel().filter(|_| due) {
+            self.active_mut().members_polled_at = now;
+            self.send_query(Query::Members(channel));
         }
-        let due = now - self.here().topic_at >= TOPIC_EVERY && self.away.is_none();
-        if let Some(channel) = self.here().channel().filter(|_| due) {
-            self.here_mut().topic_at = now;
-            self.ask(Question::Topic(channel));
+        let due = now - self.active().topic_polled_at >= TOPIC_POLL_INTERVAL_MS && self.away.is_none();
+        if let Some(channel) = self.active().channel().filter(|_| due) {
+            self.active_mut().topic_polled_at = now;
+            self.send_query(Query::Topic(channel));
         }
     }
 
     /// Forces all topics to be asked for again, after they may have changed.
-    pub(super) fn topics_changed(&mut self) {
-        self.conversations.iter_mut().for_each(|conversation| conversation.topic_at = 0);
+    pub(super) fn invalidate_topics(&mut self) {
+        self.conversations.iter_mut().for_each(|conversation| conversation.topic_polled_at = 0);
     }
 
     /// Processes an answer.
-    pub fn answered(&mut self, answer: Answer) {
-        let list = match answer {
-            Answer::Channels(_) | Answer::Nothing(Question::Channels) => Some(0),
-            Answer::Clients(_) | Answer::Nothing(Question::Clients) => Some(1),
-            Answer::Services(_) | Answer::Nothing(Question::Services) => Some(2),
+    pub fn handle_query_result(&mut self, result: QueryResult) {
+        let slot = match result {
+            QueryResult::Channels(_) | QueryResult::NoData(Query::Channels) => Some(0),
+            QueryResult::Clients(_) | QueryResult::NoData(Query::Clients) => Some(1),
+            QueryResult::Services(_) | QueryResult::NoData(Query::Services) => Some(2),
             _ => None,
         };
-        if let Some(list) = list {
-            self.known.waiting[list] = false;
+        if let Some(slot) = slot {
+            self.name_cache.in_flight[slot] = false;
         }
-        match answer {
-            Answer::Ping(us) => {
-                self.link.latency_us = Some(us);
-                self.link.waits_since = None;
+        match result {
+            QueryResult::Ping(micros) => {
+                self.connection.latency_us = Some(micros);
+                self.connection.ping_pending_since = None;
             }
-            Answer::Servers(alive) => self.link.alive = alive,
-            Answer::Where(name, server) => self.found(&name, server),
-            Answer::People(channel, mut people) => {
-                people.sort();
+            QueryResult::Servers(servers) => self.connection.live_servers = servers,
+            QueryResult::UserServer(name, server) => self.set_user_server(&name, server),
+            QueryResult::Members(channel, mut members) => {
+                members.sort();
                 // Somebody may have several connections.
-                people.dedup();
-                self.in_channel(&channel, |conversation| conversation.people = people);
+                members.dedup();
+                self.update_channel(&channel, |conversation| conversation.members = members);
             }
-            Answer::Topic(channel, topic) => {
-                self.in_channel(&channel, |conversation| conversation.topic = topic.topic);
+            QueryResult::Topic(channel, topic) => {
+                self.update_channel(&channel, |conversation| conversation.topic = topic.topic);
             }
-            Answer::Past(channel, messages) => self.past(&channel, messages),
-            Answer::PastUnavailable(channel) => {
-                let (now, words) = (self.now, "earlier messages are not shown: the database cannot be read");
-                self.in_channel(&channel, |conversation| conversation.missed(now, words.to_owned()));
+            QueryResult::History(channel, messages) => self.merge_history(&channel, messages),
+            QueryResult::HistoryUnavailable(channel) => {
+                let (now, text) = (self.now, "earlier messages are not shown: the database cannot be read");
+                self.update_channel(&channel, |conversation| conversation.push_gap(now, text.to_owned()));
             }
-            Answer::Channels(names) => self.known.channels = bounded(names),
-            Answer::Clients(names) => self.known.people = bounded(names),
-            Answer::Services(names) => self.known.services = bounded(names),
-            Answer::Away { words, before } => {
+            QueryResult::Channels(names) => self.name_cache.channels = truncate_names(names),
+            QueryResult::Clients(names) => self.name_cache.users = truncate_names(names),
+            QueryResult::Services(names) => self.name_cache.services = truncate_names(names),
+            QueryResult::AwaySet { text, previous_welcome } => {
                 // The user may have come back in the meantime.
                 match &mut self.away {
-                    Some(away) => *away = Away { words, before: Some(before) },
-                    None => self.ask(Question::Welcome(before)),
+                    Some(away) => *away = Away { text, previous_welcome: Some(previous_welcome) },
+                    None => self.send_query(Query::SetWelcome(previous_welcome)),
                 }
             }
-            Answer::Nothing(_) => {}
+            QueryResult::NoData(_) => {}
         }
-        if list.is_some() {
+        if slot.is_some() {
             self.refresh_completion();
         }
     }
 
     /// Sets the server of a person, once it is known. Somebody with the same name elsewhere is a different
     /// person.
-    fn found(&mut self, name: &str, server: Option<String>) {
-        let Some(index) = self.person(name) else { return };
+    fn set_user_server(&mut self, name: &str, server: Option<String>) {
+        let Some(index) = self.find_direct(name) else { return };
         let (now, conversation) = (self.now, &mut self.conversations[index]);
         match server {
             Some(server) if conversation.server.is_none() => conversation.server = Some(server),
             None if conversation.server.is_none() => {
-                conversation.notice(now, format!("{name} is not connected"));
+                conversation.push_notice(now, format!("{name} is not connected"));
             }
             _ => {}
         }
     }
 
-    fn in_channel(&mut self, channel: &str, change: impl FnOnce(&mut super::Conversation)) {
-        let is = |c: &super::Conversation| c.name() == channel && matches!(c.kind, Kind::Channel(_));
-        if let Some(index) = self.conversations.iter().position(is) {
-            change(&mut self.conversations[index]);
+    fn update_channel(&mut self, channel: &str, update: impl FnOnce(&mut super::Conversation)) {
+        let is_channel = |c: &super::Conversation| c.name() == channel && matches!(c.kind, ConversationKind::Channel(_));
+        if let Some(index) = self.conversations.iter().position(is_channel) {
+            update(&mut self.conversations[index]);
         }
     }
 
-    fn past(&mut self, channel: &str, messages: Vec<Message>) {
-        let said = |message: Message| (millis(&message.at), What::Said(self.said(message)));
-        let past: Vec<(i64, What)> = messages.into_iter().map(said).collect();
-        self.in_channel(channel, |conversation| {
-            conversation.scrollback.fetch(past);
+    fn merge_history(&mut self, channel: &str, messages: Vec<Message>) {
+        let to_entry = |message: Message| (parse_timestamp(&message.at), EntryKind::Message(self.prepare_message(message)));
+        let entries: Vec<(i64, EntryKind)> = messages.into_iter().map(to_entry).collect();
+        self.update_channel(channel, |conversation| {
+            conversation.scrollback.merge_history(entries);
         });
     }
 
     /// Asks for names to complete, unless they are fresh.
-    pub(super) fn ask_for_completion(&mut self, wanted: Wanted) {
-        let (slot, question) = match wanted {
-            Wanted::Channel => (0, Question::Channels),
-            Wanted::Person => (1, Question::Clients),
-            Wanted::Service => (2, Question::Services),
+    pub(super) fn fetch_names(&mut self, arg_type: ArgType) {
+        let (slot, query) = match arg_type {
+            ArgType::Channel => (0, Query::Channels),
+            ArgType::User => (1, Query::Clients),
+            ArgType::Service => (2, Query::Services),
             _ => return,
         };
-        if self.now - self.known.asked_at[slot] >= FRESH && self.link.lost_at.is_none() {
-            self.known.asked_at[slot] = self.now;
-            self.known.waiting[slot] = true;
-            self.ask(question);
+        if self.now - self.name_cache.requested_at[slot] >= NAME_CACHE_TTL_MS && self.connection.lost_at.is_none() {
+            self.name_cache.requested_at[slot] = self.now;
+            self.name_cache.in_flight[slot] = true;
+            self.send_query(query);
         }
     }
 
     /// Whether names for completion are on their way.
-    pub(super) fn is_asking(&self) -> bool {
-        self.known.waiting.contains(&true)
+    pub(super) fn is_fetching_names(&self) -> bool {
+        self.name_cache.in_flight.contains(&true)
     }
 
     /// The connection is lost: drops all questions.
-    pub(super) fn ask_nothing(&mut self) {
-        self.link.waits_since = None;
-        self.known.waiting = [false; 3];
-        self.effect(super::Effect::AskNothing);
+    pub(super) fn cancel_queries(&mut self) {
+        self.connection.ping_pending_since = None;
+        self.name_cache.in_flight = [false; 3];
+        self.emit(super::Effect::CancelQueries);
     }
 
     /// Sets the user away. The hub tells people who look or write.
-    pub(super) fn go_away(&mut self, words: String) {
+    pub(super) fn set_away(&mut self, text: String) {
         if self.away.is_none() {
-            self.away = Some(Away { words: words.clone(), before: None });
-            self.ask(Question::Away(words));
+            self.away = Some(Away { text: text.clone(), previous_welcome: None });
+            self.send_query(Query::SetAway(text));
         }
     }
 
     /// The user is back.
-    pub(super) fn be_back(&mut self) {
+    pub(super) fn clear_away(&mut self) {
         // If the old welcome is not known yet, the answer restores it.
-        if let Some(before) = self.away.take().and_then(|away| away.before) {
-            self.ask(Question::Welcome(before));
+        if let Some(previous_welcome) = self.away.take().and_then(|away| away.previous_welcome) {
+            self.send_query(Query::SetWelcome(previous_welcome));
         }
     }
 }
 
-fn bounded(mut names: Vec<String>) -> Vec<String> {
-    names.truncate(MAX_KNOWN);
+fn truncate_names(mut names: Vec<String>) -> Vec<String> {
+    names.truncate(MAX_CACHED_NAMES);
     names
 }

@@ -1,21 +1,21 @@
 //! The list of conversations: which exist, who they are with, and how many there may be.
 
-use super::super::conversation::{Conversation, Kind};
-use super::super::entry::{Said, What};
-use super::super::remember::{last_notes, Note, Remembered};
-use super::{App, Mode, Question};
+use super::super::conversation::{Conversation, ConversationKind};
+use super::super::entry::{ChatMessage, EntryKind};
+use super::super::remember::{recent_messages, SavedMessage, SavedState};
+use super::{App, Mode, Query};
 use crate::terminal::line::Target;
 use hubbub_shared::names::Pattern;
 use serde_json::value::RawValue;
 
 /// Conversations with people. Beyond it, messages of others appear in the hub's conversation, unless an old
 /// one can be closed.
-const MAX_PERSONS: usize = 500;
+const MAX_DIRECT_CONVERSATIONS: usize = 500;
 /// Bytes of all conversations together. A guess: several days of a busy team.
-const MAX_BYTES: usize = 128 << 20;
+const MAX_TOTAL_BYTES: usize = 128 << 20;
 
 /// `NAME@SERVER` in its parts.
-fn parts(name: &str) -> (&str, Option<&str>) {
+fn split_user(name: &str) -> (&str, Option<&str>) {
     match name.split_once('@') {
         Some((bare, server)) => (bare, Some(server)),
         None => (name, None),
@@ -24,77 +24,77 @@ fn parts(name: &str) -> (&str, Option<&str>) {
 
 /// Whether this is a name that a hub gives to clients without one: `anon-` and six hex digits.
 fn is_anonymous(name: &str) -> bool {
-    let digits = parts(name).0.strip_prefix("anon-").unwrap_or_default();
+    let digits = split_user(name).0.strip_prefix("anon-").unwrap_or_default();
     digits.len() == 6 && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 impl App {
     /// Shows the conversation with a target.
-    pub fn turn_to(&mut self, target: &Target) {
+    pub fn activate_target(&mut self, target: &Target) {
         match target {
             Target::Channel(name) => {
-                if let Some(index) = self.channel(name) {
-                    self.go(index);
+                if let Some(index) = self.find_channel(name) {
+                    self.activate(index);
                 }
             }
-            Target::Person(name) => {
-                let index = self.open_person(name);
+            Target::User(name) => {
+                let index = self.open_direct(name);
                 // A name without a server means the client that has it now.
-                if parts(name).1.is_none() {
+                if split_user(name).1.is_none() {
                     self.conversations[index].server = None;
-                    self.ask(Question::Where(name.clone()));
+                    self.send_query(Query::UserServer(name.clone()));
                 }
-                self.conversations[index].kept = true;
-                self.go(index);
+                self.conversations[index].pinned = true;
+                self.activate(index);
             }
         }
     }
 
     /// The conversation of a channel: its own, or else the first pattern that matches.
-    pub fn channel(&self, name: &str) -> Option<usize> {
-        let is = |conversation: &Conversation| match &conversation.kind {
-            Kind::Channel(pattern) => pattern.as_str() == name,
+    pub fn find_channel(&self, name: &str) -> Option<usize> {
+        let is_exact = |conversation: &Conversation| match &conversation.kind {
+            ConversationKind::Channel(pattern) => pattern.as_str() == name,
             _ => false,
         };
         // Messages come in runs of one channel.
-        if self.conversations.get(self.heard).is_some_and(is) {
-            return Some(self.heard);
+        if self.conversations.get(self.last_channel_index).is_some_and(is_exact) {
+            return Some(self.last_channel_index);
         }
         let covers = |conversation: &Conversation| match &conversation.kind {
-            Kind::Channel(pattern) => pattern.matches(name),
+            ConversationKind::Channel(pattern) => pattern.matches(name),
             _ => false,
         };
         let all = || self.conversations.iter();
-        all().position(is).or_else(|| all().position(covers))
+        all().position(is_exact).or_else(|| all().position(covers))
     }
 
     /// The conversation with a person: with that name and server, or with that name and an unknown server. A
     /// bare name matches by name alone.
-    pub(super) fn person(&self, name: &str) -> Option<usize> {
-        let (bare, server) = parts(name);
-        let called = |c: &Conversation, name: &str| {
-            c.kind.person().is_some_and(|person| person.eq_ignore_ascii_case(name))
+    pub(super) fn find_direct(&self, name: &str) -> Option<usize> {
+        let (bare, server) = split_user(name);
+        let is_named = |c: &Conversation, name: &str| {
+            c.kind.user().is_some_and(|user| user.eq_ignore_ascii_case(name))
         };
-        let namesake =
-            |c: &Conversation| c.kind.person().is_some_and(|p| parts(p).0.eq_ignore_ascii_case(bare));
+        let has_bare_name =
+            |c: &Conversation| c.kind.user().is_some_and(|p| split_user(p).0.eq_ignore_ascii_case(bare));
         let all = || self.conversations.iter();
         match server {
-            None => all().position(|c| called(c, bare)),
+            None => all().position(|c| is_named(c, bare)),
             Some(server) => all()
-                .position(|c| namesake(c) && c.server.as_deref() == Some(server))
-                .or_else(|| all().position(|c| called(c, name)))
-                .or_else(|| all().position(|c| called(c, bare) && c.server.is_none())),
+                .position(|c| has_bare_name(c) && c.server.as_deref() == Some(server))
+                .or_else(|| all().position(|c| is_named(c, name)))
+                .or_else(|| all().position(|c| is_named(c, bare) && c.server.is_none())),
         }
     }
 
     /// The same, or a new one.
-    pub(super) fn open_person(&mut self, name: &str) -> usize {
-        let (bare, server) = parts(name);
-        let index = match self.person(name) {
+    pub(super) fn open_direct(&mut self, name: &str) -> usize {
+        let (bare, server) = split_user(name);
+        let index = match self.find_direct(name) {
             Some(index) => index,
             // Another person with that name gets the full name.
-            None if self.person(bare).is_some() => self.add(Kind::Person(name.to_owned())),
-            None => self.add(Kind::Person(bare.to_owned())),
+            None if self.find_direct(bare).is_some() => self.add(ConversationKind::Direct(name.to_owned())),
+            None => self.add(ConversationKind::Direct(bare.to_owned())),
         };
         if let Some(server) = server {
             self.conversations[index].server = Some(server.to_owned());
@@ -104,17 +104,17 @@ impl App {
 
     /// The conversation for a message from a person on a server. Never one where the user is typing to
     /// somebody else. `None` if there are too many.
-    pub(super) fn person_who_wrote(&mut self, name: &str, server: Option<&str>) -> Option<usize> {
+    pub(super) fn direct_for_sender(&mut self, name: &str, server: Option<&str>) -> Option<usize> {
         // Each run of a script gets a new name. Only senders that the user has written to have their own
         // conversation.
-        if is_anonymous(name) && self.person(name).is_none() {
-            return Some(self.anonymous());
+        if is_anonymous(name) && self.find_direct(name).is_none() {
+            return Some(self.open_anonymous());
         }
         let Some(server) = server else {
-            return self.person(name).or_else(|| self.room_for_a_person().then(|| self.open_person(name)));
+            return self.find_direct(name).or_else(|| self.reserve_direct_slot().then(|| self.open_direct(name)));
         };
-        let full = format!("{name}@{server}");
-        if let Some(index) = self.person(&full) {
+        let qualified_name = format!("{name}@{server}");
+        if let Some(index) = self.find_direct(&qualified_name) {
             let c = &self.conversations[index];
             if c.server.as_deref() == Some(server) || c.draft.is_empty() {
                 self.conversations[index].server = Some(server.to_owned());
@@ -122,67 +122,67 @@ impl App {
             }
         }
         // If their server is gone, they have moved to another one.
-        if let Some(index) = self.person(name) {
+        if let Some(index) = self.find_direct(name) {
             let c = &self.conversations[index];
-            let gone = c.server.as_ref().is_some_and(|before| !self.link.alive.contains(before));
-            if gone && c.draft.is_empty() {
-                let (now, words) = (self.now, format!("{name} writes from {server} now"));
-                self.conversations[index].notice(now, words);
+            let server_is_dead = c.server.as_ref().is_some_and(|previous| !self.connection.live_servers.contains(previous));
+            if server_is_dead && c.draft.is_empty() {
+                let (now, text) = (self.now, format!("{name} writes from {server} now"));
+                self.conversations[index].push_notice(now, text);
                 self.conversations[index].server = Some(server.to_owned());
                 return Some(index);
             }
         }
-        if !self.room_for_a_person() {
+        if !self.reserve_direct_slot() {
             return None;
         }
-        let index = match self.person(name) {
-            Some(_) => self.add(Kind::Person(full)),
-            None => self.add(Kind::Person(name.to_owned())),
+        let index = match self.find_direct(name) {
+            Some(_) => self.add(ConversationKind::Direct(qualified_name)),
+            None => self.add(ConversationKind::Direct(name.to_owned())),
         };
         self.conversations[index].server = Some(server.to_owned());
         Some(index)
     }
 
     /// The conversation that all senders without a name share.
-    fn anonymous(&mut self) -> usize {
-        let there = self.conversations.iter().position(|c| c.kind == Kind::Anonymous);
-        there.unwrap_or_else(|| self.add(Kind::Anonymous))
+    fn open_anonymous(&mut self) -> usize {
+        let existing = self.conversations.iter().position(|c| c.kind == ConversationKind::Anonymous);
+        existing.unwrap_or_else(|| self.add(ConversationKind::Anonymous))
     }
 
     /// Puts back what senders without a name wrote in the last session.
-    pub fn restore_notes(&mut self, notes: &[Note]) {
-        for note in notes {
+    pub fn restore_anonymous(&mut self, messages: &[SavedMessage]) {
+        for saved in messages {
             // Somebody may have written in the file.
-            let Ok(data) = RawValue::from_string(note.data.clone()) else { continue };
-            let index = self.anonymous();
-            self.conversations[index].scrollback.push(note.at, What::Said(Said::new(&*note.from, data)));
+            let Ok(data) = RawValue::from_string(saved.data.clone()) else { continue };
+            let index = self.open_anonymous();
+            self.conversations[index].scrollback.push(saved.at, EntryKind::Message(ChatMessage::new(&*saved.from, data)));
         }
     }
 
     /// Whether one more fits. Closes the least recent conversation for it if nothing in it matters.
-    fn room_for_a_person(&mut self) -> bool {
-        let person = |c: &Conversation| matches!(c.kind, Kind::Person(_));
-        if self.conversations.iter().filter(|c| person(c)).count() < MAX_PERSONS {
+    fn reserve_direct_slot(&mut self) -> bool {
+        let is_direct = |c: &Conversation| matches!(c.kind, ConversationKind::Direct(_));
+        if self.conversations.iter().filter(|c| is_direct(c)).count() < MAX_DIRECT_CONVERSATIONS {
             return true;
         }
-        let idle = |c: &Conversation| person(c) && c.unread == 0 && c.draft.is_empty() && !c.kept;
-        let all = self.conversations.iter().enumerate().filter(|(at, c)| idle(c) && *at != self.current);
-        let oldest = all.min_by_key(|(_, c)| c.scrollback.last().map_or(0, |entry| entry.at));
-        match oldest.map(|(at, _)| at) {
-            Some(at) => self.remove(at),
+        let idle = |c: &Conversation| is_direct(c) && c.unread == 0 && c.draft.is_empty() && !c.pinned;
+        let all = self.conversations.iter().enumerate().filter(|(index, c)| idle(c) && *index != self.active_index);
+        let oldest = all.min_by_key(|(_, c)| c.scrollback.last().map_or(0, |entry| entry.timestamp));
+        match oldest.map(|(index, _)| index) {
+            Some(index) => self.remove(index),
             None => return false,
         }
         true
     }
 
-    pub(super) fn add(&mut self, kind: Kind) -> usize {
+    pub(super) fn add(&mut self, kind: ConversationKind) -> usize {
         // Channels come before people.
-        let is_channel = |kind: &Kind| matches!(kind, Kind::Hub | Kind::Channel(_));
+        let is_channel = |kind: &ConversationKind| matches!(kind, ConversationKind::Hub | ConversationKind::Channel(_));
         let channels = self.conversations.iter().take_while(|c| is_channel(&c.kind)).count();
         let index = if is_channel(&kind) { channels } else { self.conversations.len() };
         self.conversations.insert(index, Conversation::new(kind, self.config.scrollback));
-        if index <= self.current {
-            self.current += 1;
+        if index <= self.active_index {
+            self.active_index += 1;
         }
         self.refresh_switcher();
         index
@@ -192,106 +192,106 @@ impl App {
         if index == 0 || index >= self.conversations.len() {
             return;
         }
-        let was_shown = index == self.current;
-        let gone = self.conversations.remove(index);
+        let was_active = index == self.active_index;
+        let removed = self.conversations.remove(index);
         // The draft goes to the history.
-        self.keep_typed(&gone.draft.text());
-        if self.current >= index {
-            self.current -= 1;
+        self.stash_in_history(&removed.draft.text());
+        if self.active_index >= index {
+            self.active_index -= 1;
         }
-        if was_shown {
+        if was_active {
             self.mode = Mode::Typing;
-            self.here_mut().look();
+            self.active_mut().mark_read();
         }
     }
 
     /// Sets the joined patterns. Returns the new conversation, if there is one.
-    pub fn joined(&mut self, patterns: &[Pattern]) -> Option<usize> {
-        let left = |c: &Conversation| match &c.kind {
-            Kind::Channel(pattern) => !patterns.contains(pattern),
+    pub fn sync_channels(&mut self, patterns: &[Pattern]) -> Option<usize> {
+        let is_unsubscribed = |c: &Conversation| match &c.kind {
+            ConversationKind::Channel(pattern) => !patterns.contains(pattern),
             _ => false,
         };
-        while let Some(index) = self.conversations.iter().position(left) {
+        while let Some(index) = self.conversations.iter().position(is_unsubscribed) {
             self.remove(index);
         }
-        let mut new = None;
+        let mut added = None;
         for pattern in patterns {
-            let kind = Kind::Channel(pattern.clone());
+            let kind = ConversationKind::Channel(pattern.clone());
             if self.conversations.iter().any(|c| c.kind == kind) {
                 continue;
             }
             let index = self.add(kind);
-            new = Some(index);
+            added = Some(index);
             if let Some(channel) = self.conversations[index].channel() {
-                self.ask_about(&channel);
+                self.load_channel(&channel);
             }
         }
-        new
+        added
     }
 
     /// Closes the conversation with a person.
-    pub fn forget(&mut self, person: &str) {
-        if let Some(index) = self.person(person) {
+    pub fn close_direct(&mut self, user: &str) {
+        if let Some(index) = self.find_direct(user) {
             self.remove(index);
         }
     }
 
     /// Restores people and muted conversations of the last session.
-    pub fn restore(&mut self, left: &Remembered) {
-        for name in &left.people {
-            let index = self.open_person(name);
-            self.conversations[index].kept = true;
-            if parts(name).1.is_none() {
-                self.ask(Question::Where(name.clone()));
+    pub fn restore(&mut self, saved: &SavedState) {
+        for name in &saved.users {
+            let index = self.open_direct(name);
+            self.conversations[index].pinned = true;
+            if split_user(name).1.is_none() {
+                self.send_query(Query::UserServer(name.clone()));
             }
         }
         for conversation in &mut self.conversations {
             let label = conversation.label();
-            conversation.muted = left.muted.contains(&label);
+            conversation.muted = saved.muted.contains(&label);
         }
     }
 
     /// What to save for the next session. Only people that the user has written to.
-    pub fn to_remember(&self) -> Remembered {
+    pub fn saved_state(&self) -> SavedState {
         let all = || self.conversations.iter();
         let channel = |c: &Conversation| match &c.kind {
-            Kind::Channel(pattern) => Some(pattern.clone()),
+            ConversationKind::Channel(pattern) => Some(pattern.clone()),
             _ => None,
         };
-        let person = |c: &Conversation| match c.target() {
+        let saved_user = |c: &Conversation| match c.target() {
             // The next run of that client has another name.
-            Some(Target::Person(name)) if c.kept && !is_anonymous(&name) => Some(name),
+            Some(Target::User(name)) if c.pinned && !is_anonymous(&name) => Some(name),
             _ => None,
         };
-        let anonymous = all().find(|c| c.kind == Kind::Anonymous);
+        let anonymous = all().find(|c| c.kind == ConversationKind::Anonymous);
         let newest_first = anonymous.into_iter().flat_map(|c| c.scrollback.iter().rev());
-        let said = newest_first.filter_map(|entry| match &entry.what {
-            What::Said(said) => Some((entry.at, &*said.from, said.data.get())),
+        let messages = newest_first.filter_map(|entry| match &entry.kind {
+            EntryKind::Message(message) => Some((entry.timestamp, &*message.from, message.data.get())),
             _ => None,
         });
-        Remembered {
+        SavedState {
             channels: all().filter_map(channel).collect(),
-            people: all().filter_map(person).collect(),
+            users: all().filter_map(saved_user).collect(),
             muted: all().filter(|c| c.muted).map(Conversation::label).collect(),
-            current: Some(self.here().label()),
-            anonymous: last_notes(said),
+            active: Some(self.active().label()),
+            anonymous: recent_messages(messages),
         }
     }
 
     /// Keeps the total size within bounds: the largest conversations in the background lose their oldest
     /// messages.
-    pub(super) fn bound(&mut self) {
+    pub(super) fn enforce_memory_limit(&mut self) {
         let size = |c: &Conversation| c.scrollback.bytes();
         let now = self.now;
-        while self.conversations.iter().map(size).sum::<usize>() > MAX_BYTES {
-            let others = self.conversations.iter_mut().enumerate().filter(|(at, _)| *at != self.current);
-            let Some((_, largest)) = others.max_by_key(|(_, c)| size(c)) else { return };
+        while self.conversations.iter().map(size).sum::<usize>() > MAX_TOTAL_BYTES {
+            let inactive = self.conversations.iter_mut().enumerate().filter(|(index, _)| *index != self.active_index);
+            let Some((_, largest)) = inactive.max_by_key(|(_, c)| size(c)) else { return };
             match largest.scrollback.len() {
                 0 => return,
                 1 => largest.clear(),
                 _ => largest.scrollback.trim_to(size(largest) / 2),
             }
-            largest.notice(now, "older messages were dropped: all conversations together may take 128 MiB");
+            largest.push_notice(now, "older messages were dropped: all conversations together may take 128 MiB");
         }
     }
 }

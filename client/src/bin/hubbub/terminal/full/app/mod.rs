@@ -11,50 +11,50 @@ mod press;
 #[cfg(test)]
 pub mod tests;
 
-use super::completion::Cycle;
+use super::completion::CompletionMenu;
 use super::config::Config;
-use super::conversation::{Conversation, Kind};
-use super::keys::{Keymap, Press};
-use super::lay::{local_clock, Lay};
+use super::conversation::{Conversation, ConversationKind};
+use super::keys::{Keymap, KeyAction};
+use super::lay::{local_clock, LayoutOptions};
 use super::picker::Picker;
-use super::place::Place;
+use super::place::ScrollPosition;
 use super::theme::Theme;
 use crate::terminal::line::Target;
-pub use asking::{Answer, Known, Question};
-pub use lines::Came;
+pub use asking::{QueryResult, NameCache, Query};
+pub use lines::LineResult;
 use ratatui::layout::Rect;
 
 /// Lines that were typed, kept for the arrow keys.
-const MAX_TYPED: usize = 1_000;
+const MAX_HISTORY_LINES: usize = 1_000;
 /// How long a short message stays in the status line, in milliseconds.
-const FLASH: i64 = 4_000;
+const FLASH_DURATION_MS: i64 = 4_000;
 /// A second Ctrl-C within this time quits, in milliseconds. A guess.
-const TWICE: i64 = 2_000;
+const DOUBLE_INTERRUPT_WINDOW_MS: i64 = 2_000;
 
 /// What the loop around the state has to do.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
     /// Run a line with this target, and show the result in this conversation.
-    Line {
+    Execute {
         /// What was typed.
         line: String,
         /// Where plain text goes.
         target: Option<Target>,
         /// Where it was typed.
-        from: Kind,
+        source: ConversationKind,
     },
     /// Ask the hub something.
-    Ask(Question),
+    Query(Query),
     /// Drop all questions: the connection is lost.
-    AskNothing,
+    CancelQueries,
     /// Ring.
     Bell,
     /// Put a text on the clipboard.
     Copy(String),
     /// Keep a line that was typed.
-    Typed(String),
+    SaveHistory(String),
     /// Capture the mouse, or release it.
-    Mouse(bool),
+    CaptureMouse(bool),
     /// Redraw everything.
     Redraw,
     /// Stop until the shell says `fg`.
@@ -65,7 +65,7 @@ pub enum Effect {
 
 /// The user's name and server.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Me {
+pub struct Identity {
     /// One's name.
     pub name: String,
     /// The account that one has logged in with.
@@ -78,15 +78,15 @@ pub struct Me {
 
 /// The state of the connection.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Link {
+pub struct ConnectionStatus {
     /// When it was lost.
     pub lost_at: Option<i64>,
     /// The last round trip to the hub, in microseconds.
     pub latency_us: Option<u64>,
     /// The names of the cluster's servers that are alive.
-    pub alive: Vec<String>,
+    pub live_servers: Vec<String>,
     /// When the oldest unanswered ping was sent.
-    pub waits_since: Option<i64>,
+    pub ping_pending_since: Option<i64>,
 }
 
 /// What keys do at the moment.
@@ -95,26 +95,26 @@ pub enum Mode {
     /// They are typed.
     Typing,
     /// A completion is chosen.
-    Completing(Cycle),
+    Completion(CompletionMenu),
     /// A line that was typed before is looked for.
-    Recalling(Picker),
+    HistorySearch(Picker),
     /// A conversation is chosen.
-    Switching(Picker),
+    Switcher(Picker),
     /// A text is looked for.
-    Searching(Search),
+    Search(SearchState),
     /// Messages are chosen to be copied.
-    Copying(Copying),
+    Copy(Selection),
     /// The keys are shown, from a row on.
-    Helping(usize),
+    Help(usize),
     /// A question waits for its answer.
-    Confirming(Confirm),
+    Confirm(SendConfirmation),
     /// A password is typed, which is not shown.
-    Unlocking(Unlocking),
+    Password(PasswordPrompt),
 }
 
 /// A login that waits for its password.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Unlocking {
+pub struct PasswordPrompt {
     /// The account.
     pub name: String,
     /// What was typed so far.
@@ -123,44 +123,44 @@ pub struct Unlocking {
 
 /// A search in a conversation.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Search {
+pub struct SearchState {
     /// What is looked for.
     pub text: String,
     /// Where it was found.
-    pub at: Option<u64>,
+    pub match_id: Option<u64>,
     /// Whether there are no more matches.
-    pub end: bool,
+    pub exhausted: bool,
     /// The place before the search.
-    pub before: Place,
+    pub saved_scroll: ScrollPosition,
 }
 
 /// Messages that are chosen.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Copying {
+pub struct Selection {
     /// The one under the cursor.
-    pub at: u64,
+    pub cursor: u64,
     /// The other end, once it is set.
     pub mark: Option<u64>,
 }
 
 /// A question before sending.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Confirm {
+pub struct SendConfirmation {
     /// The text to send.
     pub text: String,
     /// How many lines it has.
-    pub lines: usize,
+    pub line_count: usize,
 }
 
 /// The layout of the last frame.
 #[derive(Debug, Clone, Default)]
-pub struct Screen {
+pub struct FrameLayout {
     /// The messages.
     pub messages: Rect,
     /// The entries of the rows of messages.
-    pub rows: Vec<Option<u64>>,
+    pub row_entries: Vec<Option<u64>>,
     /// The rows of the list at the left, and which conversations they are.
-    pub list: Vec<(Rect, usize)>,
+    pub list_rows: Vec<(Rect, usize)>,
 }
 
 /// The state.
@@ -172,46 +172,46 @@ pub struct App {
     /// What keys do.
     pub keymap: Keymap,
     /// Who one is.
-    pub me: Me,
+    pub identity: Identity,
     /// The run of the server before this one.
-    left: String,
+    previous_origin: String,
     /// The connection.
-    pub link: Link,
+    pub connection: ConnectionStatus,
     /// The conversations, in the order of the list. The first is the hub's.
     pub conversations: Vec<Conversation>,
     /// Which of them is shown.
-    pub current: usize,
+    pub active_index: usize,
     /// What keys mean.
     pub mode: Mode,
     /// Whether the list at the left is shown.
     pub show_list: bool,
     /// Whether the people at the right are.
-    pub show_people: bool,
+    pub show_members: bool,
     /// Lines that were typed, the oldest first.
-    pub typed: Vec<String>,
+    pub input_history: Vec<String>,
     /// What can be completed.
-    pub known: Known,
+    pub name_cache: NameCache,
     /// A short message in the status line, and until when it stays.
     pub flash: Option<(String, i64)>,
     /// The away state.
     pub away: Option<Away>,
     /// Where things stand.
-    pub screen: Screen,
+    pub last_frame: FrameLayout,
     /// Whether the connection has ended for good.
-    pub ended: bool,
+    pub closed: bool,
     /// When the line was sent that all others wait for.
-    pub sending: Option<i64>,
+    pub sending_since: Option<i64>,
     /// Converts a time to the local clock.
     pub clock: fn(i64) -> chrono::NaiveDateTime,
     now: i64,
-    pressed_at: i64,
+    last_input_at: i64,
     interrupted_at: Option<i64>,
-    rang_at: i64,
+    last_bell_at: i64,
     /// The conversation of the last message.
-    heard: usize,
+    last_channel_index: usize,
     focused: bool,
-    mouse_is_free: bool,
-    asked: asking::Asked,
+    mouse_released: bool,
+    poll_times: asking::PollTimes,
     effects: Vec<Effect>,
 }
 
@@ -219,79 +219,79 @@ pub struct App {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Away {
     /// The text that others see.
-    pub words: String,
+    pub text: String,
     /// The user's welcome, to be restored. Unknown until the hub has answered.
-    pub before: Option<String>,
+    pub previous_welcome: Option<String>,
 }
 
 impl App {
     /// The state at the start.
-    pub fn new(config: Config, theme: Theme, me: Me, now: i64) -> Self {
-        let hub = Conversation::new(Kind::Hub, config.scrollback);
-        let alive = vec![me.server.clone()];
+    pub fn new(config: Config, theme: Theme, identity: Identity, now: i64) -> Self {
+        let hub = Conversation::new(ConversationKind::Hub, config.scrollback);
+        let live_servers = vec![identity.server.clone()];
         App {
             keymap: config.keys.clone(),
             show_list: config.conversations,
-            show_people: config.people,
+            show_members: config.people,
             config,
             theme,
-            me,
-            left: String::new(),
-            link: Link { lost_at: None, latency_us: None, alive, waits_since: None },
+            identity,
+            previous_origin: String::new(),
+            connection: ConnectionStatus { lost_at: None, latency_us: None, live_servers, ping_pending_since: None },
             conversations: vec![hub],
-            current: 0,
+            active_index: 0,
             mode: Mode::Typing,
-            typed: Vec::new(),
-            known: Known::default(),
+            input_history: Vec::new(),
+            name_cache: NameCache::default(),
             flash: None,
             away: None,
-            screen: Screen::default(),
-            ended: false,
-            sending: None,
+            last_frame: FrameLayout::default(),
+            closed: false,
+            sending_since: None,
             clock: local_clock,
             now,
-            pressed_at: now,
+            last_input_at: now,
             interrupted_at: None,
-            rang_at: 0,
-            heard: 0,
+            last_bell_at: 0,
+            last_channel_index: 0,
             focused: true,
-            mouse_is_free: false,
-            asked: asking::Asked::default(),
+            mouse_released: false,
+            poll_times: asking::PollTimes::default(),
             effects: Vec::new(),
         }
     }
 
     /// A line has opened another conversation: shows it, unless the user has moved on.
-    pub fn turn_from(&mut self, from: &Kind, wanted: Option<&Target>, new: Option<usize>) {
-        if self.here().kind != *from || !self.here().draft.is_empty() {
-            if let Some(index) = new {
+    pub fn switch_after_command(&mut self, source: &ConversationKind, target: Option<&Target>, created: Option<usize>) {
+        if self.active().kind != *source || !self.active().draft.is_empty() {
+            if let Some(index) = created {
                 self.flash(format!("{} is joined", self.conversations[index].name()));
             }
             return;
         }
-        match (wanted, new) {
-            (Some(Target::Person(_)), None) | (None, None) => {}
-            (Some(target @ Target::Channel(_)), _) => self.turn_to(target),
-            (_, Some(index)) => self.go(index),
+        match (target, created) {
+            (Some(Target::User(_)), None) | (None, None) => {}
+            (Some(target @ Target::Channel(_)), _) => self.activate_target(target),
+            (_, Some(index)) => self.activate(index),
         }
     }
 
     /// What has to be done.
-    pub fn effects(&mut self) -> Vec<Effect> {
+    pub fn take_effects(&mut self) -> Vec<Effect> {
         // In copy mode the terminal has the mouse, however that mode started or ended.
-        let copying = matches!(self.mode, Mode::Copying(_));
-        if std::mem::replace(&mut self.mouse_is_free, copying) != copying {
-            self.effects.push(Effect::Mouse(!copying));
+        let copying = matches!(self.mode, Mode::Copy(_));
+        if std::mem::replace(&mut self.mouse_released, copying) != copying {
+            self.effects.push(Effect::CaptureMouse(!copying));
         }
         std::mem::take(&mut self.effects)
     }
 
-    fn effect(&mut self, effect: Effect) {
+    fn emit(&mut self, effect: Effect) {
         self.effects.push(effect);
     }
 
     /// Sets the time: milliseconds of UTC.
-    pub fn at(&mut self, now: i64) {
+    pub fn set_now(&mut self, now: i64) {
         self.now = now;
     }
 
@@ -301,87 +301,87 @@ impl App {
     }
 
     /// The conversation that is shown.
-    pub fn here(&self) -> &Conversation {
-        &self.conversations[self.current]
+    pub fn active(&self) -> &Conversation {
+        &self.conversations[self.active_index]
     }
 
     /// The same, mutable.
-    pub fn here_mut(&mut self) -> &mut Conversation {
-        &mut self.conversations[self.current]
+    pub fn active_mut(&mut self) -> &mut Conversation {
+        &mut self.conversations[self.active_index]
     }
 
     /// How entries are laid out at the moment.
-    pub fn lay(&self, width: usize) -> Lay<'_> {
-        let found = match &self.mode {
-            Mode::Searching(search) => Some(search.text.as_str()),
+    pub fn layout_options(&self, width: usize) -> LayoutOptions<'_> {
+        let search = match &self.mode {
+            Mode::Search(search) => Some(search.text.as_str()),
             _ => None,
         };
-        Lay {
+        LayoutOptions {
             width: width.max(1),
             theme: &self.theme,
-            time: &self.config.time,
+            time_format: &self.config.time,
             clock: self.clock,
-            found,
-            expand: self.key_of(Press::Expand),
+            search,
+            expand_key: self.key_name(KeyAction::Expand),
         }
     }
 
     /// The key of an action, in readable form.
-    pub fn key_of(&self, press: Press) -> String {
-        self.keymap.keys_of(press).into_iter().next().unwrap_or_else(|| "no key".to_owned())
+    pub fn key_name(&self, action: KeyAction) -> String {
+        self.keymap.keys_for(action).into_iter().next().unwrap_or_else(|| "no key".to_owned())
     }
 
     /// Shows a short message in the status line.
-    pub fn flash(&mut self, words: impl Into<String>) {
-        self.flash = Some((words.into(), self.now + FLASH));
+    pub fn flash(&mut self, text: impl Into<String>) {
+        self.flash = Some((text.into(), self.now + FLASH_DURATION_MS));
     }
 
     /// Shows a conversation.
-    pub fn go(&mut self, index: usize) {
-        if index >= self.conversations.len() || index == self.current {
+    pub fn activate(&mut self, index: usize) {
+        if index >= self.conversations.len() || index == self.active_index {
             return;
         }
-        self.here_mut().leave();
-        self.current = index;
+        self.active_mut().deactivate();
+        self.active_index = index;
         self.mode = Mode::Typing;
-        self.here_mut().look();
+        self.active_mut().mark_read();
     }
 
     /// Says hello.
     pub fn greet(&mut self, version: &str) {
-        let (server, now) = (self.me.server.clone(), self.now);
-        let (keys, leave) = (self.key_of(Press::Help), self.key_of(Press::Interrupt));
-        let words =
+        let (server, now) = (self.identity.server.clone(), self.now);
+        let (keys, leave) = (self.key_name(KeyAction::Help), self.key_name(KeyAction::Interrupt));
+        let text =
             format!("{server} {version}; /help lists the commands, {keys} the keys, {leave} twice quits");
-        self.conversations[0].notice(now, words);
+        self.conversations[0].push_notice(now, text);
     }
 
     /// Shows the first of these conversations that exists, and moves the draft there: the hub's conversation
     /// takes no text.
-    pub fn begin(&mut self, labels: &[String]) {
-        let place = |label: &String| self.conversations.iter().position(|c| c.label() == *label);
-        let Some(index) = labels.iter().find_map(place).filter(|index| *index != self.current) else {
+    pub fn activate_initial(&mut self, labels: &[String]) {
+        let index_of = |label: &String| self.conversations.iter().position(|c| c.label() == *label);
+        let Some(index) = labels.iter().find_map(index_of).filter(|index| *index != self.active_index) else {
             return;
         };
-        let typed = self.here_mut().draft.take();
-        self.go(index);
-        self.here_mut().draft.set(&typed);
+        let draft = self.active_mut().draft.take();
+        self.activate(index);
+        self.active_mut().draft.set(&draft);
     }
 
     /// What the terminal's title says.
     pub fn title(&self) -> String {
         let mentions: u64 = self.conversations.iter().filter(|c| !c.muted).map(|c| c.mentions).sum();
         match mentions {
-            0 => format!("{} · hubbub", self.here().name()),
-            n => format!("({n}) {} · hubbub", self.here().name()),
+            0 => format!("{} · hubbub", self.active().name()),
+            n => format!("({n}) {} · hubbub", self.active().name()),
         }
     }
 
     /// Rings, at most once a second.
-    fn ring(&mut self) {
-        if self.now - self.rang_at >= 1_000 {
-            self.rang_at = self.now;
-            self.effect(Effect::Bell);
+    fn ring_bell(&mut self) {
+        if self.now - self.last_bell_at >= 1_000 {
+            self.last_bell_at = self.now;
+            self.emit(Effect::Bell);
         }
     }
 }

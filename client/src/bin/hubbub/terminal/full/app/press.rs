@@ -1,109 +1,109 @@
 //! Keys, pastes and the mouse. The key table says what a key does in each mode.
 
-use super::super::draft::MAX_BYTES;
-use super::super::keys::{Place as Where, Press};
+use super::super::draft::MAX_DRAFT_BYTES;
+use super::super::keys::{KeyContext, KeyAction};
 use super::super::picker::Picker;
-use super::super::place::Place;
-use super::super::safe::safe;
-use super::{App, Copying, Effect, Mode, TWICE};
+use super::super::place::ScrollPosition;
+use super::super::safe::sanitize;
+use super::{App, Selection, Effect, Mode, DOUBLE_INTERRUPT_WINDOW_MS};
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers, MouseButton, MouseEvent, MouseEventKind};
 use ratatui::layout::Position;
 use ratatui_textarea::CursorMove;
 
 /// Rows that one notch of the wheel moves. As most terminals do it.
-const NOTCH: isize = 3;
+const WHEEL_ROWS: isize = 3;
 
 impl App {
     /// A key was pressed.
-    pub fn pressed(&mut self, key: &KeyEvent) {
-        self.is_there();
-        let press = self.keymap.find(self.place_of_keys(), key);
-        if !matches!(press, Some(Press::Interrupt | Press::DeleteForward)) {
+    pub fn handle_key(&mut self, key: &KeyEvent) {
+        self.record_activity();
+        let action = self.keymap.find(self.key_context(), key);
+        if !matches!(action, Some(KeyAction::Interrupt | KeyAction::DeleteForward)) {
             self.interrupted_at = None;
         }
-        if let Mode::Unlocking(_) = self.mode {
-            return self.in_password(press, key);
+        if let Mode::Password(_) = self.mode {
+            return self.handle_password_key(action, key);
         }
-        if matches!(self.mode, Mode::Helping(_) | Mode::Confirming(_)) {
-            return self.in_popup(press, key);
+        if matches!(self.mode, Mode::Help(_) | Mode::Confirm(_)) {
+            return self.handle_popup_key(action, key);
         }
-        match press {
-            Some(press) => self.press(press, key),
-            None => self.typed_key(key),
+        match action {
+            Some(action) => self.perform(action, key),
+            None => self.handle_unbound_key(key),
         }
     }
 
-    fn place_of_keys(&self) -> Where {
+    fn key_context(&self) -> KeyContext {
         match self.mode {
-            Mode::Typing | Mode::Helping(_) | Mode::Confirming(_) | Mode::Unlocking(_) => Where::Typing,
-            Mode::Completing(_) | Mode::Recalling(_) | Mode::Switching(_) => Where::List,
-            Mode::Searching(_) => Where::Search,
-            Mode::Copying(_) => Where::Copy,
+            Mode::Typing | Mode::Help(_) | Mode::Confirm(_) | Mode::Password(_) => KeyContext::Typing,
+            Mode::Completion(_) | Mode::HistorySearch(_) | Mode::Switcher(_) => KeyContext::List,
+            Mode::Search(_) => KeyContext::Search,
+            Mode::Copy(_) => KeyContext::Copy,
         }
     }
 
     /// A key without an action: a character, or nothing.
-    fn typed_key(&mut self, key: &KeyEvent) {
+    fn handle_unbound_key(&mut self, key: &KeyEvent) {
         let KeyCode::Char(c) = key.code else { return };
         if key.modifiers.intersects(KeyModifiers::CONTROL | KeyModifiers::ALT) {
             return;
         }
-        if let Mode::Completing(_) = self.mode {
+        if let Mode::Completion(_) = self.mode {
             self.close_completion(true);
         }
         match &mut self.mode {
-            Mode::Switching(picker) | Mode::Recalling(picker) => picker.insert(c.encode_utf8(&mut [0; 4])),
-            Mode::Searching(_) => self.search_anew(|text| text.push(c)),
+            Mode::Switcher(picker) | Mode::HistorySearch(picker) => picker.insert(c.encode_utf8(&mut [0; 4])),
+            Mode::Search(_) => self.edit_search(|text| text.push(c)),
             Mode::Typing => self.insert(c.encode_utf8(&mut [0; 4])),
             _ => {}
         }
     }
 
     fn insert(&mut self, text: &str) {
-        if !self.here_mut().draft.insert(text) {
-            let words = format!("too long: {} bytes, and a message has {MAX_BYTES} at the most", text.len());
-            self.flash(words);
+        if !self.active_mut().draft.insert(text) {
+            let message = format!("too long: {} bytes, and a message has {MAX_DRAFT_BYTES} at the most", text.len());
+            self.flash(message);
         }
     }
 
     /// The user is present: they pressed a key, used the mouse or pasted.
-    fn is_there(&mut self) {
-        self.pressed_at = self.now;
+    fn record_activity(&mut self) {
+        self.last_input_at = self.now;
         if !self.focused {
-            self.focus(true);
+            self.set_focused(true);
         }
         if self.away.is_some() {
-            self.be_back();
+            self.clear_away();
         }
     }
 
     /// A text was pasted.
-    pub fn pasted(&mut self, text: &str) {
-        self.is_there();
-        if let Mode::Completing(_) = self.mode {
+    pub fn handle_paste(&mut self, text: &str) {
+        self.record_activity();
+        if let Mode::Completion(_) = self.mode {
             self.close_completion(true);
         }
-        let first = text.lines().next().unwrap_or_default().to_owned();
+        let first_line = text.lines().next().unwrap_or_default().to_owned();
         match &mut self.mode {
-            Mode::Switching(picker) | Mode::Recalling(picker) => picker.insert(&first),
-            Mode::Searching(_) => self.search_anew(|search| search.push_str(&first)),
-            Mode::Unlocking(login) => login.password.push_str(&first),
+            Mode::Switcher(picker) | Mode::HistorySearch(picker) => picker.insert(&first_line),
+            Mode::Search(_) => self.edit_search(|search| search.push_str(&first_line)),
+            Mode::Password(login) => login.password.push_str(&first_line),
             Mode::Typing => self.insert(text),
             _ => self.flash("nothing was pasted: close what is open first"),
         }
     }
 
     /// Keys while a password is typed.
-    fn in_password(&mut self, press: Option<Press>, key: &KeyEvent) {
-        let Mode::Unlocking(login) = &mut self.mode else { return };
-        match (press, key.code) {
-            (Some(Press::Interrupt), _) | (_, KeyCode::Esc) => self.mode = Mode::Typing,
-            (Some(Press::Send), _) => {
+    fn handle_password_key(&mut self, action: Option<KeyAction>, key: &KeyEvent) {
+        let Mode::Password(login) = &mut self.mode else { return };
+        match (action, key.code) {
+            (Some(KeyAction::Interrupt), _) | (_, KeyCode::Esc) => self.mode = Mode::Typing,
+            (Some(KeyAction::Send), _) => {
                 let line = format!("/login {} {}", login.name, login.password);
                 self.mode = Mode::Typing;
                 self.send(line);
             }
-            (Some(Press::DeleteToStart), _) => login.password.clear(),
+            (Some(KeyAction::DeleteToStart), _) => login.password.clear(),
             (_, KeyCode::Backspace) => drop(login.password.pop()),
             (None, KeyCode::Char(c)) => login.password.push(c),
             _ => {}
@@ -111,189 +111,189 @@ impl App {
     }
 
     /// Keys while the help or a question is open.
-    fn in_popup(&mut self, press: Option<Press>, key: &KeyEvent) {
-        match (&mut self.mode, press, key.code) {
-            (_, Some(Press::Interrupt), _) | (_, _, KeyCode::Esc) => self.mode = Mode::Typing,
-            (Mode::Helping(top), Some(Press::Up | Press::ScrollUp), _) => *top = top.saturating_sub(1),
-            (Mode::Helping(top), Some(Press::Down | Press::ScrollDown), _) => *top += 1,
-            (Mode::Helping(top), Some(Press::PageUp), _) => *top = top.saturating_sub(10),
-            (Mode::Helping(top), Some(Press::PageDown), _) => *top += 10,
-            (Mode::Helping(_), ..) => self.mode = Mode::Typing,
-            (Mode::Confirming(_), Some(Press::Send), _) => self.send_confirmed(),
-            (Mode::Confirming(_), _, KeyCode::Char('y' | 'Y')) => self.send_confirmed(),
-            (Mode::Confirming(_), _, KeyCode::Char('n' | 'N')) => self.mode = Mode::Typing,
+    fn handle_popup_key(&mut self, action: Option<KeyAction>, key: &KeyEvent) {
+        match (&mut self.mode, action, key.code) {
+            (_, Some(KeyAction::Interrupt), _) | (_, _, KeyCode::Esc) => self.mode = Mode::Typing,
+            (Mode::Help(top), Some(KeyAction::Up | KeyAction::ScrollUp), _) => *top = top.saturating_sub(1),
+            (Mode::Help(top), Some(KeyAction::Down | KeyAction::ScrollDown), _) => *top += 1,
+            (Mode::Help(top), Some(KeyAction::PageUp), _) => *top = top.saturating_sub(10),
+            (Mode::Help(top), Some(KeyAction::PageDown), _) => *top += 10,
+            (Mode::Help(_), ..) => self.mode = Mode::Typing,
+            (Mode::Confirm(_), Some(KeyAction::Send), _) => self.send_confirmed(),
+            (Mode::Confirm(_), _, KeyCode::Char('y' | 'Y')) => self.send_confirmed(),
+            (Mode::Confirm(_), _, KeyCode::Char('n' | 'N')) => self.mode = Mode::Typing,
             _ => {}
         }
     }
 
     #[rustfmt::skip]
-    fn press(&mut self, press: Press, key: &KeyEvent) {
-        match press {
-            Press::Help => self.mode = Mode::Helping(0),
-            Press::Switcher => self.open_switcher(),
-            Press::Conversation(n) => self.go(usize::from(n).saturating_sub(1)),
-            Press::PreviousConversation => self.step(false),
-            Press::NextConversation => self.step(true),
-            Press::NextUnread => self.go_unread(),
-            Press::PageUp => self.scroll(self.page()),
-            Press::PageDown => self.scroll(-self.page()),
-            Press::ScrollUp => self.scroll(1),
-            Press::ScrollDown => self.scroll(-1),
-            Press::Oldest => self.go_oldest(),
-            Press::Newest => self.here_mut().follow(),
-            Press::People => self.show_people = !self.show_people,
-            Press::Conversations => self.show_list = !self.show_list,
-            Press::Search => self.start_search(),
-            Press::CopyMode if matches!(self.mode, Mode::Copying(_)) => self.stop_copying(),
-            Press::CopyMode => self.start_copying(),
-            Press::Expand => self.expand_all(),
-            Press::Mute => self.mute(""),
-            Press::Redraw => self.effect(Effect::Redraw),
-            Press::Suspend => self.effect(Effect::Suspend),
-            Press::Interrupt => self.interrupt(),
+    fn perform(&mut self, action: KeyAction, key: &KeyEvent) {
+        match action {
+            KeyAction::Help => self.mode = Mode::Help(0),
+            KeyAction::Switcher => self.open_switcher(),
+            KeyAction::Conversation(n) => self.activate(usize::from(n).saturating_sub(1)),
+            KeyAction::PreviousConversation => self.cycle_conversation(false),
+            KeyAction::NextConversation => self.cycle_conversation(true),
+            KeyAction::NextUnread => self.activate_next_unread(),
+            KeyAction::PageUp => self.scroll(self.page_rows()),
+            KeyAction::PageDown => self.scroll(-self.page_rows()),
+            KeyAction::ScrollUp => self.scroll(1),
+            KeyAction::ScrollDown => self.scroll(-1),
+            KeyAction::Oldest => self.scroll_to_oldest(),
+            KeyAction::Newest => self.active_mut().scroll_to_newest(),
+            KeyAction::People => self.show_members = !self.show_members,
+            KeyAction::Conversations => self.show_list = !self.show_list,
+            KeyAction::Search => self.start_search(),
+            KeyAction::CopyMode if matches!(self.mode, Mode::Copy(_)) => self.stop_copying(),
+            KeyAction::CopyMode => self.start_copying(),
+            KeyAction::Expand => self.toggle_expand_all(),
+            KeyAction::Mute => self.toggle_mute(""),
+            KeyAction::Redraw => self.emit(Effect::Redraw),
+            KeyAction::Suspend => self.emit(Effect::Suspend),
+            KeyAction::Interrupt => self.interrupt(),
 
-            Press::Send => self.send_draft(),
-            Press::NewLine => self.insert("\n"),
-            Press::Complete => self.complete(),
-            Press::CompleteBack => {
+            KeyAction::Send => self.send_draft(),
+            KeyAction::NewLine => self.insert("\n"),
+            KeyAction::Complete => self.complete(),
+            KeyAction::CompleteBack => {
                 self.complete();
-                self.cycle_on(false);
+                self.cycle_completion(false);
             }
-            Press::Up => self.up_or_earlier(true),
-            Press::Down => self.up_or_earlier(false),
-            Press::HistoryEarlier => self.recall(true),
-            Press::HistoryLater => self.recall(false),
-            Press::HistorySearch => self.open_recall(),
-            Press::Left => self.move_cursor(CursorMove::Back),
-            Press::Right => self.move_cursor(CursorMove::Forward),
-            Press::WordLeft => self.move_cursor(CursorMove::WordBack),
-            Press::WordRight => self.move_cursor(CursorMove::WordForward),
-            Press::LineStart => self.move_cursor(CursorMove::Head),
-            Press::LineEnd => self.line_end(key),
-            Press::DeleteBack => { self.here_mut().draft.area().delete_char(); }
+            KeyAction::Up => self.move_or_recall(true),
+            KeyAction::Down => self.move_or_recall(false),
+            KeyAction::HistoryEarlier => self.recall(true),
+            KeyAction::HistoryLater => self.recall(false),
+            KeyAction::HistorySearch => self.open_history_search(),
+            KeyAction::Left => self.move_cursor(CursorMove::Back),
+            KeyAction::Right => self.move_cursor(CursorMove::Forward),
+            KeyAction::WordLeft => self.move_cursor(CursorMove::WordBack),
+            KeyAction::WordRight => self.move_cursor(CursorMove::WordForward),
+            KeyAction::LineStart => self.move_cursor(CursorMove::Head),
+            KeyAction::LineEnd => self.line_end(key),
+            KeyAction::DeleteBack => { self.active_mut().draft.editor_mut().delete_char(); }
             // As in a shell, where Ctrl-D on an empty line is the end of it.
-            Press::DeleteForward if self.here().draft.is_empty() && key.code != KeyCode::Delete => self.interrupt(),
-            Press::DeleteForward => { self.here_mut().draft.area().delete_next_char(); }
-            Press::DeleteWord => { self.here_mut().draft.area().delete_word(); }
-            Press::DeleteToStart => { self.here_mut().draft.area().delete_line_by_head(); }
-            Press::DeleteToEnd => { self.here_mut().draft.area().delete_line_by_end(); }
-            Press::Undo => { self.here_mut().draft.area().undo(); }
-            Press::Cancel => self.flash = None,
+            KeyAction::DeleteForward if self.active().draft.is_empty() && key.code != KeyCode::Delete => self.interrupt(),
+            KeyAction::DeleteForward => { self.active_mut().draft.editor_mut().delete_next_char(); }
+            KeyAction::DeleteWord => { self.active_mut().draft.editor_mut().delete_word(); }
+            KeyAction::DeleteToStart => { self.active_mut().draft.editor_mut().delete_line_by_head(); }
+            KeyAction::DeleteToEnd => { self.active_mut().draft.editor_mut().delete_line_by_end(); }
+            KeyAction::Undo => { self.active_mut().draft.editor_mut().undo(); }
+            KeyAction::Cancel => self.flash = None,
 
-            Press::ListUp => self.list_step(false),
-            Press::ListDown => self.list_step(true),
-            Press::ListTake => self.list_take(key),
-            Press::ListErase => self.list_erase(false),
-            Press::ListEraseAll => self.list_erase(true),
-            Press::ListClose => self.list_close(),
+            KeyAction::ListUp => self.list_step(false),
+            KeyAction::ListDown => self.list_step(true),
+            KeyAction::ListAccept => self.list_accept(key),
+            KeyAction::ListErase => self.list_erase(false),
+            KeyAction::ListEraseAll => self.list_erase(true),
+            KeyAction::ListClose => self.list_close(),
 
-            Press::SearchOlder => self.search_further(true),
-            Press::SearchNewer => self.search_further(false),
-            Press::SearchErase => self.search_anew(|text| { text.pop(); }),
-            Press::SearchEraseAll => self.search_anew(String::clear),
-            Press::SearchClose => self.mode = Mode::Typing,
+            KeyAction::SearchOlder => self.find_next(true),
+            KeyAction::SearchNewer => self.find_next(false),
+            KeyAction::SearchErase => self.edit_search(|text| { text.pop(); }),
+            KeyAction::SearchEraseAll => self.edit_search(String::clear),
+            KeyAction::SearchClose => self.mode = Mode::Typing,
 
-            Press::CopyUp => self.copy_step(false),
-            Press::CopyDown => self.copy_step(true),
-            Press::CopyTop => self.copy_jump(0),
-            Press::CopyBottom => self.copy_jump(usize::MAX),
-            Press::CopyMark => self.copy_mark(),
-            Press::CopyTake => self.copy_take(),
-            Press::CopyExpand => self.copy_expand(),
-            Press::CopyClose => self.stop_copying(),
+            KeyAction::CopyUp => self.copy_step(false),
+            KeyAction::CopyDown => self.copy_step(true),
+            KeyAction::CopyTop => self.copy_jump(0),
+            KeyAction::CopyBottom => self.copy_jump(usize::MAX),
+            KeyAction::CopyMark => self.copy_mark(),
+            KeyAction::CopySelection => self.copy_selection(),
+            KeyAction::CopyExpand => self.copy_expand(),
+            KeyAction::CopyClose => self.stop_copying(),
         }
     }
 
     /// The first Ctrl-C closes what is open or clears the draft, the second quits.
     fn interrupt(&mut self) {
-        if self.interrupted_at.is_some_and(|at| self.now - at < TWICE) {
-            return self.effect(Effect::Quit);
+        if self.interrupted_at.is_some_and(|at| self.now - at < DOUBLE_INTERRUPT_WINDOW_MS) {
+            return self.emit(Effect::Quit);
         }
         self.interrupted_at = Some(self.now);
         match self.mode {
             Mode::Typing => {
                 // The arrow keys bring it back.
-                let line = self.here_mut().draft.take();
-                self.keep_typed(&line);
+                let line = self.active_mut().draft.take();
+                self.stash_in_history(&line);
             }
-            Mode::Copying(_) => self.stop_copying(),
+            Mode::Copy(_) => self.stop_copying(),
             _ => self.list_close(),
         }
         self.mode = Mode::Typing;
-        let key = self.key_of(Press::Interrupt);
+        let key = self.key_name(KeyAction::Interrupt);
         self.flash(format!("{key} again quits"));
     }
 
-    fn step(&mut self, next: bool) {
+    fn cycle_conversation(&mut self, next: bool) {
         let count = self.conversations.len();
-        self.go((self.current + if next { 1 } else { count - 1 }) % count);
+        self.activate((self.active_index + if next { 1 } else { count - 1 }) % count);
     }
 
     /// Goes to the next unread conversation, mentions first.
-    fn go_unread(&mut self) {
+    fn activate_next_unread(&mut self) {
         let count = self.conversations.len();
-        let after = (1..count).map(|n| (self.current + n) % count);
-        let has = |index: &usize| !self.conversations[*index].muted && self.conversations[*index].unread > 0;
-        let named = |index: &usize| has(index) && self.conversations[*index].mentions > 0;
-        match after.clone().find(named).or_else(|| after.clone().find(has)) {
-            Some(index) => self.go(index),
+        let following = (1..count).map(|n| (self.active_index + n) % count);
+        let is_unread = |index: &usize| !self.conversations[*index].muted && self.conversations[*index].unread > 0;
+        let has_mention = |index: &usize| is_unread(index) && self.conversations[*index].mentions > 0;
+        match following.clone().find(has_mention).or_else(|| following.clone().find(is_unread)) {
+            Some(index) => self.activate(index),
             None => self.flash("nothing is unread"),
         }
     }
 
-    fn page(&self) -> isize {
-        isize::try_from(self.screen.messages.height.saturating_sub(2)).unwrap_or(1).max(1)
+    fn page_rows(&self) -> isize {
+        isize::try_from(self.last_frame.messages.height.saturating_sub(2)).unwrap_or(1).max(1)
     }
 
     /// Scrolls up by this many rows.
     pub(super) fn scroll(&mut self, up: isize) {
-        let (width, height) = (self.screen.messages.width, usize::from(self.screen.messages.height));
-        let here = self.here();
-        let lay = self.lay(usize::from(width));
-        let place = here.place.scrolled(up, &here.scrollback, &lay, height);
-        match place {
-            Place::Newest => self.here_mut().follow(),
-            place => self.here_mut().place = place,
+        let (width, height) = (self.last_frame.messages.width, usize::from(self.last_frame.messages.height));
+        let active = self.active();
+        let options = self.layout_options(usize::from(width));
+        let position = active.scroll.scrolled(up, &active.scrollback, &options, height);
+        match position {
+            ScrollPosition::Newest => self.active_mut().scroll_to_newest(),
+            position => self.active_mut().scroll = position,
         }
     }
 
-    fn go_oldest(&mut self) {
-        let (width, height) = (self.screen.messages.width, usize::from(self.screen.messages.height));
-        let place = Place::oldest(&self.here().scrollback, &self.lay(usize::from(width)), height);
-        self.here_mut().place = place;
+    fn scroll_to_oldest(&mut self) {
+        let (width, height) = (self.last_frame.messages.width, usize::from(self.last_frame.messages.height));
+        let position = ScrollPosition::oldest(&self.active().scrollback, &self.layout_options(usize::from(width)), height);
+        self.active_mut().scroll = position;
     }
 
     fn line_end(&mut self, key: &KeyEvent) {
-        let behind = !self.here().place.follows() || self.here().skipped > 0;
-        if key.code == KeyCode::End && behind {
-            self.here_mut().follow();
+        let has_unseen = !self.active().scroll.is_following() || self.active().skipped > 0;
+        if key.code == KeyCode::End && has_unseen {
+            self.active_mut().scroll_to_newest();
         } else {
             self.move_cursor(CursorMove::End);
         }
     }
 
     fn move_cursor(&mut self, to: CursorMove) {
-        self.here_mut().draft.area().move_cursor(to);
+        self.active_mut().draft.editor_mut().move_cursor(to);
     }
 
-    fn up_or_earlier(&mut self, up: bool) {
-        if self.here().draft.at_edge(up) {
+    fn move_or_recall(&mut self, up: bool) {
+        if self.active().draft.is_at_edge(up) {
             self.recall(up);
         } else {
             self.move_cursor(if up { CursorMove::Up } else { CursorMove::Down });
         }
     }
 
-    fn recall(&mut self, earlier: bool) {
-        let typed = std::mem::take(&mut self.typed);
-        self.here_mut().draft.recall(earlier, &typed);
-        self.typed = typed;
+    fn recall(&mut self, older: bool) {
+        let history = std::mem::take(&mut self.input_history);
+        self.active_mut().draft.recall(older, &history);
+        self.input_history = history;
     }
 
     fn list_step(&mut self, down: bool) {
         match &mut self.mode {
-            Mode::Completing(_) => self.cycle_on(down),
-            Mode::Switching(picker) | Mode::Recalling(picker) => {
+            Mode::Completion(_) => self.cycle_completion(down),
+            Mode::Switcher(picker) | Mode::HistorySearch(picker) => {
                 if down {
                     picker.down();
                 } else {
@@ -304,54 +304,54 @@ impl App {
         }
     }
 
-    fn list_take(&mut self, key: &KeyEvent) {
+    fn list_accept(&mut self, key: &KeyEvent) {
         match &self.mode {
             // Tab goes on, as in every shell; Enter takes.
-            Mode::Completing(_) if key.code == KeyCode::Tab => self.cycle_on(true),
-            Mode::Completing(_) => self.close_completion(true),
-            _ => self.take_picked(),
+            Mode::Completion(_) if key.code == KeyCode::Tab => self.cycle_completion(true),
+            Mode::Completion(_) => self.close_completion(true),
+            _ => self.accept_picker(),
         }
     }
 
     fn list_erase(&mut self, all: bool) {
         match &mut self.mode {
-            Mode::Completing(_) => {
+            Mode::Completion(_) => {
                 self.close_completion(true);
-                let area = self.here_mut().draft.area();
+                let area = self.active_mut().draft.editor_mut();
                 if all {
                     area.delete_line_by_head();
                 } else {
                     area.delete_char();
                 }
             }
-            Mode::Switching(picker) | Mode::Recalling(picker) => erase(picker, all),
+            Mode::Switcher(picker) | Mode::HistorySearch(picker) => erase(picker, all),
             _ => {}
         }
     }
 
     fn list_close(&mut self) {
-        if let Mode::Completing(_) = self.mode {
+        if let Mode::Completion(_) = self.mode {
             self.close_completion(false);
         }
         self.mode = Mode::Typing;
     }
 
     /// Expands all entries, or folds them again.
-    fn expand_all(&mut self) {
-        let expand = !self.here().scrollback.iter().rev().take(500).any(|entry| entry.expanded);
-        for entry in self.here_mut().scrollback.iter_mut() {
+    fn toggle_expand_all(&mut self) {
+        let expand = !self.active().scrollback.iter().rev().take(500).any(|entry| entry.expanded);
+        for entry in self.active_mut().scrollback.iter_mut() {
             entry.expanded = expand;
         }
     }
 
     fn start_copying(&mut self) {
-        let shown = self.screen.rows.iter().rev().find_map(|row| *row);
-        let newest = self.here().scrollback.last().map(|entry| entry.id);
-        let Some(at) = shown.or(newest) else { return self.flash("there is nothing to copy here") };
-        self.mode = Mode::Copying(Copying { at, mark: None });
+        let last_visible = self.last_frame.row_entries.iter().rev().find_map(|row| *row);
+        let newest = self.active().scrollback.last().map(|entry| entry.id);
+        let Some(cursor) = last_visible.or(newest) else { return self.flash("there is nothing to copy here") };
+        self.mode = Mode::Copy(Selection { cursor, mark: None });
         // New messages must not move the view.
-        if let (true, Some(id)) = (self.here().place.follows(), newest) {
-            self.here_mut().place = Place::At { id, below: 0 };
+        if let (true, Some(id)) = (self.active().scroll.is_following(), newest) {
+            self.active_mut().scroll = ScrollPosition::Anchored { id, below: 0 };
         }
     }
 
@@ -360,82 +360,82 @@ impl App {
     }
 
     fn copy_step(&mut self, down: bool) {
-        let Mode::Copying(copying) = &self.mode else { return };
-        let index = self.here().scrollback.index_of(copying.at).unwrap_or(0);
+        let Mode::Copy(selection) = &self.mode else { return };
+        let index = self.active().scrollback.index_of(selection.cursor).unwrap_or(0);
         self.copy_jump(if down { index + 1 } else { index.saturating_sub(1) });
     }
 
     fn copy_jump(&mut self, index: usize) {
-        let (width, height) = (self.screen.messages.width, usize::from(self.screen.messages.height));
-        let scrollback = &self.here().scrollback;
+        let (width, height) = (self.last_frame.messages.width, usize::from(self.last_frame.messages.height));
+        let scrollback = &self.active().scrollback;
         let last = scrollback.len().saturating_sub(1);
         let Some(id) = scrollback.get(index.min(last)).map(|entry| entry.id) else { return };
-        let place = Place::showing(id, scrollback, &self.lay(usize::from(width)), height);
-        let visible = self.screen.rows.contains(&Some(id));
-        if let Mode::Copying(copying) = &mut self.mode {
-            copying.at = id;
+        let position = ScrollPosition::showing(id, scrollback, &self.layout_options(usize::from(width)), height);
+        let visible = self.last_frame.row_entries.contains(&Some(id));
+        if let Mode::Copy(selection) = &mut self.mode {
+            selection.cursor = id;
         }
         if !visible {
-            self.here_mut().place = place;
+            self.active_mut().scroll = position;
         }
     }
 
     fn copy_mark(&mut self) {
-        if let Mode::Copying(copying) = &mut self.mode {
-            copying.mark = if copying.mark.is_some() { None } else { Some(copying.at) };
+        if let Mode::Copy(selection) = &mut self.mode {
+            selection.mark = if selection.mark.is_some() { None } else { Some(selection.cursor) };
         }
     }
 
     fn copy_expand(&mut self) {
-        let Mode::Copying(Copying { at, .. }) = self.mode else { return };
-        self.toggle(at);
+        let Mode::Copy(Selection { cursor, .. }) = self.mode else { return };
+        self.toggle_expanded(cursor);
     }
 
-    fn toggle(&mut self, id: u64) {
-        if let Some(entry) = self.here_mut().scrollback.by_id_mut(id) {
+    fn toggle_expanded(&mut self, id: u64) {
+        if let Some(entry) = self.active_mut().scrollback.by_id_mut(id) {
             entry.expanded = !entry.expanded;
         }
     }
 
     /// The places of the messages that are chosen.
-    pub fn chosen(&self) -> Option<std::ops::RangeInclusive<usize>> {
-        let Mode::Copying(Copying { at, mark }) = self.mode else { return None };
-        let index = |id| self.here().scrollback.index_of(id);
-        let (a, b) = (index(at)?, index(mark.unwrap_or(at))?);
+    pub fn selected_range(&self) -> Option<std::ops::RangeInclusive<usize>> {
+        let Mode::Copy(Selection { cursor, mark }) = self.mode else { return None };
+        let index = |id| self.active().scrollback.index_of(id);
+        let (a, b) = (index(cursor)?, index(mark.unwrap_or(cursor))?);
         Some(a.min(b)..=a.max(b))
     }
 
-    fn copy_take(&mut self) {
-        let Some(chosen) = self.chosen() else {
+    fn copy_selection(&mut self) {
+        let Some(range) = self.selected_range() else {
             self.stop_copying();
             return self.flash("what was chosen is not kept any more");
         };
-        let count = chosen.clone().count();
-        let entries = chosen.filter_map(|index| self.here().scrollback.get(index));
+        let count = range.clone().count();
+        let entries = range.filter_map(|index| self.active().scrollback.get(index));
         // Pasted into a shell, it must not contain control sequences.
-        let lines: Vec<String> = entries.map(|entry| safe(&entry.plain()).into_owned()).collect();
-        self.effect(Effect::Copy(lines.join("\n")));
+        let lines: Vec<String> = entries.map(|entry| sanitize(&entry.plain_text()).into_owned()).collect();
+        self.emit(Effect::Copy(lines.join("\n")));
         self.stop_copying();
         self.flash(format!("copied {count} message{}", if count == 1 { "" } else { "s" }));
     }
 
     /// The mouse was moved or pressed.
-    pub fn mouse(&mut self, mouse: MouseEvent) {
-        self.is_there();
-        let at = Position::new(mouse.column, mouse.row);
+    pub fn handle_mouse(&mut self, mouse: MouseEvent) {
+        self.record_activity();
+        let pointer = Position::new(mouse.column, mouse.row);
         match mouse.kind {
-            MouseEventKind::ScrollUp => self.scroll(NOTCH),
-            MouseEventKind::ScrollDown => self.scroll(-NOTCH),
+            MouseEventKind::ScrollUp => self.scroll(WHEEL_ROWS),
+            MouseEventKind::ScrollDown => self.scroll(-WHEEL_ROWS),
             MouseEventKind::Down(MouseButton::Left) => {
-                let row = self.screen.list.iter().find(|(area, _)| area.contains(at));
+                let row = self.last_frame.list_rows.iter().find(|(area, _)| area.contains(pointer));
                 if let Some(&(_, index)) = row {
-                    return self.go(index);
+                    return self.activate(index);
                 }
-                let messages = self.screen.messages;
-                if messages.contains(at) {
-                    let row = usize::from(at.y - messages.y);
-                    if let Some(Some(id)) = self.screen.rows.get(row).copied() {
-                        self.toggle(id);
+                let messages = self.last_frame.messages;
+                if messages.contains(pointer) {
+                    let row = usize::from(pointer.y - messages.y);
+                    if let Some(Some(id)) = self.last_frame.row_entries.get(row).copied() {
+                        self.toggle_expanded(id);
                     }
                 }
             }

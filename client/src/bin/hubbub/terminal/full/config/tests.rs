@@ -2,31 +2,31 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::terminal::full::keys::Press;
-use crate::terminal::tests::check_part;
+use crate::terminal::full::keys::KeyAction;
+use crate::terminal::tests::check_guide_section;
 use proptest::prelude::*;
 
 #[test]
-fn an_empty_file_and_the_example_are_the_defaults() {
+fn empty_file_and_example_yield_defaults() {
     assert_eq!(parse(""), Ok(Config::default()));
     assert_eq!(parse(EXAMPLE), Ok(Config::default()));
     // A setting is commented out without a space, so that prose stays a comment.
-    let setting = |line: &str| line.starts_with('#') && !line.starts_with("# ");
-    let line = |line: &str| if setting(line) { line[1..].to_owned() } else { line.to_owned() };
-    let in_force = EXAMPLE.lines().map(line).collect::<Vec<_>>().join("\n");
-    assert_eq!(parse(&in_force), Ok(Config::default()), "{in_force}");
+    let is_setting = |line: &str| line.starts_with('#') && !line.starts_with("# ");
+    let line = |line: &str| if is_setting(line) { line[1..].to_owned() } else { line.to_owned() };
+    let uncommented = EXAMPLE.lines().map(line).collect::<Vec<_>>().join("\n");
+    assert_eq!(parse(&uncommented), Ok(Config::default()), "{uncommented}");
     for (name, _) in OPTIONS.iter().filter(|(name, _)| *name != "name" && *name != "keys") {
-        assert!(in_force.contains(&format!("\n{name} = ")), "{name} is in the example");
+        assert!(uncommented.contains(&format!("\n{name} = ")), "{name} is in the example");
     }
 }
 
 #[test]
-fn the_document_holds_the_example() {
-    check_part("config", &format!("```toml\n{EXAMPLE}```"));
+fn guide_contains_example_config() {
+    check_guide_section("config", &format!("```toml\n{EXAMPLE}```"));
 }
 
 #[test]
-fn every_setting_is_taken() {
+fn every_setting_is_parsed() {
     let config = parse(
         "name = 'bob'\ntheme = 'Light'\njoin = ['#ops', 'build.>']\nrejoin = false\npeople = false\n\
          conversations = false\nmouse = false\nscrollback = 0x100\nhistory = 0\npaste-lines = 1\n\
@@ -35,22 +35,22 @@ fn every_setting_is_taken() {
     )
     .unwrap();
     assert_eq!(config.name.as_deref(), Some("bob"));
-    assert_eq!((config.theme, config.bell), (theme::Choice::Light, Bell::All));
+    assert_eq!((config.theme, config.bell), (theme::ThemeChoice::Light, BellPolicy::All));
     assert_eq!(config.join.iter().map(Pattern::as_str).collect::<Vec<_>>(), ["ops", "build.>"]);
     assert!(!config.rejoin && !config.people && !config.conversations && !config.mouse && !config.title);
     assert_eq!((config.scrollback, config.history, config.paste_lines, config.frames), (256, 0, 1, 100));
     assert_eq!((config.time.as_str(), config.highlight.join(",")), ("%d.%m. %H:%M", "deploy,ø".into()));
     assert_eq!(config.away_after, Some(Duration::from_secs(5400)));
-    assert_eq!(config.keys.keys_of(Press::NewLine), ["Alt-N", "F5"]);
-    assert_eq!(config.keys.keys_of(Press::Switcher), ["Ctrl-G"]);
-    assert!(config.keys.keys_of(Press::Undo).is_empty());
+    assert_eq!(config.keys.keys_for(KeyAction::NewLine), ["Alt-N", "F5"]);
+    assert_eq!(config.keys.keys_for(KeyAction::Switcher), ["Ctrl-G"]);
+    assert!(config.keys.keys_for(KeyAction::Undo).is_empty());
     assert_eq!(parse("away-after = 'never'").unwrap().away_after, None);
     assert_eq!(parse("time = ''").unwrap().time, "");
 }
 
 #[test]
-fn mistakes_are_told_with_line_and_key_and_what_would_have_been_right() {
-    for (text, told) in [
+fn errors_report_position_key_and_expected_value() {
+    for (text, expected) in [
         ("nmae = 'bob'", "line 1, column 1: there is no \"nmae\"; is name meant?"),
         ("\npaste_lines = 5", "line 2, column 1: there is no \"paste_lines\"; is paste-lines meant?"),
         ("zebra = 1", "line 1, column 1: there is no \"zebra\"; there are name, theme, join"),
@@ -103,9 +103,9 @@ fn mistakes_are_told_with_line_and_key_and_what_would_have_been_right() {
         ("name 'bob'", "line 1, column "),
         ("title = true\ntitle = false", "line 2, column 1: "),
     ] {
-        let got = parse(text).expect_err(text);
-        assert!(got.starts_with(told), "{text}\n  told {got}\n  not  {told}");
-        assert!(!got.contains('\n') && got.len() > told.len() - 1, "{got}");
+        let error = parse(text).expect_err(text);
+        assert!(error.starts_with(expected), "{text}\n  told {error}\n  not  {expected}");
+        assert!(!error.contains('\n') && error.len() > expected.len() - 1, "{error}");
     }
     let many = format!("highlight = [{}]", "'x',".repeat(101));
     assert!(parse(&many).unwrap_err().contains("101 are too many: at most 100"));
@@ -114,35 +114,35 @@ fn mistakes_are_told_with_line_and_key_and_what_would_have_been_right() {
 }
 
 #[test]
-fn all_mistakes_are_told_at_once_in_the_order_of_the_file() {
-    let told = parse("title = 1\nbell = 'loud'\nabsent = 2\n").unwrap_err();
-    let lines: Vec<_> = told.lines().map(|line| line.split(": ").nth(1).unwrap()).collect();
+fn all_errors_are_reported_in_file_order() {
+    let errors = parse("title = 1\nbell = 'loud'\nabsent = 2\n").unwrap_err();
+    let lines: Vec<_> = errors.lines().map(|line| line.split(": ").nth(1).unwrap()).collect();
     assert_eq!(lines, ["title", "bell", "there is no \"absent\"; there are name, theme, join, rejoin, people, \
         conversations, mouse, scrollback, history, paste-lines, time, highlight, away-after, bell, title, frames, keys"]);
 }
 
 #[test]
-fn a_given_file_has_to_be_there_and_readable() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("terminal.toml");
-    let told = |bytes: &[u8]| {
+fn explicit_file_must_exist_and_be_readable() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("terminal.toml");
+    let load_bytes = |bytes: &[u8]| {
         std::fs::write(&path, bytes).unwrap();
         load(Some(&path)).map_err(|failure| failure.message.replace(path.to_str().unwrap(), "FILE"))
     };
-    let absent = load(Some(&folder.path().join("absent.toml"))).unwrap_err();
+    let absent = load(Some(&dir.path().join("absent.toml"))).unwrap_err();
     assert_eq!(absent.exit, crate::exit::Exit::Usage);
     assert!(absent.message.contains("absent.toml: No such file"), "{}", absent.message);
-    assert!(load(Some(folder.path())).is_err(), "a folder");
-    assert_eq!(told(b"frames = 60").unwrap().frames, 60);
+    assert!(load(Some(dir.path())).is_err(), "a folder");
+    assert_eq!(load_bytes(b"frames = 60").unwrap().frames, 60);
     assert_eq!(
-        told(b"\nframes = 1").unwrap_err(),
+        load_bytes(b"\nframes = 1").unwrap_err(),
         "FILE:2:10: frames: 1 is not a whole number from 10 to 240"
     );
 }
 
 proptest! {
     #[test]
-    fn no_text_panics(text in "\\PC{0,80}|(time|away-after|name|theme) = '\\PC{0,20}'|time = '(%[ -~]{1,3}){0,4}'") {
+    fn arbitrary_config_does_not_panic(text in "\\PC{0,80}|(time|away-after|name|theme) = '\\PC{0,20}'|time = '(%[ -~]{1,3}){0,4}'") {
         if let Ok(config) = parse(&text) {
             // What was accepted can be written without a panic.
             let _ = chrono::Local::now().format(&config.time).to_string();

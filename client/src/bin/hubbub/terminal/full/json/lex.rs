@@ -1,7 +1,7 @@
 //! Tokenizes JSON text and converts its strings for display. Only folding and expanding use it.
 
-use super::super::safe::{cut, replace, width, Unfit};
-use super::Token;
+use super::super::safe::{truncate, sanitize_with, width, Unprintable};
+use super::Highlight;
 use hubbub_shared::encoding::escape::needs_escape;
 use std::borrow::Cow;
 
@@ -12,24 +12,24 @@ pub fn is_space(ch: char) -> bool {
 
 /// What a token is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lex {
+pub enum TokenKind {
     Open,
     Close,
     Comma,
     Colon,
-    Text,
+    String,
     Number,
-    Word,
+    Literal,
 }
 
-impl Lex {
+impl TokenKind {
     /// How it is coloured.
-    pub fn token(self) -> Token {
+    pub fn highlight(self) -> Highlight {
         match self {
-            Lex::Open | Lex::Close | Lex::Comma | Lex::Colon => Token::Punctuation,
-            Lex::Text => Token::String,
-            Lex::Number => Token::Number,
-            Lex::Word => Token::Word,
+            TokenKind::Open | TokenKind::Close | TokenKind::Comma | TokenKind::Colon => Highlight::Punctuation,
+            TokenKind::String => Highlight::String,
+            TokenKind::Number => Highlight::Number,
+            TokenKind::Literal => Highlight::Literal,
         }
     }
 }
@@ -39,57 +39,57 @@ impl Lex {
 pub struct Lexer<'a> {
     pub raw: &'a str,
     /// Where it stands.
-    pub at: usize,
+    pub pos: usize,
 }
 
 impl<'a> Lexer<'a> {
     /// Where the next token begins, and what it is.
-    fn look(&self) -> Option<(usize, Lex)> {
-        let bytes = &self.raw.as_bytes()[self.at..];
+    fn locate_next(&self) -> Option<(usize, TokenKind)> {
+        let bytes = &self.raw.as_bytes()[self.pos..];
         let space = bytes.iter().position(|b| !is_space(*b as char))?;
-        let lex = match bytes[space] {
-            b'{' | b'[' => Lex::Open,
-            b'}' | b']' => Lex::Close,
-            b',' => Lex::Comma,
-            b':' => Lex::Colon,
-            b'"' => Lex::Text,
-            b'-' | b'0'..=b'9' => Lex::Number,
-            _ => Lex::Word,
+        let kind = match bytes[space] {
+            b'{' | b'[' => TokenKind::Open,
+            b'}' | b']' => TokenKind::Close,
+            b',' => TokenKind::Comma,
+            b':' => TokenKind::Colon,
+            b'"' => TokenKind::String,
+            b'-' | b'0'..=b'9' => TokenKind::Number,
+            _ => TokenKind::Literal,
         };
-        Some((self.at + space, lex))
+        Some((self.pos + space, kind))
     }
 
     /// What the next token is.
-    pub fn peek(&self) -> Option<Lex> {
-        self.look().map(|(_, lex)| lex)
+    pub fn peek(&self) -> Option<TokenKind> {
+        self.locate_next().map(|(_, kind)| kind)
     }
 
     /// The next token, as it was written.
-    pub fn next(&mut self) -> Option<(Lex, &'a str)> {
-        let (start, lex) = self.look()?;
+    pub fn next(&mut self) -> Option<(TokenKind, &'a str)> {
+        let (start, kind) = self.locate_next()?;
         let bytes = &self.raw.as_bytes()[start..];
-        let len = match lex {
-            Lex::Text => string_len(bytes),
-            Lex::Number | Lex::Word => bytes
+        let len = match kind {
+            TokenKind::String => string_len(bytes),
+            TokenKind::Number | TokenKind::Literal => bytes
                 .iter()
                 .position(|b| is_space(*b as char) || b"{}[],:\"".contains(b))
                 .unwrap_or(bytes.len()),
             _ => 1,
         };
-        self.at = start + len;
-        Some((lex, &self.raw[start..self.at]))
+        self.pos = start + len;
+        Some((kind, &self.raw[start..self.pos]))
     }
 
     /// From the start of a member: how many members there are up to the end of the container. The
     /// lexer then stands behind it.
-    pub fn members(&mut self) -> usize {
+    pub fn skip_members(&mut self) -> usize {
         let (mut depth, mut members) = (0usize, 1);
-        while let Some((lex, _)) = self.next() {
-            match lex {
-                Lex::Open => depth += 1,
-                Lex::Close if depth == 0 => break,
-                Lex::Close => depth -= 1,
-                Lex::Comma if depth == 0 => members += 1,
+        while let Some((kind, _)) = self.next() {
+            match kind {
+                TokenKind::Open => depth += 1,
+                TokenKind::Close if depth == 0 => break,
+                TokenKind::Close => depth -= 1,
+                TokenKind::Comma if depth == 0 => members += 1,
                 _ => {}
             }
         }
@@ -99,21 +99,21 @@ impl<'a> Lexer<'a> {
 
 /// The bytes of the string that a text begins with, quotes included.
 fn string_len(bytes: &[u8]) -> usize {
-    let mut at = 1;
-    while let Some(found) = memchr::memchr2(b'"', b'\\', &bytes[at.min(bytes.len())..]) {
-        at += found;
-        if bytes[at] == b'"' {
-            return at + 1;
+    let mut pos = 1;
+    while let Some(found) = memchr::memchr2(b'"', b'\\', &bytes[pos.min(bytes.len())..]) {
+        pos += found;
+        if bytes[pos] == b'"' {
+            return pos + 1;
         }
         // What is escaped is ASCII in valid JSON; behind any other character it may be in its middle.
-        at += 1 + usize::from(bytes.get(at + 1).is_some_and(u8::is_ascii));
+        pos += 1 + usize::from(bytes.get(pos + 1).is_some_and(u8::is_ascii));
     }
     bytes.len()
 }
 
 /// A string as it was written, but for what does not fit cells: that is escaped as JSON has it.
-pub fn as_written(token: &str) -> Cow<'_, str> {
-    replace(token, |ch, _, out| escape(ch, out))
+pub fn verbatim(token: &str) -> Cow<'_, str> {
+    sanitize_with(token, |ch, _, out| escape(ch, out))
 }
 
 fn escape(ch: char, out: &mut String) {
@@ -125,15 +125,15 @@ fn escape(ch: char, out: &mut String) {
 /// A string for reading in at most `most` columns, and whether something was left out: escapes of
 /// characters that can be shown are resolved (many programs escape all but ASCII), what has no
 /// shape goes.
-pub fn readable(token: &str, most: usize) -> (String, bool) {
+pub fn readable(token: &str, max_columns: usize) -> (String, bool) {
     let inner = &token[1..token.len() - usize::from(token.len() > 1 && token.ends_with('"'))];
     let mut text = String::from('"');
     let mut rest = inner;
     // Marks take no column, so that the columns alone are no bound.
-    for _ in 0..4 * most {
+    for _ in 0..4 * max_columns {
         let Some(ch) = rest.chars().next() else { break };
         let (resolved, len) = match ch {
-            '\\' => match unescaped(rest) {
+            '\\' => match decode_escape(rest) {
                 (Some(ch), len) if !needs_escape(ch) && !matches!(ch, '"' | '\\') => (Some(ch), len),
                 (_, len) => (None, len),
             },
@@ -145,36 +145,36 @@ pub fn readable(token: &str, most: usize) -> (String, bool) {
         }
         rest = &rest[len..];
     }
-    let fit = replace(&text, |ch, why, out| match why {
-        Unfit::Hidden => {}
+    let sanitized = sanitize_with(&text, |ch, reason, out| match reason {
+        Unprintable::Hidden => {}
         _ => escape(ch, out),
     });
-    if rest.is_empty() && width(&fit) < most {
-        return (format!("{fit}\""), false);
+    if rest.is_empty() && width(&sanitized) < max_columns {
+        return (format!("{sanitized}\""), false);
     }
-    let mut fit = fit.into_owned();
+    let mut sanitized = sanitized.into_owned();
     if !rest.is_empty() {
-        fit.push('…');
+        sanitized.push('…');
     }
-    (format!("{}\"", cut(&fit, most.saturating_sub(1))), true)
+    (format!("{}\"", truncate(&sanitized, max_columns.saturating_sub(1))), true)
 }
 
 /// The character that an escape at the start of a text stands for, and the escape's bytes. None is
 /// half a surrogate pair, or no escape.
-fn unescaped(text: &str) -> (Option<char>, usize) {
-    let unit = |at: usize| {
-        let hex = text.get(at..at + 6)?.strip_prefix("\\u")?;
+fn decode_escape(text: &str) -> (Option<char>, usize) {
+    let unit = |pos: usize| {
+        let hex = text.get(pos..pos + 6)?.strip_prefix("\\u")?;
         u16::from_str_radix(hex, 16).ok()
     };
     match text[1..].chars().next() {
         Some('/') => (Some('/'), 2),
         Some('u') => {
             let units = [unit(0), unit(6)];
-            let one = char::decode_utf16(units[0]).next().and_then(Result::ok);
+            let single = char::decode_utf16(units[0]).next().and_then(Result::ok);
             let pair = char::decode_utf16(units.into_iter().flatten()).next().and_then(Result::ok);
-            match (units[0], one, pair) {
+            match (units[0], single, pair) {
                 (None, ..) => (None, 1),
-                (_, Some(one), _) => (Some(one), 6),
+                (_, Some(single), _) => (Some(single), 6),
                 (_, None, Some(pair)) => (Some(pair), 12),
                 (_, None, None) => (None, 6),
             }

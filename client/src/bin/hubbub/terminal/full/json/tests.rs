@@ -10,7 +10,7 @@ fn fold(raw: &str) -> String {
 }
 
 #[test]
-fn a_small_payload_is_folded_whole() {
+fn small_payload_is_folded_without_truncation() {
     assert_eq!(fold("{ \"state\" : \"failed\",\n \"took_s\": 81.40 }"), "{state: \"failed\", took_s: 81.40}");
     assert_eq!(
         fold(r#"[1e3, -0, true, null, {}, [], {"a b": [[]]}]"#),
@@ -32,7 +32,7 @@ fn strings_are_readable_when_folded_and_exact_when_expanded() {
 }
 
 #[test]
-fn a_long_payload_says_how_much_is_left_out() {
+fn long_payload_reports_omitted_members() {
     let numbers: Vec<u32> = (1000..2000).collect();
     let text = fold(&json!(numbers).to_string());
     assert!(text.starts_with("[1000, 1001, 1002"), "{text}");
@@ -43,11 +43,11 @@ fn a_long_payload_says_how_much_is_left_out() {
     assert!(text.ends_with("…\"}, e: 2}"), "{text}");
     let text = fold(&json!({"a": {"a": {"a": {"a": numbers}}}}).to_string());
     assert_eq!(text, "{a: {a: {a: {a: […1000]}}}}");
-    assert_eq!(width(&fold(&json!("日".repeat(1000)).to_string())), MAX_FOLDED - 1);
+    assert_eq!(width(&fold(&json!("日".repeat(1000)).to_string())), MAX_FOLDED_COLUMNS - 1);
 }
 
 #[test]
-fn an_expanded_payload_is_indented() {
+fn expanded_payload_is_indented() {
     assert_eq!(
         expanded(r#"{"a":[1,{"b":null}],"c":{},"d":[ ]}"#).text,
         "{\n  \"a\": [\n    1,\n    {\n      \"b\": null\n    }\n  ],\n  \"c\": {},\n  \"d\": []\n}"
@@ -56,20 +56,20 @@ fn an_expanded_payload_is_indented() {
 }
 
 #[test]
-fn an_expanded_payload_has_so_many_lines_and_a_count() {
-    let of = |members: usize| expanded(&json!(vec![0; members]).to_string()).text;
-    assert_eq!(of(498).lines().count(), 500);
-    assert!(of(498).ends_with("\n]"));
-    assert!(of(499).ends_with("  0\n… 1 more line"));
-    assert_eq!(of(10_000).lines().count(), 501);
-    assert!(of(10_000).ends_with("\n… 9502 more lines"));
+fn expanded_payload_is_truncated_with_line_count() {
+    let expand_array = |members: usize| expanded(&json!(vec![0; members]).to_string()).text;
+    assert_eq!(expand_array(498).lines().count(), 500);
+    assert!(expand_array(498).ends_with("\n]"));
+    assert!(expand_array(499).ends_with("  0\n… 1 more line"));
+    assert_eq!(expand_array(10_000).lines().count(), 501);
+    assert!(expand_array(10_000).ends_with("\n… 9502 more lines"));
 }
 
 #[test]
-fn parts_are_marked() {
-    let Marked { text, spans } = folded(r#"{"a":["b",1,true]}"#);
+fn tokens_are_highlighted() {
+    let HighlightedText { text, spans } = folded(r#"{"a":["b",1,true]}"#);
     let parts: Vec<_> = spans.into_iter().map(|(range, token)| (&text[range], token)).collect();
-    use Token::*;
+    use Highlight::*;
     assert_eq!(
         parts,
         [
@@ -81,7 +81,7 @@ fn parts_are_marked() {
             (", ", Punctuation),
             ("1", Number),
             (", ", Punctuation),
-            ("true", Word),
+            ("true", Literal),
             ("]", Punctuation),
             ("}", Punctuation),
         ]
@@ -89,17 +89,17 @@ fn parts_are_marked() {
 }
 
 #[test]
-fn what_is_no_json_is_shown_as_text() {
+fn invalid_json_is_shown_as_text() {
     for raw in ["", "hello", "{\"a\":", "\"\\", "\"", "[1,]", "\u{1b}[2J\n{", "{\"日\\本", "1 2"] {
-        assert_eq!(fold(raw), safe_line(raw));
-        assert_eq!(expanded(raw).text, safe(raw));
+        assert_eq!(fold(raw), sanitize_line(raw));
+        assert_eq!(expanded(raw).text, sanitize(raw));
     }
     assert!(is_structured(" \n{") && is_structured("[") && !is_structured("\"{\"") && !is_structured(""));
     assert_eq!(expanded(&"x\n".repeat(1000)).text.lines().count(), MAX_EXPANDED_LINES + 1);
 }
 
 #[test]
-fn neither_depth_nor_length_does_harm() {
+fn deep_and_large_payloads_stay_bounded() {
     let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
     let deep_objects = format!("{}1{}", "{\"a\":".repeat(50_000), "}".repeat(50_000));
     let long = json!("x".repeat(1 << 20)).to_string();
@@ -109,11 +109,11 @@ fn neither_depth_nor_length_does_harm() {
     let quotes = json!("\"".repeat(1 << 18)).to_string();
     let marks = json!({"\u{301}".repeat(1 << 18): "\u{301}".repeat(1 << 18)}).to_string();
     for raw in [deep, deep_objects, long, digits, spaces, many, quotes, marks] {
-        let from = Instant::now();
-        assert!(width(&folded(&raw).text) <= MAX_FOLDED);
+        let start = Instant::now();
+        assert!(width(&folded(&raw).text) <= MAX_FOLDED_COLUMNS);
         assert!(expanded(&raw).text.lines().count() <= MAX_EXPANDED_LINES + 1);
         // Something quadratic would take hours.
-        assert!(from.elapsed() < Duration::from_secs(30), "{:?}", from.elapsed());
+        assert!(start.elapsed() < Duration::from_secs(30), "{:?}", start.elapsed());
     }
 }
 
@@ -134,14 +134,14 @@ fn any_json() -> impl Strategy<Value = Value> {
     })
 }
 
-fn check(marked: &Marked) -> Result<(), TestCaseError> {
-    prop_assert_eq!(safe(&marked.text), marked.text.as_str());
-    let mut at = 0;
-    for (range, _) in &marked.spans {
+fn check_spans(highlighted: &HighlightedText) -> Result<(), TestCaseError> {
+    prop_assert_eq!(sanitize(&highlighted.text), highlighted.text.as_str());
+    let mut pos = 0;
+    for (range, _) in &highlighted.spans {
         prop_assert!(
-            at <= range.start && range.start <= range.end && marked.text.get(range.clone()).is_some()
+            pos <= range.start && range.start <= range.end && highlighted.text.get(range.clone()).is_some()
         );
-        at = range.end;
+        pos = range.end;
     }
     Ok(())
 }
@@ -150,26 +150,26 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn an_expanded_payload_means_the_same(value in any_json()) {
+    fn expanded_payload_round_trips(value in any_json()) {
         let expanded = expanded(&value.to_string());
-        check(&expanded)?;
+        check_spans(&expanded)?;
         if expanded.text.lines().count() <= MAX_EXPANDED_LINES {
             prop_assert_eq!(serde_json::from_str::<Value>(&expanded.text).expect("valid JSON"), value);
         }
     }
 
     #[test]
-    fn a_folded_payload_is_one_short_line(value in any_json(), pretty: bool) {
+    fn folded_payload_fits_on_one_line(value in any_json(), pretty: bool) {
         let raw = if pretty { format!("{value:#}") } else { value.to_string() };
         let folded = folded(&raw);
-        check(&folded)?;
-        prop_assert!(width(&folded.text) <= MAX_FOLDED && !folded.text.contains('\n'), "{}", folded.text);
+        check_spans(&folded)?;
+        prop_assert!(width(&folded.text) <= MAX_FOLDED_COLUMNS && !folded.text.contains('\n'), "{}", folded.text);
     }
 
     #[test]
-    fn no_text_does_harm(raw in prop_oneof![any::<String>(), "[\\[\\]{}\",:a1\\\\ u日\n]{0,40}"]) {
-        check(&folded(&raw))?;
-        check(&expanded(&raw))?;
-        prop_assert!(width(&folded(&raw).text) <= MAX_FOLDED);
+    fn arbitrary_input_yields_valid_output(raw in prop_oneof![any::<String>(), "[\\[\\]{}\",:a1\\\\ u日\n]{0,40}"]) {
+        check_spans(&folded(&raw))?;
+        check_spans(&expanded(&raw))?;
+        prop_assert!(width(&folded(&raw).text) <= MAX_FOLDED_COLUMNS);
     }
 }

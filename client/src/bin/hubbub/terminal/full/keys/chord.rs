@@ -8,7 +8,7 @@ use hubbub_shared::names::quote;
 pub type Chord = (KeyCode, KeyModifiers);
 
 /// The function keys that terminals know of.
-const MOST_FUNCTION_KEYS: u8 = 24;
+const MAX_FUNCTION_KEY: u8 = 24;
 
 const MODIFIERS: &[(&str, KeyModifiers)] =
     &[("ctrl", KeyModifiers::CONTROL), ("alt", KeyModifiers::ALT), ("shift", KeyModifiers::SHIFT)];
@@ -38,111 +38,111 @@ const NAMES: &[(&str, KeyCode)] = &[
 ];
 
 /// One form for all the events that a key may arrive as.
-pub fn normal(code: KeyCode, held: KeyModifiers) -> Chord {
-    let ctrl = held.contains(KeyModifiers::CONTROL);
+pub fn normalize(code: KeyCode, modifiers: KeyModifiers) -> Chord {
+    let ctrl = modifiers.contains(KeyModifiers::CONTROL);
     match code {
-        KeyCode::BackTab => (KeyCode::Tab, held | KeyModifiers::SHIFT),
+        KeyCode::BackTab => (KeyCode::Tab, modifiers | KeyModifiers::SHIFT),
         KeyCode::Char(c) if ctrl => match c {
             // Terminals have one byte for each of these pairs, and crossterm reads 1C to 1F as digits.
-            'i' | 'I' => (KeyCode::Tab, held - KeyModifiers::CONTROL),
-            'm' | 'M' => (KeyCode::Enter, held - KeyModifiers::CONTROL),
-            '[' => (KeyCode::Esc, held - KeyModifiers::CONTROL),
-            '4' => (KeyCode::Char('\\'), held - KeyModifiers::SHIFT),
-            '5' => (KeyCode::Char(']'), held - KeyModifiers::SHIFT),
-            '6' => (KeyCode::Char('^'), held - KeyModifiers::SHIFT),
-            '7' | '/' => (KeyCode::Char('_'), held - KeyModifiers::SHIFT),
+            'i' | 'I' => (KeyCode::Tab, modifiers - KeyModifiers::CONTROL),
+            'm' | 'M' => (KeyCode::Enter, modifiers - KeyModifiers::CONTROL),
+            '[' => (KeyCode::Esc, modifiers - KeyModifiers::CONTROL),
+            '4' => (KeyCode::Char('\\'), modifiers - KeyModifiers::SHIFT),
+            '5' => (KeyCode::Char(']'), modifiers - KeyModifiers::SHIFT),
+            '6' => (KeyCode::Char('^'), modifiers - KeyModifiers::SHIFT),
+            '7' | '/' => (KeyCode::Char('_'), modifiers - KeyModifiers::SHIFT),
             // Shift is told only where it can be: with Ctrl, an uppercase letter may be the lock's doing.
             c => match lower(c) {
-                Some(small) => (KeyCode::Char(small), held),
-                None => symbol(c, held),
+                Some(lowercase) => (KeyCode::Char(lowercase), modifiers),
+                None => normalize_symbol(c, modifiers),
             },
         },
         KeyCode::Char(c) => match lower(c) {
-            Some(small) => (KeyCode::Char(small), held | KeyModifiers::SHIFT),
-            None => symbol(c, held),
+            Some(lowercase) => (KeyCode::Char(lowercase), modifiers | KeyModifiers::SHIFT),
+            None => normalize_symbol(c, modifiers),
         },
-        code => (code, held),
+        code => (code, modifiers),
     }
 }
 
 /// A character that is no uppercase letter: Shift stays with small letters only, elsewhere it made the
 /// character what it is.
-fn symbol(c: char, held: KeyModifiers) -> Chord {
-    let keeps = upper(c).is_some();
-    (KeyCode::Char(c), if keeps { held } else { held - KeyModifiers::SHIFT })
+fn normalize_symbol(c: char, modifiers: KeyModifiers) -> Chord {
+    let keep_shift = upper(c).is_some();
+    (KeyCode::Char(c), if keep_shift { modifiers } else { modifiers - KeyModifiers::SHIFT })
 }
 
 /// The small letter, where there is exactly one and it leads back.
 fn lower(c: char) -> Option<char> {
-    let small = only(c.to_lowercase())?;
-    (small != c && only(small.to_uppercase()) == Some(c)).then_some(small)
+    let lowercase = single_char(c.to_lowercase())?;
+    (lowercase != c && single_char(lowercase.to_uppercase()) == Some(c)).then_some(lowercase)
 }
 
 fn upper(c: char) -> Option<char> {
-    let large = only(c.to_uppercase())?;
-    (large != c && only(large.to_lowercase()) == Some(c)).then_some(large)
+    let uppercase = single_char(c.to_uppercase())?;
+    (uppercase != c && single_char(uppercase.to_lowercase()) == Some(c)).then_some(uppercase)
 }
 
-fn only(mut chars: impl Iterator<Item = char>) -> Option<char> {
+fn single_char(mut chars: impl Iterator<Item = char>) -> Option<char> {
     chars.next().filter(|_| chars.next().is_none())
 }
 
 /// Reads a key: `ctrl-k`, `alt-1`, `shift-tab`, `page-up`, `f1`. Case does not matter, but that a
 /// letter alone may be written large instead of with `shift-`.
 pub fn parse_key(text: &str) -> Result<Chord, String> {
-    let wrong = || {
+    let invalid = || {
         format!(
             "{} is no key: keys look like ctrl-k, alt-1, alt-up, shift-tab, shift-g, page-up, f1, enter, esc \
              or space",
             quote(text)
         )
     };
-    let (mut rest, mut held) = (text, KeyModifiers::NONE);
-    while let Some((modifier, behind)) = modifier(rest) {
-        if held.contains(modifier) {
-            return Err(wrong());
+    let (mut rest, mut modifiers) = (text, KeyModifiers::NONE);
+    while let Some((modifier, tail)) = strip_modifier(rest) {
+        if modifiers.contains(modifier) {
+            return Err(invalid());
         }
-        held |= modifier;
-        rest = behind;
+        modifiers |= modifier;
+        rest = tail;
     }
     let named = NAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(rest)).map(|(_, code)| *code);
     if let Some(code) = named {
-        return Ok(normal(code, held));
+        return Ok(normalize(code, modifiers));
     }
-    if let Some(c) = only(rest.chars()) {
+    if let Some(c) = single_char(rest.chars()) {
         if c.is_control() || c.is_whitespace() {
-            return Err(wrong());
+            return Err(invalid());
         }
         // `Ctrl-K` is how people write ctrl-k.
-        let c = if held.is_empty() { c } else { lower(c).unwrap_or(c) };
-        let shifted = if held == KeyModifiers::SHIFT { upper(c) } else { None };
+        let c = if modifiers.is_empty() { c } else { lower(c).unwrap_or(c) };
+        let shifted = if modifiers == KeyModifiers::SHIFT { upper(c) } else { None };
         // `shift-1` would never arrive: what does depends on the keyboard.
-        if held.contains(KeyModifiers::SHIFT) && upper(c).is_none() {
+        if modifiers.contains(KeyModifiers::SHIFT) && upper(c).is_none() {
             return Err(format!("{}: write the character that Shift makes of this key", quote(text)));
         }
-        return Ok(normal(KeyCode::Char(shifted.unwrap_or(c)), held));
+        return Ok(normalize(KeyCode::Char(shifted.unwrap_or(c)), modifiers));
     }
     let number = rest.strip_prefix(['f', 'F']).filter(|digits| !digits.starts_with(['0', '+']));
     match number.and_then(|digits| digits.parse().ok()) {
-        Some(number) if (1..=MOST_FUNCTION_KEYS).contains(&number) => Ok(normal(KeyCode::F(number), held)),
-        _ => Err(wrong()),
+        Some(number) if (1..=MAX_FUNCTION_KEY).contains(&number) => Ok(normalize(KeyCode::F(number), modifiers)),
+        _ => Err(invalid()),
     }
 }
 
 /// A modifier in front of something, and that something.
-fn modifier(text: &str) -> Option<(KeyModifiers, &str)> {
+fn strip_modifier(text: &str) -> Option<(KeyModifiers, &str)> {
     MODIFIERS.iter().find_map(|(name, modifier)| {
         let front = text.get(..name.len()).filter(|front| front.eq_ignore_ascii_case(name))?;
-        let behind = text[front.len()..].strip_prefix('-').filter(|behind| !behind.is_empty())?;
-        Some((*modifier, behind))
+        let tail = text[front.len()..].strip_prefix('-').filter(|tail| !tail.is_empty())?;
+        Some((*modifier, tail))
     })
 }
 
 /// A key as [`parse_key`] reads it.
-pub fn show_key((code, held): Chord) -> String {
+pub fn format_key((code, modifiers): Chord) -> String {
     let mut out = String::new();
     for (name, modifier) in MODIFIERS {
-        if held.contains(*modifier) {
+        if modifiers.contains(*modifier) {
             out.push_str(name);
             out.push('-');
         }
@@ -159,15 +159,15 @@ pub fn show_key((code, held): Chord) -> String {
 
 /// A key as people like to see it: `Ctrl-K`, `Page-Up`, `k`. [`parse_key`] reads that too.
 pub fn pretty_key(chord: Chord) -> String {
-    let text = show_key(chord);
-    if only(text.chars()).is_some() {
+    let text = format_key(chord);
+    if single_char(text.chars()).is_some() {
         return text;
     }
     let mut out = String::with_capacity(text.len());
-    let mut first = true;
+    let mut at_word_start = true;
     for c in text.chars() {
-        out.extend(if first { upper(c) } else { None }.or(Some(c)));
-        first = c == '-';
+        out.extend(if at_word_start { upper(c) } else { None }.or(Some(c)));
+        at_word_start = c == '-';
     }
     out
 }

@@ -1,27 +1,27 @@
 //! Maps keys to actions: the default keys with the changes of the configuration. The event loop and the help
 //! share one map, which never changes.
 
-use super::chord::{normal, parse_key, pretty_key, show_key, Chord};
-use super::{Place, Press, Row, KEYS};
+use super::chord::{normalize, parse_key, pretty_key, format_key, Chord};
+use super::{KeyContext, KeyAction, Binding, BINDINGS};
 use crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
-use hubbub_shared::names::{nearest, quote};
+use hubbub_shared::names::{closest_match, quote};
 use std::collections::{BTreeMap, HashMap};
 
 /// The keys in force.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Keymap {
-    /// The keys of each row of [`KEYS`], in its order.
-    rows: Vec<Vec<Chord>>,
-    found: HashMap<(Place, KeyCode, KeyModifiers), Press>,
+    /// The keys of each row of [`BINDINGS`], in its order.
+    chords_by_binding: Vec<Vec<Chord>>,
+    actions: HashMap<(KeyContext, KeyCode, KeyModifiers), KeyAction>,
 }
 
 /// A mistake in the configured keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wrong {
+pub struct KeymapError {
     /// The action, as written.
     pub action: String,
     /// What is wrong and what would have been right.
-    pub why: String,
+    pub message: String,
 }
 
 /// A line of the help.
@@ -37,110 +37,110 @@ pub struct HelpLine {
 
 impl Default for Keymap {
     fn default() -> Self {
-        Keymap::with(&BTreeMap::new()).expect("the usual keys are right, as a test shows")
+        Keymap::with_overrides(&BTreeMap::new()).expect("the usual keys are right, as a test shows")
     }
 }
 
 impl Keymap {
     /// The default keys, with other keys for some actions. An empty list leaves an action without keys.
-    pub fn with(changes: &BTreeMap<String, Vec<String>>) -> Result<Keymap, Wrong> {
-        for action in changes.keys() {
-            if !KEYS.iter().any(|row| row.name == action) {
-                let why = match nearest(action, KEYS.iter().map(|row| row.name)) {
-                    Some(meant) => format!("there is no such action; is {meant} meant?"),
+    pub fn with_overrides(overrides: &BTreeMap<String, Vec<String>>) -> Result<Keymap, KeymapError> {
+        for action in overrides.keys() {
+            if !BINDINGS.iter().any(|binding| binding.name == action) {
+                let message = match closest_match(action, BINDINGS.iter().map(|binding| binding.name)) {
+                    Some(suggestion) => format!("there is no such action; is {suggestion} meant?"),
                     None => "there is no such action; F1 in the terminal lists them".to_owned(),
                 };
-                return Err(Wrong { action: action.clone(), why });
+                return Err(KeymapError { action: action.clone(), message });
             }
         }
-        let rows: Result<Vec<_>, _> = KEYS.iter().map(|row| chords(row, changes.get(row.name))).collect();
-        let rows = rows?;
-        for (second, row) in KEYS.iter().enumerate() {
-            for (first, other) in KEYS.iter().enumerate().take(second) {
-                let both = rows[second].iter().find(|chord| rows[first].contains(chord));
-                if let Some(both) = both.filter(|_| row.place.meets(other.place)) {
+        let chords_by_binding: Result<Vec<_>, _> = BINDINGS.iter().map(|binding| resolve_chords(binding, overrides.get(binding.name))).collect();
+        let chords_by_binding = chords_by_binding?;
+        for (second, binding) in BINDINGS.iter().enumerate() {
+            for (first, other) in BINDINGS.iter().enumerate().take(second) {
+                let conflict = chords_by_binding[second].iter().find(|chord| chords_by_binding[first].contains(chord));
+                if let Some(conflict) = conflict.filter(|_| binding.context.overlaps(other.context)) {
                     // Said where somebody wrote it.
-                    let (said, beside) =
-                        if changes.contains_key(row.name) { (row, other) } else { (other, row) };
-                    let why = format!(
+                    let (reported, conflicting) =
+                        if overrides.contains_key(binding.name) { (binding, other) } else { (other, binding) };
+                    let message = format!(
                         "{} is a key of {} as well; give one of the two another",
-                        show_key(*both),
-                        beside.name
+                        format_key(*conflict),
+                        conflicting.name
                     );
-                    return Err(Wrong { action: said.name.to_owned(), why });
+                    return Err(KeymapError { action: reported.name.to_owned(), message });
                 }
             }
         }
-        let mut found = HashMap::new();
-        for (row, chords) in KEYS.iter().zip(&rows) {
-            found.extend(chords.iter().map(|(code, held)| ((row.place, *code, *held), row.press)));
+        let mut actions = HashMap::new();
+        for (binding, chords) in BINDINGS.iter().zip(&chords_by_binding) {
+            actions.extend(chords.iter().map(|(code, modifiers)| ((binding.context, *code, *modifiers), binding.action)));
         }
-        Ok(Keymap { rows, found })
+        Ok(Keymap { chords_by_binding, actions })
     }
 
     /// The action of a key in a mode, if there is one. Releasing a key does nothing.
-    pub fn find(&self, place: Place, key: &KeyEvent) -> Option<Press> {
+    pub fn find(&self, context: KeyContext, key: &KeyEvent) -> Option<KeyAction> {
         if key.kind == KeyEventKind::Release {
             return None;
         }
-        let (code, held) = normal(key.code, key.modifiers);
-        let there = |held| {
-            let own = self.found.get(&(place, code, held));
-            own.or_else(|| self.found.get(&(Place::Anywhere, code, held))).copied()
+        let (code, modifiers) = normalize(key.code, key.modifiers);
+        let lookup = |modifiers| {
+            let specific = self.actions.get(&(context, code, modifiers));
+            specific.or_else(|| self.actions.get(&(KeyContext::Anywhere, code, modifiers))).copied()
         };
         // With Alt, a large letter is more often the lock than Shift.
-        let locked = held.contains(KeyModifiers::ALT) && matches!(code, KeyCode::Char(_));
-        there(held).or_else(|| locked.then(|| there(held - KeyModifiers::SHIFT)).flatten())
+        let may_be_caps_lock = modifiers.contains(KeyModifiers::ALT) && matches!(code, KeyCode::Char(_));
+        lookup(modifiers).or_else(|| may_be_caps_lock.then(|| lookup(modifiers - KeyModifiers::SHIFT)).flatten())
     }
 
     /// The keys of an action, in readable form.
-    pub fn keys_of(&self, press: Press) -> Vec<String> {
-        let rows = KEYS.iter().zip(&self.rows).filter(|(row, _)| row.press == press);
-        rows.flat_map(|(_, chords)| chords).map(|chord| pretty_key(*chord)).collect()
+    pub fn keys_for(&self, action: KeyAction) -> Vec<String> {
+        let bindings = BINDINGS.iter().zip(&self.chords_by_binding).filter(|(binding, _)| binding.action == action);
+        bindings.flat_map(|(_, chords)| chords).map(|chord| pretty_key(*chord)).collect()
     }
 
     /// The help for a place, in the table's order. Actions without a key are left out, and the nine
     /// conversations are one line as long as nobody changed their keys.
-    pub fn help(&self, place: Place) -> Vec<HelpLine> {
-        let nine = |row: &Row| matches!(row.press, Press::Conversation(_));
-        let usual = |(row, chords): (&Row, &Vec<Chord>)| chords_of(row).as_ref() == Ok(chords);
-        let folded = KEYS.iter().zip(&self.rows).filter(|(row, _)| nine(row)).all(usual);
+    pub fn help(&self, context: KeyContext) -> Vec<HelpLine> {
+        let is_numbered = |binding: &Binding| matches!(binding.action, KeyAction::Conversation(_));
+        let is_default = |(binding, chords): (&Binding, &Vec<Chord>)| default_chords(binding).as_ref() == Ok(chords);
+        let collapse = BINDINGS.iter().zip(&self.chords_by_binding).filter(|(binding, _)| is_numbered(binding)).all(is_default);
         let mut lines = Vec::new();
-        for (row, chords) in KEYS.iter().zip(&self.rows).filter(|(row, _)| row.place == place) {
+        for (binding, chords) in BINDINGS.iter().zip(&self.chords_by_binding).filter(|(binding, _)| binding.context == context) {
             let mut keys: Vec<String> = chords.iter().map(|chord| pretty_key(*chord)).collect();
-            let mut name = row.name;
-            if folded && nine(row) {
-                if row.press != Press::Conversation(1) {
+            let mut name = binding.name;
+            if collapse && is_numbered(binding) {
+                if binding.action != KeyAction::Conversation(1) {
                     continue;
                 }
                 keys = vec!["Alt-1…9".to_owned()];
                 name = "conversation-1…9";
             }
             if !keys.is_empty() {
-                lines.push(HelpLine { keys, about: row.about, name });
+                lines.push(HelpLine { keys, about: binding.about, name });
             }
         }
         lines
     }
 }
 
-fn chords_of(row: &Row) -> Result<Vec<Chord>, String> {
-    row.keys.iter().map(|key| parse_key(key)).collect()
+fn default_chords(binding: &Binding) -> Result<Vec<Chord>, String> {
+    binding.keys.iter().map(|key| parse_key(key)).collect()
 }
 
 /// The keys of an action, the configured ones or the usual ones.
-fn chords(row: &Row, changed: Option<&Vec<String>>) -> Result<Vec<Chord>, Wrong> {
-    let wrong = |why: String| Wrong { action: row.name.to_owned(), why };
-    let Some(keys) = changed else {
-        return chords_of(row).map_err(wrong);
+fn resolve_chords(binding: &Binding, configured: Option<&Vec<String>>) -> Result<Vec<Chord>, KeymapError> {
+    let error = |message: String| KeymapError { action: binding.name.to_owned(), message };
+    let Some(keys) = configured else {
+        return default_chords(binding).map_err(error);
     };
     let mut chords = Vec::with_capacity(keys.len());
     for key in keys {
-        let chord = parse_key(key).map_err(wrong)?;
-        let plain = matches!(chord.0, KeyCode::Char(_)) && (chord.1 - KeyModifiers::SHIFT).is_empty();
-        if plain && row.place.takes_text() {
-            let why = format!("{} could no longer be typed; add ctrl- or alt-", quote(key));
-            return Err(wrong(why));
+        let chord = parse_key(key).map_err(error)?;
+        let is_character = matches!(chord.0, KeyCode::Char(_)) && (chord.1 - KeyModifiers::SHIFT).is_empty();
+        if is_character && binding.context.accepts_text() {
+            let message = format!("{} could no longer be typed; add ctrl- or alt-", quote(key));
+            return Err(error(message));
         }
         if !chords.contains(&chord) {
             chords.push(chord);

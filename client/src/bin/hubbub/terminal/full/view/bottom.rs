@@ -1,176 +1,176 @@
 //! The bottom: the status line and the input box.
 
 use super::super::app::{App, Mode};
-use super::super::conversation::Kind;
-use super::super::keys::Press;
-use super::super::lay::{draw, fit, Piece};
-use super::super::safe::{cut, safe_line, width};
-use super::sides::count_of;
-use crate::terminal::session::called;
+use super::super::conversation::ConversationKind;
+use super::super::keys::KeyAction;
+use super::super::lay::{draw_segments, fit, Segment};
+use super::super::safe::{truncate, sanitize_line, width};
+use super::sides::unread_badge;
+use crate::terminal::session::display_name;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Position, Rect};
 use ratatui::style::Modifier;
 use ratatui::widgets::Widget;
 
 /// Columns of the prompt.
-pub const PROMPT: usize = 2;
+pub const PROMPT_WIDTH: usize = 2;
 
 /// Draws the status line.
-pub fn status(app: &App, buffer: &mut Buffer, area: Rect) {
+pub fn draw_status(app: &App, buffer: &mut Buffer, area: Rect) {
     if area.height == 0 {
         return;
     }
     let columns = usize::from(area.width);
     let plain = app.theme.status;
-    let mut pieces: Vec<Piece> = Vec::new();
-    let words: Vec<Piece> = match (&app.flash, &app.mode) {
-        (Some((words, _)), _) => vec![(format!(" {}", safe_line(words)), plain.add_modifier(Modifier::BOLD))],
-        (None, Mode::Copying(copying)) => vec![(copy_words(copying.mark.is_some()), plain)],
-        _ => state(app, columns),
+    let mut segments: Vec<Segment> = Vec::new();
+    let content: Vec<Segment> = match (&app.flash, &app.mode) {
+        (Some((text, _)), _) => vec![(format!(" {}", sanitize_line(text)), plain.add_modifier(Modifier::BOLD))],
+        (None, Mode::Copy(selection)) => vec![(copy_mode_hint(selection.mark.is_some()), plain)],
+        _ => connection_summary(app, columns),
     };
-    pieces.extend(words);
-    let used: usize = pieces.iter().map(|(text, _)| width(text)).sum();
+    segments.extend(content);
+    let used: usize = segments.iter().map(|(text, _)| width(text)).sum();
     if used < columns {
-        let mut room = columns - used;
-        for (text, style) in active(app) {
-            if width(&text) > room {
+        let mut remaining = columns - used;
+        for (text, style) in unread_summary(app) {
+            if width(&text) > remaining {
                 break;
             }
-            room -= width(&text);
-            pieces.push((text, style));
+            remaining -= width(&text);
+            segments.push((text, style));
         }
-        pieces.push((" ".repeat(room), plain));
+        segments.push((" ".repeat(remaining), plain));
     }
-    draw(&pieces, buffer, (area.x, area.y), area.right());
+    draw_segments(&segments, buffer, (area.x, area.y), area.right());
 }
 
-fn copy_words(marked: bool) -> String {
+fn copy_mode_hint(marked: bool) -> String {
     let mark = if marked { "Space unmarks" } else { "Space marks the other end" };
     format!(" copy: arrows move, {mark}, Enter copies, Esc leaves")
 }
 
 /// The user's name, server, round trip, and the number of servers.
-fn state(app: &App, columns: usize) -> Vec<Piece> {
+fn connection_summary(app: &App, columns: usize) -> Vec<Segment> {
     let plain = app.theme.status;
-    let mut pieces = vec![(
+    let mut segments = vec![(
         format!(
             " {}@{}",
-            safe_line(&called(&app.me.name, app.me.account.as_deref())),
-            safe_line(&app.me.server)
+            sanitize_line(&display_name(&app.identity.name, app.identity.account.as_deref())),
+            sanitize_line(&app.identity.server)
         ),
         plain,
     )];
-    match app.link.lost_at {
+    match app.connection.lost_at {
         Some(since) => {
             let seconds = (app.now() - since).max(0) / 1_000;
-            pieces.push((format!(" · no connection for {seconds} s, trying again"), app.theme.status_bad));
+            segments.push((format!(" · no connection for {seconds} s, trying again"), app.theme.status_warning));
         }
         None => {
-            if let Some(us) = app.link.latency_us {
+            if let Some(micros) = app.connection.latency_us {
                 // Padded, so that what follows does not move.
-                pieces.push((format!(" · {:>6}", latency(us)), plain));
+                segments.push((format!(" · {:>6}", format_latency(micros)), plain));
             }
-            let waits = app.link.waits_since.map_or(0, |since| (app.now() - since) / 1_000);
-            pieces.push(match waits {
+            let wait_secs = app.connection.ping_pending_since.map_or(0, |since| (app.now() - since) / 1_000);
+            segments.push(match wait_secs {
                 ..2 => (" · connected".to_owned(), plain),
-                n => (format!(" · no answer for {n} s"), app.theme.status_bad),
+                n => (format!(" · no answer for {n} s"), app.theme.status_warning),
             });
         }
     }
     if columns >= 60 {
-        let servers = match app.link.alive.len() {
+        let servers = match app.connection.live_servers.len() {
             0 | 1 => " · 1 server".to_owned(),
             n => format!(" · {n} servers"),
         };
-        pieces.push((servers, plain));
+        segments.push((servers, plain));
     }
     // Short waits are not shown.
-    if app.sending.is_some_and(|since| app.now() - since >= 1_000) {
-        pieces.push((" · sending".to_owned(), app.theme.status_bad));
+    if app.sending_since.is_some_and(|since| app.now() - since >= 1_000) {
+        segments.push((" · sending".to_owned(), app.theme.status_warning));
     }
     if let Some(away) = &app.away {
-        pieces.push((format!(" · {}", safe_line(&away.words)), plain.add_modifier(Modifier::BOLD)));
+        segments.push((format!(" · {}", sanitize_line(&away.text)), plain.add_modifier(Modifier::BOLD)));
     }
-    pieces
+    segments
 }
 
-fn latency(us: u64) -> String {
-    match us {
-        0..=9_999 => format!("{:.1} ms", us as f64 / 1_000.0),
-        10_000..=999_999 => format!("{} ms", us / 1_000),
-        _ => format!("{:.1} s", us as f64 / 1_000_000.0),
+fn format_latency(micros: u64) -> String {
+    match micros {
+        0..=9_999 => format!("{:.1} ms", micros as f64 / 1_000.0),
+        10_000..=999_999 => format!("{} ms", micros / 1_000),
+        _ => format!("{:.1} s", micros as f64 / 1_000_000.0),
     }
 }
 
 /// Unread conversations, for screens without a list and for long lists.
-fn active(app: &App) -> Vec<Piece> {
-    let mut pieces: Vec<Piece> = Vec::new();
-    let others = app.conversations.iter().enumerate().filter(|(at, c)| *at != app.current && c.unread > 0);
-    for (index, conversation) in others.filter(|(_, c)| !c.muted) {
-        let (count, style) = count_of(app, conversation);
-        let name = cut(conversation.name(), 12).into_owned();
+fn unread_summary(app: &App) -> Vec<Segment> {
+    let mut segments: Vec<Segment> = Vec::new();
+    let unread = app.conversations.iter().enumerate().filter(|(index, c)| *index != app.active_index && c.unread > 0);
+    for (index, conversation) in unread.filter(|(_, c)| !c.muted) {
+        let (count, style) = unread_badge(app, conversation);
+        let name = truncate(conversation.name(), 12).into_owned();
         let style = app.theme.status.patch(style);
-        pieces.push((format!(" [{}:{}{count}]", index + 1, safe_line(&name)), style));
+        segments.push((format!(" [{}:{}{count}]", index + 1, sanitize_line(&name)), style));
     }
-    pieces
+    segments
 }
 
 /// Draws the draft, and returns the cursor position.
-pub fn draft(app: &mut App, buffer: &mut Buffer, area: Rect) -> Option<Position> {
+pub fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Option<Position> {
     if area.height == 0 {
         return None;
     }
-    if let Mode::Searching(search) = &app.mode {
-        let found = match (search.text.is_empty(), search.at, search.end) {
+    if let Mode::Search(search) = &app.mode {
+        let hint = match (search.text.is_empty(), search.match_id, search.exhausted) {
             (true, ..) => "",
             (false, None, true) => "  not found",
             (false, Some(_), true) => "  no more; Esc leaves",
             _ => "  Enter finds older, Down newer, Esc leaves",
         };
-        let text = safe_line(&search.text).into_owned();
+        let text = sanitize_line(&search.text).into_owned();
         let end = area.x.saturating_add(u16::try_from(8 + width(&text)).unwrap_or(0));
-        let pieces = [
+        let segments = [
             ("search: ".to_owned(), app.theme.dim),
             (text, app.theme.text),
-            (found.to_owned(), app.theme.dim),
+            (hint.to_owned(), app.theme.dim),
         ];
-        draw(&pieces, buffer, (area.x, area.y), area.right());
+        draw_segments(&segments, buffer, (area.x, area.y), area.right());
         return Some(Position::new(end.min(area.right() - 1), area.y));
     }
-    if let Mode::Unlocking(login) = &app.mode {
-        let question = format!("password of {}: ", safe_line(&login.name));
-        let end = area.x.saturating_add(u16::try_from(width(&question)).unwrap_or(0));
+    if let Mode::Password(login) = &app.mode {
+        let prompt = format!("password of {}: ", sanitize_line(&login.name));
+        let end = area.x.saturating_add(u16::try_from(width(&prompt)).unwrap_or(0));
         let hint = "not shown; Enter logs in, Esc leaves".to_owned();
-        draw(&[(question, app.theme.text), (hint, app.theme.dim)], buffer, (area.x, area.y), area.right());
+        draw_segments(&[(prompt, app.theme.text), (hint, app.theme.dim)], buffer, (area.x, area.y), area.right());
         return Some(Position::new(end.min(area.right() - 1), area.y));
     }
-    let prompt = if app.link.lost_at.is_some() { "! " } else { "› " };
-    let style = if app.link.lost_at.is_some() { app.theme.status_bad } else { app.theme.dim };
-    draw(&[(prompt.to_owned(), style)], buffer, (area.x, area.y), area.right());
-    let columns = u16::try_from(PROMPT).unwrap_or(0).min(area.width);
+    let prompt = if app.connection.lost_at.is_some() { "! " } else { "› " };
+    let style = if app.connection.lost_at.is_some() { app.theme.status_warning } else { app.theme.dim };
+    draw_segments(&[(prompt.to_owned(), style)], buffer, (area.x, area.y), area.right());
+    let columns = u16::try_from(PROMPT_WIDTH).unwrap_or(0).min(area.width);
     let area = Rect { x: area.x + columns, width: area.width - columns, ..area };
     if area.width == 0 {
         return None;
     }
-    let keys = app.key_of(Press::Help);
-    let hint = match app.here().kind {
-        Kind::Hub => format!("/join CHANNEL, /query NAME; {keys} shows the keys, /help the commands"),
-        Kind::Anonymous => "reply with /msg NAME TEXT".to_owned(),
+    let help_key = app.key_name(KeyAction::Help);
+    let hint = match app.active().kind {
+        ConversationKind::Hub => format!("/join CHANNEL, /query NAME; {help_key} shows the keys, /help the commands"),
+        ConversationKind::Anonymous => "reply with /msg NAME TEXT".to_owned(),
         _ => String::new(),
     };
     let (text_style, dim) = (app.theme.text, app.theme.dim);
-    if app.here().draft.is_empty() && !hint.is_empty() {
-        draw(&[(fit(&hint, usize::from(area.width)), dim)], buffer, (area.x, area.y), area.right());
+    if app.active().draft.is_empty() && !hint.is_empty() {
+        draw_segments(&[(fit(&hint, usize::from(area.width)), dim)], buffer, (area.x, area.y), area.right());
         return Some(Position::new(area.x, area.y));
     }
-    let editor = app.here_mut().draft.area();
+    let editor = app.active_mut().draft.editor_mut();
     editor.set_style(text_style);
     // The terminal's own cursor is visible.
     editor.set_cursor_style(text_style);
     (&*editor).render(area, buffer);
-    let (at, top) = (editor.screen_cursor(), editor.scroll_offset());
-    let cell = |n: usize| u16::try_from(n).unwrap_or(u16::MAX);
-    let x = area.x.saturating_add(cell(at.col)).saturating_sub(top.1);
-    let y = area.y.saturating_add(cell(at.row)).saturating_sub(top.0);
+    let (cursor, top) = (editor.screen_cursor(), editor.scroll_offset());
+    let to_u16 = |n: usize| u16::try_from(n).unwrap_or(u16::MAX);
+    let x = area.x.saturating_add(to_u16(cursor.col)).saturating_sub(top.1);
+    let y = area.y.saturating_add(to_u16(cursor.row)).saturating_sub(top.0);
     Some(Position::new(x.min(area.right() - 1), y.min(area.bottom() - 1)))
 }

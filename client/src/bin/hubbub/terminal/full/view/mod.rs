@@ -8,41 +8,41 @@ mod sides;
 #[cfg(test)]
 mod tests;
 
-use super::app::{App, Mode, Screen};
-use super::conversation::Kind;
+use super::app::{App, Mode, FrameLayout};
+use super::conversation::ConversationKind;
 use ratatui::layout::Rect;
 use ratatui::Frame;
 
 /// From this width on the list of conversations is shown on the left.
-const LIST_FROM: u16 = 64;
+const LIST_MIN_SCREEN_WIDTH: u16 = 64;
 /// From this width on the people of the channel are shown on the right.
-const PEOPLE_FROM: u16 = 88;
+const MEMBERS_MIN_SCREEN_WIDTH: u16 = 88;
 /// Columns of the list, border included.
-const LIST: u16 = 18;
+const LIST_WIDTH: u16 = 18;
 /// Columns of the people, border included.
-const PEOPLE: u16 = 17;
+const MEMBERS_WIDTH: u16 = 17;
 /// Rows of the draft at the most; a third of the screen if that is less.
-const MAX_DRAFT: u16 = 8;
+const MAX_DRAFT_ROWS: u16 = 8;
 
 /// Where the parts are.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Parts {
+struct Panes {
     topic: Rect,
     list: Rect,
     messages: Rect,
-    people: Rect,
+    members: Rect,
     status: Rect,
     draft: Rect,
 }
 
-fn parts(app: &App, area: Rect) -> Parts {
-    let plain = matches!(app.mode, Mode::Copying(_));
-    let channel = matches!(app.here().kind, Kind::Channel(_));
-    let list = if app.show_list && !plain && area.width >= LIST_FROM { LIST } else { 0 };
-    let people = if app.show_people && !plain && channel && area.width >= PEOPLE_FROM { PEOPLE } else { 0 };
-    let room = usize::from(area.width).saturating_sub(bottom::PROMPT);
-    let most = usize::from((area.height / 3).clamp(1, MAX_DRAFT));
-    let draft = u16::try_from(app.here().draft.height(room, most)).unwrap_or(1);
+fn split_panes(app: &App, area: Rect) -> Panes {
+    let is_copying = matches!(app.mode, Mode::Copy(_));
+    let is_channel = matches!(app.active().kind, ConversationKind::Channel(_));
+    let list = if app.show_list && !is_copying && area.width >= LIST_MIN_SCREEN_WIDTH { LIST_WIDTH } else { 0 };
+    let members = if app.show_members && !is_copying && is_channel && area.width >= MEMBERS_MIN_SCREEN_WIDTH { MEMBERS_WIDTH } else { 0 };
+    let draft_width = usize::from(area.width).saturating_sub(bottom::PROMPT_WIDTH);
+    let max_rows = usize::from((area.height / 3).clamp(1, MAX_DRAFT_ROWS));
+    let draft = u16::try_from(app.active().draft.height(draft_width, max_rows)).unwrap_or(1);
     // One row for the topic, one for the status; the messages have what is left.
     let draft = draft.min(area.height.saturating_sub(3)).max(1).min(area.height);
     let status = u16::from(area.height > draft);
@@ -50,35 +50,35 @@ fn parts(app: &App, area: Rect) -> Parts {
     let middle = area.height - draft - status - topic;
     let row = |y: u16, height: u16| Rect { y: area.y + y, height, ..area };
     let body = row(topic, middle);
-    Parts {
+    Panes {
         topic: row(0, topic),
         list: Rect { width: list, ..body },
-        messages: Rect { x: body.x + list, width: body.width - list - people, ..body },
-        people: Rect { x: body.x + body.width - people, width: people, ..body },
+        messages: Rect { x: body.x + list, width: body.width - list - members, ..body },
+        members: Rect { x: body.x + body.width - members, width: members, ..body },
         status: row(topic + middle, status),
         draft: row(topic + middle + status, draft),
     }
 }
 
 /// Draws everything, and returns where it is.
-pub fn draw(app: &mut App, frame: &mut Frame<'_>) -> Screen {
+pub fn draw(app: &mut App, frame: &mut Frame<'_>) -> FrameLayout {
     let area = frame.area();
     if area.width == 0 || area.height == 0 {
-        return Screen::default();
+        return FrameLayout::default();
     }
-    let parts = parts(app, area);
+    let panes = split_panes(app, area);
     let buffer = frame.buffer_mut();
     buffer.set_style(area, app.theme.text);
-    let mut screen = Screen { messages: parts.messages, ..Screen::default() };
-    messages::topic(app, buffer, parts.topic);
-    screen.list = sides::list(app, buffer, parts.list);
-    sides::people(app, buffer, parts.people);
-    screen.rows = messages::messages(app, buffer, parts.messages);
-    bottom::status(app, buffer, parts.status);
-    let cursor = bottom::draft(app, buffer, parts.draft);
-    let cursor = popup::draw(app, buffer, area, parts.status.y).or(cursor);
-    if let Some(cursor) = cursor.filter(|at| area.contains(*at)) {
+    let mut layout = FrameLayout { messages: panes.messages, ..FrameLayout::default() };
+    messages::draw_title(app, buffer, panes.topic);
+    layout.list_rows = sides::draw_conversations(app, buffer, panes.list);
+    sides::draw_members(app, buffer, panes.members);
+    layout.row_entries = messages::draw_messages(app, buffer, panes.messages);
+    bottom::draw_status(app, buffer, panes.status);
+    let cursor = bottom::draw_input(app, buffer, panes.draft);
+    let cursor = popup::draw(app, buffer, area, panes.status.y).or(cursor);
+    if let Some(cursor) = cursor.filter(|position| area.contains(*position)) {
         frame.set_cursor_position(cursor);
     }
-    screen
+    layout
 }

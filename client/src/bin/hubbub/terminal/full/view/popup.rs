@@ -1,11 +1,11 @@
 //! Popups: completions, the switcher, the help, a question.
 
-use super::super::app::{App, Confirm, Mode};
+use super::super::app::{App, SendConfirmation, Mode};
 use super::super::completion::Candidate;
-use super::super::keys::Place as Where;
-use super::super::lay::{draw as draw_pieces, fit, Piece};
+use super::super::keys::KeyContext;
+use super::super::lay::{draw_segments, fit, Segment};
 use super::super::picker::Picker;
-use super::super::safe::{cut, safe_line, width};
+use super::super::safe::{truncate, sanitize_line, width};
 use super::super::wrap::wrap;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Position, Rect};
@@ -16,41 +16,41 @@ const MAX_ROWS: usize = 10;
 /// Maximum width of the help: longer lines are hard to read.
 const HELP_COLUMNS: u16 = 84;
 /// Columns of the keys in it.
-const HELP_KEYS: usize = 24;
+const HELP_KEY_COLUMNS: usize = 24;
 /// From this width on the descriptions are beside the keys.
-const HELP_BESIDE: usize = 60;
+const HELP_TWO_COLUMN_WIDTH: usize = 60;
 
 /// Draws the popup, if there is one, and returns the cursor position in it. Lists end above row `bottom`.
 pub fn draw(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16) -> Option<Position> {
     match &app.mode {
-        Mode::Typing | Mode::Unlocking(_) | Mode::Searching(_) | Mode::Copying(_) => None,
-        Mode::Completing(cycle) => {
+        Mode::Typing | Mode::Password(_) | Mode::Search(_) | Mode::Copy(_) => None,
+        Mode::Completion(menu) => {
             let height = MAX_ROWS.min(usize::from(bottom.saturating_sub(area.y)));
-            let all = cycle.candidates();
-            let chosen = cycle.index().unwrap_or(0);
-            let first = chosen.saturating_sub(height / 2).min(all.len().saturating_sub(height));
-            let some = all.iter().enumerate().skip(first).take(height);
-            let words = |(at, candidate): (usize, &Candidate)| {
-                let text = safe_line(candidate.text.trim_end()).into_owned();
-                (vec![text, safe_line(&candidate.about).into_owned()], Some(at) == cycle.index())
+            let candidates = menu.candidates();
+            let selected = menu.selected_index().unwrap_or(0);
+            let first = selected.saturating_sub(height / 2).min(candidates.len().saturating_sub(height));
+            let visible = candidates.iter().enumerate().skip(first).take(height);
+            let to_row = |(index, candidate): (usize, &Candidate)| {
+                let text = sanitize_line(candidate.text.trim_end()).into_owned();
+                (vec![text, sanitize_line(&candidate.about).into_owned()], Some(index) == menu.selected_index())
             };
-            list(app, buffer, area, bottom, "", &some.map(words).collect::<Vec<_>>());
+            draw_list(app, buffer, area, bottom, "", &visible.map(to_row).collect::<Vec<_>>());
             None
         }
-        Mode::Switching(picker) => picked(app, buffer, area, bottom, "go to: ", picker),
-        Mode::Recalling(picker) => picked(app, buffer, area, bottom, "typed before: ", picker),
-        Mode::Helping(top) => {
-            help(app, buffer, area, *top);
+        Mode::Switcher(picker) => draw_picker(app, buffer, area, bottom, "go to: ", picker),
+        Mode::HistorySearch(picker) => draw_picker(app, buffer, area, bottom, "typed before: ", picker),
+        Mode::Help(top) => {
+            draw_help(app, buffer, area, *top);
             None
         }
-        Mode::Confirming(confirm) => {
-            question(app, buffer, area, confirm);
+        Mode::Confirm(confirm) => {
+            draw_confirmation(app, buffer, area, confirm);
             None
         }
     }
 }
 
-fn picked(
+fn draw_picker(
     app: &App,
     buffer: &mut Buffer,
     area: Rect,
@@ -60,19 +60,19 @@ fn picked(
 ) -> Option<Position> {
     let height = MAX_ROWS.min(usize::from(bottom.saturating_sub(area.y)).saturating_sub(1));
     let rows = picker.rows(height);
-    let rows: Vec<_> = rows.map(|(_, text, chosen)| (vec![safe_line(text).into_owned()], chosen)).collect();
-    let query = format!("{title}{}", safe_line(picker.query()));
+    let rows: Vec<_> = rows.map(|(_, text, selected)| (vec![sanitize_line(text).into_owned()], selected)).collect();
+    let query = format!("{title}{}", sanitize_line(picker.query()));
     let count = match picker.is_empty() {
         true => "  no match".to_owned(),
         false => format!("  {}", picker.len()),
     };
-    let top = list(app, buffer, area, bottom, &format!("{query}{count}"), &rows)?;
-    let x = top.x.saturating_add(u16::try_from(1 + width(&query)).unwrap_or(0));
-    Some(Position::new(x.min(top.right().saturating_sub(1)), top.y))
+    let popup = draw_list(app, buffer, area, bottom, &format!("{query}{count}"), &rows)?;
+    let x = popup.x.saturating_add(u16::try_from(1 + width(&query)).unwrap_or(0));
+    Some(Position::new(x.min(popup.right().saturating_sub(1)), popup.y))
 }
 
 /// Draws rows of columns above a row, one of them chosen, and gives where they stand.
-fn list(
+fn draw_list(
     app: &App,
     buffer: &mut Buffer,
     area: Rect,
@@ -80,9 +80,9 @@ fn list(
     title: &str,
     rows: &[(Vec<String>, bool)],
 ) -> Option<Rect> {
-    let first = rows.iter().map(|(columns, _)| columns.first().map_or(0, |c| width(c))).max().unwrap_or(0);
-    let whole = |columns: &Vec<String>| first + columns.get(1).map_or(0, |c| width(c) + 2);
-    let widest = rows.iter().map(|(columns, _)| whole(columns)).max().unwrap_or(0).max(width(title)).max(20);
+    let first_width = rows.iter().map(|(columns, _)| columns.first().map_or(0, |c| width(c))).max().unwrap_or(0);
+    let row_width = |columns: &Vec<String>| first_width + columns.get(1).map_or(0, |c| width(c) + 2);
+    let widest = rows.iter().map(|(columns, _)| row_width(columns)).max().unwrap_or(0).max(width(title)).max(20);
     // The last column is the edge.
     let columns = (widest + 3).min(usize::from(area.width));
     let height = rows.len() + usize::from(!title.is_empty());
@@ -90,41 +90,41 @@ fn list(
     if height == 0 || columns < 3 {
         return None;
     }
-    let place =
+    let popup =
         Rect { x: area.x, y: bottom - height, width: u16::try_from(columns).unwrap_or(area.width), height };
-    clear(buffer, place, app.theme.popup);
-    edge(app, buffer, place.right() - 1, place);
-    let place = Rect { width: place.width - 1, ..place };
+    clear(buffer, popup, app.theme.popup);
+    draw_border(app, buffer, popup.right() - 1, popup);
+    let popup = Rect { width: popup.width - 1, ..popup };
     let columns = columns - 1;
-    let mut y = place.y;
+    let mut y = popup.y;
     if !title.is_empty() {
         let bold = app.theme.popup.add_modifier(Modifier::BOLD);
-        draw_pieces(&[(format!(" {title}"), bold)], buffer, (place.x, y), place.right());
+        draw_segments(&[(format!(" {title}"), bold)], buffer, (popup.x, y), popup.right());
         y += 1;
     }
-    for (texts, chosen) in rows.iter().take(usize::from(place.bottom() - y)) {
-        let style = if *chosen { app.theme.popup_selected } else { app.theme.popup };
+    for (texts, selected) in rows.iter().take(usize::from(popup.bottom() - y)) {
+        let style = if *selected { app.theme.popup_selected } else { app.theme.popup };
         let text = match texts.as_slice() {
-            [one] => one.clone(),
-            [one, two, ..] => format!("{}  {two}", fit(one, first)),
+            [label] => label.clone(),
+            [label, description, ..] => format!("{}  {description}", fit(label, first_width)),
             [] => String::new(),
         };
         let row = format!(" {}", fit(&text, columns.saturating_sub(1)));
-        draw_pieces(&[(row, style)], buffer, (place.x, y), place.right());
+        draw_segments(&[(row, style)], buffer, (popup.x, y), popup.right());
         y += 1;
     }
-    Some(place)
+    Some(popup)
 }
 
-fn clear(buffer: &mut Buffer, place: Rect, style: Style) {
-    for y in place.top()..place.bottom() {
+fn clear(buffer: &mut Buffer, area: Rect, style: Style) {
+    for y in area.top()..area.bottom() {
         // A wide character that reaches into the popup from the left loses its other half.
-        if let Some(cell) = place.x.checked_sub(1).and_then(|x| buffer.cell_mut((x, y))) {
+        if let Some(cell) = area.x.checked_sub(1).and_then(|x| buffer.cell_mut((x, y))) {
             if width(cell.symbol()) == 2 {
                 cell.set_symbol(" ");
             }
         }
-        for x in place.left()..place.right() {
+        for x in area.left()..area.right() {
             if let Some(cell) = buffer.cell_mut((x, y)) {
                 cell.reset();
                 cell.set_style(style);
@@ -134,8 +134,8 @@ fn clear(buffer: &mut Buffer, place: Rect, style: Style) {
 }
 
 /// A line down one side, which marks the edge where there are no colours.
-fn edge(app: &App, buffer: &mut Buffer, x: u16, place: Rect) {
-    for y in place.top()..place.bottom() {
+fn draw_border(app: &App, buffer: &mut Buffer, x: u16, area: Rect) {
+    for y in area.top()..area.bottom() {
         if let Some(cell) = buffer.cell_mut((x, y)) {
             cell.set_symbol("│").set_style(app.theme.popup.patch(app.theme.border));
         }
@@ -143,22 +143,22 @@ fn edge(app: &App, buffer: &mut Buffer, x: u16, place: Rect) {
 }
 
 /// The rows of the help: the key table, place by place.
-fn help_rows(app: &App, columns: usize) -> Vec<Vec<Piece>> {
+fn help_rows(app: &App, columns: usize) -> Vec<Vec<Segment>> {
     let (plain, bold) = (app.theme.popup, app.theme.popup.add_modifier(Modifier::BOLD));
     let mut rows = Vec::new();
-    for place in Where::ALL {
-        rows.push(vec![(format!(" {}", place.heading()), bold)]);
-        for line in app.keymap.help(place) {
+    for context in KeyContext::ALL {
+        rows.push(vec![(format!(" {}", context.heading()), bold)]);
+        for line in app.keymap.help(context) {
             let keys = line.keys.join(", ");
             // On narrow screens the descriptions are below the keys.
-            let indent = if columns >= HELP_BESIDE { HELP_KEYS + 3 } else { 5 };
+            let indent = if columns >= HELP_TWO_COLUMN_WIDTH { HELP_KEY_COLUMNS + 3 } else { 5 };
             let mut head = fit(&format!("   {keys}"), indent);
-            if columns < HELP_BESIDE || width(&keys) > HELP_KEYS - 2 {
+            if columns < HELP_TWO_COLUMN_WIDTH || width(&keys) > HELP_KEY_COLUMNS - 2 {
                 rows.push(vec![(format!("   {keys}"), plain)]);
                 head = " ".repeat(indent);
             }
-            let room = columns.saturating_sub(indent + 1).max(1);
-            for range in wrap(line.about, room, room) {
+            let text_width = columns.saturating_sub(indent + 1).max(1);
+            for range in wrap(line.about, text_width, text_width) {
                 rows.push(vec![(format!("{head}{}", &line.about[range]), plain)]);
                 head = " ".repeat(indent);
             }
@@ -168,49 +168,49 @@ fn help_rows(app: &App, columns: usize) -> Vec<Vec<Piece>> {
     rows
 }
 
-fn help(app: &App, buffer: &mut Buffer, area: Rect, top: usize) {
+fn draw_help(app: &App, buffer: &mut Buffer, area: Rect, top: usize) {
     let columns = area.width.min(HELP_COLUMNS);
     let rows = help_rows(app, usize::from(columns));
-    let place = inset(area, columns, u16::try_from(rows.len() + 1).unwrap_or(u16::MAX));
-    clear(buffer, place, app.theme.popup);
+    let popup = centered(area, columns, u16::try_from(rows.len() + 1).unwrap_or(u16::MAX));
+    clear(buffer, popup, app.theme.popup);
     let title = fit(
         " Keys: arrows and PageDown move, Esc closes; /help lists the commands",
-        usize::from(place.width),
+        usize::from(popup.width),
     );
-    draw_pieces(&[(title, app.theme.popup_selected)], buffer, (place.x, place.y), place.right());
-    let height = usize::from(place.height).saturating_sub(1);
+    draw_segments(&[(title, app.theme.popup_selected)], buffer, (popup.x, popup.y), popup.right());
+    let height = usize::from(popup.height).saturating_sub(1);
     let top = top.min(rows.len().saturating_sub(height));
-    for (nth, row) in rows.iter().skip(top).take(height).enumerate() {
-        let y = place.y + 1 + u16::try_from(nth).unwrap_or(0);
-        draw_pieces(row, buffer, (place.x, y), place.right());
+    for (offset, row) in rows.iter().skip(top).take(height).enumerate() {
+        let y = popup.y + 1 + u16::try_from(offset).unwrap_or(0);
+        draw_segments(row, buffer, (popup.x, y), popup.right());
     }
 }
 
-fn question(app: &App, buffer: &mut Buffer, area: Rect, confirm: &Confirm) {
-    let to = safe_line(app.here().name()).into_owned();
-    let first: Vec<&str> = confirm.text.lines().take(3).collect();
-    let mut rows = vec![format!(" Send {} lines to {to} as one message?", confirm.lines)];
-    rows.extend(first.iter().map(|line| format!("   {}", safe_line(line))));
-    if confirm.lines > first.len() {
-        rows.push(format!("   … {} more", confirm.lines - first.len()));
+fn draw_confirmation(app: &App, buffer: &mut Buffer, area: Rect, confirm: &SendConfirmation) {
+    let to = sanitize_line(app.active().name()).into_owned();
+    let preview: Vec<&str> = confirm.text.lines().take(3).collect();
+    let mut rows = vec![format!(" Send {} lines to {to} as one message?", confirm.line_count)];
+    rows.extend(preview.iter().map(|line| format!("   {}", sanitize_line(line))));
+    if confirm.line_count > preview.len() {
+        rows.push(format!("   … {} more", confirm.line_count - preview.len()));
     }
     rows.push(" Enter or y sends, Esc or n goes back to the text".to_owned());
-    let place = inset(area, 60, u16::try_from(rows.len()).unwrap_or(1));
-    clear(buffer, place, app.theme.popup);
-    edge(app, buffer, place.x, place);
-    edge(app, buffer, place.right() - 1, place);
-    let place = Rect { x: place.x + 1, width: place.width.saturating_sub(2), ..place };
-    for (nth, row) in rows.iter().take(usize::from(place.height)).enumerate() {
-        let bold = nth == 0 || nth + 1 == rows.len();
+    let popup = centered(area, 60, u16::try_from(rows.len()).unwrap_or(1));
+    clear(buffer, popup, app.theme.popup);
+    draw_border(app, buffer, popup.x, popup);
+    draw_border(app, buffer, popup.right() - 1, popup);
+    let popup = Rect { x: popup.x + 1, width: popup.width.saturating_sub(2), ..popup };
+    for (offset, row) in rows.iter().take(usize::from(popup.height)).enumerate() {
+        let bold = offset == 0 || offset + 1 == rows.len();
         let style = if bold { app.theme.popup.add_modifier(Modifier::BOLD) } else { app.theme.popup };
-        let row = cut(row, usize::from(place.width)).into_owned();
-        let y = place.y + u16::try_from(nth).unwrap_or(0);
-        draw_pieces(&[(row, style)], buffer, (place.x, y), place.right());
+        let row = truncate(row, usize::from(popup.width)).into_owned();
+        let y = popup.y + u16::try_from(offset).unwrap_or(0);
+        draw_segments(&[(row, style)], buffer, (popup.x, y), popup.right());
     }
 }
 
 /// A rectangle in the middle of another, of this size or what fits.
-fn inset(area: Rect, width: u16, height: u16) -> Rect {
+fn centered(area: Rect, width: u16, height: u16) -> Rect {
     let (width, height) = (width.min(area.width), height.min(area.height));
     Rect { x: area.x + (area.width - width) / 2, y: area.y + (area.height - height) / 2, width, height }
 }

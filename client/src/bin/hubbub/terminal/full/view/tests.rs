@@ -2,11 +2,11 @@
 
 #![allow(clippy::unwrap_used)]
 
-use super::super::app::tests::{bob, hear, join, notified, press, types};
-use super::super::app::{Answer, App};
-use super::super::conversation::Person;
+use super::super::app::tests::{new_app, receive, join, receive_notification, press, type_text};
+use super::super::app::{QueryResult, App};
+use super::super::conversation::Member;
 use super::draw;
-use crate::terminal::inbox::Arrival;
+use crate::terminal::inbox::Incoming;
 use hubbub_client::{Event, Gap};
 use proptest::prelude::*;
 use ratatui::backend::TestBackend;
@@ -14,35 +14,35 @@ use ratatui::Terminal;
 use serde_json::json;
 
 /// The rows of a screen, without what is blank at their ends.
-fn screen(app: &mut App, columns: u16, rows: u16) -> Vec<String> {
+fn render(app: &mut App, columns: u16, rows: u16) -> Vec<String> {
     let mut terminal = Terminal::new(TestBackend::new(columns, rows)).unwrap();
-    let mut places = None;
-    terminal.draw(|frame| places = Some(draw(app, frame))).unwrap();
-    app.screen = places.unwrap();
+    let mut layout = None;
+    terminal.draw(|frame| layout = Some(draw(app, frame))).unwrap();
+    app.last_frame = layout.unwrap();
     let buffer = terminal.backend().buffer();
     let row = |y| (0..columns).map(|x| buffer[(x, y)].symbol()).collect::<String>();
     (0..rows).map(|y| row(y).trim_end().to_owned()).collect()
 }
 
-fn talk() -> App {
-    let mut app = bob("");
+fn sample_app() -> App {
+    let mut app = new_app("");
     join(&mut app, &["ops", "dev"]);
-    app.go(1);
+    app.activate(1);
     let topic = json!({"topic": "deploys and builds", "set_by": null, "set_at": null});
-    app.answered(Answer::Topic("ops".into(), serde_json::from_value(topic).unwrap()));
-    let people = vec![Person::new("eve", "beta"), Person::new("bob", "alpha")];
-    app.answered(Answer::People("ops".into(), people));
-    hear(&mut app, "ops", "eve", json!("Build 512 failed, see the log of the third step"));
-    hear(&mut app, "dev", "eve", json!("bob?"));
+    app.handle_query_result(QueryResult::Topic("ops".into(), serde_json::from_value(topic).unwrap()));
+    let members = vec![Member::new("eve", "beta"), Member::new("bob", "alpha")];
+    app.handle_query_result(QueryResult::Members("ops".into(), members));
+    receive(&mut app, "ops", "eve", json!("Build 512 failed, see the log of the third step"));
+    receive(&mut app, "dev", "eve", json!("bob?"));
     app
 }
 
 #[test]
-fn a_wide_screen_has_both_sides() {
-    let mut app = talk();
-    types(&mut app, "on it");
+fn wide_screen_shows_both_sidebars() {
+    let mut app = sample_app();
+    type_text(&mut app, "on it");
     assert_eq!(
-        screen(&mut app, 90, 8),
+        render(&mut app, 90, 8),
         [
             " ops deploys and builds",
             "1 (hub)          │                                                       │ 2 people",
@@ -57,29 +57,29 @@ fn a_wide_screen_has_both_sides() {
 }
 
 #[test]
-fn the_colour_of_a_message_shows_its_priority() {
-    let mut app = bob("");
+fn message_style_reflects_priority() {
+    let mut app = new_app("");
     join(&mut app, &["dev"]);
-    app.go(1);
+    app.activate(1);
     let theme = app.theme.clone();
     for (priority, style) in [("low", theme.dim), ("high", theme.gap), ("max", theme.error)] {
-        notified(&mut app, json!({"title": "db1", "priority": priority}));
+        receive_notification(&mut app, json!({"title": "db1", "priority": priority}));
         let mut terminal = Terminal::new(TestBackend::new(60, 8)).unwrap();
         terminal.draw(|frame| drop(draw(&mut app, frame))).unwrap();
         let buffer = terminal.backend().buffer();
         let row: Vec<_> = (0..60).map(|x| &buffer[(x, 5)]).collect();
         let text: String = row.iter().map(|cell| cell.symbol()).collect();
-        let at = text.find("disk full").unwrap_or_else(|| panic!("{text}"));
-        assert_eq!(row[text[..at].chars().count()].modifier, style.add_modifier, "{priority}");
+        let offset = text.find("disk full").unwrap_or_else(|| panic!("{text}"));
+        assert_eq!(row[text[..offset].chars().count()].modifier, style.add_modifier, "{priority}");
     }
 }
 
 #[test]
-fn a_narrow_screen_has_the_conversation_alone() {
-    let mut app = talk();
-    app.arrived(Arrival::Event(Event::Disconnected { why: "gone".into() }));
+fn narrow_screen_hides_sidebars() {
+    let mut app = sample_app();
+    app.handle_incoming(Incoming::Event(Event::Disconnected { reason: "gone".into() }));
     assert_eq!(
-        screen(&mut app, 40, 10),
+        render(&mut app, 40, 10),
         [
             " ops deploys and builds",
             "",
@@ -96,28 +96,28 @@ fn a_narrow_screen_has_the_conversation_alone() {
 }
 
 #[test]
-fn the_draft_grows_and_leaves_room() {
-    let mut app = talk();
+fn input_box_grows_up_to_limit() {
+    let mut app = sample_app();
     for n in 0..20 {
-        types(&mut app, &format!("line {n}"));
+        type_text(&mut app, &format!("line {n}"));
         press(&mut app, "alt-enter");
     }
-    let rows = screen(&mut app, 40, 12);
-    let typed = rows.iter().filter(|row| row.contains("line")).count();
-    assert!(typed == 3 && rows[10].ends_with("line 19"), "{rows:#?}");
+    let rows = render(&mut app, 40, 12);
+    let draft_rows = rows.iter().filter(|row| row.contains("line")).count();
+    assert!(draft_rows == 3 && rows[10].ends_with("line 19"), "{rows:#?}");
     assert!(rows.iter().any(|row| row.contains("bob@alpha")));
 }
 
 #[test]
-fn what_is_above_everything_fits_any_screen() {
-    let mut app = talk();
-    for (keys, words) in
+fn popups_render_at_any_size() {
+    let mut app = sample_app();
+    for (keys, expected) in
         [("f1", "Keys:"), ("ctrl-k", "go to:"), ("ctrl-r", "typed before:"), ("ctrl-f", "search:")]
     {
         press(&mut app, keys);
-        assert!(screen(&mut app, 100, 30).iter().any(|row| row.contains(words)), "{words}");
+        assert!(render(&mut app, 100, 30).iter().any(|row| row.contains(expected)), "{expected}");
         for size in [(40, 10), (10, 3), (1, 1), (3, 2)] {
-            screen(&mut app, size.0, size.1);
+            render(&mut app, size.0, size.1);
         }
         press(&mut app, "esc");
     }
@@ -125,21 +125,21 @@ fn what_is_above_everything_fits_any_screen() {
 
 /// Things that can happen, in any order.
 #[derive(Debug, Clone)]
-enum Happens {
+enum Step {
     Keys(&'static str),
-    Typed(String),
-    Pasted(String),
-    Heard(&'static str, String),
+    Type(String),
+    Paste(String),
+    Message(&'static str, String),
     Json(String),
-    Lost,
-    Back,
-    Missed(u64),
-    Size(u16, u16),
-    Parted,
-    Joined,
+    Disconnect,
+    Reconnect,
+    Gap(u64),
+    Resize(u16, u16),
+    Part,
+    Join,
 }
 
-fn happens() -> impl Strategy<Value = Happens> {
+fn any_step() -> impl Strategy<Value = Step> {
     const KEYS: &[&str] = &[
         "enter",
         "esc",
@@ -186,18 +186,18 @@ fn happens() -> impl Strategy<Value = Happens> {
         "y",
     ];
     prop_oneof![
-        8 => prop::sample::select(KEYS).prop_map(Happens::Keys),
-        2 => "[/#@a-z日é\u{301}👍 ]{0,8}".prop_map(Happens::Typed),
-        1 => "\\PC{0,30}(\n\\PC{0,10}){0,8}".prop_map(Happens::Pasted),
+        8 => prop::sample::select(KEYS).prop_map(Step::Keys),
+        2 => "[/#@a-z日é\u{301}👍 ]{0,8}".prop_map(Step::Type),
+        1 => "\\PC{0,30}(\n\\PC{0,10}){0,8}".prop_map(Step::Paste),
         3 => (prop::sample::select(&["ops", "dev", "nowhere"][..]), any::<String>())
-            .prop_map(|(channel, text)| Happens::Heard(channel, text)),
-        1 => any::<String>().prop_map(Happens::Json),
-        1 => Just(Happens::Lost),
-        1 => Just(Happens::Back),
-        1 => (0u64..5).prop_map(Happens::Missed),
-        3 => (1u16..130, 1u16..40).prop_map(|(columns, rows)| Happens::Size(columns, rows)),
-        1 => Just(Happens::Parted),
-        1 => Just(Happens::Joined),
+            .prop_map(|(channel, text)| Step::Message(channel, text)),
+        1 => any::<String>().prop_map(Step::Json),
+        1 => Just(Step::Disconnect),
+        1 => Just(Step::Reconnect),
+        1 => (0u64..5).prop_map(Step::Gap),
+        3 => (1u16..130, 1u16..40).prop_map(|(columns, rows)| Step::Resize(columns, rows)),
+        1 => Just(Step::Part),
+        1 => Just(Step::Join),
     ]
 }
 
@@ -207,35 +207,35 @@ proptest! {
     /// Whatever happens, there is a screen; its borders stand where they belong, and no cell holds
     /// what would move a cursor.
     #[test]
-    fn there_is_always_a_screen(all in prop::collection::vec(happens(), 0..80)) {
-        let mut app = bob("scrollback = 100");
+    fn arbitrary_events_render_without_control_characters(steps in prop::collection::vec(any_step(), 0..80)) {
+        let mut app = new_app("scrollback = 100");
         join(&mut app, &["ops", "dev"]);
-        app.go(1);
+        app.activate(1);
         let mut size = (100, 24);
-        for one in all {
-            app.at(app.now() + 40);
-            match one {
-                Happens::Keys(keys) => press(&mut app, keys),
-                Happens::Typed(text) => types(&mut app, &text),
-                Happens::Pasted(text) => app.pasted(&text),
-                Happens::Heard(channel, text) => hear(&mut app, channel, "eve", json!(text)),
-                Happens::Json(text) => hear(&mut app, "ops", "eve", json!({ text.clone(): [text, 1, null] })),
-                Happens::Lost => app.arrived(Arrival::Event(Event::Disconnected { why: "x".into() })),
-                Happens::Back => app.arrived(Arrival::Event(Event::Reconnected {
-                    name: "bob".into(), server: "beta".into(), addr: "b:1".into(), before: "alpha".into(),
+        for step in steps {
+            app.set_now(app.now() + 40);
+            match step {
+                Step::Keys(keys) => press(&mut app, keys),
+                Step::Type(text) => type_text(&mut app, &text),
+                Step::Paste(text) => app.handle_paste(&text),
+                Step::Message(channel, text) => receive(&mut app, channel, "eve", json!(text)),
+                Step::Json(text) => receive(&mut app, "ops", "eve", json!({ text.clone(): [text, 1, null] })),
+                Step::Disconnect => app.handle_incoming(Incoming::Event(Event::Disconnected { reason: "x".into() })),
+                Step::Reconnect => app.handle_incoming(Incoming::Event(Event::Reconnected {
+                    name: "bob".into(), server: "beta".into(), addr: "b:1".into(), previous_server: "alpha".into(),
                 })),
-                Happens::Missed(missed) => app.arrived(Arrival::Gap(Gap {
+                Step::Gap(missed) => app.handle_incoming(Incoming::Gap(Gap {
                     channel: "ops".into(), origin: "a-1".into(), missed,
                 })),
-                Happens::Size(columns, rows) => size = (columns, rows),
-                Happens::Parted => join(&mut app, &["ops"]),
-                Happens::Joined => join(&mut app, &["ops", "dev", "more.>"]),
+                Step::Resize(columns, rows) => size = (columns, rows),
+                Step::Part => join(&mut app, &["ops"]),
+                Step::Join => join(&mut app, &["ops", "dev", "more.>"]),
             }
             app.tick();
-            app.effects();
-            let rows = screen(&mut app, size.0, size.1);
+            app.take_effects();
+            let rows = render(&mut app, size.0, size.1);
             prop_assert!(rows.iter().all(|row| !row.chars().any(char::is_control)), "{rows:#?}");
-            prop_assert!(app.current < app.conversations.len());
+            prop_assert!(app.active_index < app.conversations.len());
         }
     }
 }

@@ -6,12 +6,12 @@ mod persons;
 mod typing;
 
 use super::super::config::{parse, Config};
-use super::super::conversation::Kind;
-use super::super::entry::What;
+use super::super::conversation::ConversationKind;
+use super::super::entry::EntryKind;
 use super::super::keys::parse_key;
 use super::super::theme::Theme;
-use super::{Answer, App, Came, Effect, Me, Mode, Question};
-use crate::terminal::inbox::Arrival;
+use super::{QueryResult, App, LineResult, Effect, Identity, Mode, Query};
+use crate::terminal::inbox::Incoming;
 use crate::terminal::line::Target;
 use chrono::DateTime;
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
@@ -24,288 +24,288 @@ use serde_json::json;
 pub const NOON: i64 = 1_777_550_400_000;
 
 /// The state of bob on alpha, with a screen of 60 × 10 for messages.
-pub fn bob(config: &str) -> App {
+pub fn new_app(config: &str) -> App {
     let config: Config = parse(config).unwrap();
-    let theme = Theme::new(super::super::theme::Choice::None, |_| None);
-    let me = Me { name: "bob".into(), server: "alpha".into(), origin: "alpha-0000aa".into(), account: None };
-    let mut app = App::new(config, theme, me, NOON);
-    app.clock = |at| DateTime::from_timestamp_millis(at).unwrap().naive_utc();
-    app.screen.messages = Rect::new(0, 0, 60, 10);
+    let theme = Theme::new(super::super::theme::ThemeChoice::None, |_| None);
+    let identity = Identity { name: "bob".into(), server: "alpha".into(), origin: "alpha-0000aa".into(), account: None };
+    let mut app = App::new(config, theme, identity, NOON);
+    app.clock = |timestamp| DateTime::from_timestamp_millis(timestamp).unwrap().naive_utc();
+    app.last_frame.messages = Rect::new(0, 0, 60, 10);
     app
 }
 
 pub fn join(app: &mut App, channels: &[&str]) {
     let patterns: Vec<Pattern> = channels.iter().map(|c| Pattern::parse(c).unwrap()).collect();
-    app.joined(&patterns);
+    app.sync_channels(&patterns);
 }
 
 /// Bob in `ops` and `dev`, looking at `ops`.
-fn bob_in_ops() -> App {
-    let mut app = bob("");
+fn app_in_ops() -> App {
+    let mut app = new_app("");
     join(&mut app, &["ops", "dev"]);
-    app.go(1);
-    app.effects();
+    app.activate(1);
+    app.take_effects();
     app
 }
 
 pub fn press(app: &mut App, keys: &str) {
     for key in keys.split(' ') {
-        let (code, held) = parse_key(key).unwrap();
-        app.pressed(&KeyEvent::new(code, held));
+        let (code, modifiers) = parse_key(key).unwrap();
+        app.handle_key(&KeyEvent::new(code, modifiers));
     }
 }
 
-pub fn types(app: &mut App, text: &str) {
+pub fn type_text(app: &mut App, text: &str) {
     for c in text.chars() {
-        app.pressed(&KeyEvent::new(KeyCode::Char(c), KeyModifiers::NONE));
+        app.handle_key(&KeyEvent::new(KeyCode::Char(c), KeyModifiers::NONE));
     }
 }
 
-pub fn hear(app: &mut App, channel: &str, from: &str, data: serde_json::Value) {
+pub fn receive(app: &mut App, channel: &str, from: &str, data: serde_json::Value) {
     let seq = app.now() - NOON + 1;
-    hear_as(app, channel, from, "beta-0000bb", seq.unsigned_abs(), data);
+    receive_with_seq(app, channel, from, "beta-0000bb", seq.unsigned_abs(), data);
 }
 
-fn hear_as(app: &mut App, channel: &str, from: &str, origin: &str, seq: u64, data: serde_json::Value) {
-    let at = DateTime::from_timestamp_millis(app.now()).unwrap().to_rfc3339();
+fn receive_with_seq(app: &mut App, channel: &str, from: &str, origin: &str, seq: u64, data: serde_json::Value) {
+    let timestamp = DateTime::from_timestamp_millis(app.now()).unwrap().to_rfc3339();
     let message = json!({
-        "channel": channel, "from": from, "seq": seq, "origin": origin, "at": at, "data": data,
+        "channel": channel, "from": from, "seq": seq, "origin": origin, "at": timestamp, "data": data,
     });
-    app.arrived(Arrival::Message(serde_json::from_value(message).unwrap()));
+    app.handle_incoming(Incoming::Message(serde_json::from_value(message).unwrap()));
 }
 
 /// Something with headers in `dev`.
-pub fn notified(app: &mut App, headers: serde_json::Value) {
+pub fn receive_notification(app: &mut App, headers: serde_json::Value) {
     let message = json!({
         "channel": "dev", "from": "eve", "seq": 1, "origin": "beta-0000bb", "at": "", "data": "disk full",
         "headers": headers,
     });
-    app.arrived(Arrival::Message(serde_json::from_value(message).unwrap()));
+    app.handle_incoming(Incoming::Message(serde_json::from_value(message).unwrap()));
 }
 
-fn direct(app: &mut App, from: &str, origin: &str, text: &str) {
-    let at = DateTime::from_timestamp_millis(app.now()).unwrap().to_rfc3339();
-    let direct = json!({ "from": from, "origin": origin, "at": at, "data": text });
-    app.arrived(Arrival::Event(Event::Direct(serde_json::from_value(direct).unwrap())));
+fn receive_direct(app: &mut App, from: &str, origin: &str, text: &str) {
+    let timestamp = DateTime::from_timestamp_millis(app.now()).unwrap().to_rfc3339();
+    let direct = json!({ "from": from, "origin": origin, "at": timestamp, "data": text });
+    app.handle_incoming(Incoming::Event(Event::Direct(serde_json::from_value(direct).unwrap())));
 }
 
 /// The lines that were given to be done, each with whom it goes to.
-fn lines(app: &mut App) -> Vec<(String, Option<Target>)> {
+fn submitted_lines(app: &mut App) -> Vec<(String, Option<Target>)> {
     let line = |effect| match effect {
-        Effect::Line { line, target, .. } => Some((line, target)),
+        Effect::Execute { line, target, .. } => Some((line, target)),
         _ => None,
     };
-    app.effects().into_iter().filter_map(line).collect()
+    app.take_effects().into_iter().filter_map(line).collect()
 }
 
 fn channel(name: &str) -> Option<Target> {
     Some(Target::Channel(name.into()))
 }
 
-fn person(name: &str) -> Option<Target> {
-    Some(Target::Person(name.into()))
+fn user(name: &str) -> Option<Target> {
+    Some(Target::User(name.into()))
 }
 
-fn shown(app: &App) -> Vec<String> {
-    app.here().scrollback.iter().map(|entry| entry.plain().into_owned()).collect()
+fn entry_texts(app: &App) -> Vec<String> {
+    app.active().scrollback.iter().map(|entry| entry.plain_text().into_owned()).collect()
 }
 
 fn names(app: &App) -> Vec<&str> {
     app.conversations.iter().map(|c| c.name()).collect()
 }
 
-fn counts(app: &App, name: &str) -> (u64, u64) {
+fn unread_counts(app: &App, name: &str) -> (u64, u64) {
     let c = app.conversations.iter().find(|c| c.name() == name).unwrap();
     (c.unread, c.mentions)
 }
 
-fn wait(app: &mut App, ms: i64) {
-    app.at(app.now() + ms);
+fn advance(app: &mut App, ms: i64) {
+    app.set_now(app.now() + ms);
     app.tick();
 }
 
 /// The hub's word on which servers are alive.
-fn alive(app: &mut App, servers: &[&str]) {
-    app.answered(Answer::Servers(servers.iter().map(|name| name.to_string()).collect()));
+fn set_live_servers(app: &mut App, servers: &[&str]) {
+    app.handle_query_result(QueryResult::Servers(servers.iter().map(|name| name.to_string()).collect()));
 }
 
 #[test]
-fn every_conversation_keeps_its_draft_and_its_place() {
-    let mut app = bob_in_ops();
+fn draft_and_scroll_position_are_per_conversation() {
+    let mut app = app_in_ops();
     for n in 0..100 {
-        hear(&mut app, "ops", "eve", json!(format!("line {n}")));
+        receive(&mut app, "ops", "eve", json!(format!("line {n}")));
     }
-    types(&mut app, "half a sen");
+    type_text(&mut app, "half a sen");
     press(&mut app, "page-up");
-    let place = app.here().place;
-    assert!(!place.follows());
+    let position = app.active().scroll;
+    assert!(!position.is_following());
     press(&mut app, "alt-down");
-    types(&mut app, "for dev");
+    type_text(&mut app, "for dev");
     press(&mut app, "alt-up");
-    assert_eq!((app.here().draft.text().as_str(), app.here().place), ("half a sen", place));
-    hear(&mut app, "ops", "eve", json!("one more"));
-    assert_eq!(app.here().place, place, "what arrives moves nothing");
-    app.screen.messages = Rect::new(0, 0, 30, 5);
+    assert_eq!((app.active().draft.text().as_str(), app.active().scroll), ("half a sen", position));
+    receive(&mut app, "ops", "eve", json!("one more"));
+    assert_eq!(app.active().scroll, position, "what arrives moves nothing");
+    app.last_frame.messages = Rect::new(0, 0, 30, 5);
     press(&mut app, "shift-up shift-down");
     press(&mut app, "end");
-    assert!(app.here().place.follows());
+    assert!(app.active().scroll.is_following());
     press(&mut app, "alt-down");
-    assert_eq!(app.here().draft.text(), "for dev");
+    assert_eq!(app.active().draft.text(), "for dev");
 }
 
 #[test]
-fn unread_and_mentions_are_counted_until_one_looks() {
-    let mut app = bob_in_ops();
-    hear(&mut app, "ops", "eve", json!("seen"));
-    hear(&mut app, "dev", "eve", json!("one"));
-    hear(&mut app, "dev", "eve", json!("two, Bob?"));
-    hear(&mut app, "dev", "eve", json!({"user": "bob"}));
-    assert_eq!((counts(&app, "ops"), counts(&app, "dev")), ((0, 0), (3, 1)));
+fn unread_counts_reset_on_activation() {
+    let mut app = app_in_ops();
+    receive(&mut app, "ops", "eve", json!("seen"));
+    receive(&mut app, "dev", "eve", json!("one"));
+    receive(&mut app, "dev", "eve", json!("two, Bob?"));
+    receive(&mut app, "dev", "eve", json!({"user": "bob"}));
+    assert_eq!((unread_counts(&app, "ops"), unread_counts(&app, "dev")), ((0, 0), (3, 1)));
     assert_eq!(app.title(), "(1) ops · hubbub");
     press(&mut app, "alt-a");
-    assert_eq!((app.here().name(), counts(&app, "dev")), ("dev", (0, 0)));
+    assert_eq!((app.active().name(), unread_counts(&app, "dev")), ("dev", (0, 0)));
     assert_eq!(app.title(), "dev · hubbub");
     press(&mut app, "alt-a");
     assert_eq!(app.flash.as_ref().unwrap().0, "nothing is unread");
 }
 
 #[test]
-fn what_went_by_too_fast_is_counted_and_end_has_seen_it() {
-    let mut app = bob_in_ops();
-    hear(&mut app, "ops", "eve", json!("one"));
-    app.here_mut().was_drawn(1);
+fn skipped_messages_are_counted_until_end_is_pressed() {
+    let mut app = app_in_ops();
+    receive(&mut app, "ops", "eve", json!("one"));
+    app.active_mut().record_frame(1);
     for n in 0..500 {
-        hear(&mut app, "ops", "eve", json!(n));
+        receive(&mut app, "ops", "eve", json!(n));
     }
-    app.here_mut().was_drawn(10);
-    assert_eq!(app.here().skipped, 490);
+    app.active_mut().record_frame(10);
+    assert_eq!(app.active().skipped, 490);
     press(&mut app, "end");
-    assert_eq!(app.here().skipped, 0);
-    types(&mut app, "ab");
+    assert_eq!(app.active().skipped, 0);
+    type_text(&mut app, "ab");
     press(&mut app, "home end");
-    types(&mut app, "c");
-    assert_eq!(app.here().draft.text(), "abc", "where nothing was missed it is the end of the line");
+    type_text(&mut app, "c");
+    assert_eq!(app.active().draft.text(), "abc", "where nothing was missed it is the end of the line");
 }
 
 #[test]
-fn what_came_before_a_conversation_is_shown_is_not_skipped() {
-    let mut app = bob_in_ops();
-    app.go(2);
+fn messages_received_while_inactive_are_not_skipped() {
+    let mut app = app_in_ops();
+    app.activate(2);
     for n in 0..50 {
-        hear(&mut app, "ops", "eve", json!(n));
+        receive(&mut app, "ops", "eve", json!(n));
     }
     // `/part dev` shows the conversation above.
     join(&mut app, &["ops"]);
-    assert_eq!((app.here().name(), app.here().unread), ("ops", 0));
-    app.here_mut().was_drawn(10);
-    assert_eq!(app.here().skipped, 0);
+    assert_eq!((app.active().name(), app.active().unread), ("ops", 0));
+    app.active_mut().record_frame(10);
+    assert_eq!(app.active().skipped, 0);
 }
 
 #[test]
-fn a_scrollback_is_bounded_and_a_view_of_what_went_shows_the_oldest() {
-    let mut app = bob("scrollback = 100");
+fn view_survives_eviction_of_its_anchor() {
+    let mut app = new_app("scrollback = 100");
     join(&mut app, &["ops"]);
-    app.go(1);
+    app.activate(1);
     for n in 0..100 {
-        hear(&mut app, "ops", "eve", json!(n));
+        receive(&mut app, "ops", "eve", json!(n));
     }
     press(&mut app, "ctrl-home");
     for n in 0..150 {
-        hear(&mut app, "ops", "eve", json!(n));
+        receive(&mut app, "ops", "eve", json!(n));
     }
-    assert_eq!(app.here().scrollback.len(), 100);
-    let view = app.here().place.view(&app.here().scrollback, &app.lay(60), 10);
+    assert_eq!(app.active().scrollback.len(), 100);
+    let view = app.active().scroll.visible_rows(&app.active().scrollback, &app.layout_options(60), 10);
     assert!(!view.is_empty());
     press(&mut app, "page-down page-up ctrl-end");
-    assert!(app.here().place.follows());
+    assert!(app.active().scroll.is_following());
 }
 
 #[test]
-fn it_rings_for_names_and_persons_unless_one_looks_or_said_no() {
-    let rings = |app: &mut App| app.effects().contains(&Effect::Bell);
-    let mut app = bob_in_ops();
-    hear(&mut app, "dev", "eve", json!("nothing of note"));
+fn bell_rings_for_mentions_unless_watching_or_muted() {
+    let rings = |app: &mut App| app.take_effects().contains(&Effect::Bell);
+    let mut app = app_in_ops();
+    receive(&mut app, "dev", "eve", json!("nothing of note"));
     assert!(!rings(&mut app));
-    hear(&mut app, "dev", "eve", json!("bob!"));
+    receive(&mut app, "dev", "eve", json!("bob!"));
     assert!(rings(&mut app));
-    direct(&mut app, "eve", "beta-1234ab", "psst");
+    receive_direct(&mut app, "eve", "beta-1234ab", "psst");
     assert!(!rings(&mut app), "it rang just now");
-    wait(&mut app, 2_000);
-    direct(&mut app, "eve", "beta-1234ab", "psst");
+    advance(&mut app, 2_000);
+    receive_direct(&mut app, "eve", "beta-1234ab", "psst");
     assert!(rings(&mut app));
-    wait(&mut app, 2_000);
-    types(&mut app, "x");
-    hear(&mut app, "ops", "eve", json!("bob, here"));
+    advance(&mut app, 2_000);
+    type_text(&mut app, "x");
+    receive(&mut app, "ops", "eve", json!("bob, here"));
     assert!(!rings(&mut app), "it is being looked at");
-    app.focus(false);
-    hear(&mut app, "ops", "eve", json!("bob, are you there?"));
+    app.set_focused(false);
+    receive(&mut app, "ops", "eve", json!("bob, are you there?"));
     assert!(rings(&mut app), "nobody looks");
-    assert_eq!(counts(&app, "ops"), (1, 1));
-    app.focus(true);
-    assert_eq!(counts(&app, "ops"), (0, 0));
-    wait(&mut app, 2_000);
+    assert_eq!(unread_counts(&app, "ops"), (1, 1));
+    app.set_focused(true);
+    assert_eq!(unread_counts(&app, "ops"), (0, 0));
+    advance(&mut app, 2_000);
     press(&mut app, "alt-3 alt-m alt-2");
-    hear(&mut app, "dev", "eve", json!("bob!"));
+    receive(&mut app, "dev", "eve", json!("bob!"));
     assert!(!rings(&mut app), "dev is silent");
-    assert_eq!((counts(&app, "dev"), app.title().as_str()), ((1, 1), "(2) ops · hubbub"), "eve's two count");
+    assert_eq!((unread_counts(&app, "dev"), app.title().as_str()), ((1, 1), "(2) ops · hubbub"), "eve's two count");
 
-    let mut all = bob("bell = \"all\"");
+    let mut all = new_app("bell = \"all\"");
     join(&mut all, &["ops"]);
-    hear(&mut all, "ops", "eve", json!("anything"));
+    receive(&mut all, "ops", "eve", json!("anything"));
     assert!(rings(&mut all));
-    let mut never = bob("bell = \"never\"\nhighlight = [\"outage\"]");
+    let mut never = new_app("bell = \"never\"\nhighlight = [\"outage\"]");
     join(&mut never, &["ops"]);
-    hear(&mut never, "ops", "eve", json!("bob: an Outage!"));
+    receive(&mut never, "ops", "eve", json!("bob: an Outage!"));
     assert!(!rings(&mut never));
-    assert_eq!(counts(&never, "ops"), (1, 1));
+    assert_eq!(unread_counts(&never, "ops"), (1, 1));
 }
 
 #[test]
-fn a_notification_has_its_title_and_links_and_rings_by_its_priority() {
+fn notification_shows_metadata_and_rings_by_priority() {
     let rings = |app: &mut App, headers| {
-        wait(app, 2_000);
-        app.effects();
-        notified(app, headers);
-        app.effects().contains(&Effect::Bell)
+        advance(app, 2_000);
+        app.take_effects();
+        receive_notification(app, headers);
+        app.take_effects().contains(&Effect::Bell)
     };
-    let mut app = bob_in_ops();
+    let mut app = app_in_ops();
     for (priority, rang) in [("min", false), ("default", false), ("high", true), ("5", true)] {
         assert_eq!(rings(&mut app, json!({ "priority": priority })), rang, "{priority}");
     }
-    assert_eq!(counts(&app, "dev"), (4, 2));
+    assert_eq!(unread_counts(&app, "dev"), (4, 2));
     assert!(rings(&mut app, json!({"title": "Bob's db1"})), "a title can mention somebody");
     let file = json!({"name": "df.txt", "url": "https://hub/file/1"}).to_string();
-    notified(
+    receive_notification(
         &mut app,
         json!({"title": "db1", "tags": "disk, eu-1", "click": "https://db1", "attachment": file}),
     );
-    app.go(2);
-    assert_eq!(shown(&app)[5], "eve: db1: disk full #disk #eu-1 df.txt https://hub/file/1 https://db1");
-    let mut all = bob("bell = \"all\"");
+    app.activate(2);
+    assert_eq!(entry_texts(&app)[5], "eve: db1: disk full #disk #eu-1 df.txt https://hub/file/1 https://db1");
+    let mut all = new_app("bell = \"all\"");
     join(&mut all, &["dev"]);
     assert!(rings(&mut all, json!({})) && !rings(&mut all, json!({"priority": "low"})));
 }
 
 #[test]
-fn a_lost_connection_is_shown_and_what_was_missed_is_told() {
-    let mut app = bob_in_ops();
-    direct(&mut app, "eve", "beta-1234ab", "psst");
-    hear_as(&mut app, "ops", "eve", "beta-0000bb", 1, json!("one"));
-    types(&mut app, "half");
-    app.arrived(Arrival::Event(Event::Disconnected { why: "it went away".into() }));
-    app.effects();
-    wait(&mut app, 2_500);
-    assert_eq!((app.link.lost_at, app.effects()), (Some(NOON), vec![]), "nobody is asked meanwhile");
-    app.arrived(Arrival::Gap(Gap { channel: "ops".into(), origin: "beta-0000bb".into(), missed: 2 }));
-    hear_as(&mut app, "ops", "eve", "beta-0000bb", 4, json!("four"));
-    app.arrived(Arrival::Event(Event::Reconnected {
+fn disconnect_and_missed_messages_are_reported() {
+    let mut app = app_in_ops();
+    receive_direct(&mut app, "eve", "beta-1234ab", "psst");
+    receive_with_seq(&mut app, "ops", "eve", "beta-0000bb", 1, json!("one"));
+    type_text(&mut app, "half");
+    app.handle_incoming(Incoming::Event(Event::Disconnected { reason: "it went away".into() }));
+    app.take_effects();
+    advance(&mut app, 2_500);
+    assert_eq!((app.connection.lost_at, app.take_effects()), (Some(NOON), vec![]), "nobody is asked meanwhile");
+    app.handle_incoming(Incoming::Gap(Gap { channel: "ops".into(), origin: "beta-0000bb".into(), missed: 2 }));
+    receive_with_seq(&mut app, "ops", "eve", "beta-0000bb", 4, json!("four"));
+    app.handle_incoming(Incoming::Event(Event::Reconnected {
         name: "bob".into(),
         server: "gamma".into(),
         addr: "127.0.0.1:7413".into(),
-        before: "alpha".into(),
+        previous_server: "alpha".into(),
     }));
     assert_eq!(
-        shown(&app),
+        entry_texts(&app),
         [
             "eve: one",
             "* disconnected: it went away",
@@ -314,65 +314,65 @@ fn a_lost_connection_is_shown_and_what_was_missed_is_told() {
             "* connected to gamma at 127.0.0.1:7413 as bob",
         ]
     );
-    assert_eq!(app.here().draft.text(), "half");
-    app.turn_to(&Target::Person("eve".into()));
-    assert_eq!(shown(&app)[1], "* no connection for 2.5 s, what was written is lost");
+    assert_eq!(app.active().draft.text(), "half");
+    app.activate_target(&Target::User("eve".into()));
+    assert_eq!(entry_texts(&app)[1], "* no connection for 2.5 s, what was written is lost");
 }
 
 #[test]
-fn who_is_idle_is_away_and_the_old_welcome_comes_back() {
-    let mut app = bob("away-after = \"10m\"");
-    wait(&mut app, 599_000);
+fn idle_sets_away_and_input_restores_welcome() {
+    let mut app = new_app("away-after = \"10m\"");
+    advance(&mut app, 599_000);
     assert!(app.away.is_none());
-    wait(&mut app, 2_000);
-    let words = "away since 12:00".to_owned();
-    assert!(app.effects().contains(&Effect::Ask(Question::Away(words.clone()))));
-    app.answered(Answer::Away { words, before: "hi, I am bob".into() });
-    types(&mut app, "x");
-    assert_eq!(app.effects(), [Effect::Ask(Question::Welcome("hi, I am bob".into()))]);
+    advance(&mut app, 2_000);
+    let text = "away since 12:00".to_owned();
+    assert!(app.take_effects().contains(&Effect::Query(Query::SetAway(text.clone()))));
+    app.handle_query_result(QueryResult::AwaySet { text, previous_welcome: "hi, I am bob".into() });
+    type_text(&mut app, "x");
+    assert_eq!(app.take_effects(), [Effect::Query(Query::SetWelcome("hi, I am bob".into()))]);
     assert!(app.away.is_none());
     // Back before the hub had answered.
-    app.local(crate::terminal::local::LocalOp::Away, "at lunch");
-    types(&mut app, "x");
-    app.effects();
-    app.answered(Answer::Away { words: "at lunch".into(), before: "hi, I am bob".into() });
-    assert_eq!(app.effects(), [Effect::Ask(Question::Welcome("hi, I am bob".into()))]);
+    app.run_local(crate::terminal::local::LocalOp::Away, "at lunch");
+    type_text(&mut app, "x");
+    app.take_effects();
+    app.handle_query_result(QueryResult::AwaySet { text: "at lunch".into(), previous_welcome: "hi, I am bob".into() });
+    assert_eq!(app.take_effects(), [Effect::Query(Query::SetWelcome("hi, I am bob".into()))]);
 }
 
 #[test]
-fn a_pattern_is_one_conversation_and_a_channel_of_its_own_comes_first() {
-    let mut app = bob("");
+fn exact_channel_takes_precedence_over_pattern() {
+    let mut app = new_app("");
     join(&mut app, &["ops.>", "ops.db"]);
-    hear(&mut app, "ops.db", "eve", json!("to the channel"));
-    hear(&mut app, "ops.web", "eve", json!("to the pattern"));
-    assert_eq!((counts(&app, "ops.db"), counts(&app, "ops.>")), ((1, 0), (1, 0)));
-    app.go(1);
-    let entry = app.here().scrollback.last().unwrap();
-    assert!(matches!(&entry.what, What::Said(said) if said.channel.as_deref() == Some("ops.web")));
-    types(&mut app, "hi");
+    receive(&mut app, "ops.db", "eve", json!("to the channel"));
+    receive(&mut app, "ops.web", "eve", json!("to the pattern"));
+    assert_eq!((unread_counts(&app, "ops.db"), unread_counts(&app, "ops.>")), ((1, 0), (1, 0)));
+    app.activate(1);
+    let entry = app.active().scrollback.last().unwrap();
+    assert!(matches!(&entry.kind, EntryKind::Message(message) if message.channel.as_deref() == Some("ops.web")));
+    type_text(&mut app, "hi");
     press(&mut app, "enter");
-    assert_eq!(lines(&mut app), [("hi".into(), None)], "a pattern cannot be talked to");
-    types(&mut app, "/part");
+    assert_eq!(submitted_lines(&mut app), [("hi".into(), None)], "a pattern cannot be talked to");
+    type_text(&mut app, "/part");
     press(&mut app, "enter");
-    assert_eq!(lines(&mut app)[0].0, "/part ops.>");
+    assert_eq!(submitted_lines(&mut app)[0].0, "/part ops.>");
     join(&mut app, &["ops.db"]);
     assert_eq!(names(&app), ["(hub)", "ops.db"]);
 }
 
 #[test]
-fn the_next_session_finds_what_this_one_left() {
-    let mut app = bob_in_ops();
-    direct(&mut app, "eve", "beta-1234ab", "psst");
-    direct(&mut app, "mallory", "beta-1234ab", "never answered");
-    app.turn_to(&Target::Person("eve@beta".into()));
+fn saved_state_restores_conversations() {
+    let mut app = app_in_ops();
+    receive_direct(&mut app, "eve", "beta-1234ab", "psst");
+    receive_direct(&mut app, "mallory", "beta-1234ab", "never answered");
+    app.activate_target(&Target::User("eve@beta".into()));
     press(&mut app, "alt-3 alt-m");
-    let left = app.to_remember();
-    let mut again = bob("");
-    join(&mut again, &["ops", "dev"]);
-    again.restore(&left);
-    again.begin(&[left.current.clone().unwrap()]);
-    assert_eq!(names(&again), ["(hub)", "ops", "dev", "eve"]);
-    assert_eq!(again.conversations[3].target(), person("eve@beta"), "the one on that server");
-    assert_eq!((again.here().name(), again.here().muted), ("dev", true));
-    assert!(matches!(again.here().kind, Kind::Channel(_)));
+    let saved = app.saved_state();
+    let mut restored = new_app("");
+    join(&mut restored, &["ops", "dev"]);
+    restored.restore(&saved);
+    restored.activate_initial(&[saved.active.clone().unwrap()]);
+    assert_eq!(names(&restored), ["(hub)", "ops", "dev", "eve"]);
+    assert_eq!(restored.conversations[3].target(), user("eve@beta"), "the one on that server");
+    assert_eq!((restored.active().name(), restored.active().muted), ("dev", true));
+    assert!(matches!(restored.active().kind, ConversationKind::Channel(_)));
 }
