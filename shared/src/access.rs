@@ -1,5 +1,4 @@
-//! The words in which rights are written: `read-write=team.>`. The server decides by them, and the commands of both
-//! programs and the table of commands use them.
+//! ACL rules and their text syntax, such as `read-write=team.>`.
 
 use crate::names::{validate_client_name, fold_case, overlap, quote, Pattern};
 use crate::refusal::ProtocolError;
@@ -7,12 +6,12 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// What somebody may do with a subject.
+/// A permission on a [`Subject`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Permission {
-    /// Receive a channel's messages, see it in lists, answer a service's requests, see a person.
+    /// Allows subscribing to and listing a channel, providing a service, or looking up a user.
     Read,
-    /// Publish to a channel and change it, use a service, message a person.
+    /// Allows publishing to and modifying a channel, calling a service, or messaging a user.
     Write,
 }
 
@@ -22,7 +21,7 @@ impl fmt::Display for Permission {
     }
 }
 
-/// The rights that a rule grants.
+/// The permissions that a rule grants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
@@ -38,7 +37,7 @@ pub enum Access {
 }
 
 impl Access {
-    /// Whether it includes a right.
+    /// Returns `true` if this access level includes `permission`.
     pub fn grants(self, permission: Permission) -> bool {
         match self {
             Access::None => false,
@@ -78,14 +77,14 @@ impl FromStr for Access {
     }
 }
 
-/// What a rule can be about.
+/// The kind of resource that a rule applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum SubjectKind {
-    /// Channels.
+    /// Channels, written without a prefix.
     Channel,
-    /// Services: `service:NAME`.
+    /// Services, written as `service:NAME`.
     Service,
-    /// People, by their names: `person:NAME`.
+    /// Users, written as `person:NAME`.
     Person,
 }
 
@@ -100,20 +99,21 @@ impl SubjectKind {
     }
 }
 
-/// Channels, services or people, by a pattern. `>` alone stands for all of them.
+/// The set of channels, services or users that a rule applies to. A bare `>` matches all three
+/// kinds.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Subject {
-    /// Which of them.
+    /// The kind of resource.
     pub kind: SubjectKind,
-    /// The pattern, or the name of a person in lower case.
+    /// A pattern, or a user name in lower case.
     pub pattern: Box<str>,
 }
 
 impl Subject {
-    /// A subject of a command.
+    /// Parses a subject without its prefix. Fails if `text` is not a valid name or pattern.
     pub fn new(kind: SubjectKind, text: &str) -> Result<Subject, ProtocolError> {
         let pattern = match kind {
-            // Names have characters that channels do not.
+            // Client names may contain characters that are invalid in patterns.
             SubjectKind::Person if validate_client_name(text).is_ok() => fold_case(text),
             _ => Pattern::parse(text)?.as_str().into(),
         };
@@ -124,26 +124,27 @@ impl Subject {
         self.kind == SubjectKind::Channel && &*self.pattern == ">"
     }
 
-    /// Whether everything that the other one stands for is part of this one.
+    /// Returns `true` if this subject matches everything that `other` matches.
     pub fn covers(&self, other: &Subject) -> bool {
         let covers = || overlap(&self.pattern, &other.pattern) == Some(true);
         (self.kind == other.kind || self.is_universal()) && covers()
     }
 
-    /// Whether both stand for the same thing, at least in part.
+    /// Returns `true` if at least one resource matches both subjects.
     pub fn overlaps(&self, other: &Subject) -> bool {
         let kinds_match = self.kind == other.kind || self.is_universal() || other.is_universal();
         kinds_match && overlap(&self.pattern, &other.pattern).is_some()
     }
 
-    /// The more specific of two rules counts. This sorts it first: a name before `*` before `>`, from the left.
+    /// Returns a key that sorts more specific subjects first. Tokens are compared from the left,
+    /// and a literal precedes `*`, which precedes `>`.
     pub fn sort_key(&self) -> (bool, Vec<u8>) {
         let rank = |token| match token {
             ">" => 2,
             "*" => 1,
             _ => 0,
         };
-        // A pattern that ends here is more specific than one that goes on with a wildcard.
+        // A pattern sorts before any longer pattern that it is a prefix of.
         (self.is_universal(), self.pattern.split('.').map(rank).collect())
     }
 }
@@ -172,9 +173,9 @@ impl FromStr for Subject {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(with = "String"))]
 #[serde(into = "String", try_from = "String")]
 pub struct Rule {
-    /// What it gives.
+    /// The granted permissions.
     pub access: Access,
-    /// To what.
+    /// The resources that the rule applies to.
     pub subject: Subject,
 }
 
@@ -208,7 +209,7 @@ impl FromStr for Rule {
     }
 }
 
-/// Returns the confirmation of a changed rule. `access` is `None` if the rule was removed.
+/// Returns the confirmation message for a rule change. `access` is `None` if the rule was removed.
 pub fn describe_change(account: &str, subject: &Subject, access: Option<Access>) -> String {
     let text = match access {
         None => return format!("{account} has no rule of its own for {subject}"),

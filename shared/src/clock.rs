@@ -1,25 +1,28 @@
-//! Times as people say them, in their own time zone: reads `9:30`, and writes `tomorrow at 9:30`. Pure.
+//! Parsing and formatting of natural-language times, such as `tomorrow at 9:30`, in the caller's
+//! time zone.
 
 use crate::duration;
 use chrono::{DateTime, Datelike, Days, Duration, Month, NaiveDate, NaiveTime, TimeZone, Timelike, Weekday};
 
-/// Bytes of a time's text: enough for a date with every word spelled out.
+/// The maximum input length in bytes, enough for a date with every word spelled out.
 const MAX_INPUT_LEN: usize = 128;
 /// Words that do not change the meaning of a date.
 const FILLER_WORDS: [&str; 6] = ["at", "on", "the", "of", "this", "next"];
-/// Parts of the day, with the hours that ntfy gives them.
+/// Named parts of the day and their hours, as in ntfy.
 const DAY_PARTS: [(&str, u32); 5] =
     [("morning", 8), ("noon", 12), ("afternoon", 15), ("evening", 18), ("tonight", 23)];
 const NUMBER_WORDS: [&str; 12] =
     ["one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten", "eleven", "twelve"];
 
-/// Parses an RFC 3339 time, a delay such as `in two hours`, or a day and a time of day in any order: `tomorrow at 9:30`,
-/// `6am Monday`, `Dec 24th`, `2026-12-24 18:00`.
+/// Parses an RFC 3339 time, a delay such as `in two hours`, or a day and a time of day in any
+/// order: `tomorrow at 9:30`, `6am Monday`, `Dec 24th`, `2026-12-24 18:00`.
 ///
-/// A time without a day is its next occurrence, and a day without a time has the time of `now`. A weekday is never today.
+/// A time without a day means its next occurrence, and a day without a time uses the time of `now`.
+/// A weekday never means today.
 ///
 /// # Errors
-/// Fails if a word is unknown, or if the time does not exist in the time zone of `now`.
+///
+/// Fails if a word is not recognized, or if the time does not exist in the time zone of `now`.
 pub fn parse<Tz: TimeZone>(text: &str, now: &DateTime<Tz>) -> Result<DateTime<Tz>, String> {
     let zone = now.timezone();
     if let Ok(time) = DateTime::parse_from_rfc3339(text.trim()) {
@@ -46,7 +49,7 @@ pub fn parse<Tz: TimeZone>(text: &str, now: &DateTime<Tz>) -> Result<DateTime<Tz
         (None, Some(time)) if time <= now.time() => (today + Days::new(1)).and_time(time),
         (date, time) => date.unwrap_or(today).and_time(time.unwrap_or(now.time())),
     };
-    // Where clocks are set back, a time comes twice: the first one counts.
+    // A local time is ambiguous when daylight saving time ends. Use its first occurrence.
     let resolved = zone.from_local_datetime(&local).earliest();
     resolved.ok_or_else(|| format!("there is no {text} in your time zone: clocks are set forward then"))
 }
@@ -109,7 +112,7 @@ fn parse_day_and_time(words: &[&str], today: NaiveDate) -> Option<(Option<NaiveD
         _ => return None,
     };
     let next = |weekday| today.iter_days().skip(1).find(|date| date.weekday() == weekday);
-    // In `tonight at 9:30`, the part of the day stands for `pm`.
+    // In `tonight at 9:30`, the part of the day implies `pm`.
     let time = match (time, day_part) {
         (Some(time), Some(part)) if part.hour() > 12 && time.hour() < 12 => Some(time + Duration::hours(12)),
         _ => time.or(day_part),
@@ -126,15 +129,15 @@ fn parse_date(word: &str, today: NaiveDate) -> Option<NaiveDate> {
 }
 
 fn parse_time(word: &str) -> Option<NaiveTime> {
-    // chrono needs minutes.
+    // chrono requires minutes.
     let is_hour = word.ends_with('m') && !word.contains(':');
     let word = if is_hour { word.replace("am", ":00am").replace("pm", ":00pm") } else { word.to_owned() };
     let formats = ["%H:%M", "%H:%M:%S", "%I:%M%p", "%I:%M:%S%p"];
     formats.iter().find_map(|format| NaiveTime::parse_from_str(&word, format).ok())
 }
 
-/// A time in words, seen from now: `today at 9:30`, `tomorrow at 9:30`, `on 24 Dec 2026 at 18:00`. Seconds are told only
-/// of what is near.
+/// Formats `time` relative to `now`: `today at 9:30`, `tomorrow at 9:30` or
+/// `on 24 Dec 2026 at 18:00`. Seconds are included only within five minutes of `now`.
 pub fn format_relative<Tz: TimeZone>(time: &DateTime<Tz>, now: &DateTime<Tz>) -> String {
     let (date, today) = (time.date_naive(), now.date_naive());
     let is_near = time.clone().signed_duration_since(now.clone()).abs() < Duration::minutes(5);

@@ -1,5 +1,7 @@
-//! The one table of commands, from which the parsers, `help`, completion and the documents are made, and the parsed
-//! command, whose arguments stay in the read buffer. The encodings build commands; the server runs them.
+//! The command table and parsed commands.
+//!
+//! The parsers, `help`, completion and the protocol reference are all derived from [`COMMANDS`]. A
+//! parsed [`Command`] borrows its arguments from the read buffer.
 
 use crate::access::SubjectKind;
 use crate::encoding::json;
@@ -7,87 +9,89 @@ use crate::names::{closest_match, quote};
 use crate::refusal::{Code, ProtocolError};
 use std::borrow::Cow;
 
-/// How an argument is written.
+/// The syntax of a command argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ArgKind {
-    /// One word of text. In JSON a string, or a number where one is meant.
+    /// A single word in text; a string or number in JSON.
     Word,
-    /// One of a few words. In text it may be left out, even before another argument.
+    /// One of a fixed set of words. In text, an optional choice may be omitted even if other
+    /// arguments follow.
     Choice(&'static [&'static str]),
-    /// All remaining words; a JSON string or an array of strings.
+    /// All remaining words in text; a string or an array of strings in JSON.
     Words,
-    /// The rest of the line; a JSON string.
+    /// The rest of the line in text; a string in JSON.
     RestOfLine,
-    /// The rest of the line, taken as a string; any JSON value.
+    /// A payload: the rest of the line in text; any value in JSON.
     Data,
-    /// `name=VALUE` among the first words of a line; a JSON string or number.
+    /// A `name=VALUE` option in text; a string or number in JSON.
     Flag,
-    /// Only in JSON and frames.
+    /// An argument that the text encoding does not support.
     JsonOnly,
 }
 
-/// One argument of a verb.
+/// The declaration of a command argument.
 #[derive(Debug, Clone, Copy)]
 pub struct Arg {
-    /// Its key in JSON.
+    /// The argument's JSON key.
     pub name: &'static str,
-    /// How it is written.
+    /// The argument's syntax.
     pub kind: ArgKind,
-    /// Whether the command is refused without it.
+    /// Whether the command is rejected if the argument is missing.
     pub required: bool,
 }
 
-/// What somebody must be allowed to use a verb. It is checked before the command runs.
+/// The access that a caller needs for a command, checked before the command runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequiredAccess {
-    /// Nothing: strangers may use it too, or it is about the client's own things.
+    /// No permission: the command is open to anonymous clients, or affects only the caller's own
+    /// state.
     Public,
-    /// To read or write anything at all.
+    /// Read or write permission on at least one subject.
     AnyPermission,
-    /// To read the channels, services or people that it names.
+    /// Read permission on the subjects named in the arguments.
     Read(SubjectKind),
-    /// To write to them.
+    /// Write permission on the subjects named in the arguments.
     Write(SubjectKind),
-    /// To be an admin.
+    /// The admin role.
     Admin,
 }
 
-/// Which encodings have a verb.
+/// The encodings in which a command is available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Encodings {
-    /// All three.
+    /// Text lines, JSON lines and frames.
     All,
-    /// Text lines.
+    /// Text lines only.
     TextOnly,
-    /// JSON lines and frames.
+    /// JSON lines and frames only.
     JsonOnly,
 }
 
-/// One row of the table of commands.
+/// The definition of a command in [`COMMANDS`].
 #[derive(Debug)]
 pub struct CommandSpec {
-    /// Which command it is.
+    /// The identifier used for dispatch.
     pub op: Op,
-    /// Its name in every encoding.
+    /// The canonical name, in every encoding.
     pub name: &'static str,
-    /// Other names for it, most of them from IRC and similar systems. An alias may have two words: `get …` forbids the last
-    /// argument, and `set …` requires it.
+    /// Alternative names, mostly from IRC and similar systems. An alias may have two words: `get …`
+    /// forbids the last argument, and `set …` requires it.
     pub aliases: &'static [&'static str],
-    /// Its arguments, in the order of the text form.
+    /// The arguments, in the order of the text syntax.
     pub args: &'static [Arg],
-    /// Whether any of them is a [`Kind::Flag`].
+    /// Whether any argument is an [`ArgKind::Flag`].
     pub has_flags: bool,
-    /// Its arguments in text form, after the name.
+    /// The text syntax of the arguments, without the command name.
     pub usage: &'static str,
-    /// One line of help.
+    /// A one-line description, shown by `help`.
     pub about: &'static str,
-    /// Who may use it.
+    /// The access that the caller needs.
     pub required_access: RequiredAccess,
-    /// Which encodings have it.
+    /// The encodings that support the command.
     pub encodings: Encodings,
 }
 
-/// The most arguments that a verb has.
+/// The maximum number of arguments of a command.
 pub const MAX_ARGS: usize = 10;
 const _: () = {
     let mut index = 0;
@@ -118,12 +122,13 @@ const fn has_flags(args: &[Arg]) -> bool {
 macro_rules! commands {
     ($($op:ident $name:literal $aliases:tt $usage:literal $about:literal
         [$($arg:expr),*] $required_access:ident $(($kind:ident))? $($encodings:ident)?;)*) => {
-        /// A command, by name.
+        /// Identifies a command in [`COMMANDS`].
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         #[allow(missing_docs)] // documented by the table
         pub enum Op { $($op),* }
 
-        /// Every verb. `publish` is first because it is looked up most.
+        /// All commands. `publish` comes first because lookup is linear and it is the most
+        /// frequent.
         pub const COMMANDS: &[CommandSpec] = &[$(CommandSpec {
             op: Op::$op,
             name: $name,
@@ -249,13 +254,13 @@ commands! {
 }
 
 impl CommandSpec {
-    /// Finds a verb by its name or an alias, in any case.
+    /// Looks up a command by name or alias, ignoring case.
     #[inline]
     pub fn find(word: &str) -> Option<&'static CommandSpec> {
         COMMANDS.iter().find(|spec| spec.name == word).or_else(|| COMMANDS.iter().find(|spec| spec.has_name(word)))
     }
 
-    /// Finds a verb by a two-word alias such as `list clients`, in any case.
+    /// Looks up a command by a two-word alias such as `list clients`, ignoring case.
     pub(crate) fn find_two_word_alias(first: &str, second: &str) -> Option<&'static CommandSpec> {
         two_word_aliases(first).find(|(word, _)| word.eq_ignore_ascii_case(second)).map(|(_, spec)| spec)
     }
@@ -264,14 +269,14 @@ impl CommandSpec {
         self.name.eq_ignore_ascii_case(word) || self.aliases.iter().any(|a| a.eq_ignore_ascii_case(word))
     }
 
-    /// The refusal for an unknown verb. It suggests the nearest verb if one is close enough.
+    /// Returns the error for an unknown command, suggesting a similar name if there is one.
     pub fn unknown_command_error(word: &str) -> ProtocolError {
         let choices: Vec<_> = two_word_aliases(word).map(|(second, _)| format!("{word} {second}")).collect();
         if !choices.is_empty() {
             return ProtocolError::new(Code::BadCommand, format!("expected {}", choices.join(" or ")));
         }
         let names = COMMANDS.iter().flat_map(|spec| std::iter::once(spec.name).chain(spec.aliases.iter().copied()));
-        // `hello` is a command, but not in text.
+        // Do not suggest the input itself: `hello` is a command, but not in the text encoding.
         let names = names.filter(|name| !name.eq_ignore_ascii_case(word));
         ProtocolError::new(
             Code::BadCommand,
@@ -284,7 +289,7 @@ impl CommandSpec {
         )
     }
 
-    /// The arguments that name what a command is about.
+    /// Returns the arguments that name subjects of the given kind, for authorization.
     pub fn subject_args(&self, kind: SubjectKind) -> impl Iterator<Item = &'static Arg> {
         let names: &[&str] = match kind {
             SubjectKind::Channel => &["channel", "channels"],
@@ -294,7 +299,7 @@ impl CommandSpec {
         self.args.iter().filter(|arg| names.contains(&arg.name))
     }
 
-    /// The text form, for help and error messages.
+    /// Returns the name followed by the argument syntax, for help and error messages.
     pub fn usage_line(&self) -> String {
         match self.usage {
             "" => self.name.to_string(),
@@ -303,7 +308,7 @@ impl CommandSpec {
     }
 }
 
-/// Yields the second word and the verb of each two-word alias that starts with `first`.
+/// Returns the second word and the command of each two-word alias that starts with `first`.
 pub fn two_word_aliases(first: &str) -> impl Iterator<Item = (&'static str, &'static CommandSpec)> + '_ {
     COMMANDS.iter().flat_map(move |spec| {
         let pairs = spec.aliases.iter().filter_map(|alias| alias.split_once(' '));
@@ -311,36 +316,39 @@ pub fn two_word_aliases(first: &str) -> impl Iterator<Item = (&'static str, &'st
     })
 }
 
-/// An argument's value, still in the read buffer.
+/// An unparsed argument value, borrowed from the read buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Value<'a> {
-    /// From a text line: the words as they were typed.
+    /// The raw text from a command line.
     Text(&'a str),
-    /// From JSON: one valid value, as it was written.
+    /// A raw, syntactically valid JSON value.
     Json(&'a str),
 }
 
-/// One parsed command. Its shape is checked: it is an object, the verb exists, the required arguments are there.
-/// The operation that uses an argument checks its meaning.
+/// A parsed command.
+///
+/// The parser guarantees that the command exists and that its required arguments are present. The
+/// accessors return a `bad-argument` error for a value of the wrong type.
 #[derive(Debug, Clone, Copy)]
 pub struct Command<'a> {
-    /// Its row in the table.
+    /// The command's definition.
     pub spec: &'static CommandSpec,
-    /// The `id`, as it was written. Text commands have none, and neither do commands that want no reply.
+    /// The raw JSON `id`. `None` for text commands and for commands that expect no reply.
     pub id: Option<&'a str>,
-    /// The arguments, in the order of [`CommandSpec::args`].
+    /// The argument values, in the order of [`CommandSpec::args`].
     pub values: [Option<Value<'a>>; MAX_ARGS],
 }
 
 impl<'a> Command<'a> {
-    /// The value of an argument. Asking for an argument that the verb does not have is a bug.
+    /// Returns the raw value of an argument. Panics in debug builds if the command does not declare
+    /// `name`.
     pub fn value(&self, name: &str) -> Option<Value<'a>> {
         let index = self.spec.args.iter().position(|a| a.name == name);
         debug_assert!(index.is_some(), "{} has no argument {name}", self.spec.name);
         index.and_then(|i| self.values[i])
     }
 
-    /// A text argument, unescaped.
+    /// Returns an optional string argument, unescaped.
     pub fn text(&self, name: &str) -> Result<Option<Cow<'a, str>>, ProtocolError> {
         match self.value(name) {
             None | Some(Value::Json("null")) => Ok(None),
@@ -351,12 +359,12 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// A required text argument.
+    /// Returns a required string argument, unescaped.
     pub fn required(&self, name: &str) -> Result<Cow<'a, str>, ProtocolError> {
         self.text(name)?.ok_or_else(|| self.missing_argument(name))
     }
 
-    /// A whole number.
+    /// Returns an optional non-negative integer argument.
     pub fn number(&self, name: &str) -> Result<Option<u64>, ProtocolError> {
         match self.value(name) {
             None | Some(Value::Json("null")) => Ok(None),
@@ -366,7 +374,7 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// A boolean.
+    /// Returns an optional boolean argument. The text encoding also accepts `on` and `off`.
     pub fn flag(&self, name: &str) -> Result<Option<bool>, ProtocolError> {
         match self.value(name) {
             None | Some(Value::Json("null")) => Ok(None),
@@ -376,14 +384,15 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// One of a few words, in any case.
+    /// Returns the entry of `choices` that matches an optional argument, ignoring case.
     pub fn choice(&self, name: &str, choices: &[&'static str]) -> Result<Option<&'static str>, ProtocolError> {
         let Some(text) = self.text(name)? else { return Ok(None) };
         let found = choices.iter().find(|c| c.eq_ignore_ascii_case(&text)).copied();
         found.map(Some).ok_or_else(|| self.invalid_argument(name, &format!("one of {}", choices.join(", ")), &text))
     }
 
-    /// A list of words: the rest of a text line, or in JSON a string or an array of strings.
+    /// Returns a list argument: the remaining words in text, or a string or an array of strings in
+    /// JSON.
     pub fn words(&self, name: &str) -> Result<Vec<Cow<'a, str>>, ProtocolError> {
         match self.value(name) {
             None | Some(Value::Json("null")) => Ok(Vec::new()),
@@ -396,7 +405,8 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// Refuses `get …` with a new value, and `set …` without one. `spelling` is the verb as the client wrote it.
+    /// Rejects `get …` with a value and `set …` without one. `spelling` is the command name as the
+    /// client sent it.
     #[cold]
     pub(crate) fn check_alias(&self, spelling: &str) -> Result<(), ProtocolError> {
         let Some(last) = self.spec.args.last() else { return Ok(()) };
@@ -412,7 +422,7 @@ impl<'a> Command<'a> {
         Ok(())
     }
 
-    /// The refusal for a missing argument.
+    /// Returns the error for a missing argument.
     pub fn missing_argument(&self, name: &str) -> ProtocolError {
         ProtocolError::bad_argument(format!("{} needs {name}: {}", self.spec.name, self.spec.usage_line()))
     }

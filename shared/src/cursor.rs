@@ -1,31 +1,33 @@
-//! The point from which a subscription resumes.
+//! Cursors for resuming a subscription.
 
 use crate::message_id::MessageId;
 use crate::refusal::ProtocolError;
 use std::fmt;
 use std::str::FromStr;
 
-/// What a subscriber has received so far. Its text is `ID_LEN` or `ID.ID`, and is accepted by `subscribe … since`.
+/// A subscriber's read position. Its text form, `ID_LEN` or `ID.ID`, is accepted by
+/// `subscribe … since`.
 ///
-/// A durable message is delivered after its commit, so other messages with greater ids can overtake it. Therefore the cursor
-/// tracks durable messages separately.
+/// Durable messages are tracked separately: they are delivered only after their commit, so
+/// non-durable messages with greater ids can overtake them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cursor {
     /// The greatest id received.
     pub id: MessageId,
-    /// The position ([`MessageId::position`]) up to which all durable messages were received. If it is unknown, the hub
-    /// estimates it from `id`, and may repeat some messages.
+    /// The position ([`MessageId::position`]) up to which all durable messages were received. If
+    /// `None`, the hub estimates it from `id` and may redeliver some messages.
     pub position: Option<u64>,
 }
 
 impl Cursor {
-    /// Returns the cursor after a message has been received. `cursor` is `None` before the first one.
+    /// Returns the cursor advanced past the message `id`. `cursor` is `None` before the first
+    /// message.
     pub fn advance(cursor: Option<Cursor>, id: MessageId) -> Cursor {
         let cursor = cursor.unwrap_or(id.into());
         Cursor { id: cursor.id.max(id), position: cursor.position.max(id.position()) }
     }
 
-    /// Returns whether the message with this id comes after the cursor.
+    /// Returns `true` if the message `id` comes after the cursor.
     pub fn precedes(self, id: MessageId) -> bool {
         match self.position.zip(id.position()) {
             Some((received, position)) => received < position,

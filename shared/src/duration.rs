@@ -1,12 +1,12 @@
-//! The duration parser of the server, its configuration and the clients.
+//! Duration parsing for commands, configuration files and command-line options.
 
 use crate::limits::MAX_DURATION;
 use std::time::Duration;
 
-/// Bytes of a duration's text: enough for every unit spelled out once.
+/// The maximum input length in bytes, enough to spell out every unit once.
 const MAX_INPUT_LEN: usize = 128;
 
-/// The reason why [`parse`] rejected a text.
+/// The error returned by [`parse`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ParseError {
     /// The text is not a sequence of numbers with units.
@@ -27,7 +27,7 @@ pub fn parse(text: &str) -> Result<Duration, ParseError> {
         return Err(ParseError::Invalid);
     }
 
-    // humantime panics if the sum of several terms overflows, so it gets one term at a time.
+    // humantime panics if the sum of several terms overflows, so parse one term at a time.
     let (mut total, mut rest) = (Duration::ZERO, text);
     while !rest.is_empty() {
         let unit = rest.find(char::is_alphabetic).unwrap_or(rest.len());

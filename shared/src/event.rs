@@ -1,5 +1,6 @@
-//! Events and replies as the client library parses them. The server writes the same shapes through
-//! [`crate::encoding`], without these types.
+//! Events and replies as deserialized by clients.
+//!
+//! The server encodes the same objects directly through [`crate::encoding`], without these types.
 
 use crate::encoding::{MessageRef, Payload};
 use crate::message::headers::Headers;
@@ -9,43 +10,45 @@ use crate::refusal::ProtocolError;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-/// Anything that the hub sends to a JSON or frame client: the reply to a command, or an event.
+/// An object received by a JSON or frame client: either a command reply or an event.
 #[derive(Debug)]
-// Nearly all are messages: a box would cost each an allocation.
+// Almost all values are messages, so boxing would add an allocation per message.
 #[allow(clippy::large_enum_variant)]
 pub enum Incoming {
-    /// A reply.
+    /// The reply to a command.
     Reply {
-        /// The command's `id` as it was written; `None` if a refused command had none.
+        /// The raw `id` of the command, or `None` if a command without an id was rejected.
         re: Option<Box<RawValue>>,
-        /// The `ok` object, or the refusal.
+        /// The `ok` object, or the error.
         result: Result<Box<RawValue>, ProtocolError>,
     },
-    /// An event.
+    /// An event pushed by the server.
     Event(Event),
 }
 
-/// An event. Its first key, `event`, names the kind.
+/// An event pushed by the server. Its first key, `event`, identifies the variant.
 #[derive(Debug)]
 pub enum Event {
-    /// A message of a channel.
+    /// A message published to a subscribed channel.
     Message(Message),
-    /// A message to this client alone.
+    /// A direct message to this client.
     Direct(Direct),
-    /// A request to a service that this client offers.
+    /// A request to a service that this client provides.
     Request(Request),
-    /// A notice.
+    /// An informational notice.
     Notice(Notice),
     /// The hub is about to close the connection.
     Closing(Closing),
-    /// A heartbeat. Any byte answers it.
+    /// A heartbeat. Sending any data counts as a response.
     Ping,
-    /// An event that this release does not know, by its name. Ignore it.
+    /// The name of an event that this version does not recognize. Clients should ignore it.
     Unknown(String),
 }
 
 impl Incoming {
-    /// Reads one JSON object that the hub sent, without its line end or length.
+    /// Parses a JSON object received from the hub, without its line terminator or length prefix.
+    ///
+    /// Fails if the object is malformed, or is neither a reply nor an event.
     pub fn parse(json: &[u8]) -> Result<Incoming, serde_json::Error> {
         #[derive(Deserialize)]
         struct Envelope {
@@ -54,7 +57,7 @@ impl Incoming {
             error: Option<ProtocolError>,
             event: Option<String>,
         }
-        // Nearly all that arrives is messages. The first key identifies them, so that they are parsed only once.
+        // Most objects are messages. Recognizing them by their first key avoids parsing them twice.
         if json.starts_with(br#"{"event":"message""#) {
             let message = simdutf8::basic::from_utf8(json).ok().and_then(Message::parse_canonical);
             let message = message.map_or_else(|| serde_json::from_slice(json), Ok);
@@ -81,24 +84,24 @@ impl Incoming {
     }
 }
 
-/// A channel message. `channel`, `origin` and `seq` identify it in the whole cluster.
+/// A channel message. `channel`, `origin` and `seq` identify it across the cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Message {
-    /// The channel.
+    /// The channel that the message was published to.
     pub channel: String,
     /// The publisher's name.
     pub from: String,
     /// The message's sequence number within its channel and origin. It starts at 1 and has no gaps.
     pub seq: u64,
-    /// The id of the server run that accepted the message.
+    /// The run ID of the server that accepted the message.
     pub origin: String,
     /// When the server accepted the message (RFC 3339).
     pub at: String,
-    /// The message's id. Live messages have it only if `hello` asked for ids.
+    /// The message's id. Live messages include it only if the client requested ids in `hello`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<MessageId>,
-    /// The payload: any JSON value, as it was written.
+    /// The payload: any JSON value, exactly as published.
     pub data: Box<RawValue>,
     /// The pattern that matched, for wildcard subscriptions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -109,7 +112,7 @@ pub struct Message {
     /// The channel to reply to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reply: Option<String>,
-    /// The argument for `ack`, in a consumer group with acknowledgements.
+    /// The delivery id to pass to `ack`, in a consumer group with acknowledgements.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delivery: Option<String>,
     /// The number of deliveries to the consumer group, including this one; 0 outside of such groups.
@@ -122,7 +125,7 @@ fn is_zero(attempt: &u32) -> bool {
 }
 
 impl Message {
-    /// A message as the server has it.
+    /// Copies a borrowed message. Returns `None` if its payload is invalid JSON.
     pub fn from_ref(message: &MessageRef<'_>) -> Option<Message> {
         Some(Message {
             channel: message.channel.to_owned(),
@@ -140,12 +143,12 @@ impl Message {
         })
     }
 
-    /// What its headers say about how to show it.
+    /// Parses the message's notification headers.
     pub fn notification(&self) -> Notification<'_> {
         Notification::from_headers(&self.headers)
     }
 
-    /// The message, ready to be encoded.
+    /// Borrows the message for encoding.
     pub fn to_ref(&self) -> MessageRef<'_> {
         MessageRef {
             channel: &self.channel,
@@ -161,15 +164,17 @@ impl Message {
         }
     }
 
-    /// Fast path for messages in the exact form that the hub writes: keys in order, no spaces before the payload,
-    /// no escapes in names. `None` for any other form; the general parser then reads it, at twice the cost.
+    /// Parses a message in the exact form that the hub emits: keys in order, no whitespace before
+    /// the payload, and no escapes in names.
+    ///
+    /// Returns `None` for any other form, which the caller passes to serde at about twice the cost.
     fn parse_canonical(json: &str) -> Option<Message> {
         let mut rest = json.strip_prefix(r#"{"event":"message","channel":""#)?;
         let channel = take_string(&mut rest, r#"","from":""#)?;
         let from = take_string(&mut rest, r#"","seq":"#)?;
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
         let (seq, after) = rest.split_at(digits);
-        // The general parser refuses leading zeros too.
+        // JSON does not allow leading zeros.
         let seq = seq.parse().ok().filter(|n: &u64| *n > 0 && !seq.starts_with('0'))?;
         rest = after.strip_prefix(r#","origin":""#)?;
         let origin = take_string(&mut rest, r#"","at":""#)?;
@@ -196,7 +201,7 @@ impl Message {
     }
 }
 
-/// The keys that may follow the payload.
+/// The optional fields that follow the payload.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct TrailingFields {
@@ -207,64 +212,65 @@ struct TrailingFields {
     attempt: u32,
 }
 
-/// Takes a text without escapes, its closing quote, and `then`.
+/// Consumes a string without escapes from `rest`, followed by `suffix`, which starts with the
+/// closing quote.
 fn take_string(rest: &mut &str, suffix: &str) -> Option<String> {
     let (name, after) = rest.split_at(memchr::memchr2(b'"', b'\\', rest.as_bytes())?);
     *rest = after.strip_prefix(suffix)?;
     name.bytes().all(|b| b >= b' ').then(|| name.to_owned())
 }
 
-/// A message to one client.
+/// A direct message from one client to another.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Direct {
     /// The sender's name.
     pub from: String,
-    /// The id of the server run that accepted the message.
+    /// The run ID of the server that accepted the message.
     pub origin: String,
-    /// When the server accepted it, UTC with milliseconds.
+    /// When the server accepted the message (RFC 3339).
     pub at: String,
-    /// The payload, as it was written.
+    /// The payload: any JSON value, exactly as sent.
     pub data: Box<RawValue>,
 }
 
 /// A request to a service.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Request {
-    /// Repeat it in `respond`.
+    /// The id to pass to `respond`.
     pub request_id: String,
-    /// The service.
+    /// The name of the requested service.
     pub service: String,
     /// The caller's name.
     pub from: String,
-    /// The payload.
+    /// The payload: any JSON value.
     pub data: Box<RawValue>,
 }
 
-/// A notice: `welcome`, `rename`, `gap`, `drain` or `access`.
+/// An informational notice from the server.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Notice {
-    /// Its kind.
+    /// The kind of notice: `welcome`, `rename`, `gap`, `drain` or `access`.
     pub code: String,
-    /// The text for people.
+    /// A human-readable description.
     pub message: String,
-    /// For `access`: what the client is no longer subscribed to.
+    /// For `access`: the channel or pattern whose subscription was revoked.
     #[serde(default)]
     pub channel: Option<String>,
-    /// For `access`: the service that the client no longer offers.
+    /// For `access`: the service that the client may no longer provide.
     #[serde(default)]
     pub service: Option<String>,
 }
 
-/// The hub is about to close the connection.
+/// The last event before the hub closes the connection.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Closing {
-    /// The reason.
+    /// The reason for closing.
     #[serde(flatten)]
     pub error: ProtocolError,
-    /// When to reconnect at the earliest, in milliseconds.
+    /// The minimum delay before reconnecting, in milliseconds.
     #[serde(default)]
     pub retry_ms: u64,
-    /// Other servers to connect to.
+    /// The addresses of other servers to try.
     #[serde(default, rename = "try")]
     pub alternate_servers: Vec<String>,
 }
@@ -323,7 +329,7 @@ mod tests {
     }
 
     proptest! {
-        /// For any damaged input: if the fast path reads it, the general parser reads the same.
+        /// If the fast path accepts a mutated message, serde must produce the same result.
         #[test]
         fn fast_path_agrees_with_serde(at in 0usize..200, inserted in "[\\PC\t]{0,3}", deleted in 0usize..4) {
             let line = message_json(("", ""));

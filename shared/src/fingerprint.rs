@@ -1,22 +1,22 @@
-//! The fingerprint of a TLS certificate: what a server logs, and what people and programs compare with it.
+//! TLS certificate fingerprints.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::fmt;
 use std::str::FromStr;
 
-/// The SHA-256 of a certificate, written as `SHA256:` and 64 hexadecimal digits.
+/// The SHA-256 digest of a certificate, displayed as `SHA256:` followed by 64 hexadecimal digits.
 ///
-/// It may be given as `openssl x509 -fingerprint -sha256` writes it too: with colons, and in capitals.
+/// Parsing also accepts the upper-case, colon-separated digits printed by
+/// `openssl x509 -fingerprint -sha256`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Fingerprint([u8; 32]);
 
-/// How it begins.
 const PREFIX: &str = "SHA256:";
 
 impl Fingerprint {
-    /// That of a certificate in its binary form (DER).
+    /// Computes the fingerprint of a DER-encoded certificate.
     pub fn from_der(certificate: &[u8]) -> Fingerprint {
         Fingerprint(Sha256::digest(certificate).into())
     }

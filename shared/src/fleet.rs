@@ -1,26 +1,26 @@
-//! What the coordinator of test fleets reports: its events, and the report of a run as JSON for programs and as
-//! text for people. The server writes them; `hubbub fleet` and the tests read them. The protocol of the test
-//! clients is in the server.
+//! Events and reports published by the coordinator of the legacy fleet protocol.
+//!
+//! The wire protocol of the test clients is implemented in the server.
 
 use serde::{Deserialize, Serialize, Serializer};
 
-/// The channel that keeps the reports of all runs.
+/// The channel that retains the reports of all test runs.
 pub const REPORTS_CHANNEL: &str = "fleet.reports";
-/// The pattern that covers all channels of the fleets.
+/// The pattern that matches all fleet channels.
 pub const ALL_CHANNELS: &str = "fleet.>";
 
-/// How a client's run ended.
+/// The outcome of a client's test run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Status {
-    /// It sent `done`.
+    /// The client sent `done`.
     Pass,
-    /// It left without `done`.
+    /// The client disconnected without sending `done`.
     Aborted,
 }
 
 impl Status {
-    /// Its spelling in JSON.
+    /// Returns the status as it appears in JSON.
     pub fn as_str(self) -> &'static str {
         match self {
             Status::Pass => "PASS",
@@ -29,21 +29,23 @@ impl Status {
     }
 }
 
-/// Something that happened in a run. Events are published on `fleet.RUN.ID`, those of waiting clients, which have
-/// no id yet, on `fleet.RUN.line`, and the report on `fleet.RUN.report`.
+/// An event in a test run.
+///
+/// Events are published to `fleet.RUN.ID`. Events of queued clients, which have no id yet, are
+/// published to `fleet.RUN.line`, and the report to `fleet.RUN.report`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 #[allow(missing_docs)] // the fields are described in docs/reference/legacy-protocols.md
 pub enum Event {
-    /// Five clients are running already, so this one waits in line.
+    /// The client was queued because five clients are already running.
     Waiting { client: String, #[serde(rename = "place")] position: usize },
-    /// It left the line.
+    /// The client left the queue.
     #[serde(rename = "left_line")] LeftQueue { client: String },
-    /// It got its id.
+    /// The client was assigned an id.
     Joined { id: u64, client: String, addr: String, waited_s: f64 },
-    /// The coordinator told it to run.
+    /// The coordinator instructed the client to start.
     Ready { id: u64 },
-    /// The sizes that it is going to write, in MB.
+    /// The client reported its chunk and file sizes, in MB.
     FileStats {
         id: u64,
         #[serde(serialize_with = "serialize_rounded")]
@@ -51,11 +53,11 @@ pub enum Event {
         #[serde(serialize_with = "serialize_rounded")]
         file_mb: f64,
     },
-    /// It started to write.
+    /// The client started writing.
     Started { id: u64 },
-    /// It sent a heartbeat.
+    /// The client sent a heartbeat.
     Heartbeat { id: u64 },
-    /// What its writer uses.
+    /// The client reported the resource usage of its writer.
     Stats {
         id: u64,
         #[serde(serialize_with = "serialize_rounded")]
@@ -63,38 +65,38 @@ pub enum Event {
         #[serde(serialize_with = "serialize_rounded")]
         memory_percent: f64,
     },
-    /// A file is full; `files` are full by now.
+    /// The client completed a file. `files` is the total so far.
     FileRoll { id: u64, files: u64 },
-    /// It sent an invalid line. These events are rate-limited.
+    /// The client sent an invalid line. These events are rate-limited.
     #[serde(rename = "nonsense")] InvalidLine { id: u64, line: String, #[serde(rename = "why")] reason: String },
-    /// It is done, or left.
+    /// The client finished or disconnected.
     Ended(ClientReport),
-    /// The run has ended.
+    /// The test run ended.
     Report(Report),
 }
 
-/// One client in the report.
+/// The results of one client.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ClientReport {
-    /// Its id within the run.
+    /// The client's id within the test run.
     pub id: u64,
-    /// How it ended.
+    /// The outcome.
     pub status: Status,
-    /// Why, in words.
+    /// A human-readable explanation of `status`.
     pub reason: String,
-    /// Its name on the hub.
+    /// The client's name on the hub.
     pub client: String,
-    /// Where it came from.
+    /// The client's remote address.
     pub addr: String,
-    /// Seconds from `start` to its end.
+    /// Seconds from `start` until the client finished or disconnected.
     pub ran_s: f64,
-    /// Average processor time of its writer, in percent of one processor, if it reported any.
+    /// The writer's average CPU usage as a percentage of one core, if reported.
     #[serde(serialize_with = "serialize_rounded_option")]
     pub cpu_percent: Option<f64>,
-    /// Average memory of its writer, in percent of the machine's, if it reported any.
+    /// The writer's average memory usage as a percentage of the machine's memory, if reported.
     #[serde(serialize_with = "serialize_rounded_option")]
     pub memory_percent: Option<f64>,
-    /// Files that it filled.
+    /// The number of completed files.
     pub files: u64,
     /// Size of a file in MB, if reported.
     #[serde(serialize_with = "serialize_rounded_option")]
@@ -106,34 +108,34 @@ pub struct ClientReport {
     pub heartbeats: u64,
 }
 
-/// The report of a run.
+/// The report of a test run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Report {
     /// The name of the run.
     pub run: String,
-    /// The server that coordinated it.
+    /// The server that coordinated the run.
     pub server: String,
     /// When the first client joined.
     pub started_at: String,
     /// When the last client left.
     pub ended_at: String,
-    /// Seconds between the two.
+    /// The duration of the run.
     pub seconds: f64,
     /// Clients that sent `done`.
     pub passed: u64,
-    /// Clients that left without `done`.
+    /// Clients that disconnected without sending `done`.
     pub aborted: u64,
-    /// The clients, by id.
+    /// The results of each client, sorted by id.
     pub clients: Vec<ClientReport>,
 }
 
 const COLUMNS: [&str; 9] =
     ["ID", "STATUS", "SECONDS", "CPU %", "MEMORY %", "FILES", "FILE MB", "CHUNK MB", "CLIENT"];
-/// Columns with text, aligned left. The others hold numbers, aligned right.
+/// The indices of the left-aligned text columns. Numeric columns are right-aligned.
 const TEXT_COLUMNS: [usize; 2] = [1, 8];
 
 impl Report {
-    /// A one-line summary.
+    /// Returns a one-line summary.
     pub fn headline(&self) -> String {
         let count = self.clients.len();
         let clients = if count == 1 { "client" } else { "clients" };
@@ -143,7 +145,7 @@ impl Report {
         )
     }
 
-    /// The report for people: a summary, a table, and why clients were aborted.
+    /// Formats the report as a summary, a table, and the reason for each aborted client.
     pub fn to_text(&self) -> String {
         let mut out = self.headline();
         out.push_str(&format!("\n{} to {} on {}\n\n", self.started_at, self.ended_at, self.server));
@@ -163,7 +165,7 @@ impl Report {
         out
     }
 
-    /// The report for programs: one line of JSON.
+    /// Serializes the report as one line of JSON.
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).expect("a report has string keys and finite numbers")
     }
@@ -200,7 +202,7 @@ fn push_row(cells: [&str; 9], widths: [usize; 9], out: &mut String) {
     out.push('\n');
 }
 
-/// Writes whole numbers without a fraction and others with three digits. Measurements are no more precise.
+/// Serializes a measurement rounded to three decimal places, and as an integer if it is whole.
 #[allow(clippy::trivially_copy_pass_by_ref)] // required by serde
 fn serialize_rounded<S: Serializer>(value: &f64, serializer: S) -> Result<S::Ok, S::Error> {
     let rounded = (value * 1000.0).round() / 1000.0;

@@ -1,29 +1,30 @@
-//! The older systems whose clients have a listener of their own: their names and default ports. The server listens
-//! there, and `hubbub legacy` connects there. `docs/reference/legacy-protocols.md` describes the protocols.
+//! Legacy protocols, and the default ports of their dedicated listeners.
+//!
+//! See `docs/reference/legacy-protocols.md` for the wire formats.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-/// An older system with a port of its own.
+/// A legacy protocol with a dedicated listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LegacyProtocol {
-    /// Its name.
+    /// The name used in configuration and on the command line.
     pub name: &'static str,
-    /// Its default port. Protocol: old clients have it built in.
+    /// The default port, which is hard-coded in legacy clients.
     pub port: u16,
 }
 
-/// Answers one JSON request per connection.
+/// The blob protocol: one JSON request and response per connection.
 pub const BLOB: LegacyProtocol = LegacyProtocol { name: "blob", port: 9500 };
-/// Test clients that write files and report on themselves.
+/// The fleet protocol: coordinates test clients that write files and report statistics.
 pub const FLEET: LegacyProtocol = LegacyProtocol { name: "fleet", port: 1234 };
-/// Sends two random points.
+/// The points protocol: returns two random points.
 pub const POINTS: LegacyProtocol = LegacyProtocol { name: "points", port: 5000 };
 
-/// All of them.
+/// All legacy protocols with a dedicated listener.
 pub static LEGACY_PROTOCOLS: [LegacyProtocol; 3] = [BLOB, FLEET, POINTS];
 
 impl LegacyProtocol {
-    /// The default address of its listener.
+    /// Returns the default listen address.
     pub const fn addr(&self) -> SocketAddr {
         SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), self.port)
     }

@@ -1,8 +1,8 @@
-//! The vocabulary of Hubbub, shared by the server, the client library and the tests: names and
-//! patterns, the table of commands, refusals, replies, events, limits, and the three encodings.
+//! Protocol types shared by the Hubbub server and its clients: names and patterns, commands,
+//! replies, events, errors, limits, and the three native encodings.
 //!
-//! Nothing here opens a socket, reads a clock or starts a task. Data flows `bytes → encoding → Command` on the way
-//! in, and `Reply | Event → encoding → bytes` on the way out.
+//! This crate opens no sockets, reads no clocks and spawns no tasks. Input is decoded into a
+//! [`Command`], and replies and events are encoded by an [`Encoding`].
 
 pub mod access;
 pub mod clock;
@@ -31,5 +31,5 @@ pub use encoding::Encoding;
 pub use fingerprint::Fingerprint;
 pub use refusal::{Code, ProtocolError};
 
-/// The default address of a hub, for the server and its clients.
+/// The default address that the server listens on and clients connect to.
 pub const DEFAULT_CLIENT_ADDR: &str = "127.0.0.1:7411";

@@ -1,210 +1,235 @@
-//! Every bound of the hub: its unit, its default, where that comes from, and what happens beyond it. Whatever a
-//! client or server can make grow has a line here.
+//! Resource limits.
+//!
+//! Every resource that a client or peer can grow is bounded here. The constants are fixed, and
+//! [`Limits`] holds the configurable limits. An error code in parentheses is returned when the
+//! limit is exceeded.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Depth of JSON nesting in a command. Protocol; over it: `too-deep`, the connection stays open.
+/// Maximum JSON nesting depth of a command (`too-deep`). The connection stays open.
 pub const MAX_JSON_DEPTH: usize = 32;
-/// Keys of one command object. A guess, twice the longest command; over it: `bad-json`.
+/// Maximum number of keys in a command object (`bad-json`).
 pub const MAX_COMMAND_KEYS: usize = 16;
-/// Bytes of a command's `id` as it is written. A guess (a uuid is 38); over it: `bad-argument`.
+/// Maximum size of a command's raw `id` (`bad-argument`). A quoted UUID takes 38 bytes.
 pub const MAX_ID_BYTES: usize = 256;
-/// Bytes of a client name. Protocol; over it: `bad-name`.
+/// Maximum length of a client name (`bad-name`).
 pub const MAX_NAME_BYTES: usize = 32;
-/// Bytes of a pattern for client names. A guess: twice the longest name; over it: `too-large`.
+/// Maximum length of a client name pattern (`too-large`).
 pub const MAX_NAME_PATTERN_BYTES: usize = 64;
-/// Bytes of a channel name, pattern or service name in UTF-8, with an escape such as `%2E` as one byte. Protocol; over it:
-/// `bad-channel`.
+/// Maximum length of a channel name, pattern or service name, counting an escape such as `%2E` as
+/// one byte (`bad-channel`).
 pub const MAX_CHANNEL_BYTES: usize = 1024;
-/// Bytes of such a name with its escapes. It must fit into a PostgreSQL index entry of 2,704 bytes. Over it: `bad-channel`.
+/// Maximum length of a percent-encoded channel name (`bad-channel`). A name must fit in a
+/// PostgreSQL index entry of 2,704 bytes.
 pub const MAX_ENCODED_CHANNEL_BYTES: usize = 2 * MAX_CHANNEL_BYTES;
-/// Tokens of a channel name or pattern. Protocol; over it: `bad-channel`.
+/// Maximum number of tokens in a channel name or pattern (`bad-channel`).
 pub const MAX_CHANNEL_TOKENS: usize = 32;
-/// Bytes of a topic, a welcome text or the description of a service. A guess: a long paragraph;
-/// over it: `too-large`.
+/// Maximum length of a topic, welcome text or service description (`too-large`).
 pub const MAX_SHORT_TEXT_BYTES: usize = 1024;
-/// Connections of a person that a direct message reaches on each server: the latest. A guess: people have a few, and each
-/// takes a copy.
+/// Maximum number of connections per server that receive a copy of a direct message. The most
+/// recent connections are chosen.
 pub const MAX_RECIPIENTS: usize = 100;
-/// Headers of one message. A guess; over it: `too-many`.
+/// Maximum number of headers in a message (`too-many`).
 pub const MAX_HEADERS: usize = 64;
-/// Rows of one list reply. A guess. Beyond it, or if the rows fill a quarter of the queue limit, the list is cut
-/// and marked `truncated`.
+/// Maximum number of rows in a list reply. A list is marked `truncated` if it reaches this limit or
+/// a quarter of [`Limits::max_queue`].
 pub const MAX_LIST_ROWS: usize = 10_000;
-/// Rows of `clients` if the caller sets no limit. A guess.
+/// Default number of rows in the reply to `clients`.
 pub const DEFAULT_LIST_ROWS: usize = 1_000;
-/// Rules of one token; over it: `too-many`. A guess: users choose them, and each authorization reads all.
+/// Maximum number of ACL rules per token (`too-many`). Every authorization scans all of them.
 pub const MAX_TOKEN_RULES: usize = 100;
-/// Rules of one account, or of `everyone`; over it: `too-many`. A guess at 30 µs per authorization.
+/// Maximum number of ACL rules per account, or for `everyone` (`too-many`). Bounds an authorization
+/// to roughly 30 µs.
 pub const MAX_ACCOUNT_RULES: usize = 1_000;
-/// Distinct filters of HTTP streams on one server. A guess at a millisecond per message; over it: status 429.
+/// Maximum number of distinct HTTP stream filters per server (status 429). Bounds filtering to
+/// roughly 1 ms per message.
 pub const MAX_STREAM_FILTERS: usize = 500;
-/// Channels or patterns that one command or URL may name; over it: `too-many`. A guess: they are authorized in one turn.
+/// Maximum number of channels or patterns in a command or URL (`too-many`). All of them are
+/// authorized in a single turn.
 pub const MAX_COMMAND_CHANNELS: usize = 1_000;
-/// Wildcard patterns of one subscription with `since`; over it: `too-many`. A guess: each is compared with every channel.
+/// Maximum number of wildcard patterns in a subscription with `since` (`too-many`). Each is matched
+/// against every channel.
 pub const MAX_REPLAYED_PATTERNS: usize = 64;
-/// The shortest retention that a user who is no admin may set; below it: `not-allowed`. A guess: a shorter one would erase the
-/// messages of others before they are read.
+/// Minimum retention that a non-admin may set (`not-allowed`). Prevents users from erasing each
+/// other's messages before they are read.
 pub const MIN_RETENTION: Duration = Duration::from_secs(86_400);
-/// Services that one client may offer. A guess; over it: `too-many`.
+/// Maximum number of services that one client may provide (`too-many`).
 pub const MAX_SERVICES_PER_CLIENT: usize = 100;
-/// The longest duration in a command or an option: 1,000 years, so that timestamps keep a four-digit year. Over it:
-/// `bad-argument`.
+/// Maximum duration in a command or option (`bad-argument`): 1,000 years, so that timestamps keep a
+/// four-digit year.
 pub const MAX_DURATION: Duration = Duration::from_secs(1_000 * 31_557_600);
-/// Timeout of a request that sets none. The same as in NATS's tools.
+/// Default timeout of a service request, as in the NATS CLI.
 pub const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest timeout of a request. A guess; over it: `bad-argument`.
+/// Maximum timeout of a service request (`bad-argument`).
 pub const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Wrong logins before the connection is closed. Protocol.
+/// Number of failed logins after which the connection is closed.
 pub const MAX_FAILED_LOGINS: u8 = 10;
-/// The fewest bytes of a password. A guess: wrong ones from one address are slowed down, so length matters less than usual.
+/// Minimum password length. It can be low because failed logins are throttled per address.
 pub const MIN_PASSWORD_BYTES: usize = 8;
-/// Unanswered heartbeats before the connection is closed with `timeout`. Protocol.
+/// Number of missed heartbeats after which the connection is closed with `timeout`.
 pub const MAX_MISSED_HEARTBEATS: u8 = 3;
-/// The longest heartbeat interval that a client may ask for, in seconds. A guess: a day.
+/// Maximum heartbeat interval that a client may request, in seconds.
 pub const MAX_HEARTBEAT_S: u64 = 86_400;
-/// Closed connections that `clients closed` remembers. Product requirement; the oldest are dropped.
+/// Number of closed connections retained for `clients closed`. The oldest are evicted first.
 pub const MAX_CLOSED_CLIENTS: usize = 10_000;
-/// Commands of one client that wait for other servers at the same time. Its next command waits until one of them is
-/// answered. A guess: each may bring lists from every server.
+/// Maximum number of commands per client that are waiting for peers. Further commands are delayed
+/// until one completes, because each may collect lists from every server.
 pub const MAX_PENDING_COMMANDS: u32 = 16;
-/// Groups of one channel or pattern; over it: `too-many`. A guess: each message costs one choice per group.
+/// Maximum number of groups per channel or pattern (`too-many`). Every message requires selecting a
+/// member of each group.
 pub const MAX_GROUPS_PER_CHANNEL: usize = 256;
-/// Consumer groups with acknowledgement on a hub; over it: `too-many`. With accounts, the last tenth is reserved for admins.
-/// A guess: every server caches all of them.
+/// Maximum number of consumer groups with acknowledgements per hub (`too-many`). Every server
+/// caches all of them. If the hub has accounts, the last tenth is reserved for admins.
 pub const MAX_CONSUMER_GROUPS: usize = 1_000;
-/// Consumer groups with acknowledgement that one account may own. Admins are exempt.
+/// Maximum number of consumer groups with acknowledgements per account. Admins are exempt.
 pub const MAX_CONSUMER_GROUPS_PER_ACCOUNT: usize = MAX_CONSUMER_GROUPS / 10;
-/// Usable tokens of one account; over it: `too-many`. A guess: one for each machine and script of a person.
+/// Maximum number of active tokens per account (`too-many`).
 pub const MAX_TOKENS: usize = 200;
-/// Expired and logged-out tokens of one account. Beyond it, the oldest are deleted. A guess: years of daily logins.
+/// Maximum number of expired and logged-out tokens retained per account. The oldest are deleted
+/// first.
 pub const MAX_INACTIVE_TOKENS: usize = 1_000;
-/// Tokens that an account may create per day on one server; over it: `too-many`. Admins are exempt. A guess: each is a
-/// commit that all servers read.
+/// Maximum number of tokens that an account may create per day and server (`too-many`). Each costs
+/// a commit that all servers read. Admins are exempt.
 pub const MAX_TOKENS_PER_DAY: u64 = 1_000;
-/// The longest chain of tokens that were each created with the previous one. It bounds the cost of validating a token.
+/// Maximum length of a chain of tokens, each created with the previous one. Bounds the cost of
+/// validating a token.
 pub const MAX_TOKEN_DEPTH: usize = 8;
-/// How long such a group is remembered without members. A guess: longer than a holiday.
+/// How long a consumer group with acknowledgements is retained without members.
 pub const CONSUMER_GROUP_TTL: Duration = Duration::from_secs(30 * 86_400);
-/// Bytes of dead letters retained per group, for [`CONSUMER_GROUP_TTL`], unless a `--keep` rule covers them. Beyond it, the oldest
-/// are deleted. A guess.
+/// Maximum size of a group's dead letters, which are retained for [`CONSUMER_GROUP_TTL`] unless a
+/// `--keep` rule applies. The oldest are deleted first.
 pub const MAX_DEAD_LETTER_BYTES: u64 = 1 << 30;
-/// Bytes of dead letters per [`CONSUMER_GROUP_TTL`] for all groups of an account on channels that it may only read. Beyond it,
-/// their failed jobs are discarded. A guess.
+/// Maximum size of the dead letters that an account's groups may produce per [`CONSUMER_GROUP_TTL`]
+/// on channels where it has only read access. Further failed jobs are discarded.
 pub const MAX_READER_DEAD_LETTER_BYTES: u64 = 32 << 20;
-/// Messages that a member may have at a time; over it: `bad-argument`. A guess.
+/// Maximum number of unacknowledged jobs that a consumer may request (`bad-argument`).
 pub const MAX_IN_FLIGHT: u64 = 10_000;
-/// How long a member may take to answer, and how long a message may wait for its next attempt; over it: `bad-argument`. A
-/// guess: a day.
+/// Maximum ack timeout and redelivery delay of a job (`bad-argument`).
 pub const MAX_JOB_TIME: Duration = Duration::from_secs(86_400);
-/// Channels kept for good (`create`, `topic`), on all servers together; over it: `too-many`. A guess: they are
-/// never removed, and every server has them.
+/// Maximum number of permanent channels (see `create` and `topic`) per hub (`too-many`). They are
+/// never evicted, and every server caches them.
 pub const MAX_PERMANENT_CHANNELS: usize = 100_000;
-/// Channels that one anonymous connection may own; over it: `too-many`. A guess.
+/// Maximum number of channels owned by one anonymous connection (`too-many`).
 pub const MAX_CREATED_CHANNELS: usize = 1_000;
-/// Existing channels that one account or anonymous address has created; over it: `too-many`. A guess: a tenth of all.
+/// Maximum number of existing channels created by one account or anonymous address (`too-many`).
 pub const MAX_CREATED_PER_TENANT: usize = 10_000;
-/// Bytes of a publish's `once`. Protocol; over it: `bad-argument`.
+/// Maximum length of the idempotency key in `once` (`bad-argument`).
 pub const MAX_IDEMPOTENCY_KEY_BYTES: usize = 64;
-/// How long the key in `once` is remembered. Protocol: longer than anybody repeats a publish.
+/// How long an idempotency key is retained for deduplication. Must exceed the time for which
+/// clients retry.
 pub const DEDUP_WINDOW: Duration = Duration::from_secs(120);
-/// Keys that a server remembers; those that count up are one. A guess, some 15 MB. The oldest are forgotten, and a
-/// repeated publish with one of them is delivered again.
+/// Maximum number of entries in a server's deduplication cache (about 15 MB). Consecutive keys
+/// share one entry. The oldest are evicted first, after which a retry is delivered again.
 pub const MAX_DEDUP_ENTRIES: usize = 1 << 17;
-/// Bytes of answers to requests with a key that a server remembers. A guess. The oldest are forgotten, and a repeated
-/// request with one of them is made again.
+/// Maximum size of a server's cached responses to requests with an idempotency key. The oldest are
+/// evicted first, after which a retry is executed again.
 pub const MAX_DEDUP_RESPONSE_BYTES: usize = 16 << 20;
-/// Bytes of pending requests with a key whose clients have gone. A guess. Beyond that, the oldest end, and a repeated one is
-/// made again.
+/// Maximum size of the pending requests with an idempotency key whose clients have disconnected.
+/// The oldest are canceled first, after which a retry is executed again.
 pub const MAX_ORPHANED_REQUEST_BYTES: u64 = 16 << 20;
-/// The maximum size of an attachment in bytes.
+/// Maximum size of an attachment.
 pub const MAX_ATTACHMENT_BYTES: usize = 16 << 20;
-/// The bytes that the incomplete uploads of one server may have in the database, unless `--files` is less. Beyond that, uploads
-/// fail with `too-many`. A guess: sixteen of the largest files.
+/// Maximum size of a server's incomplete uploads in the database, unless `--files` is lower
+/// (`too-many`).
 pub const MAX_INCOMPLETE_UPLOAD_BYTES: usize = 256 << 20;
-/// How far ahead a message may be scheduled. A guess: a year; over it: `bad-argument`.
+/// How far in the future a message may be scheduled (`bad-argument`).
 pub const MAX_SCHEDULE_AHEAD: Duration = Duration::from_secs(366 * 86_400);
-/// Bytes of the key of a schedule; over it: `bad-argument`. The length of ntfy's sequence ids.
+/// Maximum length of a schedule key (`bad-argument`). Matches ntfy's sequence ids.
 pub const MAX_SCHEDULE_KEY_BYTES: usize = 64;
-/// Bytes of all schedules of the hub, where each counts about 450 more; over it: `too-many`. A guess: 130,000 short ones.
+/// Maximum size of all scheduled messages in the hub, including about 450 bytes of overhead each
+/// (`too-many`).
 pub const MAX_SCHEDULED_BYTES: usize = 64 << 20;
-/// Bytes of the schedules of one account or anonymous address; over it: `too-many`. A guess: an eighth of all.
+/// Maximum size of the scheduled messages of one account or anonymous address (`too-many`).
 pub const MAX_SCHEDULED_BYTES_PER_TENANT: usize = 8 << 20;
-/// Bytes of each kind of stored MQTT state, or an eighth of the memory limit if that is less; over it: `too-many`. A guess:
-/// every server caches the retained messages and the subscriptions.
+/// Maximum size of each kind of stored MQTT state, capped at an eighth of the memory limit
+/// (`too-many`). Every server caches the retained messages and subscriptions.
 pub const MAX_MQTT_BYTES: usize = 256 << 20;
-/// Messages that are stored for an MQTT session while its client is away; they may have as many bytes as a client's queue.
-/// Ten times mosquitto's default. Newer ones are dropped.
+/// Maximum number of messages queued for an offline MQTT session; ten times Mosquitto's default.
+/// Their total size is limited to [`Limits::max_queue`]. Newer messages are dropped.
 pub const MAX_SESSION_MESSAGES: usize = 10_000;
-/// Members of an MQTT shared subscription that are sent one message, and whose sessions end without acknowledging it; then it is
-/// dropped. Measured: with 10, members that keep reconnecting caused losses beside a healthy one.
+/// Maximum number of times a message of an MQTT shared subscription is sent to a member whose
+/// session ends without acknowledging it. The message is then dropped. With a limit of 10, members
+/// that kept reconnecting caused losses even though another member was healthy.
 pub const MAX_SHARED_ATTEMPTS: u8 = 100;
-/// Seconds for which an MQTT session outlives its connection, at the most. As long as a group is remembered.
+/// Maximum expiry interval of an MQTT session, in seconds.
 pub const MAX_SESSION_EXPIRY_S: u32 = CONSUMER_GROUP_TTL.as_secs() as u32;
-/// Bytes queued to another server, not counting the snapshot at the start. A guess at what a burst leaves within a
-/// second on a fast network (twice the longest frame of a client, if that is more). Over it: the link is closed and
-/// opened again, and lost messages show as gaps in `seq`.
+/// Maximum size of the send queue to a peer, excluding the initial snapshot: about one second of a
+/// burst on a fast network. The effective limit is at least twice [`Limits::max_frame`]. On
+/// overflow the link reconnects, and lost messages appear as gaps in `seq`.
 pub const MAX_LINK_QUEUE_BYTES: usize = 64 << 20;
 
-/// The limits that an operator can set. Clients get them in the reply to `hello`.
+/// The limits that an operator can configure. Clients receive them in the reply to `hello`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Limits {
-    /// Bytes of one text line without its line end. Protocol; over it: `too-large`, close.
+    /// Maximum length of a text line in bytes, excluding its terminator. A longer line closes the
+    /// connection with `too-large`.
     pub max_line: usize,
-    /// Bytes of one JSON line or frame. Protocol; over it: `too-large`, close.
+    /// Maximum size of a JSON line or frame in bytes. A larger one closes the connection with
+    /// `too-large`.
     pub max_frame: usize,
-    /// Bytes of one MQTT packet. As much as a message may have, for device lists and camera images; over it: close.
+    /// Maximum size of an MQTT packet in bytes. A larger packet closes the connection.
     pub max_packet: usize,
-    /// Bytes queued to one client. Protocol; over it: `slow-consumer`, close.
+    /// Maximum number of bytes queued to a client before it is disconnected with `slow-consumer`.
     pub max_queue: usize,
-    /// Seconds that a queue may wait without progress. Protocol; over it: `slow-consumer`, close.
+    /// How long a client's queue may make no progress before the client is disconnected with
+    /// `slow-consumer`, in seconds.
     pub stall_timeout_s: u64,
-    /// Subscriptions of one client. Enough for 5,000 MQTT filters like `a/#`, which count twice; over it: `too-many`.
+    /// Maximum number of subscriptions per client (`too-many`). An MQTT filter such as `a/#` counts
+    /// twice.
     pub max_subscriptions: usize,
-    /// Memory that the server may use, in bytes. A quarter of the machine's. Unused channels and histories are dropped
-    /// before it is reached, and clients that hold much are refused more: `too-many`.
+    /// Memory limit in bytes; by default a quarter of the machine's memory. Near the limit, idle
+    /// channels and history are evicted, and the clients that use the most memory are rejected with
+    /// `too-many`.
     pub max_memory: usize,
-    /// Clients of this server. The file-descriptor limit less 64; over it: `too-many`, close.
+    /// Maximum number of clients per server; by default the file descriptor limit minus 64. Further
+    /// connections are closed with `too-many`.
     pub max_clients: usize,
-    /// Channels of this server. A guess: a million and some. Over it, channels without subscribers that were not
-    /// created by name are removed, those unused for longest first; if there are none: `too-many`.
+    /// Maximum number of channels per server. At the limit, the least recently used implicit
+    /// channels without subscribers are evicted; if there are none, the error is `too-many`.
     pub max_channels: usize,
-    /// Bytes of the jobs of one account's groups, which share them equally. A guess; over it, the oldest waiting jobs become
-    /// dead letters. Admins are exempt.
+    /// Maximum bytes of jobs per account, divided equally among its groups. Beyond it, the oldest
+    /// waiting jobs are dead-lettered. Admins are exempt.
     pub max_job_bytes: usize,
-    /// Messages in the history of one channel. Protocol; the oldest are dropped.
+    /// Maximum number of messages in a channel's history. The oldest are dropped first.
     pub history_messages: usize,
-    /// Bytes in the history of one channel. Protocol; the oldest are dropped.
+    /// Maximum size of a channel's history in bytes. The oldest messages are dropped first.
     pub history_bytes: usize,
-    /// Seconds for which a non-durable channel retains a message. Protocol.
+    /// How long a non-durable channel retains a message, in seconds.
     pub history_age_s: usize,
-    /// Bytes of history in memory, for all channels together. Protocol; over it, busy channels lose unsaved messages.
+    /// Maximum size of the history cache in bytes, across all channels. Beyond it, busy channels
+    /// lose messages that have not been flushed.
     pub history_total_bytes: usize,
-    /// Bytes of non-durable history in the database. Protocol; the largest channels lose their oldest messages.
+    /// Maximum bytes of non-durable history in the database. Beyond it, the largest channels lose
+    /// their oldest messages.
     pub history_disk_bytes: usize,
-    /// Bits of a number for the service `factor`: what it can compute in milliseconds. Over it: `too-large`.
+    /// Maximum bit length of the input to the `factor` service (`too-large`). The default takes
+    /// milliseconds to factor.
     pub max_factor_bits: u32,
-    /// The largest index for the service `fibonacci`. A guess: its 208,988 digits fit into a frame of the default
-    /// length. Over it: `too-large`.
+    /// Maximum index accepted by the `fibonacci` service (`too-large`). At the default, the 208,988
+    /// digits of the result fit in a frame.
     pub max_fibonacci: u64,
-    /// Seconds of silence before the first complete command. Protocol; over it: `timeout`, close.
+    /// How long a new connection may be idle before its first complete command, in seconds. It is
+    /// then closed with `timeout`.
     pub idle_timeout_s: u64,
-    /// Seconds of silence on a connection of the persistent protocol. A guess: three of the pings that keep one
-    /// open. Over it: an error in that protocol, close.
+    /// Idle timeout of the legacy persistent protocol in seconds; by default three keep-alive
+    /// intervals. The server then sends an error and closes the connection.
     pub persistent_timeout_s: u64,
 }
 
 impl Limits {
-    /// Bytes of a message's payload and headers after Base64 and escaping; over it: `too-large`. Half a queue, because
-    /// publishers are slowed down once a receiver has filled the other half.
+    /// Returns the maximum size in bytes of a message's payload and headers after Base64 encoding
+    /// and escaping (`too-large`).
+    ///
+    /// This is half of a client's queue, because backpressure starts once the other half is full.
     #[inline]
     pub fn max_message(&self) -> usize {
         self.max_queue / 2
     }
 
-    /// The same for a binary payload. It leaves room for Base64, so that the raw bytes may be as many as those of a text.
+    /// Returns the equivalent of [`Limits::max_message`] for binary payloads, which allows for the
+    /// overhead of Base64.
     pub fn max_binary_message(&self) -> usize {
         self.max_queue / 4 * 3
     }

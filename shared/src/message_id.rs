@@ -1,75 +1,82 @@
-//! The id of a message: 12 characters of `A-Za-z0-9` that are unique over all servers and sort approximately by time.
+//! Message ids: 12 base-62 characters that are unique across servers and sort approximately by
+//! time.
 //!
-//! An id holds a reading of a hybrid logical clock, in milliseconds and a count, and the number of the server that accepted the
-//! message. That clock never goes back and follows the fastest server, so use a message's timestamp for its age.
+//! An id combines a hybrid logical clock (HLC) value, made of milliseconds and a counter, with the
+//! number of the server that accepted the message. The clock is monotonic and follows the fastest
+//! server, so use a message's timestamp to compute its age.
 
 use crate::refusal::ProtocolError;
 use serde::{de, Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::str::FromStr;
 
-/// In the order of their bytes, so that ids sort as texts.
+/// Base-62 digits in ASCII order, so that ids sort lexicographically.
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-/// The characters of an id.
+/// The length of an id in characters.
 pub const LENGTH: usize = 12;
-/// Seven characters hold the milliseconds until the year 2081.
+/// The number of digits for the Unix time in milliseconds, which lasts until the year 2081.
 const TIME_LENGTH: usize = 7;
 const MAX_MS: u64 = 62u64.pow(TIME_LENGTH as u32);
-/// Bits for the count within a millisecond. When they are used up, the next millisecond begins early.
+/// The width of the counter within a millisecond. On overflow, it carries into the next
+/// millisecond.
 const COUNTER_BITS: u32 = 13;
 
-/// The id of a message: 12 letters and digits. Ids sort by time.
+/// A message id: 12 letters and digits. Ids sort by time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(with = "String"))]
 pub struct MessageId {
-    /// The time and the count. On one server, this alone identifies a message, and it only grows.
+    /// The hybrid logical clock value: milliseconds and a counter. Strictly increasing on each
+    /// server.
     pub hlc: u64,
-    /// The number of the server.
+    /// The number of the server that accepted the message.
     pub server: u16,
 }
 
 impl MessageId {
-    /// The server number of durable messages, whose ids the database assigns. No server has it.
+    /// The server number reserved for durable messages, whose ids are assigned by the database.
     pub const DURABLE: u16 = 0;
 
-    /// Returns the id of the durable message at a position.
+    /// Returns the id of the durable message at `position`.
     pub const fn durable(position: u64) -> MessageId {
         MessageId { hlc: position, server: MessageId::DURABLE }
     }
 
-    /// Returns the position of a durable message, or `None` for another one. Positions ascend in commit order, over all channels.
+    /// Returns the position of a durable message, or `None` if the message is not durable.
+    /// Positions increase in commit order across all channels.
     #[inline]
     pub fn position(self) -> Option<u64> {
         (self.server == MessageId::DURABLE).then_some(self.hlc)
     }
 
-    /// The first place of a millisecond since 1970.
+    /// Returns the first clock value of the given Unix millisecond, clamped to the representable
+    /// range.
     pub const fn hlc_at(unix_ms: i64) -> u64 {
         let ms = if unix_ms < 0 { 0 } else { unix_ms as u64 };
         (if ms < MAX_MS { ms } else { MAX_MS - 1 }) << COUNTER_BITS
     }
 
-    /// The last id before a time, in milliseconds since 1970.
+    /// Returns the greatest id before the given Unix millisecond.
     pub const fn before(unix_ms: i64) -> MessageId {
         MessageId { hlc: MessageId::hlc_at(unix_ms).saturating_sub(1), server: u16::MAX }
     }
 
-    /// The milliseconds since 1970. Under heavy load, they may be a little later than the message's own time.
+    /// Returns the id's Unix time in milliseconds. Under heavy load, it may be slightly later than
+    /// the message's timestamp.
     pub const fn unix_ms(self) -> i64 {
         (self.hlc >> COUNTER_BITS) as i64
     }
 
-    /// The id of the n-th message after this one in the same run.
+    /// Returns the id `n` messages later in the same batch.
     #[inline]
     pub const fn after(self, n: usize) -> MessageId {
         MessageId { hlc: self.hlc + n as u64, server: self.server }
     }
 
-    /// The text.
+    /// Encodes the id as ASCII.
     #[inline]
     pub fn to_text(self) -> [u8; LENGTH] {
         let counter = self.hlc & ((1 << COUNTER_BITS) - 1);
-        // The first character of the second part is the seventh of the time.
+        // Split into two halves of six digits. The last digit of the time starts the low half.
         let (ms, rest) = (self.hlc >> COUNTER_BITS, counter << 16 | u64::from(self.server));
         let (high, low) = (ms / 62, ms % 62 * 62u64.pow(5) + rest);
         let pairs = [high / PAIR_COUNT.pow(2), high / PAIR_COUNT, high, low / PAIR_COUNT.pow(2), low / PAIR_COUNT, low];
@@ -81,7 +88,8 @@ impl MessageId {
     }
 }
 
-/// Two digits at a time: ids are written for every message.
+/// The number of two-digit combinations. Ids are encoded for every message, so digits are looked up
+/// in pairs.
 const PAIR_COUNT: u64 = 62 * 62;
 static DIGIT_PAIRS: [[u8; 2]; PAIR_COUNT as usize] = {
     let mut pairs = [[0; 2]; PAIR_COUNT as usize];

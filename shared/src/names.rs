@@ -1,7 +1,7 @@
-//! Names of clients, channels, patterns and services. They are parsed once and valid from then on.
+//! Validated names of clients, channels, patterns and services.
 //!
-//! `docs/reference/protocol.md` defines the grammars. Neither JSON nor the text encoding escapes any allowed character, so a valid
-//! name is copied to the wire unchanged.
+//! `docs/reference/protocol.md` defines the grammars. No valid character needs escaping in JSON or
+//! text, so names are copied to the wire verbatim.
 
 pub mod token;
 
@@ -12,7 +12,7 @@ use std::fmt;
 use std::sync::Arc;
 use unicode_normalization::UnicodeNormalization;
 
-/// The first tokens of the hub's own channels.
+/// The first tokens of system channels, which are reserved for the hub.
 pub const SYSTEM_PREFIXES: [&str; 3] = ["$sys", "$inbox", "$dead"];
 
 macro_rules! name_type {
@@ -22,12 +22,12 @@ macro_rules! name_type {
         pub struct $name(Arc<str>);
 
         impl $name {
-            /// The name as it is written.
+            /// Returns the name as a string slice.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
 
-            /// The shared string behind the name.
+            /// Returns the underlying reference-counted string.
             pub fn shared(&self) -> Arc<str> {
                 self.0.clone()
             }
@@ -52,23 +52,25 @@ name_type! {
     ClientName
 }
 name_type! {
-    /// A literal channel: [tokens](token) separated by `.`. A leading `$` marks the hub's own channels.
+    /// A literal channel name: [tokens](token) separated by `.`. A leading `$` marks a system
+    /// channel.
     ChannelName
 }
 name_type! {
-    /// What a client subscribes to: a channel name in which whole tokens may be `*` (any one token) or, at the end,
-    /// `>` (one or more tokens).
+    /// A subscription pattern: a channel name in which a whole token may be `*` (any one token) or,
+    /// at the end, `>` (one or more tokens).
     Pattern
 }
 
 impl ClientName {
-    /// Checks a name against the grammar.
+    /// Parses a client name. Fails with `bad-name` if it is invalid.
     pub fn parse(text: &str) -> Result<Self, ProtocolError> {
         check_client_name(text)?;
         Ok(ClientName(text.into()))
     }
 
-    /// The case-folded name, which is the key in tables. Most names are lower case already and are not copied.
+    /// Returns the case-folded name, for use as a lookup key. Does not allocate if the name is
+    /// already in lower case.
     pub fn folded(&self) -> Arc<str> {
         if self.0.bytes().any(|b| b.is_ascii_uppercase()) {
             fold_case(&self.0).into()
@@ -78,12 +80,12 @@ impl ClientName {
     }
 }
 
-/// A case-folded client name. The grammar is ASCII, so ASCII folding is exact.
+/// Case-folds a client name. Client names are ASCII, so ASCII folding suffices.
 pub fn fold_case(name: &str) -> Box<str> {
     name.to_ascii_lowercase().into_boxed_str()
 }
 
-/// Checks the name of a client or group without allocating, for names that are only passed on.
+/// Validates a client or group name without allocating. Fails with `bad-name`.
 pub fn validate_client_name(text: &str) -> Result<&str, ProtocolError> {
     check_client_name(text).map(|()| text)
 }
@@ -103,14 +105,15 @@ fn check_client_name(text: &str) -> Result<(), ProtocolError> {
     }
 }
 
-/// The word that was probably meant, if one is close enough. Ignores case, and treats `_` as `-`.
+/// Returns the candidate closest to `input` by edit distance, if it is close enough to be a typo.
+/// Ignores case and treats `_` as `-`.
 pub fn closest_match<'a>(input: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    /// A longer word is no typo, and comparing it would cost too much.
+    /// Bounds the cost of computing edit distances.
     const MAX_INPUT_LEN: usize = 40;
     if input.len() > MAX_INPUT_LEN {
         return None;
     }
-    // A guess: one typo per three letters.
+    // Allow one edit per three characters.
     let max_distance = 1.max(input.chars().count().min(12) / 3);
     let normalize = |word: &str| word.to_ascii_lowercase().replace('_', "-");
     let input = normalize(input);
@@ -119,7 +122,7 @@ pub fn closest_match<'a>(input: &str, candidates: impl IntoIterator<Item = &'a s
     closest.map(|(_, word)| word)
 }
 
-/// Quotes a text for an error message: escaped, and cut if it is long.
+/// Quotes and escapes `text` for an error message, truncating it after 40 characters.
 pub fn quote(text: &str) -> String {
     const MAX_CHARS: usize = 40;
     let mut out = String::with_capacity(text.len().min(MAX_CHARS) + 3);
@@ -140,33 +143,34 @@ pub fn quote(text: &str) -> String {
 }
 
 impl ChannelName {
-    /// Checks a literal channel name, without IRC's leading `#`.
+    /// Parses a literal channel name, stripping an IRC-style leading `#`. Fails with `bad-channel`
+    /// if it is invalid.
     pub fn parse(text: &str) -> Result<Self, ProtocolError> {
         validate_channel_name(text).map(|s| ChannelName(s.into()))
     }
 }
 
-/// Whether a channel belongs to the hub: `$sys…`, `$inbox…`, `$dead…`.
+/// Returns `true` if `channel` is reserved for the hub, such as `$sys…`, `$inbox…` or `$dead…`.
 pub fn is_system_channel(channel: &str) -> bool {
     channel.starts_with('$')
 }
 
-/// Whether a channel is where the libraries of NATS expect replies. Each reply has another one, so they are not counted.
+/// Returns `true` if `channel` is a reply subject generated by a NATS client library.
 fn is_nats_inbox(channel: &str) -> bool {
     channel.starts_with("_INBOX.")
 }
 
-/// Whether a channel is in some client's inbox.
+/// Returns `true` if `channel` is a native or NATS inbox.
 pub fn is_inbox(channel: &str) -> bool {
     channel.starts_with("$inbox.") || is_nats_inbox(channel)
 }
 
-/// Whether a channel has the messages that a group could not do.
+/// Returns `true` if `channel` holds the dead letters of a consumer group.
 pub fn is_dead_letter_channel(channel: &str) -> bool {
     channel.starts_with("$dead.")
 }
 
-/// Checks a literal channel name without allocating, for the hot path.
+/// Validates a literal channel name like [`ChannelName::parse`], but borrows the result.
 pub fn validate_channel_name(text: &str) -> Result<&str, ProtocolError> {
     let name = text.strip_prefix('#').unwrap_or(text);
     check_tokens(name, false).map_err(|reason| bad_channel(text, reason))?;
@@ -174,25 +178,26 @@ pub fn validate_channel_name(text: &str) -> Result<&str, ProtocolError> {
 }
 
 impl Pattern {
-    /// Checks a pattern, without IRC's leading `#`.
+    /// Parses a pattern, stripping an IRC-style leading `#`. Fails with `bad-channel` if it is
+    /// invalid.
     pub fn parse(text: &str) -> Result<Self, ProtocolError> {
         let name = text.strip_prefix('#').unwrap_or(text);
         check_tokens(name, true).map_err(|reason| bad_channel(text, reason))?;
         Ok(Pattern(name.into()))
     }
 
-    /// Whether any token is a wildcard.
+    /// Returns `true` if any token is a wildcard.
     pub fn has_wildcards(&self) -> bool {
         self.0.split('.').any(is_wildcard)
     }
 
-    /// The pattern as a channel name; `None` if it has wildcards.
+    /// Converts the pattern to a channel name, or returns `None` if it has wildcards.
     pub fn to_channel(&self) -> Option<ChannelName> {
         (!self.has_wildcards()).then(|| ChannelName(self.0.clone()))
     }
 
-    /// Whether the pattern covers a channel. A leading wildcard does not cover the hub's own channels (`$…`): they
-    /// must be named.
+    /// Returns `true` if the pattern matches `channel`. A leading wildcard does not match system
+    /// channels (`$…`).
     pub fn matches(&self, channel: &str) -> bool {
         if is_system_channel(channel) && !is_system_channel(&self.0) {
             return false;
@@ -211,10 +216,12 @@ impl Pattern {
     }
 }
 
-/// How much two patterns have in common: `Some(true)` if the first covers everything that the second does,
-/// `Some(false)` if some channel is covered by both, and `None` if there is none.
+/// Compares the sets of channels that two patterns match.
+///
+/// Returns `Some(true)` if `first` matches every channel that `second` matches, `Some(false)` if
+/// they otherwise intersect, and `None` if they are disjoint.
 pub fn overlap(first: &str, second: &str) -> Option<bool> {
-    // A leading wildcard does not cover the hub's own channels.
+    // A leading wildcard does not match system channels.
     if is_system_channel(first) != is_system_channel(second) {
         return None;
     }
@@ -238,11 +245,11 @@ fn bad_channel(text: &str, reason: Cow<'static, str>) -> ProtocolError {
     ProtocolError::new(Code::BadChannel, format!("{}: {reason}", quote(text)))
 }
 
-/// Classes of bytes in a channel name, so that checking an ASCII name costs one table look-up per byte.
+// Byte classes, so that validating an ASCII channel name costs one table lookup per byte.
 const PLAIN: u8 = 1;
 const DOT: u8 = 2;
 const WILDCARD: u8 = 3;
-/// Valid only in some contexts, which [`check_canonical`] examines.
+/// Valid only in some contexts, which [`check_canonical`] verifies.
 const CONTEXTUAL: u8 = 4;
 const BYTE_CLASSES: [u8; 256] = {
     let mut table = [0u8; 256];
@@ -309,7 +316,7 @@ fn check_tokens(name: &str, allow_wildcards: bool) -> Result<(), Cow<'static, st
     Ok(())
 }
 
-/// Checks that every token has its canonical spelling. Returns the length of the name, with an escape as one byte.
+/// Checks that every token is canonically encoded. Returns the decoded length of the name in bytes.
 fn check_canonical(name: &str) -> Result<usize, Cow<'static, str>> {
     let (mut decoded_len, mut canonical) = (0, String::new());
     for (index, raw) in name.split('.').enumerate() {
@@ -343,10 +350,11 @@ fn is_wildcard(token: &str) -> bool {
     token == "*" || token == ">"
 }
 
-/// Returns the current spelling of a channel name or pattern that an earlier version has stored. Valid names do not change.
+/// Converts a channel name or pattern stored by an earlier version to its canonical form. Valid
+/// names are unchanged.
 ///
-/// Earlier versions percent-encoded spaces and all characters beyond ASCII in the names of MQTT and NATS, as in `b%C3%BCro`.
-/// In other names `%` had no meaning, so `%41` does not become `A`.
+/// Earlier versions percent-encoded spaces and non-ASCII characters in MQTT and NATS names, as in
+/// `b%C3%BCro`. In other names `%` had no special meaning, so `%41` does not become `A`.
 pub fn migrate_spelling(old: &str) -> Cow<'_, str> {
     let name = old.strip_prefix('#').unwrap_or(old);
     if !name.contains('%') || check_tokens(name, true).is_ok() {
@@ -481,7 +489,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against all channels of up to three tokens.
+        /// Compares the sets of matching channels, among all channels of up to five tokens.
         #[test]
         fn overlap_agrees_with_brute_force(
             a in "[ab*](\\.[ab*]){0,2}(\\.>)?|>", b in "[ab*](\\.[ab*]){0,2}(\\.>)?|>"

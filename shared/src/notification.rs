@@ -1,5 +1,6 @@
-//! What the standard headers of a message mean: its title, priority, tags, links and files. Everything that shows
-//! messages reads them here. Headers are written by others, so an invalid value is as if it were absent.
+//! The standard notification headers: title, priority, tags, links and attachments.
+//!
+//! Headers are untrusted input, so invalid values are ignored.
 
 use crate::message::headers::Headers;
 use serde::{Deserialize, Serialize};
@@ -7,45 +8,47 @@ use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// The words for the priorities 1 to 5.
+/// The names of priorities 1 to 5.
 pub const PRIORITIES: [&str; 5] = ["min", "low", "default", "high", "max"];
 
-/// The priority of a message that names none.
+/// The priority of a message without a `priority` header.
 pub const DEFAULT_PRIORITY: u8 = 3;
 
-/// The most buttons that a notification has.
+/// The maximum number of action buttons in a notification.
 pub const MAX_ACTIONS: usize = 3;
 
-/// Tags that are read of a message: as many as fit into the 512 bytes that ntfy allows.
+/// The maximum number of tags parsed per message: as many as fit in ntfy's limit of 512 bytes.
 const MAX_TAGS: usize = 256;
 
-/// Bytes of an `actions` header; a longer one is ignored. As long as the JSON body of an HTTP publish.
+/// The maximum size of an `actions` header, equal to the limit on the JSON body of an HTTP publish.
+/// A larger header is ignored.
 const MAX_ACTIONS_BYTES: usize = 64 << 10;
 
-/// The standard headers of one message.
+/// The parsed notification headers of a message.
 #[derive(Debug, Clone, Default)]
 pub struct Notification<'a> {
-    /// `title`: what is shown before the text, or above it.
+    /// `title`: the heading shown with the text.
     pub title: Option<Cow<'a, str>>,
     /// `priority`: from 1 (min) to 5 (max).
     pub priority: Option<u8>,
-    /// `tags`: words separated by commas.
+    /// `tags`: a comma-separated list.
     pub tags: Vec<String>,
     /// `click`: the URL that opens when the notification is clicked.
     pub click: Option<Cow<'a, str>>,
-    /// `icon`: the URL of a picture.
+    /// `icon`: the URL of an image.
     pub icon: Option<Cow<'a, str>>,
     /// `actions`: a JSON list of at most [`MAX_ACTIONS`] [`Action`]s.
     pub actions: Option<Box<RawValue>>,
-    /// Whether `content-type` says that the text is Markdown.
+    /// Whether `content-type` is `text/markdown`.
     pub is_markdown: bool,
-    /// `attachment`: a file that belongs to the message.
+    /// `attachment`: the attached file.
     pub attachment: Option<Attachment>,
-    /// `sequence`: an id that the publisher chose. The notification replaces the earlier one with the same id.
+    /// `sequence`: an id chosen by the publisher. The notification replaces any earlier one with
+    /// the same id.
     pub sequence: Option<Cow<'a, str>>,
 }
 
-/// A file that is attached to a message.
+/// A file attached to a message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Attachment {
@@ -53,10 +56,10 @@ pub struct Attachment {
     pub name: String,
     /// The download URL.
     pub url: String,
-    /// Its media type, such as `image/png`.
+    /// The media type, such as `image/png`.
     #[serde(rename = "type", default, skip_serializing_if = "Option::is_none")]
     pub media_type: Option<String>,
-    /// Its length in bytes.
+    /// The file size in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<u64>,
     /// When the download URL expires, in Unix seconds.
@@ -70,7 +73,7 @@ pub struct Attachment {
 pub struct Action {
     /// The button's id, unique within the notification.
     pub id: String,
-    /// What the button does.
+    /// The kind of action.
     pub action: ActionKind,
     /// The button's caption.
     pub label: String,
@@ -80,7 +83,7 @@ pub struct Action {
     /// `view`, `http`: the URL to open or request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
-    /// `http`: the method; POST if there is none.
+    /// `http`: the request method; POST by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub method: Option<String>,
     /// `http`: the request's headers.
@@ -100,7 +103,7 @@ pub struct Action {
     pub value: Option<String>,
 }
 
-/// What a button does.
+/// The kind of action that a button performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
@@ -111,12 +114,12 @@ pub enum ActionKind {
     Http,
     /// Sends an Android intent.
     Broadcast,
-    /// Copies a text.
+    /// Copies text to the clipboard.
     Copy,
 }
 
 impl Action {
-    /// Whether it has all that its kind needs.
+    /// Returns `true` if the fields required by the action's kind are present.
     pub fn is_complete(&self) -> bool {
         match self.action {
             ActionKind::View | ActionKind::Http => self.url.is_some(),
@@ -127,7 +130,7 @@ impl Action {
 }
 
 impl<'a> Notification<'a> {
-    /// Reads a message's headers.
+    /// Parses the notification headers of a message.
     pub fn from_headers(headers: &'a Headers<'_>) -> Notification<'a> {
         let mut notification = Notification::default();
         headers.for_each(|name, value| notification.set(name, value));
@@ -154,7 +157,7 @@ fn non_blank(value: Cow<'_, str>) -> Option<Cow<'_, str>> {
     Some(value).filter(|value| !value.trim().is_empty())
 }
 
-/// A priority from 1 to 5, written as a number or as a word. `urgent` is another word for `max`.
+/// Parses a priority given as a number from 1 to 5 or as a name. `urgent` is an alias of `max`.
 pub fn parse_priority(text: &str) -> Option<u8> {
     let text = text.trim();
     let matches_word = |word: &str| text.eq_ignore_ascii_case(word);
@@ -166,7 +169,8 @@ fn parse_tags(text: &str) -> Vec<String> {
     text.split(',').take(MAX_TAGS).map(str::trim).filter(|tag| !tag.is_empty()).map(str::to_owned).collect()
 }
 
-/// Whether a text is a whole URL: it starts with a scheme, such as `https:`, and has no spaces or control characters.
+/// Returns `true` if `text` is an absolute URL: it starts with a scheme such as `https:` and
+/// contains no whitespace or control characters.
 pub fn is_url(text: &str) -> bool {
     let is_scheme = |scheme: &str| {
         scheme.starts_with(|c: char| c.is_ascii_alphabetic())
@@ -176,13 +180,14 @@ pub fn is_url(text: &str) -> bool {
         && !text.contains(|c: char| c.is_whitespace() || c.is_control())
 }
 
-/// Whether a `Content-Type` is `text/markdown`, in any case and with any parameters.
+/// Returns `true` if a `Content-Type` value is `text/markdown`, ignoring case and parameters.
 pub fn is_markdown(content_type: &str) -> bool {
     let media_type = content_type.split(';').next().unwrap_or_default();
     media_type.trim().eq_ignore_ascii_case("text/markdown")
 }
 
-/// The list without what no client knows, if all its buttons can be shown.
+/// Validates a list of actions and re-serializes it without unknown fields. Returns `None` if any
+/// action is invalid.
 fn parse_actions(text: &str) -> Option<Box<RawValue>> {
     let list: Vec<Action> = serde_json::from_str(text).ok()?;
     let is_valid = (1..=MAX_ACTIONS).contains(&list.len()) && list.iter().all(Action::is_complete);

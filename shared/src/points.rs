@@ -1,20 +1,19 @@
-//! The points system: the 81 bytes that the server sends, and the two points that its random bytes encode.
-//! Protocol.
+//! The legacy points protocol: an 81-byte response whose 16 random bytes encode two points.
 
-/// Length of a response. Exactly this many bytes.
+/// The exact length of a response, in bytes.
 pub const RESPONSE_LEN: usize = 81;
-/// How many of them are random.
+/// The number of random bytes in a response.
 pub const RANDOM_LEN: usize = 16;
 /// The text before the random bytes.
 pub const PREFIX: &[u8; 34] = b"You requested some random bytes:\n\n";
 /// The text after the random bytes.
 pub const SUFFIX: &[u8; 31] = b"  \n\nYou want fries with that?\n\n";
-/// Where the random bytes start.
+/// The offset of the first random byte.
 pub const RANDOM_START: usize = PREFIX.len();
-/// Where the random bytes end.
+/// The offset just past the last random byte.
 pub const RANDOM_END: usize = RANDOM_START + RANDOM_LEN;
 
-/// The response with these random bytes.
+/// Builds the response that carries `random`.
 pub fn encode_response(random: &[u8; RANDOM_LEN]) -> [u8; RESPONSE_LEN] {
     let mut bytes = [0; RESPONSE_LEN];
     bytes[..RANDOM_START].copy_from_slice(PREFIX);
@@ -23,8 +22,7 @@ pub fn encode_response(random: &[u8; RANDOM_LEN]) -> [u8; RESPONSE_LEN] {
     bytes
 }
 
-/// The two points that random bytes encode: four unsigned 32-bit little-endian integers, each mapped linearly onto
-/// [-1, 1].
+/// Decodes two points from four little-endian `u32` values, each mapped linearly onto [-1, 1].
 pub fn decode_points(random: &[u8; RANDOM_LEN]) -> [[f64; 2]; 2] {
     let coordinate = |offset: usize| {
         let integer = u32::from_le_bytes([random[offset], random[offset + 1], random[offset + 2], random[offset + 3]]);
@@ -50,8 +48,8 @@ mod tests {
     fn coordinates_range_from_minus_one_to_one() {
         let mut bytes = [0; RANDOM_LEN];
         bytes[4..8].fill(255);
-        bytes[8..12].copy_from_slice(&[0, 0, 0, 128]); // a little above the middle
-        bytes[12..16].copy_from_slice(&[255, 255, 255, 127]); // a little below
+        bytes[8..12].copy_from_slice(&[0, 0, 0, 128]); // just above the midpoint
+        bytes[12..16].copy_from_slice(&[255, 255, 255, 127]); // just below the midpoint
         let [[x0, y0], [x1, y1]] = decode_points(&bytes);
         assert_eq!((x0, y0), (-1.0, 1.0));
         assert!(x1 > 0.0 && x1 < 1e-9 && y1 < 0.0 && y1 > -1e-9, "{x1} {y1}");

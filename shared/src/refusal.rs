@@ -1,5 +1,4 @@
-//! The closed list of error codes: what each means, and the [`ProtocolError`] that carries it to a
-//! client. Every error that a client sees is one of these.
+//! Error codes and [`ProtocolError`], the error type that is sent to clients.
 
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -15,10 +14,10 @@ macro_rules! codes {
         }
 
         impl Code {
-            /// Every code, in the order of the protocol's list.
+            /// All codes, in the order of the protocol reference.
             pub const ALL: &'static [Code] = &[$(Code::$variant),*];
 
-            /// The spelling on the wire.
+            /// Returns the code's wire name.
             pub const fn as_str(self) -> &'static str {
                 match self { $(Code::$variant => $name),* }
             }
@@ -27,51 +26,51 @@ macro_rules! codes {
 }
 
 codes! {
-    /// No such verb, or not in this encoding.
+    /// The command is unknown, or not available in this encoding.
     BadCommand = "bad-command";
-    /// Not JSON, not an object, or an object that names a key twice.
+    /// The command is not a valid JSON object, or has a duplicate key.
     BadJson = "bad-json";
-    /// An argument is missing, superfluous, or of the wrong shape.
+    /// An argument is missing, unexpected or invalid.
     BadArgument = "bad-argument";
-    /// Not a valid client name.
+    /// The client name is invalid.
     BadName = "bad-name";
-    /// Another client of this server has the name.
+    /// The name is in use by another client on this server.
     NameTaken = "name-taken";
-    /// Not a valid channel name or pattern, or not allowed here.
+    /// The channel name or pattern is invalid, or not allowed in this command.
     BadChannel = "bad-channel";
     /// No client with that name is connected.
     NoSuchClient = "no-such-client";
     /// The channel does not exist.
     NoSuchChannel = "no-such-channel";
-    /// No client has ever offered the service, and it is not built in.
+    /// The service is not built in and has never been registered.
     NoSuchService = "no-such-service";
-    /// The service's providers are all gone.
+    /// The service currently has no providers.
     NoResponders = "no-responders";
-    /// Something took longer than its timeout.
+    /// The operation timed out.
     Timeout = "timeout";
-    /// Several servers have a client with that name.
+    /// The name matches clients on several servers.
     Ambiguous = "ambiguous";
-    /// The caller may not do this.
+    /// The caller lacks the required permission.
     NotAllowed = "not-allowed";
-    /// The caller is not subscribed to it.
+    /// The caller is not subscribed to the channel or pattern.
     NotSubscribed = "not-subscribed";
-    /// More bytes than a limit allows.
+    /// A size limit was exceeded.
     TooLarge = "too-large";
-    /// More items than a limit allows.
+    /// A count limit or quota was exceeded.
     TooMany = "too-many";
-    /// JSON nested deeper than the limit.
+    /// The JSON nesting limit was exceeded.
     TooDeep = "too-deep";
-    /// Bytes that are not UTF-8.
+    /// The input is not valid UTF-8.
     NotUtf8 = "not-utf8";
     /// The client did not read fast enough.
     SlowConsumer = "slow-consumer";
-    /// Too many attempts in a short time.
+    /// A rate limit was exceeded.
     RateLimited = "rate-limited";
-    /// The disk of the server is full or fails, so that it cannot keep the message.
+    /// The message could not be stored because the database is full or unavailable.
     Storage = "storage";
-    /// The server is about to stop.
+    /// The server is shutting down.
     Draining = "draining";
-    /// A bug in the hub, or a service that replied with an error.
+    /// The hub hit a bug, or a service responded with an error.
     Internal = "internal";
 }
 
@@ -81,21 +80,22 @@ impl fmt::Display for Code {
     }
 }
 
-/// An error for a client. The message says what would have been right.
+/// An error sent to a client in response to a command, or as the reason for closing its connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProtocolError {
-    /// One of the closed list.
+    /// The machine-readable error code.
     pub code: Code,
-    /// One sentence for people, without a line break.
+    /// A human-readable description on a single line.
     pub message: Cow<'static, str>,
-    /// After how many milliseconds it may be tried again, if it is known.
+    /// How long to wait before retrying, in milliseconds, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_ms: Option<u64>,
 }
 
 impl ProtocolError {
-    /// The reason in a line of text such as `* closing: too-many: this server is full`. A server sends it to clients
-    /// that it rejects before it knows what they speak.
+    /// Parses a text line such as `* closing: too-many: this server is full`.
+    ///
+    /// The server sends such a line when it rejects a connection before detecting its protocol.
     pub fn from_closing_line(line: &[u8]) -> Option<ProtocolError> {
         let text = std::str::from_utf8(line).ok()?.trim().strip_prefix("* closing: ")?;
         let (name, message) = text.split_once(": ")?;
@@ -103,22 +103,23 @@ impl ProtocolError {
         Some(ProtocolError::new(*code, message.to_owned()))
     }
 
-    /// A refusal with a code and a sentence.
+    /// Creates an error without a retry delay.
     pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Self {
         ProtocolError { code, message: message.into(), retry_ms: None }
     }
 
-    /// Whether a login might help. Such refusals tell people to log in.
+    /// Returns `true` if authenticating might resolve the error, as indicated by "log in" in its
+    /// message.
     pub fn requires_login(&self) -> bool {
         self.code == Code::NotAllowed && self.message.contains("log in")
     }
 
-    /// The same, with when to try again.
+    /// Sets the retry delay, which is at least 1 ms.
     pub fn retry_after(self, delay: Duration) -> Self {
         ProtocolError { retry_ms: Some((delay.as_millis() as u64).max(1)), ..self }
     }
 
-    /// Shorthand for the commonest code.
+    /// Creates an error with [`Code::BadArgument`].
     pub fn bad_argument(message: impl Into<Cow<'static, str>>) -> Self {
         ProtocolError::new(Code::BadArgument, message)
     }

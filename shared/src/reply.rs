@@ -1,5 +1,7 @@
-//! The reply to each command, as one type per shape of the `ok` object. The server writes them, and the client
-//! library parses them. [`crate::encoding::text`] makes the text form.
+//! Command replies, with one type for each shape of the `ok` object.
+//!
+//! The server serializes these types and the client library deserializes them.
+//! [`crate::encoding::text`] renders their text form.
 
 use crate::access::{Access, Rule};
 use crate::event::Message;
@@ -10,10 +12,10 @@ use crate::message_id::MessageId;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-/// The result of one command.
+/// The result of a successful command.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
-#[allow(missing_docs)] // each variant is named after its command and holds that command's shape
+#[allow(missing_docs)] // each variant is documented by the type that it wraps
 pub enum Reply {
     Help(HelpReply),
     Hello(Box<HelloReply>),
@@ -47,11 +49,11 @@ pub enum Reply {
     Done(Done),
 }
 
-/// An empty object: the command has succeeded.
+/// An empty object, returned by commands that have no result.
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Done {
-    /// For text clients, such as `created ops`.
+    /// The confirmation sent to text clients, such as `created ops`.
     #[serde(skip)]
     pub summary: String,
 }
@@ -62,13 +64,13 @@ pub struct Done {
 pub struct CommandHelp {
     /// The command's name.
     pub name: String,
-    /// Its other names.
+    /// Alternative names.
     pub aliases: Vec<String>,
-    /// Its syntax in the text protocol.
+    /// The syntax in the text protocol.
     pub usage: String,
     /// A one-line summary.
     pub about: String,
-    /// The keys of its JSON form.
+    /// The argument keys in the JSON protocol.
     pub arguments: Vec<String>,
 }
 
@@ -76,35 +78,37 @@ pub struct CommandHelp {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HelpReply {
-    /// The commands.
+    /// All commands, or only the requested one.
     pub commands: Vec<CommandHelp>,
 }
 
 /// The reply to `hello`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct HelloReply {
-    /// The uuid of this connection.
+    /// The UUID of this connection.
     pub client_id: String,
     /// The name assigned to the caller.
     pub name: String,
     /// The account that the caller is logged in to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
-    /// Whether the connection is anonymous on a hub with access control, so that logging in may grant more rights.
+    /// Whether the connection is anonymous on a hub with access control, so that logging in may
+    /// grant more permissions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restricted: bool,
     /// The server's name.
     pub server: String,
-    /// The id of this run of the server, which is the `origin` of its messages.
+    /// The server's run ID, which is the `origin` of its messages.
     pub origin: String,
     /// The server's version.
     pub version: String,
     /// The server's limits.
     pub limits: Limits,
-    /// Client addresses of the cluster's servers, this one's first. Try the others when this one stops.
+    /// The client addresses of all servers in the cluster, starting with this server's. Clients use
+    /// them for failover.
     #[serde(default)]
     pub servers: Vec<String>,
-    /// The fingerprints of the others' certificates, for clients that connect to them over TLS.
+    /// The TLS certificate fingerprints of the other servers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fingerprints: Vec<Fingerprint>,
 }
@@ -138,7 +142,7 @@ pub struct ClientInfo {
     /// The number of connections with this name, if `whois` found several. The other fields describe the latest.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub connections: Option<u64>,
-    /// The name of the server that has the connection.
+    /// The name of the server that the client is connected to.
     pub server: String,
     /// The protocol or encoding, such as `text`, `json` or `nats`; `undecided` before the first byte.
     pub encoding: String,
@@ -189,16 +193,16 @@ pub struct ClientsReply {
     /// Whether the list was truncated at a limit.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub truncated: bool,
-    /// The servers that timed out. The result lacks their part.
+    /// The servers that timed out, whose results are missing.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub missing: Vec<String>,
 }
 
-/// A server of the cluster.
+/// A member of the cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ServerInfo {
-    /// The UUID of the server's current run.
+    /// The server's run ID, a UUID that changes on restart.
     pub id: String,
     /// The server's name.
     pub name: String,
@@ -206,7 +210,7 @@ pub struct ServerInfo {
     pub pid: u32,
     /// The address of the client port.
     pub client_addr: String,
-    /// The address of the port for other servers; null without a cluster.
+    /// The address that peers connect to; null if clustering is disabled.
     pub peer_addr: Option<String>,
     /// The membership state: `alive`, `suspect`, `down` or `left`.
     pub state: String,
@@ -229,7 +233,7 @@ pub struct ServerInfo {
 pub struct ServersReply {
     /// The known servers.
     pub servers: Vec<ServerInfo>,
-    /// The state of the shared database. Absent for a working SQLite database.
+    /// The state of the shared database. Absent for a healthy SQLite database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreInfo>,
 }
@@ -247,7 +251,7 @@ pub struct StoreInfo {
     pub about: String,
 }
 
-/// A channel.
+/// A channel's metadata and statistics.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ChannelInfo {
@@ -257,12 +261,12 @@ pub struct ChannelInfo {
     pub topic: String,
     /// The number of subscribers, including those with a matching wildcard.
     pub subscribers: u64,
-    /// The number of messages that the running servers have accepted, including in previous runs, or of stored messages if
-    /// that is greater.
+    /// The number of messages accepted by the running servers, including before their restarts, or
+    /// the number of stored messages if that is greater.
     pub messages: u64,
     /// When the channel was created (RFC 3339).
     pub created_at: String,
-    /// Whether its messages are committed before they are acknowledged.
+    /// Whether messages are committed to the database before they are acknowledged.
     #[serde(default)]
     pub durable: bool,
     /// The retention policy: a duration or `forever`, then other limits after slashes, such as `30days/4.0MiB/10000msgs`.
@@ -279,7 +283,8 @@ pub struct ChannelsReply {
     /// Whether the list was truncated at a limit.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub truncated: bool,
-    /// The servers that timed out, and `the database` if it could not be read. The result lacks their part.
+    /// The servers that timed out, whose results are missing. Includes `the database` if the
+    /// database could not be read.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub missing: Vec<String>,
 }
@@ -288,7 +293,7 @@ pub struct ChannelsReply {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TopicReply {
-    /// The channel.
+    /// The channel's name, used only in the text form.
     #[serde(skip)]
     pub channel: String,
     /// The channel's description; empty if it has none.
@@ -302,15 +307,17 @@ pub struct TopicReply {
 /// The reply to `subscribe` and `unsubscribe`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct SubscribedReply {
-    /// The patterns of the command, normalized.
+    /// The normalized channels and patterns from the command.
     pub channels: Vec<String>,
-    /// For clients that asked for ids: everything later comes as live messages. Use it as `since` if nothing has come.
+    /// The id after which messages are delivered live, if the client requested ids. Use it as
+    /// `since` to resume if no message has arrived.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub id: Option<MessageId>,
-    /// With `id`: the id up to which the connection has received all durable messages. Both make a [`crate::cursor::Cursor`].
+    /// The id up to which the connection has received all durable messages. Together with `id`, it
+    /// forms a [`crate::cursor::Cursor`].
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub position: Option<MessageId>,
-    /// For text clients: `subscribed to` or `unsubscribed from`.
+    /// The start of the confirmation sent to text clients: `subscribed to` or `unsubscribed from`.
     #[serde(skip)]
     pub summary: &'static str,
 }
@@ -319,7 +326,7 @@ pub struct SubscribedReply {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PublishedReply {
-    /// The id of the server run that accepted the message.
+    /// The run ID of the server that accepted the message.
     pub origin: String,
     /// The message's sequence number within its channel and origin.
     pub seq: u64,
@@ -336,7 +343,7 @@ pub struct PublishedReply {
 pub struct MsgReply {
     /// The ids of the receiving clients.
     pub delivered_to: Vec<String>,
-    /// For text clients: the name.
+    /// The recipient's name, used only in the text form.
     #[serde(skip)]
     pub to: String,
 }
@@ -353,7 +360,7 @@ pub struct HistoryReply {
     /// Whether older messages were omitted to limit the size of the reply.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub truncated: bool,
-    /// The servers that timed out. The result lacks their part.
+    /// The servers that timed out, whose results are missing.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub missing: Vec<String>,
 }
@@ -370,11 +377,11 @@ pub struct ImportReply {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ScheduleReply {
-    /// The argument for `cancel`.
+    /// The schedule's id, for use with `cancel`.
     pub id: MessageId,
     /// When the message is due (RFC 3339).
     pub at: String,
-    /// Whether a restart loses the message, because the server runs with `--store memory`.
+    /// Whether the message would be lost on restart, because the server runs with `--store memory`.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub in_memory: bool,
 }
@@ -383,14 +390,14 @@ pub struct ScheduleReply {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ScheduleInfo {
-    /// The argument for `cancel`.
+    /// The schedule's id, for use with `cancel`.
     pub id: MessageId,
     /// The key with which the publisher can replace or cancel the message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// When the message is due (RFC 3339).
     pub at: String,
-    /// The channel.
+    /// The destination channel.
     pub channel: String,
     /// The publisher's name.
     pub from: String,
@@ -417,7 +424,7 @@ pub struct SchedulesReply {
     /// Whether the list was truncated at a limit.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub truncated: bool,
-    /// The servers that timed out. The result lacks their part.
+    /// The servers that timed out, whose results are missing.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub missing: Vec<String>,
 }
@@ -426,13 +433,13 @@ pub struct SchedulesReply {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RetainedInfo {
-    /// Its channel.
+    /// The channel that the message was published to.
     pub channel: String,
     /// The size of the payload, in bytes.
     pub bytes: u64,
-    /// When it was published (RFC 3339).
+    /// When the message was published (RFC 3339).
     pub at: String,
-    /// When it expires (RFC 3339).
+    /// When the message expires (RFC 3339).
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub expires_at: Option<String>,
 }
@@ -452,17 +459,17 @@ pub struct RetainedReply {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SessionInfo {
-    /// The argument for `discard`.
+    /// The session's id, for use with `discard`.
     pub id: String,
     /// The MQTT client identifier.
     pub client_id: String,
-    /// The client's name, which is that of its account if it has one.
+    /// The client's name, or its account's name if it is authenticated.
     pub name: String,
-    /// The number of its subscriptions.
+    /// The number of subscriptions.
     pub subscriptions: u64,
-    /// The number of its stored messages.
+    /// The number of queued messages.
     pub queued: u64,
-    /// When it expires (RFC 3339), unless its client is connected.
+    /// When the session expires (RFC 3339). Absent while the client is connected.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub expires_at: Option<String>,
 }
@@ -482,7 +489,7 @@ pub struct SessionsReply {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RequestReply {
-    /// The service.
+    /// The service's name, used only in the text form.
     #[serde(skip)]
     pub service: String,
     /// The service's response: any JSON value.
@@ -513,12 +520,12 @@ pub struct ServiceInfo {
 #[derive(Debug, Clone, Serialize, Deserialize, Default)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ServicesReply {
-    /// The services.
+    /// The registered services.
     pub services: Vec<ServiceInfo>,
     /// Whether the list was truncated at a limit.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub truncated: bool,
-    /// The servers that timed out. The result lacks their part.
+    /// The servers that timed out, whose results are missing.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub missing: Vec<String>,
 }
@@ -543,9 +550,9 @@ pub struct GroupInfo {
 #[derive(Debug, Clone, Serialize, Deserialize, Default)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GroupsReply {
-    /// The groups.
+    /// The consumer groups.
     pub groups: Vec<GroupInfo>,
-    /// The servers that timed out. The result lacks their part.
+    /// The servers that timed out, whose results are missing.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub missing: Vec<String>,
 }
@@ -558,7 +565,7 @@ pub struct RetryReply {
     pub retried: u64,
 }
 
-/// An account.
+/// A user or admin account.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AccountInfo {
@@ -574,13 +581,13 @@ pub struct AccountInfo {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TokenInfo {
-    /// The argument for `token delete`.
+    /// The token's id, for use with `token delete`.
     pub id: String,
     /// The account that the token authenticates.
     pub account: String,
     /// The token's description.
     pub label: String,
-    /// The rules that restrict the token to a subset of its account's rights.
+    /// The rules that restrict the token to a subset of its account's permissions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub can: Option<Vec<Rule>>,
     /// When the token expires (RFC 3339).
@@ -597,13 +604,13 @@ pub struct TokenInfo {
 pub struct RuleInfo {
     /// The account, or `everyone`.
     pub who: String,
-    /// The rights that the rule grants.
+    /// The permissions that the rule grants.
     pub access: Access,
     /// A channel pattern, `service:NAME` or `person:NAME`.
     pub subject: String,
 }
 
-/// A ban.
+/// A ban on an account or IP address.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BanInfo {
@@ -612,7 +619,7 @@ pub struct BanInfo {
     /// When the ban expires (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<String>,
-    /// The reason that rejected clients are sent.
+    /// The reason sent to rejected clients.
     pub reason: String,
 }
 
@@ -647,7 +654,7 @@ pub struct DecisionReply {
 pub struct TokenReply {
     /// The secret. It is not stored, and cannot be retrieved again.
     pub token: String,
-    /// The argument for `token delete`.
+    /// The token's id, for use with `token delete`.
     pub id: String,
     /// The account that the token authenticates.
     pub account: String,
@@ -657,7 +664,7 @@ pub struct TokenReply {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TextReply {
-    /// The text.
+    /// The reversed text or the welcome text.
     pub text: String,
 }
 
@@ -671,7 +678,7 @@ pub struct PongReply {
     pub server_time: String,
 }
 
-/// The reply to `stats`: the gauges and counters of one server. Counters start with the server.
+/// The reply to `stats`: the gauges and counters of one server. Counters reset on restart.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StatsReply {

@@ -1,6 +1,7 @@
-//! What a running server tells other processes on its machine: the format of the ready file, and of the run file by
-//! which servers, `hubbubd` and `hubbub` find it. Protocol. Nothing here reads or writes files; each program does
-//! that itself.
+//! The formats of the ready file and the run file.
+//!
+//! A server writes these files so that peers and command-line tools on the same machine can
+//! discover it. This module performs no I/O.
 
 use crate::names::ClientName;
 use serde::{Deserialize, Serialize};
@@ -8,33 +9,33 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// The longest run file, in bytes. It holds a few addresses and two paths, which the system limits to 4 KiB each.
+/// The maximum size of a run file, which holds a few addresses and paths of at most 4 KiB each.
 pub const MAX_RUN_FILE_BYTES: usize = 64 << 10;
-/// How many entries of a run folder are read. A guess: far more servers than a machine has cores.
+/// The maximum number of entries read from a runtime directory.
 pub const MAX_RUN_FILES: usize = 4096;
-/// The extension of run files. The run's uuid comes before it.
+/// The suffix of a run file's name, which follows the run ID.
 pub const RUN_FILE_SUFFIX: &str = ".json";
 
-/// A server that accepts clients: the format of the ready file.
+/// The contents of the ready file, which a server writes once it accepts clients.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ReadyInfo {
     /// The process id.
     pub pid: u32,
     /// The server's name.
     pub name: String,
-    /// The id of this run, as messages carry it.
+    /// The `origin` of the messages that this incarnation of the server accepts.
     pub origin: String,
-    /// Where clients connect. The port is the real one, even if it was configured as 0.
+    /// The bound address of the client listener, with the actual port if 0 was configured.
     pub client_addr: SocketAddr,
-    /// Where other servers connect, over TCP and UDP.
+    /// The TCP and UDP address that peers connect to.
     pub peer_addr: Option<SocketAddr>,
-    /// The listeners of older systems, by name.
+    /// The addresses of the legacy listeners, by protocol name.
     #[serde(rename = "doors")]
     pub legacy: BTreeMap<String, SocketAddr>,
-    /// The first port of each protocol that has ports of its own.
+    /// The first address of each protocol that has dedicated listeners.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ports: BTreeMap<String, SocketAddr>,
-    /// The file with the certificate for clients that connect over TLS, if they may.
+    /// The path of the server's certificate, if TLS is enabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<PathBuf>,
     /// The database: the absolute path of an SQLite file, a PostgreSQL address without its password, or `memory`. `None`
@@ -43,36 +44,36 @@ pub struct ReadyInfo {
     pub database: Option<String>,
 }
 
-/// A running server: the format of the run file.
+/// The contents of a run file, which advertises a running server in the runtime directory.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RunFile {
-    /// The uuid of the run. The file is named after it.
+    /// The server's run ID, which is also the stem of the file name.
     pub id: String,
-    /// The server's cluster.
+    /// The name of the server's cluster.
     pub cluster: String,
-    /// The content of the ready file.
+    /// The fields shared with the ready file.
     #[serde(flatten)]
     pub ready: ReadyInfo,
-    /// Its data folder, as an absolute path.
+    /// The absolute path of the data directory.
     pub data_dir: PathBuf,
-    /// Its pid file, as an absolute path.
+    /// The absolute path of the pid file.
     pub pid_file: PathBuf,
 }
 
 impl ReadyInfo {
-    /// One line of JSON.
+    /// Serializes the ready file as one line of JSON.
     pub fn to_json(&self) -> Vec<u8> {
         to_json_line(self)
     }
 }
 
 impl RunFile {
-    /// One line of JSON. The paths have to be UTF-8.
+    /// Serializes the run file as one line of JSON. Panics if a path is not UTF-8.
     pub fn to_json(&self) -> Vec<u8> {
         to_json_line(self)
     }
 
-    /// Parses a run file. The error says what is wrong with it.
+    /// Parses and validates a run file. `id` is the run ID from its file name.
     pub fn parse(id: &str, content: &[u8]) -> Result<RunFile, String> {
         if content.len() > MAX_RUN_FILE_BYTES {
             return Err(format!("it is over {MAX_RUN_FILE_BYTES} bytes"));
@@ -97,12 +98,14 @@ fn to_json_line(value: &impl Serialize) -> Vec<u8> {
     json
 }
 
-/// The file in the data folder with the operator token.
+/// The name of the file in the data directory that holds the operator token.
 pub const TOKEN_FILE: &str = "operator.token";
-/// The data folder of the server that the Debian package runs as a service. Programs look there, too.
+/// The data directory of the service installed by the Debian package. Command-line tools also
+/// search it.
 pub const SERVICE_DATA_DIR: &str = "/var/lib/hubbub";
 
-/// The default run folder: in the user's runtime folder if there is one, otherwise in the temporary folder.
+/// Returns the default runtime directory: under the user's `runtime` directory if there is one,
+/// otherwise under `temp`.
 pub fn default_runtime_dir(runtime: Option<&Path>, temp: &Path, uid: u32) -> PathBuf {
     match runtime {
         Some(runtime) => runtime.join("hubbub"),

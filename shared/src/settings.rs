@@ -1,15 +1,17 @@
-//! Configuration files of the server and the terminal: reads them, parses TOML, and finds the line of an error.
-//! Each program interprets its own settings.
+//! Reading and parsing of TOML configuration files, for the server and the terminal client.
 
 use std::fs::File;
 use std::io::{Error, ErrorKind, Read};
 use std::path::Path;
 use toml::de::DeTable;
 
-/// The largest file, in bytes. A guess, a hundred times the longest sensible one.
+/// The maximum size of a configuration file, far above any realistic one.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// Reads a file. The error contains the path.
+/// Reads a configuration file.
+///
+/// Fails if the file is unreadable, larger than 1 MiB or not UTF-8. The error message includes the
+/// path.
 pub fn read(path: &Path) -> Result<String, Error> {
     let file = path.display();
     let add_path = |error: Error| Error::new(error.kind(), format!("cannot read {file}: {error}"));
@@ -26,7 +28,7 @@ pub fn read(path: &Path) -> Result<String, Error> {
     })
 }
 
-/// Parses TOML. An error is its byte offset and a one-line message.
+/// Parses TOML. On failure, returns the byte offset of the error and a single-line message.
 pub fn parse(text: &str) -> Result<DeTable<'_>, (usize, String)> {
     DeTable::parse(text).map(|table| table.into_inner()).map_err(|error| {
         // The parser's messages may have several lines.
@@ -35,7 +37,7 @@ pub fn parse(text: &str) -> Result<DeTable<'_>, (usize, String)> {
     })
 }
 
-/// Line and column of a byte, both from 1, the column in characters.
+/// Converts a byte offset to a one-based line and column. Columns count characters.
 pub fn position(text: &str, offset: usize) -> (usize, usize) {
     let before = text.get(..offset.min(text.len())).unwrap_or(text);
     let line_start = before.rfind('\n').map_or(0, |at| at + 1);

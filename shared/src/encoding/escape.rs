@@ -1,8 +1,10 @@
-//! Escaping: what one client writes must not harm another client's terminal or stream. Text output shows control
-//! characters and bidirectional overrides as escapes; JSON output quotes strings.
+//! Escaping of untrusted text for terminals and JSON.
+//!
+//! Text output escapes control characters and bidirectional overrides, so that a client cannot
+//! manipulate another client's terminal.
 
-/// Whether a character must not reach a terminal unescaped: C0, DEL, C1, bidirectional overrides and isolates, and
-/// the two Unicode line separators.
+/// Returns `true` if `ch` must not reach a terminal unescaped: C0 and C1 controls, DEL,
+/// bidirectional overrides and isolates, and the Unicode line and paragraph separators.
 pub fn needs_escape(ch: char) -> bool {
     matches!(ch,
         '\0'..='\x1f' | '\x7f'..='\u{9f}'
@@ -31,7 +33,7 @@ pub fn push_escaped(text: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// The escape for a character: `\xNN` for ASCII, `\u{NNNN}` for others.
+/// Returns the escape sequence for `ch`: `\xNN` for ASCII, `\u{NNNN}` otherwise.
 pub fn escape_char(ch: char) -> String {
     match ch {
         '\0'..='\x7f' => format!("\\x{:02x}", ch as u32),
@@ -39,26 +41,26 @@ pub fn escape_char(ch: char) -> String {
     }
 }
 
-/// The digit for the lower half of a byte.
+/// Returns the hexadecimal digit for the low four bits of `byte`.
 fn hex_digit(byte: u8) -> u8 {
     b"0123456789abcdef"[usize::from(byte & 15)]
 }
 
-/// [`push_escaped`] into a new string.
+/// Returns `text` escaped as by [`push_escaped`].
 pub fn escape_text(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len());
     push_escaped(text, &mut out);
     String::from_utf8(out).expect("escaping keeps UTF-8")
 }
 
-/// Whether all bytes are printable ASCII. It runs over every payload, so it has no early exit: the compiler can
+/// Returns `true` if all bytes are printable ASCII. Has no early exit, so that the compiler can
 /// vectorize it.
 pub fn is_printable_ascii(bytes: &[u8]) -> bool {
     let (min, max) = bytes.iter().fold((u8::MAX, 0), |(min, max), &b| (min.min(b), max.max(b)));
     min >= 0x20 && max < 0x7f
 }
 
-/// Appends a text as a JSON string, quotes included.
+/// Appends `text` as a quoted JSON string.
 pub fn push_json_string(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
     let bytes = text.as_bytes();

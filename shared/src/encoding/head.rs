@@ -1,6 +1,8 @@
-//! A shortcut for repeated publishes. A publisher usually sends the same bytes around the channel's name again and
-//! again. [`PublishPrefix`] remembers them; a unit that starts with them is a publish, and only its name and payload are
-//! parsed.
+//! A parsing fast path for repeated publishes.
+//!
+//! Consecutive publishes on a connection usually differ only in their payload and channel name.
+//! [`PublishPrefix`] caches the bytes before the payload, so that a unit with the same prefix needs
+//! no full parse.
 
 use super::scan::Scanner;
 use super::utf8::offset;
@@ -8,27 +10,28 @@ use super::{Encoding, Payload};
 use crate::command::{Command, Op, Value};
 use std::ops::Range;
 
-/// The longest head that is remembered. A guess: a verb, a long channel name and some spaces.
+/// The maximum length of a cached prefix, in bytes.
 const MAX_PREFIX_LEN: usize = 300;
 
-/// The bytes of a publish, up to its payload.
+/// The cached bytes of a publish command, up to its payload.
 #[derive(Debug, Default)]
 pub struct PublishPrefix {
     bytes: Vec<u8>,
-    /// Where the channel's name is in `bytes`. Small integers, because every connection has them.
+    /// The range of the channel name or idempotency key in `bytes`. Uses `u16` because every
+    /// connection has a prefix.
     name: (u16, u16),
 }
 
 impl PublishPrefix {
-    /// Remembers the head of a parsed command if it is a publish whose payload comes last and that has no other
-    /// options. Otherwise forgets the old head.
+    /// Caches the prefix of `command` if it is a publish without options whose payload comes last.
+    /// Otherwise clears the cache.
     pub fn update(&mut self, unit: &[u8], command: &Command<'_>) {
         self.bytes.clear();
         let [Some(channel), Some(data), None, None, None, _, None, ..] = command.values else { return };
         if command.spec.op != Op::Publish || command.id.is_some() {
             return;
         }
-        // In JSON the name is in quotes, and one brace closes the object.
+        // In JSON, the name is quoted and the payload is followed by a closing brace.
         let (quotes, name) = match channel {
             Value::Text(text) => (0, text),
             Value::Json(raw) => (1, raw),
@@ -37,8 +40,8 @@ impl PublishPrefix {
         self.store(unit, quotes, name, payload);
     }
 
-    /// The same for a publish with a key in `once`. The key takes the place of the channel's name, so that
-    /// [`Self::match_any_name`] finds the next key.
+    /// Like [`Self::update`], for a publish with an idempotency key. The key is the variable part
+    /// instead of the channel name, so [`Self::match_any_name`] extracts the next key.
     pub fn update_with_key(&mut self, unit: &[u8], command: &Command<'_>) {
         self.bytes.clear();
         let [Some(_), Some(Value::Json(data)), None, None, Some(Value::Json(key)), None, None, ..] =
@@ -53,7 +56,8 @@ impl PublishPrefix {
 
     fn store(&mut self, unit: &[u8], quotes: usize, name: &str, payload: &str) {
         let (name, payload) = (range_in(unit, name), range_in(unit, payload));
-        // The next name is read up to the same delimiter, and a tab would not end it at a space.
+        // Later names are scanned up to the same delimiter, and scanning for a tab would run past a
+        // space.
         let is_delimited = unit.get(name.end) != Some(&b'\t');
         if is_delimited
             && payload.start <= MAX_PREFIX_LEN
@@ -61,17 +65,17 @@ impl PublishPrefix {
             && payload.end + quotes == unit.len()
         {
             self.bytes.extend_from_slice(&unit[..payload.start]);
-            // Both are at most MAX_HEAD.
+            // Both offsets are at most `MAX_PREFIX_LEN`.
             self.name = ((name.start + quotes) as u16, (name.end - quotes) as u16);
         }
     }
 
-    /// Forgets the head.
+    /// Clears the cached prefix.
     pub fn clear(&mut self) {
         self.bytes.clear();
     }
 
-    /// Makes it the head of publishes to another channel.
+    /// Replaces the channel name in the cached prefix.
     pub fn set_name(&mut self, name: &str) {
         let (start, end) = (usize::from(self.name.0), usize::from(self.name.1));
         match u16::try_from(start + name.len()) {
@@ -83,7 +87,7 @@ impl PublishPrefix {
         }
     }
 
-    /// The payload of a unit that publishes to the same channel. `None` means that the shortcut does not apply:
+    /// Returns the payload if `unit` starts with the cached prefix. On `None`, the caller must
     /// parse the whole unit.
     #[inline]
     pub fn match_exact<'a>(&self, encoding: Encoding, unit: &'a str) -> Option<Payload<'a>> {
@@ -93,9 +97,11 @@ impl PublishPrefix {
         parse_payload(encoding, strip_prefix(unit, &self.bytes)?)
     }
 
-    /// The payload of a unit that differs only in the channel, and what `find` returns for the channel's name.
-    /// `find` must accept only the exact names of existing channels, because the name is not unescaped or checked
-    /// here.
+    /// Matches a unit whose prefix differs only in the name. Returns the payload and the result of
+    /// `lookup` for that name.
+    ///
+    /// The name is neither unescaped nor validated, so `lookup` must accept only exact, valid
+    /// names.
     #[inline]
     pub fn match_any_name<'a, T>(
         &self,
@@ -117,7 +123,7 @@ impl PublishPrefix {
     }
 }
 
-/// Where a text is in the unit that contains it.
+/// Returns the range of `text`, which must be a slice of `unit`.
 fn range_in(unit: &[u8], text: &str) -> Range<usize> {
     let start = offset(unit, text.as_bytes());
     start..start.saturating_add(text.len())
@@ -143,8 +149,8 @@ mod tests {
     use crate::names::validate_channel_name;
     use proptest::prelude::*;
 
-    /// Whether the head of the first unit recognises the second one, as a publish to the same channel and as one to
-    /// any channel. Checks that the full parser agrees.
+    /// Returns whether the prefix of `first` matches `second` exactly, and with any channel name.
+    /// Asserts that the full parser agrees with each match.
     fn fast_path_matches(encoding: Encoding, first: &str, second: &str) -> (bool, bool) {
         let mut prefix = PublishPrefix::default();
         let Some(Ok(command)) = encoding.parse(first.as_bytes()) else { return (false, false) };
@@ -154,7 +160,7 @@ mod tests {
             let name = command.text("channel").expect("a text").expect("an argument");
             assert_parser_agrees(encoding, second, &name, payload);
         }
-        // Rejects names that end elsewhere or are written in another way, as a look-up of existing channels would.
+        // Reject invalid names, as a lookup of existing channels would.
         let lookup = |name| validate_channel_name(name).is_ok().then_some(name);
         let any = prefix.match_any_name(encoding, second, lookup);
         if let Some((payload, name)) = any {
@@ -222,7 +228,6 @@ mod tests {
     }
 
     proptest! {
-        /// The shortcut and the parser agree.
         #[test]
         fn fast_path_agrees_with_parser(
             start in r#"(publish|pub|/PUB|ping)[ \t]{1,2}"#,

@@ -1,5 +1,6 @@
-//! The JSON of JSON lines and frames: parses command objects, and writes replies and events. [`super::Encoding`]
-//! handles what surrounds an object: the line end or the length.
+//! Parsing of JSON commands and encoding of JSON replies and events.
+//!
+//! [`super::Encoding`] adds the framing: a newline or a length prefix.
 
 use super::escape::push_json_string;
 pub use super::scan::parse_string;
@@ -13,16 +14,16 @@ use crate::reply::Reply;
 use std::borrow::Cow;
 use std::ops::Range;
 
-/// A command that could not be parsed, and its id if one was found, so that the refusal can refer to it.
+/// An error from parsing a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ParseError<'a> {
-    /// What is wrong.
+    /// The error to send to the client.
     pub error: ProtocolError,
-    /// The command's `id`, as it was written.
+    /// The command's raw `id`, if a valid one was found, so that the reply can refer to it.
     pub id: Option<&'a str>,
 }
 
-/// Reads one command object.
+/// Parses a command object.
 pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
     let mut members = [("", ""); MAX_COMMAND_KEYS];
     let mut count = 0;
@@ -81,6 +82,7 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
         spec.args.iter().zip(&values).find_map(|(a, v)| (a.required && v.is_none()).then_some(a))
     {
         let keys: Vec<_> = spec.args.iter().map(|a| a.name).collect();
+        // The web client (`commands.js`) matches on the wording of this message.
         let message = format!("{} needs {}; it takes {}", spec.name, quote(arg.name), keys.join(", "));
         return Err(with_id(ProtocolError::bad_argument(message)));
     }
@@ -90,7 +92,7 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
     Ok(command)
 }
 
-/// A JSON string, or an array of strings, as a list.
+/// Parses a JSON string or an array of strings. Returns `None` for any other value.
 pub fn parse_string_list(raw: &str) -> Option<Vec<Cow<'_, str>>> {
     if let Some(single) = parse_string(raw) {
         return Some(vec![single]);
@@ -99,7 +101,7 @@ pub fn parse_string_list(raw: &str) -> Option<Vec<Cow<'_, str>>> {
     Some(list)
 }
 
-/// Tracks, byte by byte, which parts of a JSON text are strings.
+/// Tracks whether each byte of a JSON text is inside a string.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StringTracker {
     in_string: bool,
@@ -107,7 +109,7 @@ pub struct StringTracker {
 }
 
 impl StringTracker {
-    /// Whether the next byte belongs to a string, including its quotes.
+    /// Consumes the next byte and returns `true` if it is part of a string, including the quotes.
     pub fn advance(&mut self, byte: u8) -> bool {
         if !self.in_string {
             self.in_string = byte == b'"';
@@ -119,7 +121,7 @@ impl StringTracker {
     }
 }
 
-/// A valid JSON text without white space between its tokens.
+/// Removes the whitespace between the tokens of valid JSON.
 pub fn compact(raw: &str) -> Cow<'_, str> {
     let mut tracker = StringTracker::default();
     if !raw.bytes().any(|byte| !tracker.advance(byte) && is_space(byte)) {
@@ -134,8 +136,8 @@ fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\n' | b'\r' | b'\t')
 }
 
-/// Appends a valid JSON text without its own white space between tokens, but with `comma` after each comma and
-/// `colon` after each colon.
+/// Appends valid JSON without whitespace between tokens, writing `comma` and `colon` as the
+/// separators.
 fn push_reformatted(raw: &str, comma: &[u8], colon: &[u8], out: &mut Vec<u8>) {
     let mut tracker = StringTracker::default();
     for &byte in raw.as_bytes() {
@@ -149,7 +151,7 @@ fn push_reformatted(raw: &str, comma: &[u8], colon: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Appends a valid JSON text with one space after each comma and colon, as Python writes it.
+/// Appends valid JSON with a space after each comma and colon, like Python's `json.dumps`.
 pub fn push_spaced(raw: &str, out: &mut Vec<u8>) {
     push_reformatted(raw, b", ", b": ", out);
 }
@@ -160,7 +162,8 @@ pub fn push_payload(payload: Payload<'_>, out: &mut Vec<u8>) {
     match payload {
         Payload::Text(text) => push_json_string(text, out),
         Payload::Bytes(_) => push_json_string(&payload.to_str(), out),
-        // In valid JSON a raw line feed is white space between tokens. Only frames can contain one.
+        // In valid JSON, a raw line feed can only be whitespace between tokens. Only frames can
+        // carry one.
         Payload::Json(raw) if !raw.starts_with('"') && has_line_feed(raw) => {
             push_reformatted(raw, b",", b":", out);
         }
@@ -168,22 +171,22 @@ pub fn push_payload(payload: Payload<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends the object of a channel's message.
+/// Appends a `message` event.
 pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     push_before_payload(message, out);
     push_payload(message.payload, out);
     push_after_payload(message, out);
 }
 
-/// Appends the object of a message that has to be acknowledged.
+/// Appends a `message` event with the delivery id and attempt number of a job.
 pub fn push_job(message: &MessageRef<'_>, delivery: &str, attempt: u32, out: &mut Vec<u8>) {
     push_message(message, out);
-    // The brace at its end.
+    // Remove the closing brace.
     out.pop();
     out.extend_from_slice(format!(r#","delivery":"{delivery}","attempt":{attempt}}}"#).as_bytes());
 }
 
-/// The payload, if [`push_payload`] would write it unchanged.
+/// Returns the payload if [`push_payload`] would write it unchanged.
 pub fn verbatim(payload: Payload<'_>) -> Option<&str> {
     match payload {
         // A JSON string never contains a raw line feed.
@@ -196,12 +199,13 @@ fn has_line_feed(raw: &str) -> bool {
     memchr::memchr(b'\n', raw.as_bytes()).is_some()
 }
 
-/// Appends the parts before the payloads of consecutive messages to one buffer.
+/// Encodes the prefix (everything before the payload) of each message in a batch, into a single
+/// buffer.
 ///
-/// They differ only in `seq` and `id`, so most of them are copies of an earlier one.
+/// The prefixes differ only in `seq` and `id`, so most are copied from an earlier one and patched.
 pub(crate) struct BatchPrefixes<'a> {
     first: &'a MessageRef<'a>,
-    /// The part of the buffer that is copied, and the offset of the last digit of its `seq`.
+    /// The range of the prefix to copy, and the offset of the last digit of its `seq`.
     template: Option<(Range<usize>, usize)>,
 }
 
@@ -210,7 +214,8 @@ impl<'a> BatchPrefixes<'a> {
         BatchPrefixes { first, template: None }
     }
 
-    /// Appends that of the message `n` after the first. `n` must count up from 0.
+    /// Appends the prefix of the message at index `n`. Calls must use consecutive indices, starting
+    /// at 0.
     #[inline]
     pub(crate) fn push(&mut self, n: usize, out: &mut Vec<u8>) {
         let (start, seq) = (out.len(), self.first.seq + n as u64);
@@ -278,7 +283,7 @@ pub(crate) fn push_trailing_fields(via: Option<&str>, headers: Option<&str>, rep
     out.push(b'}');
 }
 
-/// Appends the object of a direct message.
+/// Appends a `direct` event.
 pub fn push_direct(direct: &DirectRef<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(br#"{"event":"direct","from":""#);
     out.extend_from_slice(direct.from.as_bytes());
@@ -291,7 +296,7 @@ pub fn push_direct(direct: &DirectRef<'_>, out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
-/// Appends the object of a request to a provider.
+/// Appends a `request` event.
 pub fn push_request(request_id: &str, service: &str, from: &str, payload: Payload<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(br#"{"event":"request","request_id":""#);
     out.extend_from_slice(request_id.as_bytes());
@@ -304,7 +309,7 @@ pub fn push_request(request_id: &str, service: &str, from: &str, payload: Payloa
     out.push(b'}');
 }
 
-/// Appends the object of a notice.
+/// Appends a `notice` event.
 pub fn push_notice(code: &str, message: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(br#"{"event":"notice","code":"#);
     push_json_string(code, out);
@@ -313,7 +318,8 @@ pub fn push_notice(code: &str, message: &str, out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
-/// Appends the object of an `access` notice. `key` is `channel` or `service`, and `name` is the one that was revoked.
+/// Appends an `access` notice. `key` is `channel` or `service`, and `name` identifies the revoked
+/// resource.
 pub fn push_revocation(key: &str, name: &str, message: &str, out: &mut Vec<u8>) {
     push_notice("access", message, out);
     out.pop();
@@ -324,7 +330,7 @@ pub fn push_revocation(key: &str, name: &str, message: &str, out: &mut Vec<u8>) 
     out.push(b'}');
 }
 
-/// Appends the object of a `closing` event.
+/// Appends a `closing` event.
 pub fn push_closing(error: &ProtocolError, retry_ms: u64, alternate_servers: &[String], out: &mut Vec<u8>) {
     out.extend_from_slice(br#"{"event":"closing","code":"#);
     push_json_string(error.code.as_str(), out);
@@ -358,7 +364,7 @@ pub fn push_published(id: &str, published: &PublishedRef<'_>, out: &mut Vec<u8>)
     out.extend_from_slice(b"}}");
 }
 
-/// Appends the reply to a request that a service answered.
+/// Appends a reply that carries a service's response.
 pub fn push_response(id: &str, response: Payload<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(br#"{"re":"#);
     out.extend_from_slice(id.as_bytes());
@@ -367,20 +373,20 @@ pub fn push_response(id: &str, response: Payload<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(b"}}");
 }
 
-/// Appends the reply to any other command that succeeded.
+/// Appends the reply to a successful command.
 pub fn push_ok(id: &str, reply: &Reply, out: &mut Vec<u8>) {
     out.extend_from_slice(br#"{"re":"#);
     out.extend_from_slice(id.as_bytes());
     out.extend_from_slice(br#","ok":"#);
     let at = out.len();
     serde_json::to_writer(&mut *out, reply).expect("replies hold no maps with odd keys");
-    // Payloads from other servers may have line feeds between their tokens. A client would read what follows as an
-    // event.
+    // Payloads from peers may contain line feeds between tokens, which a client would parse as the
+    // start of a new event.
     out[at..].iter_mut().filter(|byte| **byte == b'\n').for_each(|byte| *byte = b' ');
     out.push(b'}');
 }
 
-/// Appends the reply to a refused command. `re` is null if the command had no id.
+/// Appends an error reply. `re` is null if the command had no id.
 pub fn push_error(id: Option<&str>, error: &ProtocolError, out: &mut Vec<u8>) {
     out.extend_from_slice(br#"{"re":"#);
     out.extend_from_slice(id.unwrap_or("null").as_bytes());

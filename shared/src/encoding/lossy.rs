@@ -1,10 +1,12 @@
-//! Decodes text in an unknown character set, such as the output of a job. The CLI and the HTTP API use it so that an invalid
-//! byte never costs a notification. Names, credentials and paths are never decoded this way.
+//! Lossy decoding of text in an unknown character set, such as the output of a job.
+//!
+//! The CLI and the HTTP API use it so that an invalid byte does not cause a notification to be
+//! rejected. It must not be used for names, credentials or paths.
 
 use std::borrow::Cow;
 
-/// Decodes `bytes` as UTF-8, and each invalid byte as Latin-1. Bytes that are control characters there (0x80 to 0x9F) become
-/// U+FFFD.
+/// Decodes `bytes` as UTF-8, falling back to Latin-1 for invalid bytes. Invalid bytes in the C1
+/// control range (0x80 to 0x9F) become U+FFFD.
 pub fn decode(bytes: &[u8]) -> Cow<'_, str> {
     if let Ok(text) = simdutf8::basic::from_utf8(bytes) {
         return Cow::Borrowed(text);

@@ -1,5 +1,8 @@
-//! The three native encodings: detects which one a connection uses, splits its bytes into units (lines or frames),
-//! and writes replies and events in each. The server and the client library call it. It does no I/O.
+//! The three native encodings: text lines, JSON lines and length-prefixed frames.
+//!
+//! [`Decoder`] detects a connection's encoding and splits its input into *units*, each a line or a
+//! frame. [`Encoding`] parses a unit into a command, and encodes replies and events. This module
+//! performs no I/O.
 
 pub mod escape;
 mod head;
@@ -21,103 +24,104 @@ pub use json::ParseError;
 pub use payload::{Payload, PayloadBuf, PayloadKind};
 pub use utf8::Utf8Window;
 
-/// The encoding of a connection. The first byte decides it, for the whole connection.
+/// A native encoding. The first byte of a connection selects it for the connection's lifetime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Encoding {
-    /// One command per line, for people.
+    /// One human-readable command per line.
     Text = 0,
     /// One JSON object per line.
     Json = 1,
-    /// A big-endian length of four bytes, then that many bytes of JSON.
+    /// JSON objects, each prefixed with its length as a big-endian `u32`.
     Frame = 2,
 }
 
-/// A channel message, ready to be encoded.
+/// A borrowed channel message, for encoding.
 #[derive(Debug, Clone, Copy)]
 pub struct MessageRef<'a> {
-    /// The channel.
+    /// The channel that the message was published to.
     pub channel: &'a str,
     /// The publisher's name.
     pub from: &'a str,
-    /// The message's number in this channel, counted by its origin.
+    /// The message's sequence number within its channel and origin.
     pub seq: u64,
-    /// The message's id, if the receiver wants it.
+    /// The message's id, if the recipient requested ids.
     pub id: Option<MessageId>,
-    /// The id of the server run that accepted it.
+    /// The run ID of the server that accepted the message.
     pub origin: &'a str,
-    /// When, UTC with milliseconds.
+    /// When the server accepted the message (RFC 3339).
     pub at: &'a str,
-    /// The payload.
+    /// The message body.
     pub payload: Payload<'a>,
     /// The pattern that matched, for wildcard subscribers.
     pub via: Option<&'a str>,
-    /// Headers: a JSON object of strings, as it was written.
+    /// The headers, as a raw JSON object of strings.
     pub headers: Option<&'a str>,
     /// The channel to reply to.
     pub reply: Option<&'a str>,
 }
 
-/// A direct message, ready to be encoded.
+/// A borrowed direct message, for encoding.
 #[derive(Debug, Clone, Copy)]
 pub struct DirectRef<'a> {
     /// The sender's name.
     pub from: &'a str,
-    /// The id of the server run that accepted it.
+    /// The run ID of the server that accepted the message.
     pub origin: &'a str,
-    /// When, UTC with milliseconds.
+    /// When the server accepted the message (RFC 3339).
     pub at: &'a str,
-    /// The payload.
+    /// The message body.
     pub payload: Payload<'a>,
 }
 
-/// The reply to a publish, ready to be encoded.
+/// A borrowed reply to `publish`, for encoding.
 #[derive(Debug, Clone, Copy)]
 pub struct PublishedRef<'a> {
-    /// The id of the server run that accepted it.
+    /// The run ID of the server that accepted the message.
     pub origin: &'a str,
-    /// The message's number in its channel.
+    /// The message's sequence number within its channel and origin.
     pub seq: u64,
     /// The message's id.
     pub id: MessageId,
-    /// How many clients it was queued to.
+    /// The number of subscribers that the message was queued to.
     pub subscribers: u64,
 }
 
-/// Anything that the hub sends to a client.
+/// A reply or event to send to a client. Channel messages use [`Encoding::push_message`] instead.
 #[derive(Debug, Clone, Copy)]
 pub enum Outgoing<'a> {
     /// A direct message.
     Direct(DirectRef<'a>),
-    /// A request to a provider: id, service, caller, payload.
+    /// A request to a service provider: request id, service, caller and payload.
     Request(&'a str, &'a str, &'a str, Payload<'a>),
-    /// A message that its receiver has to acknowledge: the id of the delivery, and which attempt it is.
+    /// A job that must be acknowledged: message, delivery id and attempt number.
     Job(&'a MessageRef<'a>, &'a str, u32),
     /// A notice: code and text.
     Notice(&'a str, &'a str),
-    /// The notice that an admin has ended the subscription to a channel or a pattern.
+    /// A notice that the subscription to this channel or pattern was revoked.
     SubscriptionRevoked(&'a str),
-    /// The notice that the client has lost the right to offer this service.
+    /// A notice that the client may no longer provide this service.
     ServiceRevoked(&'a str),
-    /// The connection is about to close: the reason, when to reconnect (ms), and addresses of other servers.
+    /// The last event before closing: reason, reconnect delay in milliseconds, and addresses of
+    /// other servers.
     Closing(&'a ProtocolError, u64, &'a [String]),
     /// A heartbeat.
     Ping,
-    /// A command succeeded: its id and its result.
+    /// The reply to a successful command: command id and result.
     Ok(Option<&'a str>, &'a Reply),
-    /// A publish succeeded: its id, its channel, and the reply.
+    /// The reply to a successful publish: command id, channel and result.
     Published(Option<&'a str>, &'a str, PublishedRef<'a>),
-    /// A service replied: the id of the request's command, the service, and the reply.
+    /// A service's response: command id, service and payload.
     Response(Option<&'a str>, &'a str, Payload<'a>),
-    /// A command was refused: its id and why.
+    /// The reply to a rejected command: command id and error.
     Error(Option<&'a str>, &'a ProtocolError),
 }
 
 impl Encoding {
-    /// All three, in the order of their discriminants.
+    /// All encodings, in discriminant order.
     pub const ALL: [Encoding; 3] = [Encoding::Text, Encoding::Json, Encoding::Frame];
 
-    /// The encoding of a connection that starts with this byte.
+    /// Returns the encoding selected by a connection's first byte.
     pub fn from_first_byte(byte: u8) -> Encoding {
         match byte {
             b'{' => Encoding::Json,
@@ -126,7 +130,7 @@ impl Encoding {
         }
     }
 
-    /// `text`, `json` or `frame`.
+    /// Returns `text`, `json` or `frame`.
     pub fn as_str(self) -> &'static str {
         match self {
             Encoding::Text => "text",
@@ -135,7 +139,7 @@ impl Encoding {
         }
     }
 
-    /// The longest unit, in bytes.
+    /// Returns the maximum length of a line or frame, in bytes.
     fn max_unit_len(self, limits: &Limits) -> usize {
         match self {
             Encoding::Text => limits.max_line,
@@ -143,8 +147,8 @@ impl Encoding {
         }
     }
 
-    /// Appends something that the hub sends to a client. In JSON and frames, a reply to a command without an id is
-    /// not written.
+    /// Appends a reply or event. In JSON and frames, a successful reply to a command without an id
+    /// is omitted.
     #[inline]
     pub fn push(self, item: &Outgoing<'_>, out: &mut Vec<u8>) {
         match self {
@@ -166,7 +170,7 @@ impl Encoding {
         }
     }
 
-    /// Appends a channel message: the same as [`Encoding::push`], but faster.
+    /// Appends a channel message.
     #[inline]
     pub fn push_message(self, message: &MessageRef<'_>, out: &mut Vec<u8>) {
         match self {
@@ -175,7 +179,7 @@ impl Encoding {
         }
     }
 
-    /// Appends the JSON object that `write` appends, as a frame or else as a line.
+    /// Appends the JSON object produced by `write`, as a frame or as a line.
     #[inline]
     pub(crate) fn push_object(self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
         let at = out.len();
@@ -190,8 +194,10 @@ impl Encoding {
         }
     }
 
-    /// The payload as this encoding writes it, if that is a slice of the original payload. The caller can then
-    /// share these bytes and write the rest with [`Encoding::push_without_payload`].
+    /// Returns the encoded payload if it is a slice of the original.
+    ///
+    /// The caller can then share these bytes between recipients and encode the rest with
+    /// [`Encoding::push_without_payload`].
     pub fn verbatim<'a>(self, payload: Payload<'a>) -> Option<&'a str> {
         match self {
             Encoding::Text => text::verbatim(payload),
@@ -227,7 +233,7 @@ impl Encoding {
         at
     }
 
-    /// Parses one unit. `None` for a blank line.
+    /// Parses a line or frame into a command. Returns `None` for a blank line.
     #[inline]
     pub fn parse(self, unit: &[u8]) -> Option<Result<Command<'_>, ParseError<'_>>> {
         let Ok(text) = simdutf8::basic::from_utf8(unit) else {
@@ -242,14 +248,14 @@ impl Encoding {
     }
 }
 
-/// Fills in the length of the frame that starts at `at` and runs to the end of `out`. `missing` bytes will be
-/// inserted later.
+/// Fills in the length prefix of the frame that spans `out[at..]`, plus `deferred_len` bytes that
+/// will be inserted later.
 pub(crate) fn set_frame_length(out: &mut [u8], at: usize, deferred_len: usize) {
     let length = u32::try_from(out.len() - at - 4 + deferred_len).expect("nothing the hub says has 4 GiB");
     out[at..at + 4].copy_from_slice(&length.to_be_bytes());
 }
 
-/// Most lines are not blank, and their first byte shows it.
+/// Returns `true` if `text` is blank. Checks the first byte first, which settles it for most lines.
 #[inline]
 fn is_blank(text: &str) -> bool {
     text.as_bytes().first().is_none_or(u8::is_ascii_whitespace) && text.trim().is_empty()
@@ -280,7 +286,7 @@ fn service_revoked(service: &str) -> String {
     format!("you may no longer offer {service}")
 }
 
-/// Whether anything was appended.
+/// Appends `item` as a JSON object. Returns `false` if it is omitted.
 fn push_json(item: &Outgoing<'_>, out: &mut Vec<u8>) -> bool {
     match item {
         Outgoing::Direct(direct) => json::push_direct(direct, out),
@@ -302,34 +308,38 @@ fn push_json(item: &Outgoing<'_>, out: &mut Vec<u8>) -> bool {
     true
 }
 
-/// Finds the units in a connection's bytes. It stores no bytes: the caller passes all unread bytes each time, and
-/// drops those that were used.
+/// Splits a connection's input into lines or frames.
+///
+/// The decoder does not buffer. The caller passes all unconsumed input on each call, and discards
+/// the bytes of each decoded unit.
 #[derive(Debug, Default)]
 pub struct Decoder {
     encoding: Option<Encoding>,
-    /// How many of the first unread bytes are known to contain no line end.
+    /// The length of the input prefix already searched for a newline.
     scanned: usize,
 }
 
-/// What the decoder found at the start of the unread bytes.
+/// The result of [`Decoder::decode`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Decoded<'a> {
-    /// A whole unit, and how many bytes it used, including its line end or length.
+    /// A complete line or frame, and the number of bytes consumed, including the terminator or
+    /// length prefix.
     Unit(&'a [u8], usize),
-    /// The unit is not complete yet.
+    /// More input is needed.
     Incomplete,
-    /// The start of the next unit cannot be found any more. Send the refusal, then close.
+    /// An unrecoverable framing error. The caller must send it and close the connection.
     Fatal(ProtocolError),
 }
 
 impl Decoder {
-    /// The connection's encoding; `None` before its first byte.
+    /// Returns the connection's encoding, or `None` before its first byte.
     #[inline]
     pub fn encoding(&self) -> Option<Encoding> {
         self.encoding
     }
 
-    /// Looks at the unread bytes. After a [`Decoded::Unit`], call again with what follows it.
+    /// Decodes the next unit from `input`. After [`Decoded::Unit`], call again with the remaining
+    /// input.
     #[inline]
     pub fn decode<'a>(&mut self, input: &'a [u8], limits: &Limits) -> Decoded<'a> {
         let Some(&first) = input.first() else { return Decoded::Incomplete };
@@ -391,7 +401,7 @@ mod tests {
         Limits { max_line: 20, max_frame: 40, ..Limits::default() }
     }
 
-    /// Decodes bytes that arrive in pieces.
+    /// Decodes input that arrives in chunks.
     fn decode(chunks: &[&[u8]]) -> Vec<Result<Vec<u8>, Code>> {
         let (mut decoder, mut input, mut units) = (Decoder::default(), Vec::new(), Vec::new());
         for chunk in chunks {
@@ -429,7 +439,6 @@ mod tests {
     }
 
     proptest! {
-        /// The bytes around a payload, with the payload inserted, equal the whole message.
         #[test]
         fn spliced_payload_matches_full_encoding(
             text in "(\\PC|\n|\x1b){0,20}",
@@ -455,7 +464,6 @@ mod tests {
             prop_assert_eq!(Encoding::Text.verbatim(Payload::Json(r#""a b""#)), Some("a b"));
         }
 
-        /// The units do not depend on how the bytes are split.
         #[test]
         fn decoding_is_independent_of_chunking(
             bytes in prop_oneof![

@@ -13,11 +13,12 @@ pub enum Payload<'a> {
     Text(&'a str),
     /// One valid JSON value.
     Json(&'a str),
-    /// Any bytes. Encodings that carry only text write them in Base64, so their message has the header `encoding: base64`.
+    /// Arbitrary bytes. Text-only encodings write them as Base64, so the message carries the header
+    /// `encoding: base64`.
     Bytes(&'a [u8]),
 }
 
-/// The variant of a [`Payload`], to store beside its bytes.
+/// The variant of a [`Payload`], for storing alongside its bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PayloadKind {
@@ -55,7 +56,7 @@ impl<'a> Payload<'a> {
         }
     }
 
-    /// Returns its variant.
+    /// Returns the payload's variant.
     #[inline]
     pub fn kind(self) -> PayloadKind {
         match self {
@@ -80,12 +81,12 @@ impl<'a> Payload<'a> {
         self.as_bytes().len()
     }
 
-    /// Returns whether it has no bytes.
+    /// Returns `true` if the payload is empty.
     pub fn is_empty(self) -> bool {
         self.len() == 0
     }
 
-    /// Returns text and JSON as they were written, and bytes in Base64.
+    /// Returns text and JSON verbatim, and bytes as Base64.
     #[inline]
     pub fn to_str(self) -> Cow<'a, str> {
         match self {
@@ -94,7 +95,8 @@ impl<'a> Payload<'a> {
         }
     }
 
-    /// Like [`Payload::to_str`], but a JSON string becomes its content. For protocols that have no JSON.
+    /// Like [`Payload::to_str`], but unquotes a JSON string. Used for protocols without JSON
+    /// payloads.
     #[inline]
     pub fn to_text(self) -> Cow<'a, str> {
         match self {
@@ -103,21 +105,21 @@ impl<'a> Payload<'a> {
         }
     }
 
-    /// Returns it as a JSON value on one line, or `None` if it is invalid JSON.
+    /// Converts the payload to a single-line JSON value. Returns `None` if it is invalid JSON.
     pub fn to_json(self) -> Option<Box<RawValue>> {
         let mut json = Vec::new();
         json::push_payload(self, &mut json);
         RawValue::from_string(String::from_utf8(json).ok()?).ok()
     }
 
-    /// Copies it.
+    /// Copies the payload into an owned buffer.
     pub fn to_buf(self) -> PayloadBuf<'static> {
         PayloadBuf::from(self).into_owned()
     }
 }
 
 impl PayloadBuf<'_> {
-    /// Borrows it.
+    /// Borrows the contents as a [`Payload`].
     #[inline]
     pub fn get(&self) -> Payload<'_> {
         match self {
@@ -127,7 +129,7 @@ impl PayloadBuf<'_> {
         }
     }
 
-    /// Copies its content, unless it owns that.
+    /// Converts to an owned payload, copying the contents if they are borrowed.
     pub fn into_owned(self) -> PayloadBuf<'static> {
         match self {
             PayloadBuf::Text(text) => PayloadBuf::Text(text.into_owned().into()),

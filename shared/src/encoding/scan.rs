@@ -1,27 +1,28 @@
-//! A validating JSON scanner that copies nothing. It returns the keys and values of a command object as slices of
-//! the read buffer, and accepts exactly what every receiver can parse. A payload is checked once, here, and then
-//! copied to subscribers unchanged.
+//! A validating, zero-copy JSON scanner.
 //!
-//! For the sake of those receivers it is stricter than the grammar in two points: it refuses lone surrogates in
-//! `\u` escapes, and numbers that do not fit an IEEE double.
+//! The scanner yields the keys and values of an object as slices of the input. Payloads are
+//! validated once, here, and then forwarded to subscribers unchanged.
+//!
+//! So that every subscriber can parse them, the scanner is stricter than RFC 8259: it rejects lone
+//! surrogates in `\u` escapes and numbers that overflow an IEEE 754 double.
 
 use crate::limits::MAX_JSON_DEPTH;
 use crate::refusal::{Code, ProtocolError};
 use std::borrow::Cow;
 
-/// Why a text is not acceptable JSON.
+/// An error from scanning JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ScanError {
-    /// What was expected, and at which byte.
+    /// A syntax error: a description of the expected input, and the byte offset.
     Syntax(&'static str, usize),
     /// Nested deeper than [`MAX_JSON_DEPTH`].
     TooDeep,
-    /// The syntax is valid, but the number at this byte does not fit an IEEE double.
+    /// The number at this byte offset overflows an IEEE 754 double.
     NumberTooLarge(usize),
 }
 
 impl ScanError {
-    /// The refusal that the sender gets.
+    /// Converts to the error that is sent to the client.
     pub fn into_protocol_error(self) -> ProtocolError {
         match self {
             ScanError::TooDeep => {
@@ -42,22 +43,22 @@ impl ScanError {
     }
 }
 
-/// Walks over one JSON text.
+/// A single-pass scanner over a JSON text.
 pub struct Scanner<'a> {
     text: &'a str,
     pos: usize,
-    /// Where the first number is that does not fit a double.
+    /// The offset of the first number that overflows a double.
     first_overflow: Option<usize>,
 }
 
 impl<'a> Scanner<'a> {
-    /// Starts at the beginning of a text.
+    /// Creates a scanner positioned at the start of `text`.
     pub fn new(text: &'a str) -> Self {
         Scanner { text, pos: 0, first_overflow: None }
     }
 
-    /// Reads one object and passes each key (without quotes) and value (as written) to `member`. Anything but white
-    /// space around the object is an error.
+    /// Scans an object, calling `member` with each unquoted key and raw value. Only whitespace may
+    /// surround the object.
     pub fn object(
         mut self,
         mut member: impl FnMut(&'a str, &'a str) -> Result<(), ScanError>,
@@ -68,8 +69,8 @@ impl<'a> Scanner<'a> {
         self.end()
     }
 
-    /// Reads the first member of an object. Returns its key (without quotes), its value (as written), and the rest
-    /// of the text from the comma or closing brace on, unchecked.
+    /// Scans the first member of an object. Returns its unquoted key, its raw value, and the
+    /// unvalidated remainder, which starts with a comma or closing brace.
     pub fn first_member(mut self) -> Result<(&'a str, &'a str, &'a str), ScanError> {
         self.skip_whitespace();
         self.expect(b'{', "an object")?;
@@ -90,7 +91,7 @@ impl<'a> Scanner<'a> {
         self.end()
     }
 
-    /// Reads the rest of an object after its last key and colon: the value and the end.
+    /// Scans the value of an object's last member and the closing brace. Returns the raw value.
     pub fn last_member(mut self) -> Result<&'a str, ScanError> {
         self.skip_value(1)?;
         let value = &self.text[..self.pos];
@@ -135,8 +136,8 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Reads one member of an object, and the white space around it. Returns its key and value.
-    #[inline(always)] // part of parsing every command
+    /// Scans an object member and its surrounding whitespace. Returns the key and raw value.
+    #[inline(always)] // on the hot path of every command
     fn member(&mut self, depth: usize) -> Result<(&'a str, &'a str), ScanError> {
         self.skip_whitespace();
         self.expect(b'"', "a key in quotes")?;
@@ -207,7 +208,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Skips one value that is nested `depth` deep.
+    /// Skips a value at nesting level `depth`.
     fn skip_value(&mut self, depth: usize) -> Result<(), ScanError> {
         match self.peek() {
             Some(b'"') => {
@@ -273,7 +274,7 @@ impl<'a> Scanner<'a> {
             }
             self.digits()?;
         }
-        // Only numbers with an exponent or some 300 digits can exceed a double.
+        // Only a number with an exponent or more than 300 digits can overflow a double.
         if has_exponent || self.pos - start > 300 {
             let finite = self.text[start..self.pos].parse::<f64>().is_ok_and(f64::is_finite);
             if !finite {
@@ -339,10 +340,10 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// Length of a plain run after which [`long_plain_prefix_len`] takes over; a multiple of 32. A guess.
+/// The length after which [`long_plain_prefix_len`] is used. Must be a multiple of 32.
 const LONG_SPAN: usize = 256;
 
-/// How many bytes come before the next quote, backslash or control character.
+/// Returns the number of bytes before the first quote, backslash or control character.
 fn plain_prefix_len(bytes: &[u8]) -> usize {
     let mut len = 0;
     // No early exit within a chunk, so that the compiler can vectorize it.
@@ -367,10 +368,11 @@ fn plain_prefix_len(bytes: &[u8]) -> usize {
     len + bytes[len..].iter().take_while(|b| is_plain(b)).count()
 }
 
-/// The same for long runs, where it is faster. It may stop early at a control character.
+/// A variant of [`plain_prefix_len`] that is faster on long inputs. It may undercount if there is a
+/// control character.
 fn long_plain_prefix_len(bytes: &[u8]) -> usize {
     let mut len = 0;
-    // In blocks, so that the second pass finds the bytes in the cache.
+    // Work in blocks, so that the second pass hits the CPU cache.
     for block in bytes.chunks(4 << 10) {
         let length = memchr::memchr2(b'"', b'\\', block).unwrap_or(block.len());
         if block[..length].iter().fold(u8::MAX, |min, &b| min.min(b)) < 0x20 {
@@ -384,8 +386,8 @@ fn long_plain_prefix_len(bytes: &[u8]) -> usize {
     len
 }
 
-/// Sets the top bit of each of the eight bytes that ends a plain run. Only the lowest mark is exact, and only that
-/// one is used.
+/// Sets the high bit of each byte in `word` that is a quote, backslash or control character (SWAR).
+/// Only the lowest set bit is reliable.
 fn special_bytes(word: u64) -> u64 {
     const ONES: u64 = 0x0101_0101_0101_0101;
     const HIGH_BITS: u64 = 0x8080_8080_8080_8080;
@@ -397,7 +399,8 @@ fn special_bytes(word: u64) -> u64 {
     (equals(b'"') | equals(b'\\') | control) & HIGH_BITS
 }
 
-/// The text of a JSON string that the scanner has accepted; `None` for any other value.
+/// Unquotes and unescapes a JSON string that the scanner has validated. Returns `None` for any
+/// other value.
 pub fn parse_string(raw: &str) -> Option<Cow<'_, str>> {
     let inner = raw.strip_prefix('"')?.strip_suffix('"')?;
     if inner.contains('\\') {
@@ -459,7 +462,6 @@ mod tests {
     }
 
     proptest! {
-        /// For every length of the run and every position of its end.
         #[test]
         fn plain_prefix_ends_at_first_special_byte(at in 0usize..6000, after in 0usize..400, end in prop::sample::select(b"\"\\\n\0\x1fa\x7f\xff".to_vec())) {
             let mut bytes = vec![b'x'; at + 1 + after];
@@ -468,7 +470,6 @@ mod tests {
             prop_assert_eq!(plain_prefix_len(&bytes), if plain { bytes.len() } else { at });
         }
 
-        /// The scanner accepts a text exactly if serde_json does.
         #[test]
         fn agrees_with_serde_json(text in r#"[\[\]{}:,"\\ue0-9a-f.\-+ntrl\x01 ]{0,24}"#) {
             let expected = serde_json::from_str::<serde_json::Value>(&text).is_ok();

@@ -1,6 +1,8 @@
-//! Text lines, for people and simple scripts: parses command lines, and writes replies and events. Every reply ends
-//! with one line that starts with `ok` or `error`. The rows of a list come before it, indented by two spaces. Text
-//! from other clients is always escaped, and never starts a line: the start of a line tells what kind it is.
+//! The text encoding, for interactive use and simple scripts.
+//!
+//! Every reply ends with a line that starts with `ok` or `error`. List rows precede that line,
+//! indented by two spaces. The prefix of a line identifies its kind, so client-supplied text is
+//! always escaped and never starts a line.
 
 use super::escape::{is_printable_ascii, push_escaped};
 use super::{json, DirectRef, MessageRef, Payload};
@@ -13,7 +15,7 @@ use crate::reply::{AccessReply, ClientInfo, GroupInfo, CommandHelp, Reply};
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-/// Parses one command line, without its line end. The line must not be blank.
+/// Parses a non-blank command line, without its terminator.
 #[inline]
 pub fn parse(line: &str) -> Result<Command<'_>, ProtocolError> {
     let (spec, spelling, mut rest) = split_command(line);
@@ -27,7 +29,7 @@ pub fn parse(line: &str) -> Result<Command<'_>, ProtocolError> {
     for (n, arg) in spec.args.iter().enumerate() {
         let value = match arg.kind {
             ArgKind::JsonOnly => continue,
-            // It may also be between the words.
+            // Flags may also appear between positional arguments.
             ArgKind::Flag => {
                 rest = take_leading_flags(spec, rest, &mut values);
                 continue;
@@ -64,14 +66,16 @@ pub fn parse(line: &str) -> Result<Command<'_>, ProtocolError> {
     Ok(command)
 }
 
-/// Splits a line into its verb (if known), the verb's spelling without a leading slash, and the arguments. A two-word alias
-/// takes precedence: `list clients` is not `list` with a pattern.
+/// Splits a line into its command (if known), the command name as typed without a leading slash,
+/// and the arguments.
+///
+/// A two-word alias takes precedence: `list clients` is not `list` with a pattern.
 #[inline]
 pub fn split_command(line: &str) -> (Option<&'static CommandSpec>, &str, &str) {
     let (word, rest) = split_word(line);
     let word = word.strip_prefix('/').unwrap_or(word);
     let spec = CommandSpec::find(word);
-    // `list` is the only verb that also starts a two-word alias.
+    // `list` is the only command name that also starts a two-word alias.
     if spec.is_none_or(|spec| spec.op == Op::Channels) {
         let (second, after) = split_word(rest);
         if let Some(spec) = CommandSpec::find_two_word_alias(word, second) {
@@ -82,8 +86,8 @@ pub fn split_command(line: &str) -> (Option<&'static CommandSpec>, &str, &str) {
     (spec, word, rest)
 }
 
-/// The first word, and what follows the one space or tab after it. Further spaces are kept, because a payload may
-/// start with them.
+/// Splits off the first word and one following space or tab. Further whitespace is preserved,
+/// because it may belong to a payload.
 #[inline]
 fn split_word(text: &str) -> (&str, &str) {
     let bytes = text.as_bytes();
@@ -108,7 +112,7 @@ fn split_argument(text: &str) -> (&str, &str) {
     unquoted.unwrap_or((word, rest))
 }
 
-/// Splits a text into words, of which those in double quotes may contain spaces.
+/// Splits `text` into words. A word in double quotes may contain spaces.
 pub fn split_arguments(mut text: &str) -> impl Iterator<Item = &str> {
     std::iter::from_fn(move || {
         let word;
@@ -117,7 +121,7 @@ pub fn split_arguments(mut text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Returns a name as an argument of a text command: in double quotes if it contains a space.
+/// Wraps `name` in double quotes if it contains a space, for use as a command argument.
 #[inline]
 pub fn quoted(name: &str) -> Cow<'_, str> {
     if name.as_bytes().contains(&b' ') {
@@ -127,13 +131,14 @@ pub fn quoted(name: &str) -> Cow<'_, str> {
     }
 }
 
-/// Joins names with spaces, each as by [`quoted`].
+/// Joins names with spaces, applying [`quoted`] to each.
 pub fn quoted_list(names: &[impl AsRef<str>]) -> String {
     names.iter().map(|name| quoted(name.as_ref())).collect::<Vec<_>>().join(" ")
 }
 
-/// Takes the `name=VALUE` words off a line. If the last argument is the rest of the line, flags count only at the
-/// start; otherwise also at the end.
+/// Moves leading and trailing `name=VALUE` flags into `values` and returns the remaining text.
+///
+/// Trailing flags are not recognized if an argument consumes the rest of the line.
 fn take_flags<'a>(
     spec: &'static CommandSpec,
     mut rest: &'a str,
@@ -157,7 +162,7 @@ fn take_flags<'a>(
     }
 }
 
-/// Takes the `name=VALUE` words off the start.
+/// Moves leading `name=VALUE` flags into `values` and returns the remaining text.
 fn take_leading_flags<'a>(
     spec: &'static CommandSpec,
     mut rest: &'a str,
@@ -180,7 +185,8 @@ fn split_flag<'a>(spec: &'static CommandSpec, text: &'a str) -> Option<(usize, &
     Some((index, value, rest))
 }
 
-/// Appends a payload on one line: text as it is, JSON compact.
+/// Appends a payload, escaped to fit on one line. JSON strings are unquoted, and other JSON values
+/// are compacted.
 pub fn push_payload(payload: Payload<'_>, out: &mut Vec<u8>) {
     match payload {
         Payload::Text(text) => push_escaped(text, out),
@@ -192,7 +198,7 @@ pub fn push_payload(payload: Payload<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// The payload, if [`push_payload`] would write a slice of it.
+/// Returns the output of [`push_payload`] if it is a slice of the payload.
 pub fn verbatim(payload: Payload<'_>) -> Option<&str> {
     let rendered = match payload {
         Payload::Text(text) => Cow::Borrowed(text),
@@ -205,14 +211,14 @@ pub fn verbatim(payload: Payload<'_>) -> Option<&str> {
     }
 }
 
-/// Appends the line of a channel's message.
+/// Appends a channel message.
 pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     push_before_payload(message, out);
     push_payload(message.payload, out);
     out.push(b'\n');
 }
 
-/// Appends the line of a message that has to be acknowledged. It shows what to write after `ack`.
+/// Appends a job, including the delivery id to pass to `ack`.
 pub fn push_job(message: &MessageRef<'_>, delivery: &str, attempt: u32, out: &mut Vec<u8>) {
     let attempt = if attempt > 1 { format!(" attempt {attempt}") } else { String::new() };
     out.extend_from_slice(
@@ -233,7 +239,7 @@ pub(super) fn push_before_payload(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     push_title(message.headers, out);
 }
 
-/// Appends the title of a message and the address of its file, if it has them.
+/// Appends a message's title and attachment URL, if present.
 #[inline]
 pub fn push_title(headers: Option<&str>, out: &mut Vec<u8>) {
     if let Some(headers) = headers {
@@ -255,7 +261,7 @@ fn push_from_headers(headers: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends the line of a direct message.
+/// Appends a direct message.
 pub fn push_direct(direct: &DirectRef<'_>, out: &mut Vec<u8>) {
     out.push(b'<');
     out.extend_from_slice(direct.from.as_bytes());
@@ -264,8 +270,9 @@ pub fn push_direct(direct: &DirectRef<'_>, out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
-/// Appends the line of a request to a provider. It must not look like a direct message: the provider would answer
-/// what nobody has asked, under the number of another client's request.
+/// Appends a request to a service provider.
+///
+/// Its prefix differs from that of a direct message, so that clients cannot forge requests.
 pub fn push_request(request_id: &str, service: &str, from: &str, payload: Payload<'_>, out: &mut Vec<u8>) {
     let service = quoted(service);
     out.extend_from_slice(format!("request {request_id} {service} {from}: ").as_bytes());
@@ -273,7 +280,8 @@ pub fn push_request(request_id: &str, service: &str, from: &str, payload: Payloa
     out.push(b'\n');
 }
 
-/// Appends the line of a notice. A greeting may say "closing: ", which must not look like a `closing` event.
+/// Appends a notice. A notice that starts with `closing: ` gets an extra prefix, so that it cannot
+/// be mistaken for a `closing` event.
 pub fn push_notice(message: &str, out: &mut Vec<u8>) {
     let prefix: &[u8] = if message.starts_with("closing: ") { b"* notice: " } else { b"* " };
     out.extend_from_slice(prefix);
@@ -281,7 +289,7 @@ pub fn push_notice(message: &str, out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
-/// Appends the line of a `closing` event.
+/// Appends a `closing` event.
 pub fn push_closing(error: &ProtocolError, out: &mut Vec<u8>) {
     out.extend_from_slice(b"* closing: ");
     push_escaped(&error.to_string(), out);
@@ -297,7 +305,7 @@ pub fn push_published(channel: &str, subscribers: u64, out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
-/// Appends the reply to a request that a service answered.
+/// Appends a service's response.
 pub fn push_response(service: &str, response: Payload<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(b"ok ");
     out.extend_from_slice(service.as_bytes());
@@ -306,14 +314,14 @@ pub fn push_response(service: &str, response: Payload<'_>, out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
-/// Appends the reply to a refused command.
+/// Appends an error reply.
 pub fn push_error(error: &ProtocolError, out: &mut Vec<u8>) {
     out.extend_from_slice(b"error ");
     push_escaped(&error.to_string(), out);
     out.push(b'\n');
 }
 
-/// Appends the lines of a reply.
+/// Appends a successful reply: any rows, followed by the `ok` line.
 pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
     if let Reply::Request(response) = reply {
         return push_response(&response.service, Payload::Json(response.data.get()), out);
@@ -429,7 +437,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             }
             note_omissions(pluralize(list.sessions.len(), "session"), list.truncated, &[])
         }
-        Reply::Request(_) => String::new(), // written above
+        Reply::Request(_) => String::new(), // handled above
         Reply::Services(list) => {
             for service in &list.services {
                 let about = if service.about.is_empty() { String::new() } else { format!(" — {}", service.about) };
@@ -491,7 +499,8 @@ fn note_omissions(mut summary: String, truncated: bool, missing: &[String]) -> S
     summary
 }
 
-/// Breaks a text into lines of at most `width` characters, between words. A longer word gets a line of its own.
+/// Wraps `text` at word boundaries into lines of at most `width` characters. Longer words are not
+/// split.
 pub fn wrap_words(text: &str, width: usize) -> Vec<&str> {
     let mut lines = Vec::new();
     let (mut start, mut end, mut used) = (0, 0, 0);
@@ -508,6 +517,7 @@ pub fn wrap_words(text: &str, width: usize) -> Vec<&str> {
     lines
 }
 
+/// Writes the indented rows that precede an `ok` line.
 struct RowWriter<'a> {
     out: &'a mut Vec<u8>,
 }
@@ -540,8 +550,8 @@ impl RowWriter<'_> {
         self.out.push(b'\n');
     }
 
-    /// One verb in the list of commands: its usage, and next to it the description, within 80 columns. After a long
-    /// usage the description starts on the next line.
+    /// Writes a command's usage and description side by side, within 80 columns. If the usage is
+    /// too long, the description starts on the next line.
     fn help_row(&mut self, help: &CommandHelp) {
         const USAGE_WIDTH: usize = 26;
         const ABOUT_WIDTH: usize = 78 - USAGE_WIDTH - 1;

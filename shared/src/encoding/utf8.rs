@@ -1,13 +1,14 @@
-//! UTF-8 validation of many short units in one pass.
+//! Batched UTF-8 validation of many short slices of one buffer.
 
-/// How many bytes are validated ahead. Measured: a pass over 130 bytes costs as much as 600 more bytes in a longer one.
+/// The number of bytes to validate ahead. In benchmarks, a separate pass over 130 bytes cost as
+/// much as extending a pass by 600 bytes.
 const WINDOW: usize = 8 << 10;
 
-/// Converts consecutive parts of one buffer to text.
+/// Converts slices of a buffer to `str`, validating a window ahead to amortize the cost.
 #[derive(Debug, Default)]
 pub struct Utf8Window<'a> {
     buffer: &'a [u8],
-    /// The part of the buffer that was validated last.
+    /// The most recently validated window.
     valid: &'a str,
 }
 
@@ -17,7 +18,8 @@ impl<'a> Utf8Window<'a> {
         Utf8Window { buffer, valid: "" }
     }
 
-    /// Returns `part` as text, or `None` if it is not UTF-8. This is fastest for parts of the buffer in ascending order.
+    /// Returns `slice` as a `str`, or `None` if it is not UTF-8. Fastest when called with slices of
+    /// the buffer in ascending order.
     #[inline]
     pub fn text(&mut self, slice: &'a [u8]) -> Option<&'a str> {
         self.validated(slice).or_else(|| self.validate(slice))
@@ -36,7 +38,8 @@ impl<'a> Utf8Window<'a> {
             let end = (WINDOW - 3..=WINDOW).rfind(is_boundary).unwrap_or(WINDOW).min(rest.len());
             match simdutf8::basic::from_utf8(&rest[..end]) {
                 Ok(valid) => self.valid = valid,
-                // There are other bytes between the units, such as the lengths of frames.
+                // The buffer contains binary data, such as length prefixes, so stop validating
+                // ahead.
                 Err(_) => self.buffer = &[],
             }
         }
@@ -44,7 +47,8 @@ impl<'a> Utf8Window<'a> {
     }
 }
 
-/// Returns the offset of `part` in `whole`. It is out of bounds if `part` starts elsewhere.
+/// Returns the offset of `slice` in `buffer`. The result is out of bounds if `slice` starts outside
+/// `buffer`.
 #[inline]
 pub(super) fn offset(buffer: &[u8], slice: &[u8]) -> usize {
     (slice.as_ptr() as usize).wrapping_sub(buffer.as_ptr() as usize)

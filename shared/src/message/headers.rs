@@ -1,4 +1,4 @@
-//! The headers of a message. All code that validates, reads or changes them is here.
+//! Message headers.
 
 use crate::encoding::scan::{parse_string, Scanner};
 use crate::limits::MAX_HEADERS;
@@ -8,14 +8,16 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 
-/// The header of a payload that is not UTF-8. ntfy's apps know it too.
+/// The header that marks a binary payload, which text encodings carry as Base64. ntfy's apps also
+/// recognize it.
 pub const BASE64: (&str, &str) = ("encoding", "base64");
 
 const INVALID_HEADERS: &str = r#"headers must be an object of strings, such as {"k":"v"}"#;
 
-/// Names and their values, in the order in which they were published.
+/// The headers of a message, in the order in which they were published.
 ///
-/// They are held as a JSON object of strings, so that encoders copy them without parsing. A lookup is linear in their size.
+/// They are stored as a JSON object of strings, so that encoders can copy them without parsing.
+/// Lookups take linear time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[cfg_attr(
     feature = "schema",
@@ -28,10 +30,12 @@ const INVALID_HEADERS: &str = r#"headers must be an object of strings, such as {
 pub struct Headers<'a>(Option<Cow<'a, str>>);
 
 impl<'a> Headers<'a> {
-    /// Validates a JSON object.
+    /// Validates and wraps a JSON object of strings.
     ///
     /// # Errors
-    /// `bad-argument` if a value is not a string or a name is repeated, and `too-many` above [`MAX_HEADERS`].
+    ///
+    /// Returns `bad-argument` if a value is not a string or a name is repeated, and `too-many` if
+    /// there are more than [`MAX_HEADERS`] headers.
     pub fn parse(json: &'a str) -> Result<Headers<'a>, ProtocolError> {
         let (mut is_unique, mut names) = (true, Vec::new());
         let is_valid = scan_strings(json, |name| {
@@ -53,24 +57,24 @@ impl<'a> Headers<'a> {
         Ok(Headers(Some(json.into())))
     }
 
-    /// Wraps the [`Headers::as_json`] of a message that the hub has accepted, without validating it again.
+    /// Wraps JSON that has already been validated, such as the result of [`Headers::as_json`].
     #[inline]
     pub fn trusted(json: Option<impl Into<Cow<'a, str>>>) -> Headers<'a> {
         Headers(json.map(Into::into))
     }
 
-    /// Returns the JSON object, or `None` for a message without one.
+    /// Returns the JSON object, or `None` if the message has no headers.
     #[inline]
     pub fn as_json(&self) -> Option<&str> {
         self.0.as_deref()
     }
 
-    /// Returns whether there is no JSON object, not even an empty one.
+    /// Returns `true` if the headers are absent. An empty object counts as present.
     pub fn is_none(&self) -> bool {
         self.0.is_none()
     }
 
-    /// Returns the length of the JSON object.
+    /// Returns the length of the JSON object in bytes.
     pub fn bytes(&self) -> usize {
         self.as_json().map_or(0, str::len)
     }
@@ -82,25 +86,26 @@ impl<'a> Headers<'a> {
         parse_string(found?)
     }
 
-    /// Returns whether they include [`BASE64`].
+    /// Returns `true` if the [`BASE64`] header is present.
     #[inline]
     pub fn is_base64(&self) -> bool {
         self.as_json().is_some_and(|json| json.contains(BASE64.1))
             && self.get(BASE64.0).as_deref() == Some(BASE64.1)
     }
 
-    /// Calls `each` with the name and the value of every header.
+    /// Calls `visit` with the name and value of each header.
     pub fn for_each<'s>(&'s self, mut visit: impl FnMut(&str, Cow<'s, str>)) {
         self.scan(|name, value| visit(name, parse_string(value).unwrap_or_default()));
     }
 
-    /// Sets a header, and replaces its earlier value. Does not check [`MAX_HEADERS`], which limits only publishers.
+    /// Sets a header, replacing any previous value. Does not enforce [`MAX_HEADERS`], which applies
+    /// only to publishers.
     pub fn set(&mut self, name: &str, value: &str) {
         self.remove(name);
         self.append(name, value);
     }
 
-    /// Like [`Headers::set`] without a lookup, for a name that is known to be new.
+    /// Appends a header without checking for an existing one of the same name.
     pub fn append(&mut self, name: &str, value: &str) {
         let json = self.0.get_or_insert(Cow::Borrowed("{}")).to_mut();
         json.truncate(json.rfind(['"', '{']).map_or(0, |last| last + 1));
@@ -116,7 +121,7 @@ impl<'a> Headers<'a> {
         }
     }
 
-    /// Removes a header, and returns its value.
+    /// Removes a header and returns its value.
     pub fn remove(&mut self, name: &str) -> Option<String> {
         let (removed, mut rest) = (self.get(name)?.into_owned(), Headers::default());
         self.for_each(|key, value| {
@@ -128,12 +133,12 @@ impl<'a> Headers<'a> {
         Some(removed)
     }
 
-    /// Copies them, unless they are owned.
+    /// Converts to owned headers, copying them if they are borrowed.
     pub fn into_owned(self) -> Headers<'static> {
         Headers::trusted(self.0.map(Cow::into_owned))
     }
 
-    /// Calls `each` with every name, and its value as JSON. Stops at a syntax error.
+    /// Calls `visit` with each name and its raw JSON value. Stops at the first syntax error.
     #[inline]
     fn scan<'s>(&'s self, mut visit: impl FnMut(&str, &'s str)) {
         let Some(json) = self.as_json() else { return };
@@ -144,7 +149,8 @@ impl<'a> Headers<'a> {
     }
 }
 
-/// Returns whether `json` is an object of strings. Calls `each` with every name, without its quotes.
+/// Returns `true` if `json` is an object of strings. Calls `visit` with each raw name, without its
+/// quotes.
 #[inline]
 fn scan_strings<'a>(json: &'a str, mut visit: impl FnMut(&'a str)) -> bool {
     let mut has_only_strings = true;
@@ -156,7 +162,7 @@ fn scan_strings<'a>(json: &'a str, mut visit: impl FnMut(&'a str)) -> bool {
     object.is_ok() && has_only_strings
 }
 
-/// Resolves the escapes in a name that is given without its quotes.
+/// Unescapes a JSON key given without its quotes.
 fn unescape(name: &str) -> Cow<'_, str> {
     let resolved = name.contains('\\').then(|| serde_json::from_str(&format!("\"{name}\"")).ok());
     resolved.flatten().map_or(name.into(), Cow::Owned)
@@ -164,7 +170,7 @@ fn unescape(name: &str) -> Cow<'_, str> {
 
 impl Serialize for Headers<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // Not the JSON as it is: it may contain line breaks.
+        // Re-encode the entries, because the raw JSON may contain line breaks.
         let mut entries = Vec::new();
         self.for_each(|name, value| entries.push((name.to_owned(), value)));
         serializer.collect_map(entries)
@@ -172,8 +178,9 @@ impl Serialize for Headers<'_> {
 }
 
 impl<'de> Deserialize<'de> for Headers<'_> {
-    /// Accepts any object of strings, because stored messages must stay readable. The hub adds headers to dead letters, and earlier
-    /// versions accepted two spellings of one name.
+    /// Accepts any object of strings, so that stored messages remain readable: the hub adds headers
+    /// to dead letters, and earlier versions accepted duplicate names that were escaped
+    /// differently.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Some(json) = Option::<Box<RawValue>>::deserialize(deserializer)? else {
             return Ok(Headers(None));

@@ -1,5 +1,7 @@
-//! What a publisher sends: a payload, headers and a reply channel. [`Message`] can own them, and is what the server stores
-//! and queues. [`Item`] only borrows them, for the fan-out and the history.
+//! Messages as sent by publishers: a payload, headers and a reply channel.
+//!
+//! [`Message`] can own its contents and is used for storage and queues. [`Item`] borrows them, for
+//! fan-out and history.
 
 pub(crate) mod encode;
 pub mod headers;
@@ -12,37 +14,42 @@ use base64::prelude::{Engine, BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-/// The `seq` of a transient message: one that only live subscribers get, and that is never stored. It is not counted, so the other
-/// messages of its channel have no gap.
+/// The `seq` of a transient message, which is delivered only to live subscribers and never stored.
+/// It does not consume a sequence number, so it leaves no gap in its channel.
 pub const TRANSIENT_SEQ: u64 = 0;
 
-/// A message, without what the hub adds when it accepts one. `Message<'static>` borrows nothing.
+/// A message without the metadata that the hub assigns on acceptance. `Message<'static>` owns its
+/// contents.
 ///
-/// It serializes with its payload as [text](Payload::to_text), which is how MQTT's wills are stored.
+/// Serialization writes the payload as [text](Payload::to_text). MQTT wills are stored in this
+/// form.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(from = "Serialized", into = "Serialized")]
 pub struct Message<'a> {
-    /// The payload.
+    /// The message body.
     pub payload: PayloadBuf<'a>,
-    /// The headers.
+    /// The headers set by the publisher.
     pub headers: Headers<'a>,
     /// The channel to reply to.
     pub reply: Option<Cow<'a, str>>,
 }
 
-/// A borrowed [`Message`].
+/// A borrowed [`Message`], used as an element of a batch.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Item<'a> {
-    /// The payload.
+    /// The message body.
     pub payload: Payload<'a>,
-    /// See [`Headers::as_json`].
+    /// The headers as a JSON object; see [`Headers::as_json`].
     pub headers: Option<&'a str>,
     /// The channel to reply to.
     pub reply: Option<Cow<'a, str>>,
 }
 
 impl<'a> Message<'a> {
-    /// Creates a message whose payload is text if it is UTF-8, unless it has the header [`BASE64`]. Otherwise adds that header.
+    /// Creates a message from raw bytes.
+    ///
+    /// The payload is binary if `headers` contains [`BASE64`] or `bytes` is not UTF-8, in which
+    /// case that header is added. Otherwise it is text.
     #[inline]
     pub fn from_bytes(bytes: &'a [u8], mut headers: Headers<'a>, reply: Option<Cow<'a, str>>) -> Message<'a> {
         let kind = if headers.is_base64() { PayloadKind::Bytes } else { PayloadKind::Text };
@@ -58,19 +65,19 @@ impl<'a> Message<'a> {
         unpack(self.payload.get(), self.headers.as_json().filter(|_| self.headers.is_base64()), |_, _| {})
     }
 
-    /// Returns the size of its payload, headers and reply channel together.
+    /// Returns the combined size of the payload, headers and reply channel in bytes.
     pub fn bytes(&self) -> usize {
         self.payload.get().len() + self.headers.bytes() + self.reply.as_deref().map_or(0, str::len)
     }
 
-    /// Borrows it.
+    /// Borrows the message as an [`Item`].
     #[inline]
     pub fn item(&self) -> Item<'_> {
         let reply = self.reply.as_deref().map(Cow::Borrowed);
         Item { payload: self.payload.get(), headers: self.headers.as_json(), reply }
     }
 
-    /// Copies whatever it borrows.
+    /// Converts to an owned message, copying any borrowed data.
     pub fn into_owned(self) -> Message<'static> {
         let reply = self.reply.map(|reply| reply.into_owned().into());
         Message { payload: self.payload.into_owned(), headers: self.headers.into_owned(), reply }
@@ -78,7 +85,7 @@ impl<'a> Message<'a> {
 }
 
 impl<'a> Item<'a> {
-    /// Returns it as the message that comes `n` after `first` in the same run.
+    /// Returns this item as the message at index `n` of the batch that starts with `first`.
     #[inline]
     pub fn in_batch(&'a self, first: &MessageRef<'a>, n: usize) -> MessageRef<'a> {
         MessageRef {
@@ -91,20 +98,22 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Creates one without headers.
+    /// Creates an item without headers or a reply channel.
     #[inline]
     pub fn new(payload: Payload<'a>) -> Item<'a> {
         Item { payload, headers: None, reply: None }
     }
 
-    /// Copies it.
+    /// Copies the item into an owned [`Message`].
     pub fn to_message(&self) -> Message<'static> {
         let (payload, headers) = (self.payload.into(), Headers::trusted(self.headers));
         Message { payload, headers, reply: self.reply.clone() }.into_owned()
     }
 }
 
-/// Returns the bytes that were published, and decodes them if they came as Base64 text. Calls `each` for the other headers.
+/// Returns the raw payload, decoding it if it was published as Base64 text.
+///
+/// Calls `visit` for each header except [`BASE64`], which is passed on only if decoding fails.
 #[inline]
 pub fn unpack<'a>(
     payload: Payload<'a>,

@@ -1,8 +1,9 @@
-//! The spelling of the tokens of a channel name.
+//! Canonical encoding of the tokens in a channel name.
 //!
-//! A token can stand for any text, such as a level of an MQTT topic. Most characters stand for themselves. Those that are
-//! syntax in a protocol, or that a reader cannot see, are percent-encoded. [`encode`] is injective, and only its output is
-//! valid. So every channel has exactly one name, and names can be compared byte by byte.
+//! A token can represent any text, such as a level of an MQTT topic. Characters that are invisible
+//! or have a syntactic meaning in some protocol are percent-encoded, and all others are literal.
+//! [`encode`] is injective and only its output is valid, so every channel has exactly one name and
+//! names can be compared bytewise.
 
 use crate::encoding::escape::needs_escape;
 use percent_encoding::{percent_decode_str, percent_encode_byte};
@@ -10,10 +11,10 @@ use std::borrow::Cow;
 use unicode_normalization::char::canonical_combining_class;
 use unicode_normalization::{is_nfc, is_nfc_quick, IsNormalized};
 
-/// The token that stands for the empty text.
+/// The token that represents the empty string.
 pub const EMPTY: &str = "%";
 
-/// Returns whether a byte is an ASCII character that stands for itself anywhere in a token.
+/// Returns `true` if `byte` is an ASCII character that never needs escaping in a token.
 #[inline]
 pub const fn is_plain(byte: u8) -> bool {
     byte.is_ascii_alphanumeric()
@@ -23,7 +24,8 @@ pub const fn is_plain(byte: u8) -> bool {
         )
 }
 
-/// Appends the token for `text`. In the first token of a name, a leading `$` is encoded: it marks the hub's own channels.
+/// Appends the canonical token for `text`. If `is_first`, a leading `$` is escaped, because it
+/// would mark a system channel.
 pub fn encode(text: &str, is_first: bool, out: &mut String) {
     if text.is_empty() {
         return out.push_str(EMPTY);
@@ -33,7 +35,7 @@ pub fn encode(text: &str, is_first: bool, out: &mut String) {
     }
 
     let is_normalized = is_nfc(text);
-    // The previous character, if it stands for itself.
+    // The previous character, unless it was escaped.
     let mut previous = None;
     for (at, ch) in text.char_indices() {
         let (before, after) = (&text[..at], &text[at + ch.len_utf8()..]);
@@ -57,7 +59,7 @@ pub fn encode(text: &str, is_first: bool, out: &mut String) {
     }
 }
 
-/// Returns the text that a token stands for, or `None` if its escapes are not UTF-8.
+/// Decodes a token. Returns `None` if the result is not UTF-8.
 pub fn decode(token: &str) -> Option<Cow<'_, str>> {
     if token == EMPTY {
         return Some(Cow::Borrowed(""));
@@ -65,7 +67,7 @@ pub fn decode(token: &str) -> Option<Cow<'_, str>> {
     percent_decode_str(token).decode_utf8().ok()
 }
 
-/// Appends a character in percent-encoding, with upper-case digits.
+/// Appends the percent-encoding of `ch`, with upper-case digits.
 pub fn push_escaped(ch: char, out: &mut String) {
     out.extend(ch.encode_utf8(&mut [0; 4]).bytes().map(percent_encode_byte));
 }
@@ -100,7 +102,8 @@ fn is_valid_joiner(previous: char, ch: char) -> bool {
     }
 }
 
-/// Returns whether Normalization Form C (UAX #15) leaves a character alone, whatever precedes it.
+/// Returns whether Normalization Form C (UAX #15) leaves `ch` unchanged regardless of the preceding
+/// character.
 fn is_stable_under_nfc(ch: char) -> bool {
     canonical_combining_class(ch) == 0 && is_nfc_quick(std::iter::once(ch)) == IsNormalized::Yes
 }

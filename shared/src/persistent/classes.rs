@@ -1,25 +1,26 @@
-//! Maps the class names of the old Python clients to request names and back. It only compares text: no class is
-//! ever looked up or loaded, and anything but the class of a request is refused.
+//! Mapping between request names and the class names used by legacy Python clients.
+//!
+//! The mapping is purely textual: no class is ever loaded, and only request classes are accepted.
 
 use super::MAX_TYPE_NAME_BYTES;
 
-/// Words that class names write in capitals.
+/// Words that are upper case in class names.
 const ACRONYMS: &[&str] = &["uuid"];
 
-/// The modules of the old clients' requests, up to `requests`.
+/// The module path of the legacy clients' request classes, up to `requests`.
 pub const MODULES: &str = "pc_protocol.m";
 
-/// The class of a request, `M.[m|p]requests.XRequest`, split into its parts.
+/// A parsed request class name of the form `M.[m|p]requests.XRequest`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RequestClass<'a> {
-    /// Everything before `requests`, the letter included: `pc_protocol.m`.
+    /// Everything before `requests`, such as `pc_protocol.m`.
     pub modules: &'a str,
-    /// The `X`.
+    /// The class name without the `Request` suffix.
     pub stem: &'a str,
 }
 
 impl<'a> RequestClass<'a> {
-    /// Splits a class name; `None` if it is not the class of a request.
+    /// Parses a class name. Returns `None` if it is not a request class.
     pub fn parse(class: &'a str) -> Option<Self> {
         if class.len() > MAX_TYPE_NAME_BYTES || !class.split('.').all(is_identifier) {
             return None;
@@ -30,42 +31,43 @@ impl<'a> RequestClass<'a> {
         Some(RequestClass { modules, stem })
     }
 
-    /// The name of the request without `-req`: `BigThing` gives `big-thing`, `UUID` gives `uuid`.
+    /// Returns the request name without `-req`: `big-thing` for `BigThing`, `uuid` for `UUID`.
     pub fn name(&self) -> String {
         stem_to_name(self.stem)
     }
 
-    /// The class of the answer.
+    /// Returns the name of the corresponding response class.
     pub fn response_class(&self) -> String {
         response_class(self.modules, self.stem)
     }
 }
 
-/// Whether a text may come before `requests`: modules, and perhaps a letter.
+/// Returns `true` if `modules` may precede `requests`: a module path, optionally followed by `m` or
+/// `p`.
 pub fn is_module_prefix(modules: &str) -> bool {
     let (before, letter) = modules.rsplit_once('.').unwrap_or(("", modules));
     let modules_are_valid = !modules.contains('.') || before.split('.').all(is_identifier);
     matches!(letter, "" | "m" | "p") && modules_are_valid
 }
 
-/// The class of a request.
+/// Returns the full name of a request class.
 pub fn request_class(modules: &str, stem: &str) -> String {
     format!("{modules}requests.{stem}Request")
 }
 
-/// The class of an answer.
+/// Returns the full name of a response class.
 pub fn response_class(modules: &str, stem: &str) -> String {
     format!("{modules}responses.{stem}Response")
 }
 
-/// The class of the data in a message of the given class.
+/// Returns the name of the data class nested in a request or response class.
 pub fn data_class(class: &str) -> String {
     let name = class.rsplit('.').next().unwrap_or(class);
     let stem = name.strip_suffix("Request").or_else(|| name.strip_suffix("Response")).unwrap_or(name);
     format!("{class}.{stem}Data")
 }
 
-/// The request name for a stem. A new word starts where the case changes; an acronym is one word.
+/// Converts a CamelCase stem to a kebab-case request name. An acronym counts as one word.
 fn stem_to_name(stem: &str) -> String {
     let bytes = stem.as_bytes();
     let mut name = String::with_capacity(stem.len() + 8);
@@ -86,7 +88,8 @@ fn stem_to_name(stem: &str) -> String {
     name
 }
 
-/// The stem for a request name; `None` if there is none (`a-b` would give `AB`, which means `ab`).
+/// Converts a request name to a stem. Returns `None` if the conversion is not reversible: `a-b`
+/// would become `AB`, which maps to `ab`.
 pub fn name_to_stem(name: &str) -> Option<String> {
     let stem = |acronyms: &[&str]| {
         let mut stem = String::with_capacity(name.len());
@@ -104,7 +107,7 @@ pub fn name_to_stem(name: &str) -> Option<String> {
     stem(ACRONYMS).or_else(|| stem(&[]))
 }
 
-/// Whether Python would accept it as an identifier, in ASCII.
+/// Returns `true` if `word` is an ASCII Python identifier.
 fn is_identifier(word: &str) -> bool {
     let is_valid_start = |b: &u8| b.is_ascii_alphabetic() || *b == b'_';
     word.as_bytes().first().is_some_and(is_valid_start)
@@ -181,7 +184,6 @@ mod tests {
     }
 
     proptest! {
-        /// A name of whole words survives the way to a class and back.
         #[test]
         fn names_round_trip(words in prop::collection::vec("[a-z][a-z0-9]{1,7}|uuid", 1..5)) {
             let name = words.join("-");
@@ -192,7 +194,6 @@ mod tests {
             prop_assert_eq!(parsed.response_class(), response_class(MODULES, &stem));
         }
 
-        /// A stem survives the way to a name and back.
         #[test]
         fn stems_round_trip(stem in "[A-Z][A-Za-z0-9_]{0,20}") {
             let name = stem_to_name(&stem);
@@ -201,7 +202,7 @@ mod tests {
             }
         }
 
-        /// A class that parses is made of its parts, unchanged.
+        /// Parsing never panics, and an accepted class name can be rebuilt from its parts.
         #[test]
         fn arbitrary_classes_parse_safely(class in r#"[a-zR.m"\\\x00ü_]{0,12}(\.[mpx]?requests)?\.?[A-Za-z"ß]{0,8}(Request)?"#) {
             if let Some(parsed) = RequestClass::parse(&class) {

@@ -1,8 +1,8 @@
-//! The persistent protocol, which older clients speak in frames on the client port:
-//! `{"name":"open-req","data":null}`, or the form of jsonpickle, with a class in place of the name. The server and
-//! the client library parse and write its messages here, and decide themselves what to do with them.
+//! The codec of the legacy persistent protocol.
 //!
-//! Class names are text to be mapped ([`classes`]), never code to be loaded.
+//! Its clients send frames on the client port, either as plain JSON such as
+//! `{"name":"open-req","data":null}` or in jsonpickle format, with a class in place of the name.
+//! Class names are only mapped as text (see [`classes`]), never loaded.
 
 pub mod classes;
 mod read;
@@ -13,17 +13,17 @@ pub use write::{push_response, push_error, push_request, ERROR, ERROR_CLASS};
 
 use crate::refusal::Code;
 
-/// The form of all messages on a connection.
+/// The message format of a connection, determined by its first frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Dialect {
-    /// Messages have a `name`.
+    /// Messages are identified by `name`.
     Plain,
-    /// Messages have a `py/object`, a class of the old Python clients.
+    /// Messages are identified by `py/object`, a Python class name.
     Pickle,
 }
 
 impl Dialect {
-    /// The key that identifies a message.
+    /// Returns the key that holds a message's type name.
     pub const fn key(self) -> &'static str {
         match self {
             Dialect::Plain => "name",
@@ -31,29 +31,29 @@ impl Dialect {
         }
     }
 
-    /// The form of a connection that starts with this frame; `None` if it is not a message of this protocol.
+    /// Detects the dialect from a connection's first frame. Returns `None` if the frame belongs to
+    /// another protocol.
     pub fn detect(frame: &[u8]) -> Option<Dialect> {
         read::detect_dialect(simdutf8::basic::from_utf8(frame).ok()?)
     }
 }
 
-/// Opens a connection.
+/// The request that opens a connection.
 pub const OPEN: &str = "open";
-/// Keeps an idle connection open.
+/// The keep-alive request.
 pub const PING: &str = "ping";
-/// Closes a connection.
+/// The request that closes a connection.
 pub const CLOSE: &str = "close";
-/// Stops the server.
+/// The request that stops the server.
 pub const SHUTDOWN: &str = "shutdown";
 
-/// Requests that the protocol handles itself. A service with one of these names cannot be called.
+/// The requests handled by the protocol itself. They shadow services of the same name.
 pub const RESERVED_NAMES: [&str; 4] = [OPEN, PING, CLOSE, SHUTDOWN];
 
-/// Bytes of a message's name or class. A guess: the longest name of a service, and as much again for modules; over
-/// it: error 400.
+/// The maximum length of a message's name or class. Longer ones are rejected with error 400.
 pub const MAX_TYPE_NAME_BYTES: usize = 400;
 
-/// The error number for a code. The numbers are HTTP's.
+/// Maps an error code to the protocol's numeric status, which follows HTTP.
 pub const fn status_code(code: Code) -> u16 {
     match code {
         Code::BadCommand

@@ -1,5 +1,4 @@
-//! Parses messages of the persistent protocol: their kind, their data, and the request that they make. A frame is
-//! scanned once, and its data is not copied.
+//! Zero-copy parsing of persistent protocol messages.
 
 use super::classes::RequestClass;
 use super::{Dialect, CLOSE, ERROR, ERROR_CLASS, MAX_TYPE_NAME_BYTES, OPEN};
@@ -10,18 +9,18 @@ use crate::refusal::{Code, ProtocolError};
 use serde::Deserialize;
 use std::borrow::Cow;
 
-/// One message: a request or a response.
+/// A request or response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message<'a> {
-    /// Whether it has a name or a class.
+    /// The format that the message was sent in.
     pub dialect: Dialect,
-    /// The name, or the class.
+    /// The `name` in the plain dialect, or the class in the jsonpickle dialect.
     pub type_name: Cow<'a, str>,
-    /// The payload, as it was written; `null` if there is none.
+    /// The raw JSON payload, or `null` if absent.
     pub data: &'a str,
 }
 
-/// The members that matter, as they were written.
+/// The raw values of the relevant members of a message object.
 #[derive(Default)]
 struct Members<'a> {
     op: Option<&'a str>,
@@ -34,7 +33,7 @@ struct Members<'a> {
 }
 
 impl<'a> Members<'a> {
-    /// The members up to the end or the first error, and that error.
+    /// Scans `text`, returning the members found before any error, and the result of the scan.
     fn scan(text: &'a str) -> (Self, Result<(), ScanError>) {
         let mut members = Members::default();
         let scanned = Scanner::new(text).object(|key, value| {
@@ -63,13 +62,13 @@ impl<'a> Members<'a> {
     }
 }
 
-/// The form of a first frame, even if there is an error after its name.
+/// Detects the dialect of a first frame, tolerating syntax errors after the identifying key.
 pub(super) fn detect_dialect(text: &str) -> Option<Dialect> {
     Members::scan(text).0.dialect()
 }
 
 impl<'a> Message<'a> {
-    /// Parses a message of a connection that uses this form.
+    /// Parses a message. Fails if it is malformed or uses a different dialect.
     pub fn parse(text: &'a str, dialect: Dialect) -> Result<Self, ProtocolError> {
         let (members, scanned) = Members::scan(text);
         scanned.map_err(ScanError::into_protocol_error)?;
@@ -106,8 +105,9 @@ impl<'a> Message<'a> {
         Ok(Message { dialect, type_name, data })
     }
 
-    /// Fast path for responses in the form that this module writes. It leaves checking the data to the reader.
-    /// `None` for any other form: use [`Message::parse`].
+    /// Parses a response in the exact layout that this crate emits, without validating its data.
+    ///
+    /// Returns `None` for any other layout; fall back to [`Message::parse`].
     pub fn parse_canonical(text: &'a str, dialect: Dialect) -> Option<Self> {
         let (key, type_name, rest) = Scanner::new(text).first_member().ok()?;
         let data = rest.strip_prefix(',')?.trim_ascii_start().strip_prefix("\"data\"")?;
@@ -116,7 +116,8 @@ impl<'a> Message<'a> {
         Some(Message { dialect, type_name, data: data.trim_ascii() })
     }
 
-    /// The name of the request: `ping`, `uuid`. `None` if the title is no request's name or class.
+    /// Returns the request name, such as `ping` or `uuid`, or `None` if the message is not a
+    /// request.
     pub fn request_name(&self) -> Option<Cow<'_, str>> {
         match self.dialect {
             Dialect::Plain if self.type_name == OPEN => Some(Cow::Borrowed(OPEN)),
@@ -125,7 +126,8 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// The title of its response; `None` as with [`Message::request_name`].
+    /// Returns the name or class of the matching response, or `None` if the message is not a
+    /// request.
     pub fn response_type_name(&self) -> Option<String> {
         match self.dialect {
             Dialect::Plain => self.request_name().map(|name| format!("{name}-res")),
@@ -133,7 +135,7 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// Whether it closes the connection, requested or not.
+    /// Returns `true` for a close response, whether or not the client requested it.
     pub fn is_close(&self) -> bool {
         match self.dialect {
             Dialect::Plain => self.type_name.strip_suffix("-res") == Some(CLOSE),
@@ -141,7 +143,7 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// The number and description of an error; `None` if it is not an error.
+    /// Returns the status code and description of an error response, or `None` for other messages.
     pub fn error(&self) -> Option<(u16, String)> {
         #[derive(Deserialize)]
         struct ErrorData {
@@ -161,7 +163,7 @@ impl<'a> Message<'a> {
         Some(data.map_or_else(|| (0, self.data.to_owned()), |data| (data.code, data.description)))
     }
 
-    /// The payload, without the member that names its class.
+    /// Returns the payload without its `py/object` member.
     pub fn payload(&self) -> Cow<'a, str> {
         match self.dialect {
             Dialect::Plain => Cow::Borrowed(self.data),
@@ -170,12 +172,13 @@ impl<'a> Message<'a> {
     }
 }
 
-/// Whether jsonpickle would take this value from elsewhere: a reference, or an object that it constructs.
+/// Returns `true` if jsonpickle would resolve the value as a reference or construct an object from
+/// it.
 fn is_indirect(raw: &str) -> bool {
     const KEYS: [&str; 3] = ["py/id", "py/state", "py/reduce"];
     let mut found = false;
     if memchr::memmem::find(raw.as_bytes(), b"\"py/").is_some() {
-        // Only objects have such keys.
+        // A scan error means that the value is not an object, and so has no keys.
         let _ = Scanner::new(raw).object(|key, _| {
             found |= KEYS.contains(&key);
             Ok(())
@@ -184,7 +187,7 @@ fn is_indirect(raw: &str) -> bool {
     found
 }
 
-/// A JSON value without its own `py/object` member. Nested ones are data and stay. The rest is unchanged.
+/// Removes the top-level `py/object` member from a JSON value. Nested objects are left unchanged.
 pub(super) fn without_class(raw: &str) -> Cow<'_, str> {
     const KEY: &str = "py/object";
     if memchr::memmem::find(raw.as_bytes(), b"\"py/object\"").is_none() {
@@ -235,7 +238,7 @@ mod tests {
         }
         let state = r#"{"py/object": "a.XRequest", "py/state": {"data": {"title": "x"}}}"#;
         assert_eq!(pickle(state), Err(Code::BadArgument));
-        // References within the data are plain data.
+        // Nested references are treated as plain data.
         let inner = r#"{"py/object": "a.XRequest", "data": {"title": {"py/id": 1}}}"#;
         assert!(pickle(inner).is_ok());
         assert!(plain(r#"{"name": "x-req", "data": {"py/id": 1}}"#).is_ok());
@@ -329,7 +332,6 @@ mod tests {
     }
 
     proptest! {
-        /// Any input gives a message or a refusal.
         #[test]
         fn arbitrary_input_never_panics(text in r#"\{?("(name|py/object|data|op)":("[a-z.\\u]{0,9}"|null|\{("py/object":)?|[0-9]),?){0,4}\}?"#) {
             for dialect in [Dialect::Plain, Dialect::Pickle] {
@@ -342,7 +344,6 @@ mod tests {
             let _ = Dialect::detect(text.as_bytes());
         }
 
-        /// The fast path and the parser agree.
         #[test]
         fn fast_path_agrees_with_parser(name in "[a-z-]{1,9}", data in "[0-9]{1,3}|\"[a-z},:]{0,9}\"|[{]\"a\":[0-9][}]") {
             prop_assume!(!data.starts_with('0') || data.len() == 1);

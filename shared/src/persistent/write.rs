@@ -1,5 +1,7 @@
-//! Writes messages of the persistent protocol as frames. The plain form is compact, like all JSON of the hub. The
-//! pickled form has a space after each comma and colon, as the old server wrote it.
+//! Encoding of persistent protocol frames.
+//!
+//! The plain dialect is compact JSON. The jsonpickle dialect has a space after each comma and
+//! colon, matching the original server.
 
 use super::classes::{data_class, request_class, name_to_stem};
 use super::read::without_class;
@@ -10,12 +12,12 @@ use crate::names::quote;
 use std::convert::Infallible;
 use std::fmt;
 
-/// The name of errors.
+/// The name of an error response in the plain dialect.
 pub const ERROR: &str = "error";
-/// The class of errors.
+/// The class of an error response in the jsonpickle dialect.
 pub const ERROR_CLASS: &str = "pc_protocol.error.ErrorResponse";
 
-/// Appends a response with this name or class.
+/// Appends a response frame with the given name or class.
 pub fn push_response(dialect: Dialect, type_name: &str, payload: Payload<'_>, out: &mut Vec<u8>) {
     let Ok(()) = push_message::<Infallible>(dialect, type_name, out, |out| {
         match (dialect, payload) {
@@ -28,7 +30,7 @@ pub fn push_response(dialect: Dialect, type_name: &str, payload: Payload<'_>, ou
     });
 }
 
-/// Appends the frame of an error.
+/// Appends an error frame.
 pub fn push_error(dialect: Dialect, status: u16, description: &str, out: &mut Vec<u8>) {
     let (type_name, colon, comma) = match dialect {
         Dialect::Plain => (ERROR, ":", ","),
@@ -42,11 +44,14 @@ pub fn push_error(dialect: Dialect, status: u16, description: &str, out: &mut Ve
     });
 }
 
-/// Appends a request for `name` (`ping`, `uuid`). The closure appends the data as JSON; if it fails, nothing is
-/// written. `modules` comes before `requests` in the class.
+/// Appends a request frame for `name`, such as `ping` or `uuid`.
+///
+/// `write_data` appends the payload as JSON. `modules` is the part of the class name before
+/// `requests`.
 ///
 /// # Errors
-/// `EncodeError::Name` if there is no class for the name, `EncodeError::Data` with the closure's error.
+///
+/// Fails if `name` cannot be mapped to a class or `write_data` fails. `out` is then left unchanged.
 pub fn push_request<E>(
     dialect: Dialect,
     modules: &str,
@@ -68,12 +73,12 @@ pub fn push_request<E>(
     })
 }
 
-/// Why a request could not be written.
+/// An error from encoding a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EncodeError<E> {
-    /// There is no class for its name.
+    /// The request name cannot be mapped to a class.
     Name(String),
-    /// Its data could not be written.
+    /// The payload could not be serialized.
     Data(E),
 }
 
@@ -117,7 +122,7 @@ fn push_message<E>(
     Ok(())
 }
 
-/// Appends data with its class as the first member. Only objects can have a class; other values are written
+/// Appends the payload with its class as the first member. Values other than objects are written
 /// unchanged.
 fn push_with_class<E>(
     type_name: &str,
@@ -128,7 +133,7 @@ fn push_with_class<E>(
     out.extend_from_slice(br#"{"py/object": "#);
     push_json_string(&data_class(type_name), out);
     out.push(b',');
-    // The data is written in its final place. Its opening brace then becomes the space after the comma.
+    // Write the payload in place, then overwrite its opening brace with the space after the comma.
     let at = out.len();
     write_data(out)?;
     match out[at..].trim_ascii() {
@@ -228,7 +233,6 @@ mod tests {
     }
 
     proptest! {
-        /// Data survives writing and parsing in both forms.
         #[test]
         fn data_round_trips_in_both_dialects(pairs in prop::collection::btree_map("\\PC{0,6}", any::<i32>(), 0..5), text in "\\PC{0,9}") {
             let object = serde_json::to_string(&pairs).expect("a map of texts is JSON");

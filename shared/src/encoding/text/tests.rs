@@ -1,4 +1,4 @@
-//! Command lines, and the lines that text clients get.
+//! Tests of command parsing and output in the text encoding.
 
 use super::*;
 use crate::command::Op;
@@ -71,22 +71,23 @@ fn help_fits_into_80_columns() {
     assert!(list.contains("\n  ping                       ask for a sign of life\n"), "{list}");
 }
 
-/// The kind of a line, as a script can tell it: by its start.
+/// Classifies a line by its prefix, as a script would.
 fn kind(line: &str) -> &'static str {
     const PREFIXES: [&str; 8] = ["[", "<", "request ", "* closing: ", "* ", "  ", "ok", "error "];
     PREFIXES.into_iter().find(|prefix| line.starts_with(prefix)).unwrap_or("unknown")
 }
 
-/// The kinds of the lines that a text client gets.
+/// Encodes `item` and classifies each resulting line.
 fn kinds(item: &Outgoing<'_>) -> Vec<&'static str> {
     let mut out = Vec::new();
     Encoding::Text.push(item, &mut out);
     String::from_utf8(out).expect("UTF-8").lines().map(kind).collect()
 }
 
-/// A list, as JSON: what clients can write stands in one row.
+/// Builds a list reply with a single row.
 fn reply<T: serde::de::DeserializeOwned>(key: &str, row: serde_json::Value) -> T {
-    // Through a string, because payloads cannot be read from a `Value`.
+    // Round-trip through a string, because `RawValue` payloads cannot be deserialized from a
+    // `Value`.
     serde_json::from_str(&json!({ key: [row] }).to_string()).expect("a reply")
 }
 
@@ -131,7 +132,7 @@ proptest! {
             let _ = parse(&line);
         }
     }
-    /// Whatever clients write, a line starts as its kind does, and there are no more lines than there should be.
+    /// Client-supplied text can neither change a line's prefix nor add lines.
     #[test]
     fn client_input_cannot_forge_lines(
         text in "(\r?\n)?(ok |error |request 1 upper |\\[ops\\] |<bob> |\\* |\\* closing: |closing: |  )?(\\PC|[\r\n\t\x1b]){0,9}",
