@@ -1,5 +1,7 @@
-//! Collects the work that a batch of commands leaves behind: outboxes that have something to write, and slow
-//! consumers. Each receiver is listed once, however many messages the batch queued to it.
+//! Per-turn state: the current time, the work budget, and the outboxes that need flushing.
+//!
+//! A turn is one scheduling slice of a connection. Each outbox is listed once, however many
+//! messages the turn queued to it.
 
 use crate::block::{Block, EncodedBlock};
 use crate::client::Client;
@@ -9,64 +11,61 @@ use crate::time::{Now, Timestamp};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Work after which a batch ends, even if there is more to do, so that other clients get their turn. A guess at a
-/// millisecond: a thousand receivers, or some hundred kilobytes of replies.
+/// The work budget of one turn, in work units. It amounts to about a millisecond: a thousand
+/// receivers, or a few hundred kilobytes of replies.
 pub const MAX_WORK: usize = 256 << 10;
-/// Roughly how long one unit of work takes.
+/// Approximate duration of one work unit.
 pub const NANOS_PER_WORK_UNIT: usize = 4;
-/// How many commands run before the batch looks at the clock, in case one took longer than what it counts. The clock
-/// costs some 20 ns.
+/// Number of commands between clock reads, which catch commands that underestimate their cost. A
+/// read takes about 20 ns.
 const COMMANDS_PER_CLOCK_CHECK: u8 = 4;
-/// The cost of queueing to one receiver, or of one small reply, not counting its bytes.
+/// Fixed cost of queueing to one outbox, in work units.
 const ENQUEUE_COST: usize = 256;
 
-/// The largest buffer that is kept for reuse. A guess.
+/// Capacity of the largest buffer that is retained for reuse, in bytes.
 const MAX_SPARE_CAPACITY: usize = 1 << 20;
 
-/// Everything that has something to write.
+/// The clients and peers whose outboxes need flushing.
 #[derive(Default)]
 pub struct DirtyOutboxes {
-    /// Clients.
     pub clients: Vec<Arc<Client>>,
-    /// Other servers.
     pub peers: Vec<Arc<dyn Remote>>,
 }
 
 impl DirtyOutboxes {
-    /// Whether there is nothing to write.
     pub fn is_empty(&self) -> bool {
         self.clients.is_empty() && self.peers.is_empty()
     }
 }
 
-/// The state of one batch.
+/// The state of one turn (a scheduling slice of a connection).
 pub struct TurnContext {
-    /// The time of the batch. The clocks are read once for it.
+    /// The time at which the turn started.
     pub now: Now,
-    /// The same time as text.
+    /// `now`, formatted for the wire.
     pub timestamp: Timestamp,
-    /// Whether a receiver's queue is more than half full.
+    /// Whether any receiver's outbox is more than half full, which calls for backpressure.
     pub congested: bool,
-    /// Counts the consumer groups that publishes have matched. A publisher that raises it must enqueue their jobs.
+    /// Number of consumer groups matched by publishes. A publisher that increases it must enqueue
+    /// their jobs.
     pub matched_groups: usize,
-    /// The work done so far. One unit is about the time that it takes to write one byte of a reply.
+    /// Work done so far. One unit is roughly the time needed to write one byte of a reply.
     work: usize,
-    /// The work after which the batch is long.
+    /// The work budget.
     max_work: usize,
-    /// When it began, and how many commands ran since it last looked at the clock. Simulations have no such clock.
+    /// The start time and the number of commands since the last clock read. `None` in simulations.
     clock: Option<(Instant, u8)>,
-    /// Bytes queued, added up over the receivers.
+    /// Total bytes queued to all receivers.
     pub bytes_queued: usize,
     dirty: DirtyOutboxes,
     spare: Vec<u8>,
-    /// Messages that clients published, not yet added to `stats`.
+    /// Messages published by clients and not yet added to the server's counters.
     pub messages_in: u64,
-    /// Messages that were queued, not yet added to `stats`.
+    /// Messages queued to clients and not yet added to the server's counters.
     pub messages_out: u64,
 }
 
 impl TurnContext {
-    /// An empty batch.
     pub fn new(now: Now) -> Self {
         TurnContext {
             now,
@@ -84,33 +83,33 @@ impl TurnContext {
         }
     }
 
-    /// Adds work that does not show in the length of what was queued.
+    /// Charges `work` units to the turn. Queueing output is charged automatically.
     pub fn consume_budget(&mut self, work: usize) {
         self.work = self.work.saturating_add(work);
     }
 
-    /// The work done so far.
+    /// Returns the work units consumed so far.
     #[inline]
     pub fn work(&self) -> usize {
         self.work
     }
 
-    /// Makes it end earlier, because others have much to do too.
+    /// Sets the work budget. Used to shorten turns when many connections are busy.
     pub fn limit_work(&mut self, max: usize) {
         self.max_work = max;
     }
 
-    /// Whether it must end earlier than usual.
+    /// Returns `true` if the budget is lower than [`MAX_WORK`].
     pub fn is_limited(&self) -> bool {
         self.max_work < MAX_WORK
     }
 
-    /// Measures from now on how long the commands take.
+    /// Enables charging of elapsed time, measured from the start of the turn.
     pub fn start_timing(&mut self) {
         self.clock = Some((self.now.instant, 0));
     }
 
-    /// Counts a command by the time that it took, in case that is more than what it has counted itself.
+    /// Counts a finished command, and charges the elapsed time after every few commands.
     pub fn record_command(&mut self) {
         let Some((_, commands)) = &mut self.clock else { return };
         *commands += 1;
@@ -120,32 +119,33 @@ impl TurnContext {
         }
     }
 
-    /// Raises the work to the time since the batch began, if it watches the clock.
+    /// Raises the consumed work to match the time since the turn started, if timing is enabled.
     pub fn charge_elapsed(&mut self) {
         if let Some((started, _)) = self.clock {
             self.work = self.work.max(started.elapsed().as_nanos() as usize / NANOS_PER_WORK_UNIT);
         }
     }
 
-    /// Whether the batch should end, so that other clients get their turn.
+    /// Returns `true` if the budget is exhausted and other connections should run.
     #[inline]
     pub fn should_yield(&self) -> bool {
         self.work > self.max_work
     }
 
-    /// Records the result of an append to a client's outbox. Returns whether it was queued.
+    /// Handles the result of appending to a client's outbox. Returns `true` if the data was queued.
     #[inline]
     pub fn record_push(&mut self, client: &Arc<Client>, push: PushResult) -> bool {
         match push {
             PushResult::Queued | PushResult::Closed => {}
             PushResult::Flush => self.dirty.clients.push(client.clone()),
-            // Its connection closes it, in a batch of its own: many clients may overflow at once.
+            // Many clients may overflow together, so each is closed by its own task in a separate
+            // turn.
             PushResult::Overflow => client.waker.wake(),
         }
         push.is_queued()
     }
 
-    /// Queues encoded messages to a client. Returns whether they were queued.
+    /// Queues encoded messages to a client. Returns `true` if they were queued.
     #[inline]
     pub fn deliver(&mut self, client: &Arc<Client>, encoded: &EncodedBlock, messages: u64) -> bool {
         let push = client.outbox.push(encoded, messages, &mut self.congested);
@@ -154,7 +154,7 @@ impl TurnContext {
         self.record_push(client, push)
     }
 
-    /// Queues what a closure appends. Returns whether it was queued.
+    /// Lets `write` append directly to a client's outbox. Returns `true` if the data was queued.
     #[inline]
     pub fn write(&mut self, client: &Arc<Client>, messages: u64, write: impl FnOnce(&mut Vec<u8>)) -> bool {
         let mut length = 0;
@@ -168,13 +168,13 @@ impl TurnContext {
         self.record_push(client, push)
     }
 
-    /// Queues something to another server. If that exceeds the bound, the link's task closes the link.
+    /// Queues encoded data to a peer. If the outbox overflows, the link's task closes the link.
     pub fn send_to_peer(&mut self, peer: &Arc<dyn Remote>, encoded: &EncodedBlock) {
         let push = peer.outbox().push(encoded, 0, &mut self.congested);
         self.record_peer_push(peer, push);
     }
 
-    /// Queues what a closure appends to another server.
+    /// Lets `write` append directly to a peer's outbox.
     pub fn write_to_peer(&mut self, peer: &Arc<dyn Remote>, write: impl FnOnce(&mut Vec<u8>)) {
         let push = peer.outbox().push_with(0, &mut self.congested, write);
         self.record_peer_push(peer, push);
@@ -189,7 +189,7 @@ impl TurnContext {
         }
     }
 
-    /// An empty block. It reuses the buffer of the last one if no receiver holds it any more.
+    /// Returns an empty block, reusing the last recycled buffer if there is one.
     #[inline]
     pub fn new_block(&mut self) -> Block {
         let mut bytes = std::mem::take(&mut self.spare);
@@ -197,7 +197,7 @@ impl TurnContext {
         Block::from(bytes)
     }
 
-    /// Takes back the buffer of a block after it was queued to all receivers.
+    /// Retains a block's buffer for reuse, unless an outbox still references it.
     #[inline]
     pub fn recycle(&mut self, encoded: EncodedBlock) {
         if let Some(bytes) = encoded.into_buffer().filter(|b| b.capacity() <= MAX_SPARE_CAPACITY) {
@@ -205,13 +205,14 @@ impl TurnContext {
         }
     }
 
-    /// Removes a client from the receivers. If it was one, the caller must flush its outbox.
+    /// Removes a client from the dirty list. If this returns `true`, the caller must flush the
+    /// client's outbox.
     pub fn take_dirty(&mut self, client: &Arc<Client>) -> bool {
         let index = self.dirty.clients.iter().rposition(|other| Arc::ptr_eq(other, client));
         index.map(|index| self.dirty.clients.remove(index)).is_some()
     }
 
-    /// Ends the batch and returns what has something to write.
+    /// Consumes the context and returns the outboxes that need flushing.
     pub fn into_dirty(self) -> DirtyOutboxes {
         self.dirty
     }

@@ -1,17 +1,17 @@
-//! Encoded messages on their way to all their subscribers.
+//! Encoded messages that are shared between outboxes.
 
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// Blocks of at least this size are queued by reference, smaller ones are copied. A guess at where a copy starts to
-/// cost more than a reference count and one more slice to write.
+/// Blocks of at least this many bytes are queued by reference. For smaller ones, copying is assumed
+/// to be cheaper than a reference count and an extra I/O slice.
 pub const MIN_SHARED_LEN: usize = 1 << 10;
 
-/// Bytes that several receivers share. Large payloads are included by reference.
+/// A byte sequence that can include large payloads by reference.
 #[derive(Debug, Default)]
 pub struct Block {
     bytes: Vec<u8>,
-    /// The payloads, and their offsets in `bytes`.
+    /// Referenced payloads, each with its insertion offset in `bytes`.
     inserts: Vec<(usize, Bytes)>,
     inserted_len: usize,
 }
@@ -23,18 +23,18 @@ impl From<Vec<u8>> for Block {
 }
 
 impl Block {
-    /// The buffer to append to.
     pub fn buffer_mut(&mut self) -> &mut Vec<u8> {
         &mut self.bytes
     }
 
-    /// Inserts bytes at the offset `at` of what has been appended. Call it in the order of the offsets.
+    /// Splices `bytes` in at `offset` without copying. Offsets must be ascending across calls.
     pub fn insert(&mut self, offset: usize, bytes: Bytes) {
         self.inserted_len += bytes.len();
         self.inserts.push((offset, bytes));
     }
 
-    /// Makes the block shareable. Much spare capacity is freed first, because queues count only the length.
+    /// Wraps the block in an `Arc`. Excess capacity is released first, because outboxes account
+    /// only for the length.
     pub fn into_shared(mut self) -> Arc<Block> {
         if self.bytes.capacity() > 2 * self.bytes.len() {
             self.bytes.shrink_to_fit();
@@ -42,17 +42,16 @@ impl Block {
         Arc::new(self)
     }
 
-    /// Its length in bytes.
+    /// Returns the length in bytes, including referenced payloads.
     pub fn len(&self) -> usize {
         self.bytes.len() + self.inserted_len
     }
 
-    /// Whether it is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The bytes, piece by piece.
+    /// Returns the contents as a sequence of slices.
     pub fn slices(&self) -> impl Iterator<Item = &[u8]> {
         let starts = std::iter::once(0).chain(self.inserts.iter().map(|(offset, _)| *offset));
         let ends = self.inserts.iter().map(|(offset, _)| *offset).chain([self.bytes.len()]);
@@ -61,17 +60,16 @@ impl Block {
     }
 }
 
-/// Encoded messages. Their length decides how they are queued.
+/// A finished [`Block`], ready to be queued.
 #[derive(Debug)]
 pub enum EncodedBlock {
-    /// A short one: each receiver gets a copy.
+    /// Copied into each outbox.
     Small(Vec<u8>),
-    /// A long one: queued by reference.
+    /// Queued by reference.
     Shared(Arc<Block>),
 }
 
 impl EncodedBlock {
-    /// Chooses by the length.
     pub fn new(block: Block) -> Self {
         if block.len() < MIN_SHARED_LEN && block.inserts.is_empty() {
             EncodedBlock::Small(block.bytes)
@@ -80,7 +78,6 @@ impl EncodedBlock {
         }
     }
 
-    /// The length in bytes.
     #[inline]
     pub fn len(&self) -> usize {
         match self {
@@ -89,12 +86,10 @@ impl EncodedBlock {
         }
     }
 
-    /// Whether there are no bytes.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Appends a copy.
     #[inline]
     pub fn append_to(&self, out: &mut Vec<u8>) {
         match self {
@@ -103,7 +98,7 @@ impl EncodedBlock {
         }
     }
 
-    /// The buffer, unless a receiver still holds the block.
+    /// Returns the underlying buffer, or `None` if an outbox still references it.
     pub fn into_buffer(self) -> Option<Vec<u8>> {
         match self {
             EncodedBlock::Small(bytes) => Some(bytes),

@@ -1,59 +1,56 @@
-//! Buffers for bytes on their way: each thread keeps spare ones for outboxes, and parts of a large read can be kept
-//! without a copy.
+//! Zero-copy slices of receive buffers, and a thread-local buffer pool for outboxes.
 
 use bytes::Bytes;
 use std::cell::RefCell;
 
-/// Texts of at least this size may be kept by reference. A guess: below it, a copy is cheaper.
+/// Slices shorter than this many bytes are copied instead of shared.
 const MIN_SHARED_LEN: usize = 16 << 10;
-/// A text may keep a buffer of up to this many times its own length in memory.
+/// A shared slice may pin a buffer of at most this many times its own length.
 pub const MAX_PINNED_RATIO: usize = 6;
-/// Bytes of spare buffers that a thread keeps, and the largest spare buffer. A guess: one turn of some hundred
-/// receivers.
+/// Total capacity of one thread's pool, in bytes. Sized for a turn with a few hundred receivers.
 const MAX_POOL_BYTES: usize = 4 << 20;
 const MAX_POOLED_CAPACITY: usize = 128 << 10;
 
-/// What a connection received in a buffer of its own. Parts of it can be kept without a copy.
+/// An owned input buffer from which large payloads can be retained without copying.
 pub struct ReceiveBuffer {
     bytes: Bytes,
     capacity: usize,
 }
 
-/// A part of what was received.
+/// A reference-counted slice of a [`ReceiveBuffer`].
 #[derive(Debug, Clone)]
 pub struct SharedSlice {
-    /// The part.
     pub bytes: Bytes,
-    /// Memory that it keeps allocated. If several parts of one buffer are kept, each counts the whole buffer.
+    /// Capacity of the buffer that this slice keeps alive, in bytes. Each slice of a buffer counts
+    /// it in full.
     pub pinned: usize,
 }
 
 impl ReceiveBuffer {
-    /// Wraps a buffer.
     pub fn new(buffer: Vec<u8>) -> Self {
         ReceiveBuffer { capacity: buffer.capacity(), bytes: buffer.into() }
     }
 
-    /// All of it.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Whether a text of this length may be kept by reference. It must be long, and a good part of the buffer,
-    /// because it keeps the whole buffer in memory.
+    /// Returns `true` if a slice of `length` bytes is large enough to justify pinning the whole
+    /// buffer.
     #[inline]
     pub fn should_share(&self, length: usize) -> bool {
         length >= MIN_SHARED_LEN && length * MAX_PINNED_RATIO >= self.capacity
     }
 
-    /// A part that may be kept by reference, or `None` if it must be copied.
+    /// Returns a shared reference to `slice`, or `None` if it should be copied instead.
     #[inline]
     pub fn share(&self, slice: &[u8]) -> Option<SharedSlice> {
         self.should_share(slice.len())
             .then(|| SharedSlice { bytes: self.bytes.slice_ref(slice), pinned: self.capacity })
     }
 
-    /// The bytes after the first `used` ones. They stay in the same buffer unless a part of it was kept.
+    /// Returns the bytes after the first `consumed`, reusing the allocation unless a slice of it is
+    /// still shared.
     pub fn into_remainder(self, consumed: usize) -> Vec<u8> {
         match self.bytes.try_into_mut() {
             Ok(buffer) => {
@@ -75,7 +72,7 @@ struct Pool {
     bytes: usize,
 }
 
-/// An empty buffer, possibly with spare capacity.
+/// Returns an empty buffer, from the pool if possible.
 pub fn acquire() -> Vec<u8> {
     POOL.with_borrow_mut(|pool| {
         let buffer = pool.buffers.pop().unwrap_or_default();
@@ -84,7 +81,7 @@ pub fn acquire() -> Vec<u8> {
     })
 }
 
-/// Gives a buffer back.
+/// Returns a buffer to the pool, or frees it if it is too large or the pool is full.
 pub fn release(mut buffer: Vec<u8>) {
     let capacity = buffer.capacity();
     if capacity == 0 || capacity > MAX_POOLED_CAPACITY {

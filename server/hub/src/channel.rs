@@ -1,8 +1,7 @@
-//! One channel: its message counter, subscribers and history, behind one lock.
+//! A channel: its sequence counter, subscribers and history, behind one lock.
 //!
-//! The lock puts the messages in order: a run is counted, encoded and queued under it, so that subscribers see each
-//! origin's numbers in order. Nothing is written to a socket under it, and the only locks taken inside it are those
-//! of patterns and outboxes.
+//! The lock orders messages. Each batch is numbered, encoded and queued while it is held, so
+//! subscribers see every origin's sequence numbers in order. No socket I/O happens under the lock.
 
 mod durable;
 
@@ -23,48 +22,50 @@ use smallvec::SmallVec;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::Arc;
 
-/// How many matching patterns a channel remembers. If there are more, each run looks them up again, so that
-/// channels times patterns cannot fill the memory. A guess.
+/// Maximum number of matching patterns cached per channel, to bound memory. Beyond it, every batch
+/// repeats the lookup.
 const MAX_CACHED_MATCHES: usize = 8;
 
-/// The cost of a run to nobody, in the batch's unit of work: half a microsecond, more if the channel was not used for
-/// long.
+/// Cost of publishing a batch without subscribers, in work units (about 0.5 µs with warm caches).
 const PUBLISH_COST: usize = 128;
-/// The cost of comparing a channel with one pattern, in the same unit. A guess.
+/// Estimated cost of comparing a channel with one pattern, in work units.
 const PATTERN_COMPARE_COST: usize = 64;
-/// Messages of a run while it is not known how many groups get them. A guess.
+/// Maximum batch length while the number of receiving groups is unknown.
 const INITIAL_BATCH_LEN: usize = 16;
-/// Messages of a run, added up over the groups that get them. A guess at a millisecond.
+/// Limit on batch length times the number of receiving groups. Amounts to about a millisecond of
+/// work.
 const MAX_GROUP_MESSAGES: usize = 2_000;
-/// No version of the patterns.
+/// A value that never equals a matcher version.
 const UNKNOWN_VERSION: u64 = u64::MAX;
 
-/// A channel.
+/// A named channel and its local state.
 pub struct Channel {
-    /// Its name.
     pub name: Arc<str>,
-    /// When it was created, in milliseconds since 1970.
+    /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: i64,
-    /// Numbering starts after this one. It is at least the last number of any removed channel: this may be the same
-    /// channel again, and a number must never identify two messages.
+    /// Sequence numbers start after this value. It is at least the last sequence number of any
+    /// removed channel, so a recreated channel never reuses one.
     base_seq: u64,
-    /// Messages of earlier runs of the server.
+    /// Number of messages published in earlier incarnations of the server.
     restored_messages: u64,
-    /// The key of its queue in [`crate::eviction::IdleChannels`].
+    /// Selects the channel's queue in [`crate::eviction::IdleChannels`].
     pub(crate) eviction_key: u64,
-    /// Its turn among the channels that may be removed; 0 if it is not one of them. The channel manager sets it.
+    /// The channel's ticket in the queue of idle channels, or 0 if it is not queued.
     pub idle_ticket: AtomicU64,
-    /// The same for the channels that have a past of their own. The history sets it.
+    /// The channel's ticket in the queue of channels with spilled history, or 0 if it is not
+    /// queued.
     pub spill_ticket: AtomicU64,
-    /// Whether the history has it in the queue of those to be saved.
+    /// Whether the channel is queued for the history writer.
     pub is_dirty: AtomicBool,
-    /// Whether it was evicted for the limit on channels, which also deletes its stored history.
+    /// Whether the channel was evicted because of the channel limit, which also deletes its stored
+    /// history.
     pub is_discarded: AtomicBool,
-    /// Whether its messages are committed to disk before they are delivered.
+    /// Whether messages are committed to the database before delivery.
     is_durable: AtomicBool,
-    /// Whether it was removed. Somebody may still have it.
+    /// Whether the channel is no longer in the channel table. References to it may still exist.
     is_removed: AtomicBool,
-    /// How many groups got its last message, and the version of the patterns then.
+    /// Number of groups that received the last batch. Valid while the matcher is at
+    /// `group_count_version`.
     group_count: AtomicUsize,
     group_count_version: AtomicU64,
     state: Mutex<State>,
@@ -74,17 +75,18 @@ pub struct Channel {
 struct State {
     seq: u64,
     is_permanent: bool,
-    /// Its messages were all published after the deletions up to this version of the metadata.
+    /// The metadata version that the messages postdate. Deletions up to this version do not affect
+    /// them.
     epoch: i64,
     subscribers: Option<Box<Subscribers>>,
-    /// Subscribers to exactly this channel on other servers.
+    /// Peers' subscriptions to exactly this channel.
     remote: Option<Box<RemoteInterests>>,
     history_index: HistoryIndex,
-    /// The place of its last non-durable message, or 0 once that is saved.
+    /// The HLC value of the last non-durable message, or 0 once it is saved.
     unsaved_hlc: u64,
-    /// The greatest `seq` of a durable message that was seen. The database assigns these.
+    /// The highest sequence number seen on a durable message. The database assigns these.
     durable_seq: u64,
-    /// The number of durable messages that this server has committed.
+    /// Number of durable messages committed by this server.
     committed_count: u64,
     matched_version: Option<u64>,
     matched: Box<[Arc<PatternNode>]>,
@@ -92,40 +94,41 @@ struct State {
     is_removed: bool,
 }
 
-/// How long a durable channel keeps its messages.
+/// The retention limits of a durable channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Retention {
-    /// For so many seconds; `None` is for ever.
+    /// Maximum message age, or `None` for no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seconds: Option<u64>,
-    /// At most so many bytes.
+    /// Maximum total size, or `None` for no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
 }
 
-/// What is to be saved of a channel.
+/// A snapshot of the channel state that the history writer must save.
 #[derive(Debug)]
 pub struct UnsavedState {
-    /// The number of its last message.
     pub last_seq: u64,
-    /// How many messages were ever published to it.
+    /// Total number of messages ever published to the channel.
     pub message_count: u64,
-    /// The version of the metadata that the messages follow. A later deletion makes all of this obsolete.
+    /// The metadata version that the messages postdate. A later deletion makes the snapshot
+    /// obsolete.
     pub epoch: i64,
-    /// Messages that are not on disk yet.
+    /// Messages that are not in the database yet.
     pub records: Option<Arc<RecordBuffer>>,
-    /// A place up to which messages were dropped since the last save.
+    /// The HLC value up to which messages were dropped since the last save, if any were.
     pub dropped_until: Option<u64>,
-    /// Whether it was removed from memory.
+    /// Whether the channel was removed from memory.
     pub is_removed: bool,
 }
 
-/// The channel has just been removed. Look it up again.
+/// The channel was removed concurrently and must be looked up again.
 #[derive(Debug)]
 pub struct ChannelRemoved;
 
 impl Channel {
-    /// A new channel, or one of an earlier run, which had so many messages.
+    /// Creates a channel. `restored_messages` is its message count from earlier incarnations of the
+    /// server.
     pub fn new(name: Arc<str>, created_ms: i64, base_seq: u64, restored_messages: u64) -> Self {
         let history_index = HistoryIndex::starting_after(base_seq);
         let state = State { seq: base_seq, epoch: i64::MAX, history_index, ..State::default() };
@@ -147,12 +150,13 @@ impl Channel {
         }
     }
 
-    /// A channel for one run, which is in no table.
+    /// Creates a temporary channel that serves one batch and is not in the channel table.
     pub fn unregistered(name: Arc<str>, now_ms: i64, base_seq: u64) -> Self {
         Channel { is_removed: AtomicBool::new(true), ..Channel::new(name, now_ms, base_seq, 0) }
     }
 
-    /// Counts, encodes and queues a run of messages from one publisher. Also returns whether the log is full.
+    /// Numbers a batch, delivers it and appends it to the history. Also returns whether the history
+    /// log is full.
     pub fn publish(
         self: &Arc<Self>,
         publisher: &Publisher<'_>,
@@ -226,13 +230,14 @@ impl Channel {
             }
             is_full = log.is_full();
         } else {
-            // Its count is saved.
+            // The message count must still be saved.
             history.mark_changed(self);
         }
         Ok((published, is_full))
     }
 
-    /// How many messages a run may have. Each group costs as much per message as a subscriber costs per run.
+    /// Returns the maximum batch length. It shrinks with the number of groups, because each costs
+    /// as much per message as a subscriber costs per batch.
     #[inline]
     pub fn max_batch_len(&self, matcher: &Matcher) -> usize {
         if self.group_count_version.load(Ordering::Relaxed) != matcher.version_with_groups() {
@@ -243,7 +248,7 @@ impl Channel {
             .map_or(usize::MAX, |len| len.max(1))
     }
 
-    /// Queues a run that is already counted and stored to the subscribers here, and never forwards it.
+    /// Delivers an already numbered batch to local subscribers, without storing or forwarding it.
     pub fn deliver(
         &self,
         batch: &MessageBatch<'_>,
@@ -267,7 +272,8 @@ impl Channel {
         Ok(fan_out.receivers)
     }
 
-    /// Queues a run to a member of one group, here or else on another server. Returns whether the group has one.
+    /// Delivers a batch to one member of `group`, preferring local members. Returns `false` if
+    /// there is no member.
     pub(crate) fn redeliver(
         &self,
         batch: &MessageBatch<'_>,
@@ -287,18 +293,17 @@ impl Channel {
         Ok(remote::forward_to_group(batch, interests, group, turn))
     }
 
-    /// Replaces the list of subscribers on other servers.
+    /// Replaces the peers' interest in this channel.
     pub fn set_remote(&self, interests: RemoteInterests) {
         self.state.lock().remote = (!interests.is_empty()).then(|| Box::new(interests));
         self.group_count_version.store(UNKNOWN_VERSION, Ordering::Relaxed);
     }
 
-    /// How many clients here are subscribed to exactly this channel.
+    /// Returns the local subscriber counts, excluding wildcard subscriptions.
     pub fn interest(&self) -> Interest {
         self.state.lock().subscribers.as_deref().map(Subscribers::interest).unwrap_or_default()
     }
 
-    /// Adds a subscriber.
     pub fn subscribe(&self, client: &Arc<Client>, subscription: &Subscription) -> Result<(), ChannelRemoved> {
         let mut state = self.state.lock();
         if state.is_removed {
@@ -311,7 +316,6 @@ impl Channel {
         Ok(())
     }
 
-    /// Makes publishes match a consumer group.
     pub fn attach_group(&self, group: &Arc<ConsumerGroup>) -> Result<(), ChannelRemoved> {
         let mut state = self.state.lock();
         if state.is_removed {
@@ -322,7 +326,6 @@ impl Channel {
         Ok(())
     }
 
-    /// Removes a consumer group.
     pub fn detach_group(&self, group: &ConsumerGroup) {
         let mut state = self.state.lock();
         if let Some(subscribers) = &mut state.subscribers {
@@ -333,7 +336,7 @@ impl Channel {
         }
     }
 
-    /// Removes the handler of a subscription. Nothing is delivered while `flush` runs.
+    /// Removes a subscription's handler. Delivery is blocked while `flush` runs.
     pub(crate) fn remove_handler(
         &self,
         client: &Arc<Client>,
@@ -345,8 +348,10 @@ impl Channel {
         }
     }
 
-    /// Removes a subscriber. Returns whether the channel is unused now: no subscribers, never created or given a
-    /// topic, and never published to (or an inbox). An unused channel is dead, and `last_seq` has its last number.
+    /// Removes a subscriber. Returns `true` if the channel is now removed.
+    ///
+    /// An idle channel is removed if it is an inbox or was never published to. `last_seq` is then
+    /// raised to its last sequence number.
     pub fn unsubscribe(&self, client: &Client, subscription: &Subscription, last_seq: &AtomicU64) -> bool {
         let mut state = self.state.lock();
         if let Some(subscribers) = state.subscribers.as_mut() {
@@ -365,7 +370,6 @@ impl Channel {
         state.is_removed
     }
 
-    /// Applies the channel's settings.
     pub(crate) fn configure(&self, is_permanent: bool, is_durable: bool) -> Result<(), ChannelRemoved> {
         let mut state = self.state.lock();
         if state.is_removed {
@@ -376,14 +380,17 @@ impl Channel {
         Ok(())
     }
 
-    /// Lowers the version of the metadata that its messages follow. A new channel has none.
+    /// Lowers the channel's epoch to at most `epoch`. A new channel starts at `i64::MAX`.
     pub(crate) fn clamp_epoch(&self, epoch: i64) {
         let mut state = self.state.lock();
         state.epoch = state.epoch.min(epoch);
     }
 
-    /// Applies the deletion with this version, unless the channel is newer: drops the history, and removes the channel from
-    /// use if it has no subscribers. Returns the bytes freed. `last_seq` is as for [`Channel::try_evict`].
+    /// Applies the deletion with this metadata version, unless the channel is newer. Returns the
+    /// number of bytes freed.
+    ///
+    /// Drops the history, and removes the channel if it has no subscribers. See
+    /// [`Channel::try_evict`] for `last_seq`.
     pub(crate) fn delete(&self, version: i64, last_seq: &AtomicU64) -> usize {
         let mut state = self.state.lock();
         if state.epoch >= version {
@@ -392,7 +399,8 @@ impl Channel {
         if state.subscribers.is_some() {
             state.epoch = version;
         } else {
-            // The old epoch keeps the saver from writing its counts.
+            // Leave the epoch unchanged, so that the history writer does not save the channel's
+            // counts.
             last_seq.fetch_max(state.seq, Ordering::AcqRel);
             state.is_removed = true;
             self.is_removed.store(true, Ordering::Relaxed);
@@ -401,49 +409,52 @@ impl Channel {
         state.clear_history()
     }
 
-    /// Messages published since it was created.
+    /// Returns the total number of messages published since the channel was created.
     pub fn message_count(&self) -> u64 {
         let state = self.state.lock();
         self.restored_messages + state.seq - self.base_seq + state.committed_count
     }
 
-    /// The number of its last message.
     pub fn last_seq(&self) -> u64 {
         self.state.lock().seq
     }
 
-    /// Whether a publisher has to look again: it is durable, or was removed.
+    /// Returns `true` if the channel is durable or removed, so that publishers cannot use the fast
+    /// path.
     #[inline]
     pub fn needs_slow_path(&self) -> bool {
         self.is_durable.load(Ordering::Relaxed) || self.is_removed.load(Ordering::Relaxed)
     }
 
-    /// Whether its messages are committed to disk before they are delivered.
+    /// Returns `true` if messages are committed to the database before delivery.
     #[inline]
     pub fn is_durable(&self) -> bool {
         self.is_durable.load(Ordering::Relaxed)
     }
 
-    /// The clients that are subscribed to exactly this channel, at most so many.
+    /// Returns up to `limit` subscribers, excluding wildcard subscriptions.
     pub fn clients(&self, limit: usize) -> Vec<Arc<Client>> {
         let state = self.state.lock();
         state.subscribers.iter().flat_map(|subscribers| subscribers.clients()).take(limit).cloned().collect()
     }
 
-    /// How many clients are subscribed to exactly this channel.
+    /// Returns the number of subscribers, excluding wildcard subscriptions.
     pub fn subscriber_count(&self) -> usize {
         self.state.lock().subscribers.as_deref().map_or(0, Subscribers::len)
     }
 
-    /// Copies the last messages since some point, at most `limit`. Replies are built from the copy, without the
-    /// lock.
+    /// Copies the newest `limit` messages that match `since`, so that a reply can be built without
+    /// holding the lock.
     pub fn read_history(&self, since: Since, limit: usize, history: &History) -> RecordBuffer {
         let state = self.state.lock();
         state.history_index.read(&history.log.lock(), since, limit, state.seq, history.limits)
     }
 
-    /// The log may drop what it has of this channel, or all of it is to be saved. Keeps what is still wanted, or lists
-    /// the channel where that begins. Returns by how many bytes the channel's own past grew, if it did.
+    /// Processes the channel after it was checked out from the log, either to drop a segment or to
+    /// save the channel.
+    ///
+    /// Copies its records into the spill buffer, or registers it with a later segment. If records
+    /// were copied, returns the change in the spill buffer's size in bytes.
     pub fn spill_from_log(self: &Arc<Self>, history: &History, is_saving: bool) -> Option<isize> {
         let mut state = self.state.lock();
         let State { seq, is_permanent, is_removed, ref mut history_index, .. } = *state;
@@ -456,7 +467,7 @@ impl Channel {
             return None;
         }
         if is_still_needed && log.is_under_pressure() && !is_permanent && log_only > QUIET_CHANNEL_MESSAGES {
-            // It is busy, and somebody else's channel may be quiet.
+            // Spill space is scarce, so reserve it for quiet channels.
             log.check_in(0);
             let end = log.end();
             log.register(self.clone(), end);
@@ -473,7 +484,7 @@ impl Channel {
         Some(history_index.memory() as isize - before as isize)
     }
 
-    /// What is to be saved, after [`History::next_changed`].
+    /// Returns the state to save. Call this after [`History::next_changed`].
     pub fn unsaved(&self) -> UnsavedState {
         let state = self.state.lock();
         UnsavedState {
@@ -490,12 +501,12 @@ impl Channel {
         }
     }
 
-    /// Whether it has messages that are not in the log.
     pub fn has_spilled(&self) -> bool {
         self.state.lock().history_index.memory() > 0
     }
 
-    /// The disk has its messages up to this number. Returns by how many bytes its own past grew.
+    /// Records that messages up to `seq` are in the database. Returns the change in the spill
+    /// buffer's size in bytes.
     pub fn mark_saved(&self, seq: u64) -> isize {
         let mut state = self.state.lock();
         let before = state.history_index.memory();
@@ -506,14 +517,17 @@ impl Channel {
         state.history_index.memory() as isize - before as isize
     }
 
-    /// Whether it may be removed: it is not permanent and has no subscribers.
+    /// Returns `true` if the channel can be evicted: it is not permanent and has no subscribers.
     pub fn is_idle(&self) -> bool {
         let state = self.state.lock();
         !state.is_removed && state.is_idle()
     }
 
-    /// Removes the channel from use if it is idle and nothing has happened to it since the last call, or in any case
-    /// if `force`. Returns the bytes freed. `last_seq` gets its last number before anybody can see that it is gone.
+    /// Removes the channel if it is idle and, unless `force` is set, unused since the last call.
+    /// Returns the number of bytes freed.
+    ///
+    /// `last_seq` is raised to the channel's last sequence number before the removal becomes
+    /// visible.
     pub fn try_evict(&self, force: bool, last_seq: &AtomicU64) -> Option<usize> {
         let mut state = self.state.lock();
         if !state.is_idle() || std::mem::take(&mut state.recently_used) && !force {
@@ -526,8 +540,8 @@ impl Channel {
         Some(state.clear_history())
     }
 
-    /// Drops the messages that are not in the log, if they take more than so many bytes. Those of a channel that
-    /// somebody created are dropped only if any may go. Returns the bytes freed.
+    /// Drops the spill buffer if it exceeds `threshold` bytes, and returns the number of bytes
+    /// freed. Permanent channels are exempt unless `threshold` is 0.
     pub fn drop_spilled(&self, threshold: usize) -> Option<usize> {
         let mut state = self.state.lock();
         let freed = state.history_index.memory();
@@ -544,8 +558,8 @@ impl State {
         self.subscribers.is_none() && !self.is_permanent
     }
 
-    /// Updates `matched`, the patterns that cover the channel. Returns them instead if they are too many to
-    /// remember.
+    /// Refreshes the cache of matching patterns. If there are too many to cache, returns them
+    /// instead.
     fn refresh_matched(
         &mut self,
         name: &str,
@@ -565,7 +579,7 @@ impl State {
         None
     }
 
-    /// Forgets all messages. Returns the bytes freed.
+    /// Drops all messages and returns the number of bytes freed.
     fn clear_history(&mut self) -> usize {
         let freed = self.history_index.memory();
         self.history_index.clear(self.seq);

@@ -1,5 +1,7 @@
-//! All channels and wildcard patterns: who is subscribed to what, and which channels and histories are dropped when
-//! there is no room for more. Nothing here takes longer because there are many channels, so that no command does.
+//! The registry of channels and wildcard patterns, including subscriptions and the eviction of idle
+//! channels.
+//!
+//! Commands never scan all channels, so their latency does not grow with the number of channels.
 
 use crate::batch::TurnContext;
 use crate::channel::{Channel, ChannelRemoved, Retention};
@@ -27,34 +29,36 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::Arc;
 
-/// Channels that get a second chance when room is needed. It bounds the time of one publish. A guess.
+/// Maximum number of channels examined per eviction, which bounds the latency of a publish.
 const MAX_SECOND_CHANCES: usize = 64;
-/// With more unsaved channels and no memory to spare, publishers cannot open new ones. A guess at half a megabyte.
+/// Backlog of unsaved channels (about 0.5 MB) beyond which publishers cannot create channels while
+/// memory is exhausted.
 const MAX_UNSAVED_CHANNELS: usize = 1_000;
-/// Memory that a subscription takes. Measured with short patterns of 16 tokens.
+/// Memory used by one subscription, measured with short patterns of 16 tokens.
 const SUBSCRIPTION_BYTES: usize = 1 << 10;
 
-/// Estimates the memory of a subscription. Its pattern is stored whole, and token by token in the matcher.
+/// Estimates the memory used by a subscription. The pattern is stored twice: whole, and as tokens
+/// in the matcher.
 fn subscription_bytes(pattern: &Pattern) -> usize {
     let (text, per_token) = (pattern.as_str(), SUBSCRIPTION_BYTES / 16);
     SUBSCRIPTION_BYTES.max(2 * text.len() + per_token * text.split('.').count())
 }
 
-/// Whether each server has its own channel of that name, for events about itself.
+/// Returns `true` if `name` is a system channel of which each server has its own instance.
 pub fn is_server_local(name: &str) -> bool {
     is_system_channel(name) && !is_inbox(name) && !is_dead_letter_channel(name)
 }
 
-/// Subscribers of a channel: those by its name, or those of one pattern that covers it.
+/// One set of subscribers that receives a channel's messages.
 pub enum SubscriberSet {
-    /// Those by name.
+    /// The subscribers of the channel itself.
     Channel(Arc<Channel>),
-    /// Those of a pattern.
+    /// The subscribers of a matching wildcard pattern.
     Pattern(Arc<PatternNode>),
 }
 
 impl SubscriberSet {
-    /// The clients, at most so many.
+    /// Returns up to `limit` clients.
     pub fn clients(&self, limit: usize) -> Vec<Arc<Client>> {
         match self {
             SubscriberSet::Channel(channel) => channel.clients(limit),
@@ -62,7 +66,6 @@ impl SubscriberSet {
         }
     }
 
-    /// How many clients there are.
     pub fn len(&self) -> usize {
         match self {
             SubscriberSet::Channel(channel) => channel.subscriber_count(),
@@ -70,59 +73,52 @@ impl SubscriberSet {
         }
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// A channel as an earlier run of the server left it.
+/// The stored state of a channel, loaded at startup.
 #[derive(Debug)]
 pub struct RestoredChannel<'a> {
-    /// Its name.
     pub name: &'a str,
-    /// When it was created, in milliseconds since 1970.
+    /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: i64,
-    /// The number of its last message.
     pub last_seq: u64,
-    /// How many messages were ever published to it.
+    /// Total number of messages ever published to the channel.
     pub messages: u64,
-    /// Whether the database has messages of it, from any server.
+    /// Whether the database holds messages for the channel, from any server.
     pub has_stored_messages: bool,
-    /// Whether it exists until it is deleted.
     pub is_permanent: bool,
 }
 
 /// The channels and patterns of one server.
 pub struct ChannelManager {
     by_name: DashMap<Arc<str>, Arc<Channel>, foldhash::fast::RandomState>,
-    /// The wildcard patterns.
     pub matcher: Matcher,
-    /// The same in alphabetical order, for lists.
+    /// All channels sorted by name, for listings.
     sorted: Mutex<BTreeMap<Arc<str>, Arc<Channel>>>,
-    /// Those that may be removed when there are too many: not permanent, and without subscribers.
+    /// Eviction candidates: channels that are not permanent and have no subscribers.
     idle: Mutex<IdleChannels>,
-    /// What was published.
     pub history: History,
-    /// The position in the order of durable messages.
+    /// This server's position in the global order of durable messages.
     pub tail: Tail,
-    /// The highest last number of all removed channels, and separately of inboxes, which are removed often.
+    /// The highest sequence number of any removed channel. Inboxes are removed often, so they have
+    /// their own watermark.
     last_seq: AtomicU64,
     last_inbox_seq: AtomicU64,
     subscriptions: AtomicU64,
-    /// Subscribers on other servers, by channel. It includes channels that do not exist here.
+    /// Peers' subscriptions by channel name, including channels that do not exist locally.
     remote: DashMap<Arc<str>, RemoteInterests, foldhash::fast::RandomState>,
-    /// What changed here since other servers were told.
+    /// Subscription changes not yet advertised to peers.
     pub interest: InterestLog,
-    /// Topics, retention and permanence, as the database has them.
     pub metadata: MetadataCache,
-    /// The version of the metadata at which new channels start.
+    /// The metadata version at which new channels start.
     epoch: AtomicI64,
     max_channels: usize,
 }
 
 impl ChannelManager {
-    /// No channels.
     pub fn new(limits: &Limits) -> Self {
         ChannelManager {
             by_name: DashMap::default(),
@@ -142,19 +138,18 @@ impl ChannelManager {
         }
     }
 
-    /// The channel with this name, if it exists.
     pub fn find(&self, name: &str) -> Option<Arc<Channel>> {
         self.by_name.get(name.strip_prefix('#').unwrap_or(name)).map(|c| c.clone())
     }
 
-    /// The channel with this name. It is created if it does not exist.
+    /// Returns the channel with this name, creating it if necessary.
     pub fn open(&self, name: &str, now: Now) -> Result<Arc<Channel>, ProtocolError> {
         self.open_with_key(name, || IdleChannels::key(Tenant::default()), now)
     }
 
-    /// Returns the channel with this name. If it is new, `opener` supplies the key of its eviction queue.
+    /// Like [`ChannelManager::open`]. For a new channel, `eviction_key` selects the eviction queue.
     fn open_with_key(&self, name: &str, eviction_key: impl FnOnce() -> u64, now: Now) -> Result<Arc<Channel>, ProtocolError> {
-        // An existing channel has a valid name, so only new names are checked.
+        // Only new names need validation.
         if let Some(channel) = self.find(name) {
             return Ok(channel);
         }
@@ -171,14 +166,15 @@ impl ChannelManager {
             }
         }
         let name: Arc<str> = name.into();
-        // Read here for the new channel, and again below, because it may change in between.
+        // The interest is read again after insertion, because it may change in between.
         let remote = self.remote.get(&name).map(|interests| interests.clone()).unwrap_or_default();
         let mut is_new = false;
         let entry = self.by_name.entry(name.clone()).or_insert_with(|| {
             is_new = true;
             let base = self.seq_watermark(&name).load(Ordering::Acquire);
             let mut channel = Channel::new(name, now.unix_ms, base, 0);
-            // Under the entry's lock: `set_metadata` either finds the channel, or has updated the cache before.
+            // The entry is locked, so `set_metadata` has either updated the cache already or will
+            // find this channel.
             channel.clamp_epoch(self.epoch.load(Ordering::Acquire));
             let _ = self.configure(&channel);
             channel.eviction_key = eviction_key;
@@ -191,16 +187,18 @@ impl ChannelManager {
             self.sorted.lock().insert(channel.name.clone(), channel.clone());
             self.update_idle(&channel);
             if let Some(interests) = self.remote.get(&channel.name) {
-                // Under the entry's lock, as in `set_remote`, so that the latest value wins.
+                // Hold the entry's lock, as `set_remote` does, so that the latest value wins.
                 channel.set_remote(interests.clone());
             }
         }
         Ok(channel)
     }
 
-    /// Returns the channel to which `tenant` is about to publish so many messages, and creates it if necessary.
+    /// Returns the channel to which `tenant` is about to publish `messages` messages, creating it
+    /// if necessary.
     ///
-    /// An inbox without subscribers is not registered: each reply has another one, and readers may publish to them.
+    /// An inbox without subscribers is not registered, because every reply uses a new one and even
+    /// read-only clients may publish to them.
     pub fn open_for_publish(
         &self,
         name: &str,
@@ -220,9 +218,11 @@ impl ChannelManager {
         Ok(Arc::new(channel))
     }
 
-    /// Fails with `too-many` if a publish would open a channel while memory is short and the saver is behind.
+    /// Fails with `too-many` if a publish would create a channel while memory is low and the
+    /// history writer is behind.
     ///
-    /// An evicted channel stays in memory until the saver has seen it, so a flood of new ones would use up the reserve.
+    /// Evicted channels remain in memory until they are saved, so a flood of new channels would
+    /// exhaust the reserve.
     pub fn admit_publish(&self, name: &str) -> Result<(), ProtocolError> {
         let is_new = || !is_inbox(name) && !self.by_name.contains_key(name);
         if memory::fair_share() == 0 && is_new() && self.history.changed_count() > MAX_UNSAVED_CHANNELS {
@@ -231,7 +231,8 @@ impl ChannelManager {
         Ok(())
     }
 
-    /// Adds a channel of an earlier run of this server, before any client comes. Returns whether there was room.
+    /// Restores a stored channel at startup. Returns `false` if it was skipped for lack of
+    /// capacity.
     pub fn restore(&self, row: RestoredChannel<'_>) -> bool {
         let is_only_deleted = !row.is_permanent && row.messages == 0 && !row.has_stored_messages;
         if is_only_deleted || self.by_name.len() >= self.max_channels || memory::is_low() {
@@ -241,7 +242,7 @@ impl ChannelManager {
         let name: Arc<str> = row.name.into();
         let channel = Arc::new(Channel::new(name.clone(), row.created_ms, row.last_seq, row.messages));
         channel.clamp_epoch(self.epoch.load(Ordering::Acquire));
-        // It cannot be dead yet.
+        // A new channel cannot have been removed.
         let _ = self.configure(&channel);
         self.by_name.insert(name.clone(), channel.clone());
         self.sorted.lock().insert(name, channel.clone());
@@ -249,13 +250,14 @@ impl ChannelManager {
         true
     }
 
-    /// How many messages a run to this channel may have, so that it does not take long.
+    /// Returns the maximum length of a batch for this channel, which bounds the duration of one
+    /// publish.
     #[inline]
     pub fn max_batch_len(&self, channel: &Channel) -> usize {
         channel.max_batch_len(&self.matcher)
     }
 
-    /// Publishes a run of messages to a channel. If the channel has just been removed, it is created again.
+    /// Publishes a batch, recreating the channel if it was removed concurrently.
     pub fn publish(
         &self,
         channel: &Arc<Channel>,
@@ -278,7 +280,8 @@ impl ChannelManager {
         }
     }
 
-    /// Delivers a run that this server has committed. Returns the number of its receivers, including those that get it later.
+    /// Delivers a batch that this server has committed. Returns the number of receivers, including
+    /// deferred ones.
     pub(crate) fn publish_committed(
         &self,
         channel: &Arc<Channel>,
@@ -299,9 +302,11 @@ impl ChannelManager {
         }
     }
 
-    /// Delivers a durable run to the subscribers here that are in no group, and returns their number.
+    /// Delivers a durable batch to the local subscribers outside any group, and returns their
+    /// number.
     ///
-    /// Returns `None` if the run was delivered before, or if it is not next. Then it will be read from the database.
+    /// Returns `None` if the batch was already delivered, or if it is out of order and will be read
+    /// from the database instead.
     pub fn deliver_durable(&self, batch: &MessageBatch<'_>, turn: &mut TurnContext) -> Option<u64> {
         let mut tail = self.tail.lock();
         let last_hlc = self.history.observe(batch.first_id.after(batch.items.len().saturating_sub(1)).hlc);
@@ -319,14 +324,14 @@ impl ChannelManager {
             ..Publisher::named(batch.from, DeliveryScope::Server)
         };
         let (batch, audience) = (batch.skip(delivered), Audience { ungrouped: true, groups: &[] });
-        // If there is no room for the channel, wildcard subscribers must still get the run.
+        // Wildcard subscribers must receive the batch even if the channel cannot be created.
         self.deliver_as(&batch, &publisher, audience, turn).ok().or_else(|| {
             let unregistered = Channel::unregistered(batch.channel.into(), turn.now.unix_ms, 0);
             unregistered.deliver(&batch, &publisher, audience, &self.matcher, turn).ok()
         })
     }
 
-    /// Queues a run from another server to the subscribers here. Returns how many there are.
+    /// Delivers a batch from a peer to local subscribers, and returns their number.
     pub fn deliver(&self, batch: &MessageBatch<'_>, audience: Audience<'_>, turn: &mut TurnContext) -> Result<u64, ProtocolError> {
         if audience.ungrouped && batch.first_id.position().is_some() {
             return Ok(self.deliver_durable(batch, turn).unwrap_or(0));
@@ -335,11 +340,11 @@ impl ChannelManager {
         self.deliver_as(batch, &Publisher::named(batch.from, DeliveryScope::Server), audience, turn)
     }
 
-    /// Queues a run that a member of `group` has left unacknowledged to another member on any server. Nobody else gets it, and
-    /// it is not added to the history. Returns whether there is such a member.
+    /// Redelivers an unacknowledged batch to one member of `group` on any server, without adding it
+    /// to the history. Returns `false` if there is no member.
     ///
     /// # Errors
-    /// `too-many` if there is no room for the channel.
+    /// `too-many` if the channel cannot be created.
     pub fn redeliver(&self, batch: &MessageBatch<'_>, group: &str, turn: &mut TurnContext) -> Result<bool, ProtocolError> {
         let mut channel = self.open_for_publish(batch.channel, 0, || IdleChannels::PEERS, turn.now)?;
         loop {
@@ -366,7 +371,7 @@ impl ChannelManager {
         }
     }
 
-    /// Records how many subscribers another server has for a channel or pattern.
+    /// Records a peer's interest in a channel or pattern.
     pub fn set_remote(&self, pattern: &Pattern, peer: &Arc<dyn Remote>, interest: Option<Interest>) {
         if pattern.has_wildcards() {
             return self.matcher.set_remote(pattern, peer, interest);
@@ -384,7 +389,7 @@ impl ChannelManager {
         }
     }
 
-    /// How many clients here are subscribed to a channel or pattern.
+    /// Returns the local subscriber counts for a channel or pattern.
     pub fn interest(&self, pattern: &Pattern) -> Interest {
         if pattern.has_wildcards() {
             return self.matcher.interest(pattern);
@@ -392,7 +397,7 @@ impl ChannelManager {
         self.find(pattern.as_str()).map(|channel| channel.interest()).unwrap_or_default()
     }
 
-    /// How many members a group has for a channel or pattern, on all servers.
+    /// Returns the number of members of `group` for a channel or pattern, across all servers.
     pub fn member_count(&self, pattern: &Pattern, group: &str) -> u32 {
         let remote = self.remote.get(pattern.as_str()).map(|interests| interests.clone());
         let remote =
@@ -400,14 +405,14 @@ impl ChannelManager {
         remote.chain([self.interest(pattern)]).filter_map(|interest| interest.groups.get(group).copied()).sum()
     }
 
-    /// Whether a client of any server is subscribed to a channel by its name.
+    /// Returns `true` if the channel has a non-wildcard subscriber on any server.
     pub fn is_subscribed(&self, name: &str) -> bool {
         self.remote.contains_key(name)
             || self.find(name).is_some_and(|channel| channel.subscriber_count() > 0)
     }
 
-    /// Where the receivers of a channel's messages are listed. `None` if the channel does not exist here and nobody
-    /// would receive any.
+    /// Returns the subscriber sets that receive a channel's messages, or `None` if the channel does
+    /// not exist locally and no wildcard subscriber matches it.
     pub fn subscriber_sets(&self, name: &str) -> Option<Vec<SubscriberSet>> {
         let channel = self.find(name).map(SubscriberSet::Channel);
         let patterns = self.matcher.matching(name).nodes.into_iter().map(SubscriberSet::Pattern);
@@ -416,19 +421,21 @@ impl ChannelManager {
         (exists || sets.iter().any(|set| !set.is_empty())).then_some(sets)
     }
 
-    /// Returns the retention of a channel, or `None` unless it is durable.
+    /// Returns the channel's retention, or `None` if it is not durable.
     pub fn retention(&self, name: &str) -> Option<Retention> {
         self.metadata.retention(name, self.history.rule(name))
     }
 
-    /// Returns the retention that a channel gets with its first durable message.
+    /// Returns the retention that the rules assign to a channel when it receives its first durable
+    /// message.
     pub fn rule_retention(&self, name: &str) -> Option<Retention> {
         self.history.rule(name).or_else(|| self.metadata.adopted_rule(name))
     }
 
-    /// Makes new channels start at this version of the metadata. Call it before applying the changes up to it.
+    /// Sets the metadata version at which new channels start. Call this before applying the changes
+    /// up to that version.
     ///
-    /// If it is an earlier one, this visits every channel.
+    /// Moving the version backward visits every channel.
     pub fn set_metadata_version(&self, version: i64) {
         if self.epoch.swap(version, Ordering::AcqRel) > version {
             let channels: Vec<_> = self.by_name.iter().map(|channel| channel.clone()).collect();
@@ -436,9 +443,10 @@ impl ChannelManager {
         }
     }
 
-    /// Applies the stored state of a channel. `deleted_version` is the version of its last deletion, or 0.
+    /// Applies a channel's stored metadata. `deleted_version` is the version of its last deletion,
+    /// or 0.
     ///
-    /// A deletion that is new here drops the history. The subscribers stay.
+    /// A deletion that was not yet applied drops the history but leaves the subscribers in place.
     pub fn set_metadata(&self, name: &str, metadata: Metadata, deleted_version: i64, now: Now) {
         let is_permanent = metadata.is_permanent;
         self.metadata.set(name, metadata, self.history.rule(name));
@@ -447,7 +455,7 @@ impl ChannelManager {
             self.history.record_spill(&channel, -(freed as isize));
         }
 
-        // Without room for it, a permanent channel gets its settings when it is opened.
+        // If a permanent channel cannot be created now, it is configured when it is next opened.
         while let Some(channel) = if is_permanent { self.open(name, now).ok() } else { self.find(name) } {
             match self.configure(&channel) {
                 Ok(()) => return self.update_idle(&channel),
@@ -460,7 +468,8 @@ impl ChannelManager {
         channel.configure(self.metadata.is_permanent(&channel.name), self.retention(&channel.name).is_some())
     }
 
-    /// Removes the handler of a client's subscription, if it still has that. Nothing is delivered to it while `flush` runs.
+    /// Removes the handler from a client's subscription, if it has one. Delivery is blocked while
+    /// `flush` runs.
     pub fn remove_handler(&self, client: &Arc<Client>, pattern: &Pattern, flush: impl FnOnce()) {
         client.remove_handler(pattern, |subscription| {
             if pattern.has_wildcards() {
@@ -471,7 +480,7 @@ impl ChannelManager {
         });
     }
 
-    /// Makes publishes match a consumer group.
+    /// Attaches a consumer group to its channel or pattern, so that publishes match it.
     pub fn attach_group(&self, group: &Arc<ConsumerGroup>, now: Now) -> Result<(), ProtocolError> {
         let pattern = &group.key.0;
         if pattern.has_wildcards() {
@@ -486,7 +495,7 @@ impl ChannelManager {
         Ok(())
     }
 
-    /// Removes a consumer group.
+    /// Reverts [`ChannelManager::attach_group`].
     pub fn detach_group(&self, group: &ConsumerGroup) {
         if group.key.0.has_wildcards() {
             self.matcher.detach_group(group);
@@ -496,7 +505,7 @@ impl ChannelManager {
         }
     }
 
-    /// Subscribes a client. A subscription to the same channel or pattern is replaced.
+    /// Subscribes a client, replacing any existing subscription to the same channel or pattern.
     pub fn subscribe(
         &self,
         client: &Arc<Client>,
@@ -525,7 +534,7 @@ impl ChannelManager {
             }
         }
         let new = Subscription { leases: client.lease_subscription(&new, bytes)?, ..new };
-        // Open the channel before taking the client's lock, because that may have to make room.
+        // Opening a channel may evict another, so do it before locking the client.
         let literal = pattern.to_channel();
         let eviction_key = || IdleChannels::key(client.tenant());
         let mut channel = literal.map(|name| self.open_with_key(name.as_str(), eviction_key, now)).transpose()?;
@@ -556,17 +565,17 @@ impl ChannelManager {
         result.map_err(|_| limit_error())
     }
 
-    /// Ends a subscription. Returns whether there was one.
+    /// Removes a subscription. Returns `true` if it existed.
     pub fn unsubscribe(&self, client: &Client, pattern: &Pattern) -> bool {
         self.unsubscribe_first(client, |subscription| subscription.pattern == *pattern)
     }
 
-    /// Ends the subscriptions to which a client has given this number.
+    /// Removes all of a client's subscriptions with this number.
     pub fn unsubscribe_number(&self, client: &Client, number: u64) {
         while self.unsubscribe_first(client, |subscription| subscription.number == number) {}
     }
 
-    /// Ends the first such subscription. Returns whether there was one.
+    /// Removes the first subscription that matches `predicate`. Returns `true` if there was one.
     pub fn unsubscribe_first(&self, client: &Client, predicate: impl Fn(&Subscription) -> bool) -> bool {
         match client.unsubscribe(predicate) {
             Some(subscription) => {
@@ -577,7 +586,7 @@ impl ChannelManager {
         }
     }
 
-    /// Removes a client that has gone from a channel or pattern. Its own list of subscriptions is empty by then.
+    /// Unregisters a subscription that was already removed from the client's own list.
     pub fn remove_subscription(&self, client: &Client, subscription: &Subscription) {
         self.subscriptions.fetch_sub(1, Ordering::Relaxed);
         self.remove_subscriber(client, subscription);
@@ -596,24 +605,23 @@ impl ChannelManager {
         }
     }
 
-    /// The next channels in alphabetical order.
+    /// Returns up to `limit` channels in name order, beginning at `start`.
     pub fn list_from(&self, start: Bound<&str>, limit: usize) -> Vec<Arc<Channel>> {
         let channels = self.sorted.lock();
         let next = channels.range::<str, _>((start, Bound::Unbounded)).take(limit);
         next.map(|(_, channel)| channel.clone()).collect()
     }
 
-    /// Channels now.
     pub fn count(&self) -> usize {
         self.by_name.len()
     }
 
-    /// Subscriptions now.
     pub fn subscription_count(&self) -> u64 {
         self.subscriptions.load(Ordering::Relaxed)
     }
 
-    /// Where the last numbers of removed channels are recorded, separately for inboxes.
+    /// Returns the counter for the highest sequence number of removed channels that applies to
+    /// `name`.
     fn seq_watermark(&self, name: &str) -> &AtomicU64 {
         if is_inbox(name) {
             &self.last_inbox_seq
@@ -637,18 +645,18 @@ impl ChannelManager {
         self.open_with_key(&removed.name, || removed.eviction_key, now)
     }
 
-    /// Returns whether a channel is in memory here, or has subscribers to its name on another server.
+    /// Returns `true` if the channel is in memory, or has a non-wildcard subscriber on a peer.
     pub fn is_in_use(&self, name: &str) -> bool {
         self.by_name.contains_key(name) || self.remote.contains_key(name)
     }
 
-    /// Notes whether a channel may be removed, after a change.
+    /// Adds the channel to the eviction candidates or removes it, according to its current state.
     fn update_idle(&self, channel: &Arc<Channel>) {
         let mut idle = self.idle.lock();
         idle.set(channel, channel.is_idle());
     }
 
-    /// Evicts an idle channel, and with `discards` also its stored history. Returns whether there was one.
+    /// Evicts one idle channel. Returns `false` if there is none.
     fn evict_one(&self, discard_history: bool) -> bool {
         for step in 1.. {
             let mut idle = self.idle.lock();

@@ -1,4 +1,4 @@
-//! One connected client as the hub sees it: its name, its subscriptions, its outbox.
+//! A connected client: its identity, subscriptions and outbox.
 
 use crate::batch::TurnContext;
 use crate::format::Format;
@@ -23,49 +23,47 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use uuid::Uuid;
 
-/// How many clients a client can be shown the welcome of. Beyond it, welcomes are no longer shown. A guess that
-/// bounds the memory of a client that messages everybody.
+/// Maximum number of welcome texts tracked per client, after which no more are shown. Bounds the
+/// memory of a client that messages many others.
 const MAX_WELCOMED: usize = 1_000;
 
-/// One connected client.
+/// A connected client.
 pub struct Client {
-    /// The connection's uuid, as the wire shows it.
+    /// The connection ID used on the wire.
     pub id: Uuid,
-    /// A small number with the same purpose: the key in tables of subscribers.
+    /// A compact, process-local ID, used as the key in subscriber tables.
     pub key: u64,
-    /// Its address.
     pub addr: SocketAddr,
-    /// When it connected.
     pub connected: Now,
-    /// What waits to be sent to it.
     pub outbox: Outbox,
-    /// Messages that it published or sent.
+    /// Number of messages that the client has published or sent.
     pub messages_in: AtomicU64,
-    /// Bytes held by its requests that wait for a reply.
+    /// Bytes held by requests that are awaiting a reply.
     pub pending_bytes: AtomicU64,
-    /// The number of its [`PendingCommand`](crate::PendingCommand) guards.
+    /// Number of live [`PendingCommand`](crate::PendingCommand) guards.
     pub(crate) pending: AtomicU32,
-    /// Whether a command that sends much waits until the client has read what is queued.
+    /// Whether a command with a lot of output is waiting for the outbox to drain.
     pub awaits_drain: AtomicBool,
-    /// Wakes the connection's task when the hub closes the connection, or when a reply arrives that the task waits
-    /// for.
+    /// Wakes the connection's task when the client is closed or an awaited reply arrives.
     pub waker: AtomicWaker,
-    /// Its quota and connection leases. No other lock of the client is taken inside this one.
+    /// The quota and connection leases. No other client lock may be acquired while this one is
+    /// held.
     pub admission: Mutex<Admission>,
-    /// Set while it is anonymous and its address has too many connections. It may then only log in.
+    /// Set while the client is anonymous and its address has too many connections. It may then only
+    /// log in.
     pub is_over_quota: AtomicBool,
     stream: Option<Box<dyn Stream>>,
     pipe: OnceLock<Arc<Pipe>>,
-    /// The format until the client's protocol is known.
+    /// The format used until the protocol is detected.
     initial_format: &'static Format,
     format: OnceLock<&'static Format>,
-    /// The format while an HTTP connection is a stream of messages.
+    /// Overrides `format` while an HTTP connection is streaming messages.
     stream_format: AtomicCell<Option<&'static Format>>,
-    /// Whether it wants the ids of messages.
+    /// Whether the client has requested message IDs.
     wants_ids: AtomicBool,
-    /// Whether direct messages are for the person's other connections only.
+    /// Whether this connection has opted out of direct messages.
     direct_disabled: AtomicBool,
-    /// Whether its principal may receive direct messages.
+    /// Whether the principal is authorized to receive direct messages.
     direct_allowed: AtomicBool,
     state: Mutex<State>,
 }
@@ -74,28 +72,30 @@ struct State {
     name: ClientName,
     login: Option<Arc<Login>>,
     is_closed: bool,
-    /// Sorted by number.
+    /// Sorted by subscription number.
     subscriptions: Vec<Subscription>,
-    /// State that few clients need.
+    /// Boxed because few clients need it.
     extra: Option<Box<ExtraState>>,
 }
 
 impl State {
-    /// Returns the index of the subscription that `new` replaces. For one with a handler, this is a binary search.
+    /// Returns the index of the subscription that `new` replaces. Uses a binary search if `new` has
+    /// a handler.
     fn find(&self, new: &Subscription) -> Option<usize> {
         let range =
             if new.handler.is_some() { self.range_with_number(new.number) } else { 0..self.subscriptions.len() };
         range.into_iter().find(|index| self.subscriptions[*index].replaces(new))
     }
 
-    /// Returns the indexes of the subscriptions with a number.
+    /// Returns the index range of the subscriptions with the given number.
     fn range_with_number(&self, number: u64) -> Range<usize> {
         let subscriptions = &self.subscriptions;
         subscriptions.partition_point(|existing| existing.number < number)..subscriptions.partition_point(|existing| existing.number <= number)
     }
 
     fn insert(&mut self, new: Subscription) {
-        /// There are many clients, and most have fewer subscriptions. Their lists have no spare capacity.
+        /// Shorter lists grow one element at a time, because spare capacity adds up over many
+        /// clients.
         const EXACT_GROWTH_LIMIT: usize = 64;
         if self.subscriptions.len() < EXACT_GROWTH_LIMIT {
             self.subscriptions.reserve_exact(1);
@@ -108,39 +108,40 @@ impl State {
 struct ExtraState {
     welcome: Option<String>,
     agent: Option<String>,
-    /// The address for which a proxy has made the connection.
+    /// The original client address, as reported by a proxy.
     forwarded_ip: Option<IpAddr>,
+    /// Keys of the local clients whose welcome text this client has been shown.
     welcomed_by: HashSet<u64>,
-    /// Clients of other servers that have been shown its welcome.
+    /// IDs of the remote clients that have been shown this client's welcome text.
     greeted: HashSet<Box<str>>,
-    /// What its protocol sends at the end of a connection in place of the reason.
+    /// Protocol-specific bytes that replace the close reason.
     close_frame: Option<Box<[u8]>>,
     trailer: Option<Trailer>,
 }
 
-/// Appends the last bytes of a connection, given the error code if the hub closes it with one.
+/// Appends the final bytes of a connection. Receives the error code if the hub closed the
+/// connection with one.
 type Trailer = Box<dyn FnOnce(Option<Code>, &mut Vec<u8>) + Send>;
 
-/// Whose connection it is.
+/// The authentication state of a connection.
 #[derive(Debug)]
 pub struct Login {
-    /// Differs from that of every other login.
+    /// Unique per login.
     pub number: u32,
-    /// The identity that the connection acts under.
     pub principal: Principal,
 }
 
-/// Whose connection it is. Connections of the same owner may use one name.
+/// The owner of a connection. Connections with the same owner may share a name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Owner {
-    /// An account.
     Account(Arc<str>),
-    /// Whoever is at this address, without an account.
+    /// An anonymous client, identified by its address.
     Address(IpAddr),
 }
 
 impl Owner {
-    /// The owner of a connection from this address. All loopback addresses are one.
+    /// Returns the owner for an account or, failing that, an address. All loopback addresses are
+    /// treated as one.
     pub fn new(account: Option<Arc<str>>, ip: IpAddr) -> Owner {
         match (account, ip.to_canonical()) {
             (Some(account), _) => Owner::Account(account),
@@ -149,7 +150,7 @@ impl Owner {
         }
     }
 
-    /// The same, as the whole cluster sees it: a loopback address there is that of the server's `machine`.
+    /// Replaces a loopback address with `host`, so that owners can be compared across servers.
     pub fn with_host(self, host: IpAddr) -> Owner {
         match self {
             Owner::Address(ip) if ip.is_loopback() => Owner::new(None, host),
@@ -159,32 +160,33 @@ impl Owner {
 }
 
 impl Login {
-    /// Whether somebody has logged in.
     pub fn is_authenticated(&self) -> bool {
         self.principal != Principal::Anonymous
     }
 
-    /// Returns the name of the account, if there is one.
+    /// Returns the account name, if the principal is an account.
     pub fn account(&self) -> Option<&str> {
         self.principal.account().map(|account| &*account.name)
     }
 }
 
-/// On which terms a member of a group takes its messages as jobs, and acknowledges them.
+/// Delivery settings for one member of a consumer group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConsumerConfig {
-    /// How many it may have at a time.
+    /// Maximum number of unacknowledged jobs.
     pub max_in_flight: usize,
-    /// How long it may take to answer.
     pub ack_timeout: Duration,
-    /// How often a job is tried.
+    /// Maximum number of delivery attempts per job.
     pub max_attempts: u32,
 }
 
-/// Sees the messages of one subscription before they are queued. It is for protocols that count deliveries, or wait for
-/// acknowledgements. It runs under the channel's lock, so it must not publish or subscribe.
+/// Intercepts a subscription's messages before they are queued, for protocols that count deliveries
+/// or await acknowledgments.
+///
+/// Handlers run under the channel's lock, so they must not publish or subscribe.
 pub trait Handler: Send + Sync {
-    /// Decides about a run of messages. `publisher` is the key of the client here that has published them.
+    /// Decides how to deliver a batch. `publisher` is the [`Client::key`] of the publisher, if it
+    /// is local.
     fn on_messages<'a>(
         &self,
         messages: &mut dyn ExactSizeIterator<Item = MessageRef<'a>>,
@@ -192,28 +194,31 @@ pub trait Handler: Send + Sync {
         turn: &mut TurnContext,
     ) -> HandlerAction;
 
-    /// Returns the filter that the channel of a run must pass before the handler sees it.
+    /// Returns the filter that a batch's channel must pass before the handler is called.
     fn filter(&self) -> Option<&dyn ChannelFilter> {
         None
     }
 
-    /// Receives the internal name of the subscription's group, whenever it joins one.
+    /// Called with the group's internal name whenever the subscription joins a group.
     fn set_group(&self, _group: &Arc<str>) {}
 
-    /// Whether a group may choose it for the next message.
+    /// Returns `true` if the subscription's group may select it for the next message.
     fn has_capacity(&self) -> bool {
         true
     }
 
-    /// Replaces [`Handler::take`] for a run with very large messages, so that subscriptions share their bytes.
+    /// Replaces [`Handler::on_messages`] for batches with very large messages, so that
+    /// subscriptions can share the encoded bytes.
     ///
-    /// Returns how many of `count` messages it takes, and the number with which the format encodes a template of each.
-    /// Handlers that return the same number share the template. `None` leaves the decision to `take`.
+    /// Returns how many of the `count` messages to deliver, and the subscription number with which
+    /// to encode a template of each. Handlers that return the same number share the templates.
+    /// Returning `None` falls back to `on_messages`.
     fn accept_templates(&self, _count: usize) -> Option<(usize, u64)> {
         None
     }
 
-    /// Appends this subscription's version of the start of a template, and returns the offset of the unchanged rest.
+    /// Appends this subscription's version of a template's header, and returns the offset at which
+    /// the shared remainder starts.
     fn rewrite_head(&self, _template: &[u8], _out: &mut Vec<u8>) -> usize {
         0
     }
@@ -221,40 +226,42 @@ pub trait Handler: Send + Sync {
 
 /// Restricts a wildcard subscription to the channels that its client may read. It runs under the channel's lock.
 pub trait ChannelFilter {
-    /// Returns whether the subscription gets the messages of a channel.
+    /// Returns `true` if the subscription may receive messages from `channel`.
     fn passes(&self, channel: &str, turn: &mut TurnContext) -> bool;
 }
 
-/// What a [`Handler`] has decided.
+/// The result of [`Handler::on_messages`].
 pub enum HandlerAction {
-    /// The hub queues so many of the first messages in the client's format, with this number. Clients share these bytes.
+    /// `QueueFirst(count, number)`: the hub queues the first `count` messages, encoded with
+    /// subscription number `number`. Clients can share the encoded bytes.
     QueueFirst(usize, u64),
     /// The handler has queued the messages itself.
     Handled,
 }
 
-/// One subscription of a client.
+/// A client's subscription to a channel or pattern.
 #[derive(Clone)]
 pub struct Subscription {
-    /// The channel or pattern.
     pub pattern: Pattern,
-    /// The group that shares the messages, if any.
+    /// The group among whose members the messages are distributed, if any.
     pub group: Option<Arc<str>>,
-    /// The name that the client gave for a group without acknowledgement. `group` is derived from it and the client's rights.
+    /// The name that the client chose for a group without acknowledgments. `group` is derived from
+    /// it and the client's permissions.
     pub group_name: Option<Arc<str>>,
-    /// The client's own number for it. Some protocols have such numbers and repeat them in each message.
+    /// A client-assigned identifier, which some protocols include in each message.
     pub number: u64,
-    /// If it acknowledges the messages of the group ([`crate::groups`]), on which terms.
+    /// Set if the client is a member of a consumer group (see [`crate::groups`]).
     pub consumer_config: Option<ConsumerConfig>,
-    /// With a handler, it gets its own copy of each message, and the client may have others of the same pattern under other
-    /// numbers. Without one, the client gets one copy for all its subscriptions.
+    /// A subscription with a handler receives its own copy of each message, and may coexist with
+    /// differently numbered subscriptions to the same pattern. Subscriptions without one share a
+    /// single copy per client.
     pub handler: Option<Arc<dyn Handler>>,
-    /// The quota charges for its memory, its channel and its group, set when it is added.
+    /// Quota leases for memory, the channel and the group. Set when the subscription is added.
     pub leases: [Lease; 3],
 }
 
 impl Subscription {
-    /// A subscription without group or number.
+    /// Creates a subscription without a group, number or handler.
     pub fn new(pattern: Pattern) -> Subscription {
         Subscription {
             pattern,
@@ -267,31 +274,30 @@ impl Subscription {
         }
     }
 
-    /// Whether it may need work of its own for each message: a group, a handler or a filter.
+    /// Returns `true` if the subscription may need per-message work, because it has a group, a
+    /// handler or a filter.
     pub(crate) fn limits_batch_size(&self) -> bool {
         self.group.is_some() || self.handler.is_some() || self.number != 0
     }
 
-    /// Whether one replaces the other.
+    /// Returns `true` if adding this subscription would replace `other`.
     pub fn replaces(&self, other: &Subscription) -> bool {
         (self.handler.is_none() || self.number == other.number) && self.pattern == other.pattern
     }
 }
 
-/// What remains to be cleaned up after a client has gone.
+/// The state of a closed client that is still needed for cleanup.
 pub struct ClosedClient {
-    /// Its last name.
     pub name: ClientName,
-    /// Its subscriptions.
     pub subscriptions: Vec<Subscription>,
-    /// What to send at the end in place of the reason, if its protocol has its own message for that.
+    /// Protocol-specific bytes that replace the close reason.
     pub close_frame: Option<Box<[u8]>>,
     /// See [`Client::set_trailer`].
     pub trailer: Option<Trailer>,
 }
 
 impl Client {
-    /// A client that has just connected. Tests pass no stream; then nothing is written.
+    /// Creates a client. Without a `stream`, as in tests, its output is never written.
     pub fn new(
         key: u64,
         name: ClientName,
@@ -332,17 +338,16 @@ impl Client {
         }
     }
 
-    /// The stream that carries its bytes.
     pub fn stream(&self) -> Option<&dyn Stream> {
         self.stream.as_deref()
     }
 
-    /// Sends its output to a pipe instead of its stream, until the pipe is detached.
+    /// Redirects the client's output to a pipe until that pipe is detached.
     pub fn redirect(&self) -> Arc<Pipe> {
         self.pipe.get_or_init(Arc::default).clone()
     }
 
-    /// Returns where its outbox is written to.
+    /// Returns the destination of the outbox: the pipe if one is attached, or else the stream.
     pub fn output(&self) -> Option<&dyn Stream> {
         match self.pipe.get() {
             Some(pipe) if !pipe.is_detached() => Some(&**pipe),
@@ -350,14 +355,14 @@ impl Client {
         }
     }
 
-    /// Returns whether it is an HTTP connection between two requests.
+    /// Returns `true` if this is an HTTP connection between requests.
     pub fn is_idle_http(&self) -> bool {
         self.pipe.get().is_some_and(|pipe| !pipe.is_detached())
             && self.stream_format.load().is_none()
             && !self.is_waiting()
     }
 
-    /// The format in which it is written to.
+    /// Returns the current output format.
     #[inline]
     pub fn format(&self) -> &'static Format {
         let format = self.stream_format.load().or(self.format.get().copied()).unwrap_or(self.initial_format);
@@ -367,45 +372,45 @@ impl Client {
         }
     }
 
-    /// Has its future subscriptions include the ids of messages, or not.
+    /// Sets whether future subscriptions include message IDs.
     pub fn set_wants_ids(&self, wants_ids: bool) {
         self.wants_ids.store(wants_ids, Ordering::Relaxed);
     }
 
-    /// The address of whoever uses it: that of the connection, unless a proxy has told another.
+    /// Returns the address reported by a proxy, or else the socket's peer address.
     pub fn ip(&self) -> IpAddr {
         let forwarded = self.state.lock().extra.as_ref().and_then(|extra| extra.forwarded_ip);
         forwarded.unwrap_or_else(|| self.addr.ip())
     }
 
-    /// Sets the address that a proxy has told.
+    /// Sets the client address reported by a proxy.
     pub fn set_ip(&self, ip: IpAddr) {
         self.state.lock().extra.get_or_insert_default().forwarded_ip = Some(ip);
     }
 
-    /// Whether somebody sees the direct messages that it is sent.
+    /// Returns `true` if direct messages can be delivered to this connection.
     pub fn accepts_direct(&self) -> bool {
         self.format().receives_messages
             && !self.direct_disabled.load(Ordering::Relaxed)
             && self.direct_allowed.load(Ordering::Relaxed)
     }
 
-    /// Sets whether its principal may receive direct messages, whatever the client itself asks for.
+    /// Sets whether the principal is authorized to receive direct messages.
     pub fn set_direct_allowed(&self, is_allowed: bool) {
         self.direct_allowed.store(is_allowed, Ordering::Relaxed);
     }
 
-    /// Sets whether it takes direct messages.
+    /// Opts this connection in to or out of direct messages.
     pub fn set_accepts_direct(&self, accepts_direct: bool) {
         self.direct_disabled.store(!accepts_direct, Ordering::Relaxed);
     }
 
-    /// Sets the format when the client's protocol is known. Only the first call counts.
+    /// Sets the format once the protocol is detected. Later calls have no effect.
     pub fn set_format(&self, format: &'static Format) {
         let _ = self.format.set(format);
     }
 
-    /// Changes the format, because the connection receives messages from now on and not replies.
+    /// Overrides the format while the connection streams messages instead of replies.
     pub fn begin_stream(&self, format: &'static Format) {
         self.stream_format.store(Some(format));
     }
@@ -415,92 +420,92 @@ impl Client {
         self.stream_format.store(None);
     }
 
-    /// Appends something for the client, in its format.
+    /// Appends `output` to `out` in the client's format.
     pub fn encode(&self, output: &Outgoing<'_>, out: &mut Vec<u8>) {
         (self.format().encode_output)(output, out);
     }
 
-    /// Returns how many of its commands wait for the database, other servers or a task.
+    /// Returns the number of commands that are waiting for the database, a peer or a task.
     #[inline]
     pub fn pending_commands(&self) -> u32 {
         self.pending.load(Ordering::Acquire)
     }
 
-    /// Whether it waits for a reply.
+    /// Returns `true` if any request or command is still pending.
     pub fn is_waiting(&self) -> bool {
         self.pending_bytes.load(Ordering::Acquire) > 0 || self.pending_commands() > 0
     }
 
-    /// Whether nothing waits to be sent to it. If something does, its task is woken when all is sent.
+    /// Returns `true` if all output has been sent. Otherwise, the connection's task is woken once
+    /// it has.
     pub fn is_drained(&self) -> bool {
-        // In this order, or the last of it may be sent in between.
+        // Set the flag first, or the outbox could drain between the check and the store and the
+        // wakeup would be lost.
         self.awaits_drain.store(true, Ordering::SeqCst);
         self.outbox.queued() == 0 && !self.pipe.get().is_some_and(|pipe| pipe.has_unsent())
     }
 
-    /// Its current name.
     pub fn name(&self) -> ClientName {
         self.state.lock().name.clone()
     }
 
-    /// Sets the name. The client manager ensures that a name has one owner.
+    /// Sets the name without checking ownership. See
+    /// [`ClientManager::rename`](crate::ClientManager::rename).
     pub fn set_name(&self, name: ClientName) {
         self.state.lock().name = name;
     }
 
-    /// Who has logged in on it, if anybody.
     pub fn login(&self) -> Option<Arc<Login>> {
         self.state.lock().login.clone()
     }
 
-    /// Sets who has logged in on it.
     pub fn set_login(&self, login: Arc<Login>) {
         self.state.lock().login = Some(login);
     }
 
-    /// The account that it belongs to.
+    /// Returns the name of the authenticated account, if any.
     pub fn account(&self) -> Option<Arc<str>> {
         Some(self.state.lock().login.as_ref()?.principal.account()?.name.as_ref().into())
     }
 
-    /// Returns the identity that the connection acts under.
     pub fn principal(&self) -> Principal {
         self.login().map(|login| login.principal.clone()).unwrap_or_default()
     }
 
-    /// Whose connection it is.
     pub fn owner(&self) -> Owner {
         Owner::new(self.account(), self.ip())
     }
 
-    /// The quota that its resources are charged to.
+    /// Returns the quota that the client's resources are charged to.
     pub fn quota(&self) -> Option<Quota> {
         self.admission.lock().quota.clone()
     }
 
-    /// The tenant of its quota.
     pub fn tenant(&self) -> Tenant {
         self.admission.lock().quota.as_ref().map(|quota| quota.tenant).unwrap_or_default()
     }
 
-    /// The rate limiter of its tenant, if rates are limited.
+    /// Returns the tenant's rate limiter, if a rate limit applies.
     pub fn rate_limiter(&self) -> Option<Arc<RateLimiter>> {
         self.admission.lock().quota.as_ref()?.rate.clone()
     }
 
-    /// Charges `bytes` of memory to its quota. Fails with `too-many` if that is used up.
+    /// Charges `bytes` of memory to the client's quota. Fails with `too-many` if that exceeds the
+    /// quota.
     pub fn lease_memory(&self, bytes: usize) -> Result<Lease, ProtocolError> {
         let quota = &self.admission.lock().quota;
         quota.as_ref().map_or(Ok(Lease::default()), |quota| quota.acquire(Resource::Memory, bytes))
     }
 
-    /// Charges a channel or filter to its quota. Fails with `too-many` if that is used up.
+    /// Charges a channel or filter to the client's quota. Fails with `too-many` if that exceeds the
+    /// quota.
     pub fn lease_shared(&self, resource: Resource, item: impl std::hash::Hash) -> Result<Lease, ProtocolError> {
         let quota = &self.admission.lock().quota;
         quota.as_ref().map_or(Ok(Lease::default()), |quota| quota.acquire_shared(resource, item))
     }
 
-    /// Returns the leases for a subscription of `bytes`, reusing those of the one that it replaces.
+    /// Acquires the leases for a subscription of size `bytes`, reusing those of the subscription it
+    /// replaces.
     pub(crate) fn lease_subscription(&self, new: &Subscription, bytes: usize) -> Result<[Lease; 3], ProtocolError> {
         let Some(quota) = self.quota().filter(|quota| quota.tenant.is_limited()) else {
             return Ok(Default::default());
@@ -521,13 +526,12 @@ impl Client {
         Ok([quota.acquire(Resource::Memory, bytes)?, channel.transpose()?.unwrap_or_default(), group])
     }
 
-    /// Whether it was removed from the hub.
     pub fn is_closed(&self) -> bool {
         self.state.lock().is_closed
     }
 
-    /// Marks it as gone. Only the first caller gets its belongings. No subscription or service can be added
-    /// afterwards.
+    /// Marks the client as closed, after which no subscription or service can be added. Returns
+    /// `None` if it was already closed.
     pub fn mark_closed(&self) -> Option<ClosedClient> {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.is_closed, true) {
@@ -541,7 +545,7 @@ impl Client {
         })
     }
 
-    /// Whether it may have one more subscription.
+    /// Returns `true` if adding `new` would keep the client within `max` subscriptions.
     pub fn can_subscribe(&self, new: &Subscription, max: usize) -> bool {
         let state = self.state.lock();
         state.subscriptions.len() < max || state.find(new).is_some()
@@ -553,8 +557,11 @@ impl Client {
         state.find(new).map(|index| state.subscriptions[index].clone())
     }
 
-    /// Records a subscription and runs the closure under the same lock, so that a client that leaves at this moment
-    /// leaves nothing behind. Returns the subscription that it replaces.
+    /// Adds or replaces a subscription. Fails with `too-many` if that would exceed `max`
+    /// subscriptions.
+    ///
+    /// `register` receives the old and the new subscription. It runs under the client's lock, so
+    /// that a concurrent close cannot leak the subscription.
     pub fn subscribe(
         &self,
         new: Subscription,
@@ -584,7 +591,8 @@ impl Client {
         Ok(())
     }
 
-    /// Removes the handler of its subscription to `pattern`. `update` gets the subscription before the change, under the same lock.
+    /// Removes the handler from the subscription to `pattern`. `update` is called first, under the
+    /// same lock.
     pub(crate) fn remove_handler(&self, pattern: &Pattern, update: impl FnOnce(&Subscription)) {
         let mut state = self.state.lock();
         let has_handler = |existing: &&mut Subscription| existing.handler.is_some() && existing.pattern == *pattern;
@@ -594,64 +602,64 @@ impl Client {
         }
     }
 
-    /// Removes the first such subscription from its list.
+    /// Removes and returns the first subscription that matches `predicate`.
     pub fn unsubscribe(&self, predicate: impl Fn(&Subscription) -> bool) -> Option<Subscription> {
         let mut state = self.state.lock();
         let index = state.subscriptions.iter().position(predicate)?;
         Some(state.subscriptions.remove(index))
     }
 
-    /// How many subscriptions it has.
     pub fn subscription_count(&self) -> usize {
         self.state.lock().subscriptions.len()
     }
 
-    /// Its current subscriptions.
     pub fn subscriptions(&self) -> Vec<Subscription> {
         self.state.lock().subscriptions.clone()
     }
 
-    /// Its own welcome text.
     pub fn welcome(&self) -> Option<String> {
         self.state.lock().extra.as_ref()?.welcome.clone()
     }
 
-    /// Sets its own welcome text. An empty text removes it.
+    /// Sets the client's welcome text. An empty string removes it.
     pub fn set_welcome(&self, text: &str) {
         let welcome = (!text.is_empty()).then(|| text.to_owned());
         self.state.lock().extra.get_or_insert_default().welcome = welcome;
     }
 
-    /// Sets the agent that it sent with `hello`.
+    /// Sets the user agent sent with `hello`.
     pub fn set_agent(&self, agent: String) {
         self.state.lock().extra.get_or_insert_default().agent = Some(agent);
     }
 
-    /// Sets what its protocol sends at the end of a connection in place of the reason.
+    /// Sets protocol-specific bytes to send instead of the close reason.
     pub fn set_close_frame(&self, frame: Box<[u8]>) {
         self.state.lock().extra.get_or_insert_default().close_frame = Some(frame);
     }
 
-    /// Sets what its transport sends after all other output, however the connection ends: a WebSocket's close frame.
+    /// Sets a callback that appends the transport's final bytes, such as a WebSocket close frame.
+    /// It runs regardless of the close reason.
     pub fn set_trailer(&self, trailer: impl FnOnce(Option<Code>, &mut Vec<u8>) + Send + 'static) {
         self.state.lock().extra.get_or_insert_default().trailer = Some(Box::new(trailer));
     }
 
-    /// Whether this is the first time that it messages the client with that key.
+    /// Records that this client messaged a local client. Returns `true` the first time, when the
+    /// recipient's welcome text is due.
     pub fn record_recipient(&self, recipient_key: u64) -> bool {
         let mut state = self.state.lock();
         let welcomed = &mut state.extra.get_or_insert_default().welcomed_by;
         welcomed.len() < MAX_WELCOMED && welcomed.insert(recipient_key)
     }
 
-    /// Whether this is the first time that a client of another server, given by its id, messages it.
+    /// Records that a remote client messaged this client. Returns `true` the first time, when this
+    /// client's welcome text is due.
     pub fn record_remote_sender(&self, sender_id: &str) -> bool {
         let mut state = self.state.lock();
         let greeted = &mut state.extra.get_or_insert_default().greeted;
         greeted.len() < MAX_WELCOMED && greeted.insert(sender_id.into())
     }
 
-    /// The row that `whoami`, `whois` and `clients` show.
+    /// Returns the details shown by `whoami`, `whois` and `clients`.
     pub fn info(&self, server: &str, now: Now) -> ClientInfo {
         let account = self.account().map(|account| account.to_string());
         let state = self.state.lock();

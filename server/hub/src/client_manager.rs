@@ -1,5 +1,6 @@
-//! The connected clients by name, and the last closed connections. Several connections may use one name if they have the
-//! same [`Owner`](crate::Owner).
+//! The registry of connected clients, indexed by name.
+//!
+//! Several connections may share a name if they have the same [`Owner`](crate::Owner).
 
 use crate::client::{ClosedClient, Client};
 use crate::format::Format;
@@ -18,21 +19,21 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::Arc;
 
-/// Channels kept in the row of a closed connection. A guess: there are ten thousand such rows.
+/// Maximum number of channels recorded per closed connection, to bound the size of that list.
 const MAX_CLOSED_CHANNELS: usize = 16;
 
-/// The names that the hub gives begin like this.
+/// The prefix of generated client names.
 pub const ANONYMOUS_PREFIX: &str = "anon-";
 
-/// A name for a client that has not chosen one. Another client may have it already.
+/// Generates a name for a client that has not chosen one. The name may already be in use.
 pub fn random_name() -> Option<ClientName> {
     ClientName::parse(&format!("{ANONYMOUS_PREFIX}{:06x}", fastrand::u32(..1 << 24))).ok()
 }
 
-/// The connections that use a name, in the order in which they took it.
+/// The connections that share a name, in the order in which they claimed it.
 type Connections = SmallVec<[Arc<Client>; 1]>;
 
-/// The connected clients, and the last closed connections.
+/// Tracks connected clients and recently closed connections.
 pub struct ClientManager {
     by_name: DashMap<Arc<str>, Connections, foldhash::fast::RandomState>,
     count: AtomicUsize,
@@ -42,7 +43,6 @@ pub struct ClientManager {
 }
 
 impl ClientManager {
-    /// No clients.
     pub fn new(max_queue: usize) -> Self {
         ClientManager {
             by_name: DashMap::default(),
@@ -53,7 +53,7 @@ impl ClientManager {
         }
     }
 
-    /// Adds a new client, named `anon-` and six hex digits.
+    /// Registers a new client under a unique generated name.
     pub fn open(
         &self,
         addr: SocketAddr,
@@ -73,23 +73,25 @@ impl ClientManager {
         }
     }
 
-    /// A subscriber without a connection. Its subscriptions need handlers, and it is in no list of clients.
+    /// Creates an unregistered client without a connection. All of its subscriptions must have
+    /// handlers.
     pub fn detached(&self, name: ClientName, format: &'static Format, now: Now) -> Arc<Client> {
         let key = self.next_key.fetch_add(1, Ordering::Relaxed);
         Arc::new(Client::new(key, name, SocketAddr::from(([0; 4], 0)), None, format, 0, now))
     }
 
-    /// Renames a client. If the name `is_reserved` for the client's account, the client gets it even while it is in use.
+    /// Renames a client. If the name `is_reserved` for the client's account, the rename succeeds
+    /// even if the name is in use.
     ///
     /// # Errors
-    /// `name-taken` if a client of another owner uses the name.
+    /// `name-taken` if a client with a different owner uses the name.
     pub fn rename(&self, client: &Arc<Client>, name: ClientName, is_reserved: bool) -> Result<(), ProtocolError> {
         let old = client.name();
         if old.folded() != name.folded() {
             let owner = client.owner();
             let entry = self.by_name.entry(name.folded());
             let last = match &entry {
-                // Those that are gone are about to be removed.
+                // Skip closed clients, which are about to be removed.
                 Entry::Occupied(connections) => connections.get().iter().rev().find(|other| !other.is_closed()),
                 Entry::Vacant(_) => None,
             };
@@ -101,7 +103,7 @@ impl ClientManager {
             self.unregister_name(client, &old);
         }
         client.set_name(name.clone());
-        // A concurrent close has removed only the old name.
+        // A concurrent close would have removed only the old name.
         if client.is_closed() {
             self.unregister_name(client, &name);
         }
@@ -117,8 +119,10 @@ impl ClientManager {
         }
     }
 
-    /// The connections of the person with this name, in any case. The one that took the name last comes first, and decides
-    /// who that is: others may have logged in to another account since they took it.
+    /// Returns the connections with this name, ignoring case, most recent claim first.
+    ///
+    /// Only connections with the same owner as the first are included, because others may have
+    /// switched accounts since.
     pub fn find(&self, name: &str) -> Vec<Arc<Client>> {
         let Some(connections) = self.by_name.get(&*fold_case(name)) else { return Vec::new() };
         let mut clients: Vec<_> = connections.iter().rev().filter(|client| !client.is_closed()).cloned().collect();
@@ -128,27 +132,27 @@ impl ClientManager {
         clients
     }
 
-    /// Clients connected now.
     pub fn count(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// All connected clients, those connected for longest first.
+    /// Returns all connected clients, oldest first.
     pub fn all(&self) -> Vec<Arc<Client>> {
         let mut clients = Vec::with_capacity(self.count());
         self.by_name.iter().for_each(|connections| clients.extend(connections.iter().cloned()));
         clients.sort_unstable_by_key(|client| client.key);
-        // A client that is being renamed has two names for a moment.
+        // A client is briefly listed under both names during a rename.
         clients.dedup_by_key(|client| client.key);
         clients
     }
 
-    /// The last closed connections, the latest first.
+    /// Returns the recently closed connections, newest first.
     pub fn closed(&self) -> Vec<Arc<ClientInfo>> {
         self.closed.lock().iter().rev().cloned().collect()
     }
 
-    /// Removes a client and records the closed connection. `None` if it was removed before.
+    /// Unregisters a client and records the closed connection. Returns `None` if it was already
+    /// closed.
     pub fn close(
         &self,
         client: &Client,
@@ -194,7 +198,7 @@ mod tests {
         ClientName::parse(text).expect(text)
     }
 
-    /// A client at an address, logged in to an account if it is given, and called `text`.
+    /// Connects a client from `ip`, logs it in to `account` if given, and renames it to `text`.
     fn connect(
         clients: &ClientManager,
         ip: &str,
@@ -249,7 +253,7 @@ mod tests {
     #[test]
     fn account_can_always_claim_its_name() {
         let (clients, addr) = manager();
-        // This one had the name before there was the account.
+        // This client claimed the name before the account existed.
         let old = clients.open(addr, None, &TEXT, Now::read());
         clients.rename(&old, name("ann"), false).expect("free");
         let ann = connect(&clients, "192.0.2.1", Some("Ann"), "ann").expect("hers");

@@ -1,11 +1,12 @@
-//! Detects jumps of the wall clock, which must not expire data.
+//! Detects wall-clock jumps, so that a wrong clock does not expire data.
 
 use crate::time::Now;
 use std::time::{Duration, Instant};
 
-/// A larger difference between the wall clock and the monotonic clock is a jump. NTP slews by far less.
+/// Drift between the wall clock and the monotonic clock that counts as a jump. NTP slews by far
+/// less.
 const TOLERANCE_MS: i64 = 60_000;
-/// How long expiry pauses after a jump, for the clock to be corrected.
+/// How long expiry pauses after a jump, to allow time for correcting the clock.
 const EXPIRY_PAUSE: Duration = Duration::from_secs(3_600);
 
 /// Compares the wall clock with the monotonic clock.
@@ -15,12 +16,11 @@ pub struct ClockMonitor {
 }
 
 impl ClockMonitor {
-    /// Creates a monitor for a clock that shows `now`.
     pub fn new(now: Now) -> ClockMonitor {
         ClockMonitor { last: now, paused_until: None }
     }
 
-    /// Returns whether the wall clock has not jumped within the last hour.
+    /// Returns `true` if the wall clock has not jumped within the last hour.
     pub fn is_steady(&mut self, now: Now) -> bool {
         let jump_ms = now.unix_ms - self.last.unix_ms - now.since(self.last).as_millis() as i64;
         self.last = now;

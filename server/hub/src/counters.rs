@@ -1,4 +1,5 @@
-//! Counters since the start, for `stats`. They are updated once per batch or run, not per message.
+//! Server-wide counters for `stats` and metrics. They are updated once per turn or batch rather
+//! than per message.
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::Histogram;
@@ -6,17 +7,15 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// A number that only grows.
+/// A monotonic counter.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// Adds to it.
     pub fn add(&self, n: u64) {
         self.0.fetch_add(n, Ordering::Relaxed);
     }
 
-    /// Its value now.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -35,30 +34,29 @@ impl Default for DurationHistogram {
 }
 
 impl DurationHistogram {
-    /// Records one duration.
     pub fn observe(&self, duration: Duration) {
         self.0.observe(duration.as_secs_f64());
     }
 }
 
-/// The totals of some connections.
+/// Message totals for a set of connections.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Traffic {
-    /// The messages that they have published or sent.
+    /// Messages published or sent by the clients.
     pub messages_in: u64,
-    /// The messages that were queued to them.
+    /// Messages queued to the clients.
     pub messages_out: u64,
 }
 
 impl Traffic {
-    /// Adds one connection.
+    /// Adds the totals of one connection.
     pub fn add(&mut self, messages_in: u64, messages_out: u64) {
         self.messages_in += messages_in;
         self.messages_out += messages_out;
     }
 }
 
-/// The counters of one server.
+/// The counters of one server. Most are documented in [`hubbub_shared::reply::StatsReply`].
 #[derive(Debug, Default)]
 #[allow(missing_docs)] // each is described where it is shown: hubbub_shared::reply::StatsReply
 pub struct Counters {
@@ -72,14 +70,14 @@ pub struct Counters {
     pub link_bytes_out: Counter,
     pub slow_consumers: Counter,
     pub errors: Counter,
-    /// From reading what clients sent until all that it led to was written. Not in `stats`.
+    /// Time from reading a client's input until all resulting output is written. Not in `stats`.
     pub delivery_latency: DurationHistogram,
-    /// From the beginning of a transaction until it was committed or has failed. Not in `stats`.
+    /// Time from the start of a transaction until it commits or fails. Not in `stats`.
     pub commit_latency: DurationHistogram,
-    /// Transactions that have failed. Not in `stats`.
+    /// Not in `stats`.
     pub failed_commits: Counter,
-    /// The totals of the closed connections, by the name of their format. Not in `stats`.
+    /// Totals of closed connections, by format name. Not in `stats`.
     pub closed_traffic: Mutex<BTreeMap<&'static str, Traffic>>,
-    /// Replies that clients had to wait for. Not shown.
+    /// Number of deferred replies. Not exported.
     pub replies: Counter,
 }

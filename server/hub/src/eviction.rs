@@ -1,4 +1,4 @@
-//! Chooses the idle channel to evict when the server has too many. Used only by [`crate::channel_manager`].
+//! Selects which idle channel to evict.
 
 use crate::channel::Channel;
 use crate::history::EvictionQueue;
@@ -6,18 +6,19 @@ use crate::quota::{Tenant, Tier};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The idle channels, in one CLOCK queue per tenant that opened them.
+/// The idle channels, in one CLOCK queue per creating tenant.
 ///
-/// Evicting a channel deletes its history. Victims come from the longest queue, so that a tenant who opens channels without
-/// end displaces its own.
+/// Eviction deletes a channel's history. Victims come from the longest queue, so a tenant that
+/// keeps creating channels displaces its own.
 #[derive(Default)]
 pub(crate) struct IdleChannels(HashMap<u64, EvictionQueue, foldhash::fast::RandomState>);
 
 impl IdleChannels {
-    /// The tenant of channels that messages from other servers open. Their publishers are not known here.
+    /// The tenant for channels created by messages from peers, whose publishers are unknown.
     pub(crate) const PEERS: Tenant = Tenant { id: 2, tier: Tier::Account };
 
-    /// Returns the key of a tenant's queue. Addresses are cheap, so all anonymous clients share one.
+    /// Returns the key of a tenant's queue. Anonymous clients share one queue, because addresses
+    /// are cheap to obtain.
     pub(crate) fn key(tenant: Tenant) -> u64 {
         match tenant.tier {
             Tier::Unlimited => 0,
@@ -26,7 +27,7 @@ impl IdleChannels {
         }
     }
 
-    /// Appends a channel to its queue, or removes it.
+    /// Adds the channel to its queue if it is idle, and removes it otherwise.
     pub(crate) fn set(&mut self, channel: &Arc<Channel>, is_idle: bool) {
         let queue = self.0.entry(channel.eviction_key).or_insert_with(|| EvictionQueue::new(|channel| &channel.idle_ticket));
         queue.set(channel, is_idle);

@@ -1,4 +1,4 @@
-//! The eviction order of a cache that several tenants share. Pure.
+//! Expiry and eviction order for a cache shared by several tenants.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 /// How often all queues are checked for expired keys.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The keys of a cache, in one FIFO queue per scope. A full cache evicts from the heaviest queue, so that no scope can flush
-/// the entries of the others.
+/// The keys of a cache, in one FIFO queue per scope. A full cache evicts from the heaviest queue,
+/// so that one scope cannot displace the entries of others.
 #[derive(Debug)]
 pub(crate) struct ExpiryQueue<K> {
     queues: HashMap<Box<str>, ScopeQueue<K>>,
@@ -17,7 +17,7 @@ pub(crate) struct ExpiryQueue<K> {
 
 #[derive(Debug)]
 struct ScopeQueue<K> {
-    /// Each key with its time of insertion and its weight.
+    /// Each key with its insertion time and weight.
     keys: VecDeque<(K, Instant, usize)>,
     weight: usize,
 }
@@ -44,7 +44,8 @@ impl<K> ExpiryQueue<K> {
         self.weight += weight;
     }
 
-    /// Passes to `remove` the keys that are older than `ttl`, up to a second late, and then as many as exceed `capacity`.
+    /// Calls `remove` for keys older than `ttl` (up to a second late), and then for further keys
+    /// until the total weight is within `capacity`.
     pub(crate) fn evict(&mut self, now: Instant, ttl: Duration, capacity: usize, mut remove: impl FnMut(K)) {
         let mut pop = |queue: &mut ScopeQueue<K>| {
             let (key, _, weight) = queue.keys.pop_front().expect("a queue with weight has a key");
@@ -63,7 +64,7 @@ impl<K> ExpiryQueue<K> {
             });
         }
 
-        // Evicting a sixty-fourth at once amortizes the search for the heaviest queue.
+        // Evicting 1/64 of a queue at a time amortizes the search for the heaviest one.
         while self.weight > capacity {
             let Some(queue) = self.queues.values_mut().max_by_key(|queue| queue.weight) else { return };
             let target = queue.weight - queue.weight.div_ceil(64);

@@ -1,5 +1,7 @@
-//! Delivers one run of messages to the subscribers of this server. It encodes the run once per lane and queues it
-//! once per subscriber. [`crate::remote`] sends it to other servers.
+//! Delivers a message batch to this server's subscribers.
+//!
+//! The batch is encoded once per encoding group and queued once per subscriber. See
+//! [`crate::remote`] for delivery to peers.
 
 use crate::batch::TurnContext;
 use crate::block::{Block, EncodedBlock, MIN_SHARED_LEN};
@@ -17,21 +19,21 @@ use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A set of client keys or addresses.
 type ClientKeys = HashSet<u64, foldhash::fast::RandomState>;
 
-/// The cost of skipping a receiver, as work of the batch.
+/// Cost of skipping a receiver, in work units.
 const SKIP_COST: usize = 64;
-/// How many members are skipped in the time that a message to one takes. A guess.
+/// Number of skipped group members that cost as much as one delivery.
 const SKIPS_PER_DELIVERY: usize = 8;
-/// Encodings of one run that do not shorten the following runs. A guess at the formats in ordinary use.
+/// Number of encodings per batch that do not reduce the length of later batches. Covers the
+/// commonly used formats.
 const FREE_ENCODINGS: usize = 8;
-/// Bytes of a message from which filtered streams share its encoding. A guess at twenty microseconds of encoding.
+/// Message size from which filtered streams share one encoding. Encoding it takes about 20 µs.
 const LARGE_MESSAGE_BYTES: usize = 4 << 10;
-/// Bytes of a message from which handlers share a template of it. A guess at where a copy costs far more than a block.
+/// Message size from which handlers share a template instead of each making a copy.
 const TEMPLATE_MESSAGE_BYTES: usize = 32 << 10;
 
-/// What all messages of a run have in common for one lane: the common fields and the subscription's number.
+/// The fields that all messages of a batch have in common, and the subscription number to encode.
 #[derive(Clone, Copy)]
 struct BatchHeader<'a>(MessageRef<'a>, u64);
 
@@ -40,13 +42,13 @@ impl<'a> BatchHeader<'a> {
         BatchHeader(MessageRef { via, ..self.0 }, number)
     }
 
-    /// The n-th message.
+    /// Returns the message at index `n`.
     #[inline]
     fn message(&self, n: usize, item: &'a Item<'_>, format: &Format) -> MessageRef<'a> {
         item.in_batch(&MessageRef { id: self.0.id.filter(|_| format.has_ids), ..self.0 }, n)
     }
 
-    /// Appends the messages with the indexes `range`.
+    /// Encodes `items[range]` into `out`.
     fn encode(&self, items: &'a [Item<'_>], range: Range<usize>, format: &Format, out: &mut Vec<u8>) {
         match format.encode_batch {
             Some(encode_batch) if range.len() > 1 => {
@@ -57,50 +59,54 @@ impl<'a> BatchHeader<'a> {
     }
 }
 
-/// Returns whether the payload and headers of some message have at least this many bytes.
+/// Returns `true` if the payload and headers of any message add up to at least `bytes`.
 fn has_message_at_least(items: &[Item<'_>], bytes: usize) -> bool {
     items.iter().any(|item| item.payload.len() + item.headers.map_or(0, str::len) >= bytes)
 }
 
-/// The delivery of one run.
+/// The state of one batch's fan-out.
 pub struct FanOut<'a, 'b> {
     header: BatchHeader<'a>,
     items: &'a [Item<'a>],
     publisher: &'a Publisher<'a>,
     turn: &'b mut TurnContext,
-    /// For a run from another server: which subscribers here it is for.
+    /// Restricts delivery to some subscribers, as for a batch from a peer.
     audience: Option<Audience<'a>>,
-    /// Whether others than groups are left out.
+    /// Whether ungrouped subscribers are skipped.
     groups_only: bool,
-    /// What was encoded last. Many lanes and groups may be sent the same bytes.
+    /// The most recent encoding, which several encoding groups or group members may be able to
+    /// reuse.
     cached: Option<(EncodingKey<'a>, EncodedBlock)>,
-    /// How many clients each message was queued to.
+    /// Number of clients that each message was queued to.
     pub receivers: u64,
-    /// How many groups and handlers had work with each message, and more if members had to be skipped or need many encodings.
+    /// An estimate of the work per message, expressed as a number of groups. Includes handlers,
+    /// skipped members and extra encodings.
     pub per_message_load: usize,
-    /// How often the first message was encoded.
+    /// Number of times that the first message was encoded.
     encodings: usize,
-    /// Whether a message is [`TEMPLATE_MESSAGE_BYTES`], once that was needed.
+    /// Whether any message reaches [`TEMPLATE_MESSAGE_BYTES`]. Computed lazily.
     needs_templates: Option<bool>,
-    /// The templates for [`Handler::accept_templates`], by format, number and index of the message.
+    /// Templates for [`Handler::accept_templates`], by format, subscription number and message
+    /// index.
     templates: HashMap<(*const Format, u64, usize), Bytes, foldhash::fast::FixedState>,
 }
 
-/// What decides how some of the messages are encoded.
+/// The inputs that determine the encoded bytes of a range of messages.
 #[derive(PartialEq)]
 struct EncodingKey<'a> {
     format: &'static Format,
     number: u64,
-    /// The pattern that matched.
+    /// The wildcard pattern that matched, if any.
     via: Option<&'a str>,
     range: Range<usize>,
 }
 
-/// The groups that have had the messages delivered to a member here; `None` if there are no groups.
+/// The names of the groups that a local member has served, or `None` if there are no groups.
 pub type ServedGroups = Option<HashSet<Arc<str>, foldhash::fast::RandomState>>;
 
 impl<'a, 'b> FanOut<'a, 'b> {
-    /// Prepares the delivery of a run. `wanted` says which subscribers it is for if it comes from another server.
+    /// Prepares the fan-out of a batch. `audience` restricts it to some subscribers, as for a batch
+    /// from a peer.
     pub fn new(
         batch: &'a MessageBatch<'a>,
         publisher: &'a Publisher<'a>,
@@ -138,12 +144,13 @@ impl<'a, 'b> FanOut<'a, 'b> {
         }
     }
 
-    /// Leaves out the subscribers that are in no group: they get the messages another time.
+    /// Skips ungrouped subscribers, which receive the batch separately.
     pub fn restrict_to_groups(&mut self) {
         self.groups_only = true;
     }
 
-    /// Queues the run to all its subscribers here.
+    /// Delivers the batch to the channel's own subscribers (`exact`) and to those of the matching
+    /// patterns (`nodes`).
     #[inline]
     pub fn deliver_local(&mut self, exact: Option<&Subscribers>, nodes: &'a [Arc<PatternNode>]) -> ServedGroups {
         let served = if !nodes.is_empty() {
@@ -169,8 +176,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
         self.cached.as_ref().is_some_and(|(cached_key, _)| cached_key == key)
     }
 
-    /// Encodes some of the messages, unless that was done last. Large payloads are included by reference if the format
-    /// allows it.
+    /// Encodes a range of messages into the cache, unless it is already there. Large payloads are
+    /// included by reference if the format allows it.
     fn encode(&mut self, key: EncodingKey<'a>) {
         if self.is_cached(&key) {
             return;
@@ -187,7 +194,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
         }
         for n in remaining {
             let message = header.message(n, &self.items[n], key.format);
-            // Check the length first. It costs more to find out whether the format writes the payload unchanged.
+            // Check the length first, because checking whether the payload needs escaping is more
+            // expensive.
             let buffer = self.publisher.receive_buffer.filter(|r| r.should_share(message.payload.len()));
             let shared = buffer.zip(key.format.zero_copy).and_then(|(buffer, zero_copy)| {
                 let payload = (zero_copy.payload)(&message)?;
@@ -205,14 +213,14 @@ impl<'a, 'b> FanOut<'a, 'b> {
         self.cached = Some((key, EncodedBlock::new(block)));
     }
 
-    /// Queues to a client what was encoded last.
+    /// Queues the cached encoding to a client.
     #[inline]
     fn deliver_cached(&mut self, client: &Arc<Client>, messages: u64) -> bool {
         let Some((_, encoded)) = &self.cached else { return false };
         self.turn.deliver(client, encoded, messages)
     }
 
-    /// Queues the run to the only subscriber of a lane, encoded straight into its outbox.
+    /// Encodes the batch directly into the outbox of an encoding group's only subscriber.
     fn deliver_unshared(&mut self, client: &Arc<Client>, format: &Format, header: BatchHeader<'_>) {
         let items = self.items;
         let queued = self
@@ -222,7 +230,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
         self.encodings += usize::from(format.filter.is_some());
     }
 
-    /// Queues the run to filtered streams, encoding each message once per format instead of once per filter.
+    /// Delivers the batch to filtered streams, encoding each message once per format instead of
+    /// once per filter.
     #[cold]
     fn deliver_filtered(
         &mut self,
@@ -243,8 +252,9 @@ impl<'a, 'b> FanOut<'a, 'b> {
         self.per_message_load += streams.len();
     }
 
-    /// Queues very large messages with a head of the handler's own, and the rest by reference. Returns whether the client got
-    /// any, or `None` if templates do not apply.
+    /// Delivers very large messages as a per-handler header followed by a shared body.
+    ///
+    /// Returns whether any message was queued, or `None` if templates do not apply.
     fn deliver_templates(
         &mut self,
         client: &Arc<Client>,
@@ -281,8 +291,10 @@ impl<'a, 'b> FanOut<'a, 'b> {
         Some(self.turn.deliver(client, &EncodedBlock::new(block), count as u64))
     }
 
-    /// Queues some of the messages to a member, unless its handler does. `is_unshared` says that the next member is unlikely to
-    /// want the same bytes. Returns whether it got any.
+    /// Delivers a range of messages to one member, through its handler if it has one. Returns
+    /// `true` if any were queued.
+    ///
+    /// `is_unshared` hints that no other member is likely to need the same bytes.
     fn deliver_to_member(&mut self, member: &Member, mut range: Range<usize>, is_unshared: bool) -> bool {
         let (client, format, mut number) = (&member.client, member.client.format(), member.number);
         let (header, items) = (self.header, self.items);
@@ -313,7 +325,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 .write(client, count, |out| header.for_subscription(None, number).encode(items, range, format, out));
         }
         let key = EncodingKey { format, number, via: None, range };
-        // A client with many subscriptions overflows after a few copies of a large message.
+        // Avoid encoding for a closed outbox. A client with many subscriptions overflows after a
+        // few copies of a large message.
         if !self.is_cached(&key) && !client.outbox.is_open() {
             return false;
         }
@@ -321,8 +334,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
         self.deliver_cached(client, count)
     }
 
-    /// Encodes the run once for each lane, and queues it to all clients for which `first` returns true: those that
-    /// do not have it yet.
+    /// Delivers the batch to the ungrouped subscribers for which `needs_copy` returns `true`,
+    /// encoding it once per encoding group.
     fn deliver_ungrouped(
         &mut self,
         subscribers: &Subscribers,
@@ -352,9 +365,10 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 filtered.extend(clients.map(|client| (format, number, client)));
                 continue;
             }
-            // Text does not show it, so all text clients are sent the same.
+            // The text format omits `via`, so all text clients can share one encoding.
             let via = via.filter(|_| *format != TEXT);
-            // Encoded only when a client needs it. If patterns overlap, most lanes have no such client.
+            // Encode lazily. When patterns overlap, most encoding groups have no client left to
+            // serve.
             let mut is_encoded = false;
             for client in clients.values() {
                 if self.is_suppressed_echo(client) || !needs_copy(client) {
@@ -375,8 +389,10 @@ impl<'a, 'b> FanOut<'a, 'b> {
         }
     }
 
-    /// The general case. A client gets one copy, however many of its patterns cover the channel. Subscribers of the
-    /// channel itself come first, without `via`.
+    /// Delivers the batch when wildcard patterns match. Each client receives one copy, however many
+    /// of its subscriptions match.
+    ///
+    /// The channel's own subscribers are served first, so their copy has no `via`.
     fn deliver_overlapping(&mut self, exact: Option<&Subscribers>, nodes: &'a [Arc<PatternNode>]) -> ServedGroups {
         if let Some(exact) = exact {
             self.deliver_ungrouped(exact, None, |_| true);
@@ -396,8 +412,10 @@ impl<'a, 'b> FanOut<'a, 'b> {
         self.deliver_to_groups(&sources, |client| is_exact(client) || seen.contains(&client.key))
     }
 
-    /// Delivers each message to one member of each group. Groups with the same name are one group, whatever
-    /// patterns their members subscribed to. Clients that get the messages anyway are skipped.
+    /// Delivers each message to one member of each group, skipping clients that already receive it.
+    ///
+    /// Groups with the same name count as one, even if their members subscribed to different
+    /// patterns.
     fn deliver_to_groups(&mut self, sources: &[&Subscribers], already_receives: impl Fn(&Client) -> bool) -> ServedGroups {
         if sources.iter().all(|subscribers| subscribers.groups().is_empty()) {
             return None;
@@ -408,7 +426,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
             IndexMap::default();
         for group in sources.iter().flat_map(|subscribers| subscribers.groups()) {
             if group.consumer_group.is_some() {
-                // The server that accepted a message enqueues its jobs.
+                // Jobs are enqueued by the server that accepted the message.
                 if selected_groups.is_none() && self.publisher.scope != DeliveryScope::Transient {
                     self.receivers += 1;
                     self.per_message_load += 1;
@@ -446,7 +464,6 @@ impl<'a, 'b> FanOut<'a, 'b> {
             }
         }
         self.turn.consume_budget(SKIP_COST * skipped.get());
-        // Skipping some members costs as much as serving one.
         self.per_message_load += by_name.len() + skipped.get() / SKIPS_PER_DELIVERY / self.items.len().max(1);
         self.receivers += served.len() as u64;
         Some(served)

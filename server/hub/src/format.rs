@@ -1,48 +1,51 @@
-//! How clients are written to. Each protocol has its own format. The hub encodes a message once for all subscribers
-//! with the same format.
+//! Per-protocol output encoding. A message is encoded once for all subscribers that share a
+//! [`Format`].
 
 use hubbub_shared::encoding::{Encoding, MessageRef, Outgoing};
 use hubbub_shared::message::{push_batch, Item};
 
-/// How the clients of one protocol are written to. Each protocol defines one as a static; two formats are equal if
-/// they are the same static.
+/// The output encoding of one protocol.
+///
+/// Each protocol defines its format as a static, and formats are compared by address.
 pub struct Format {
-    /// The name that `clients` shows.
+    /// The name shown by the `clients` command.
     pub name: &'static str,
-    /// Appends a channel message. The number is the subscriber's own for its subscription
-    /// ([`crate::Subscription::number`]).
+    /// Encodes a channel message. The `u64` is the client-assigned [`crate::Subscription::number`].
     pub encode_message: fn(&MessageRef<'_>, u64, &mut Vec<u8>),
-    /// A faster way to call [`Format::message`] for each message of a run, given the first one.
+    /// An optional fast path that encodes a whole batch, given its first message.
     pub encode_batch: Option<EncodeBatch>,
-    /// Appends anything else that the hub sends to a client. Writes nothing if the protocol has no message for it.
+    /// Encodes any other output, such as replies and errors. Writes nothing if the protocol has no
+    /// equivalent.
     pub encode_output: fn(&Outgoing<'_>, &mut Vec<u8>),
-    /// Writes large payloads without copying them, if the protocol can.
+    /// Encodes large payloads without copying them, if the protocol allows it.
     pub zero_copy: Option<ZeroCopyEncoder>,
-    /// Set if the number of a subscription selects a filter and does not affect the encoding. Returns whether a message
-    /// passes. The number 0 passes all.
+    /// Set if subscription numbers select a filter instead of affecting the encoding. Returns
+    /// `true` if a message passes the filter. Filter 0 passes everything.
     pub filter: Option<fn(u64, &MessageRef<'_>) -> bool>,
-    /// Whether its clients can receive messages from other clients.
+    /// Whether clients can receive messages from other clients.
     pub receives_messages: bool,
-    /// Whether messages have their ids.
+    /// Whether encoded messages include their IDs.
     pub has_ids: bool,
-    /// The same format with ids, for clients that ask for them.
+    /// The variant of this format that includes IDs, for clients that request them.
     pub with_ids: Option<&'static Format>,
 }
 
-/// Appends [`Item::in_batch`] of each item.
+/// Encodes a batch, given its first message and all of its items.
 pub type EncodeBatch = fn(&MessageRef<'_>, &[Item<'_>], &mut Vec<u8>);
 
-/// How to write a message around a payload that stays unchanged.
+/// Encodes a message around a payload that is passed through unchanged.
 #[derive(Clone, Copy)]
 pub struct ZeroCopyEncoder {
-    /// The payload as a message contains it, if that is a slice of the original.
+    /// Returns the encoded payload if it is a slice of the original, that is, if it needs no
+    /// escaping.
     pub payload: for<'a> fn(&MessageRef<'a>) -> Option<&'a [u8]>,
-    /// Appends the message without its payload of this length, and returns the offset at which the payload belongs.
+    /// Encodes a message without its payload, whose length is given. Returns the offset at which to
+    /// insert the payload.
     pub encode_envelope: fn(&MessageRef<'_>, u64, usize, &mut Vec<u8>) -> usize,
 }
 
 impl Format {
-    /// The format of a protocol whose clients get replies but no messages.
+    /// Creates a format for a protocol whose clients receive replies but no messages.
     pub const fn replies_only(name: &'static str, encode_output: fn(&Outgoing<'_>, &mut Vec<u8>)) -> Format {
         Format {
             name,
@@ -70,7 +73,7 @@ impl std::fmt::Debug for Format {
     }
 }
 
-/// The format of one of the hub's own encodings.
+/// Defines the format for one of the native protocol's encodings.
 macro_rules! native {
     ($name:literal, $encoding:ident, $has_ids:literal, $with_ids:expr) => {
         Format {
@@ -95,13 +98,12 @@ pub static TEXT: Format = native!("text", Text, false, None);
 /// JSON lines.
 pub static JSON: Format = native!("json", Json, false, Some(&JSON_IDS));
 static JSON_IDS: Format = native!("json", Json, true, None);
-/// Frames of JSON.
+/// Length-prefixed JSON frames.
 pub static FRAME: Format = native!("frame", Frame, false, Some(&FRAME_IDS));
 static FRAME_IDS: Format = native!("frame", Frame, true, None);
-/// A client that has not sent a byte yet. It gets text.
+/// Text lines, for a client that has not sent anything yet.
 pub static UNDECIDED: Format = native!("undecided", Text, false, None);
 
-/// The format of an encoding.
 pub fn for_encoding(encoding: Encoding) -> &'static Format {
     match encoding {
         Encoding::Text => &TEXT,

@@ -1,4 +1,4 @@
-//! What other servers must be told about the subscriptions here.
+//! Tracks changes to local subscriptions that must be advertised to peers.
 
 use crate::channel_manager::is_server_local;
 use hubbub_shared::names::Pattern;
@@ -6,8 +6,8 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The patterns whose subscriptions changed since other servers were last told. It records nothing while there are
-/// no other servers.
+/// The patterns whose subscriptions have changed since they were last advertised. Disabled while
+/// there are no peers.
 #[derive(Default)]
 pub struct InterestLog {
     is_enabled: AtomicBool,
@@ -15,25 +15,24 @@ pub struct InterestLog {
 }
 
 impl InterestLog {
-    /// Starts recording.
     pub fn enable(&self) {
         self.is_enabled.store(true, Ordering::Release);
     }
 
-    /// Stops recording.
+    /// Stops recording and discards the pending changes.
     pub fn disable(&self) {
         self.is_enabled.store(false, Ordering::Release);
         self.changed.lock().clear();
     }
 
-    /// Records a change.
+    /// Records that the subscriptions to `pattern` have changed.
     pub fn record(&self, pattern: &Pattern) {
         if self.is_enabled.load(Ordering::Acquire) && !is_server_local(pattern.as_str()) {
             self.changed.lock().insert(pattern.clone());
         }
     }
 
-    /// Takes the changes since the last call.
+    /// Removes and returns the pending changes.
     pub fn take(&self) -> BTreeSet<Pattern> {
         if !self.is_enabled.load(Ordering::Acquire) {
             return BTreeSet::new();

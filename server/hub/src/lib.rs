@@ -1,9 +1,11 @@
-//! The core of the server: who is connected, who is subscribed to what, and delivering messages to subscribers. It
-//! is synchronous: it opens no socket or file, starts no task, and takes the time from the [`TurnContext`] of its caller.
-//! The batch also collects which outboxes have something to write.
+//! The core of the server: connected clients, their subscriptions, and message delivery.
 //!
-//! The rest of the server implements its traits: a [`Stream`] carries bytes, a [`Format`] writes the messages of
-//! one protocol, a [`Remote`] is another server, and an [`Observer`] is notified about clients.
+//! This crate is synchronous and performs no I/O. Callers pass in a [`TurnContext`], which supplies
+//! the current time and collects the outboxes that need flushing.
+//!
+//! The rest of the server plugs in through traits: a [`Stream`] carries bytes, a [`Format`] encodes
+//! messages for one protocol, a [`Remote`] represents a peer, and an [`Observer`] receives client
+//! lifecycle events.
 
 mod batch;
 pub mod block;
@@ -74,74 +76,74 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-/// The work of removing a client, and each of its subscriptions, in the batch's unit. A guess at 30 and 1 µs.
+/// Estimated cost of closing a client, in work units (about 30 µs).
 const CLOSE_COST: usize = 8 << 10;
+/// Estimated cost of removing one subscription, in work units (about 1 µs).
 const UNSUBSCRIBE_COST: usize = 256;
 
-/// The keys of direct messages are remembered under this name, which no channel can have.
+/// Pseudo-channel under which the idempotency keys of direct messages are cached. It is not a valid
+/// channel name.
 const DIRECT_NAMESPACE: &str = "$msg";
 
-/// Why a connection ends.
+/// The reason for closing a connection.
 pub enum CloseReason {
-    /// The client closed it or asked to. Nothing is sent.
+    /// The client disconnected or requested the close. No error is sent.
     ByClient(&'static str),
-    /// The hub closes it and sends the reason.
+    /// The server closes the connection and sends this error.
     Error(ProtocolError),
-    /// The same, with when to reconnect, in milliseconds, and to which servers.
+    /// The server sends this error along with a reconnect delay in milliseconds and a list of
+    /// alternative servers.
     Reconnect(ProtocolError, u64, Vec<String>),
 }
 
-/// Is notified when clients come, change their name, or go, within the batch in which that happens.
+/// Receives hub events synchronously, during the turn in which they occur.
 pub trait Observer: Send + Sync {
-    /// A client has connected, or has a new name.
+    /// Called when a client connects or its identity changes.
     fn client_updated(&self, _hub: &Hub, _client: &Arc<Client>, _turn: &mut TurnContext) {}
-    /// A client has gone. Nothing can be queued to it any more.
+    /// Called after a client is closed. Its outbox no longer accepts data.
     fn client_closed(&self, hub: &Hub, client: &Arc<Client>, info: &ClientInfo, turn: &mut TurnContext);
-    /// This server has committed a run of durable messages.
+    /// Called after this server commits a batch of durable messages.
     fn batch_committed(&self, _batch: &MessageBatch<'_>, _turn: &mut TurnContext) {}
-    /// A batch is about to end.
+    /// Called at the end of each turn, before outboxes are flushed.
     fn turn_ended(&self, _hub: &Hub, _turn: &mut TurnContext) {}
 }
 
-/// Keeps messages for subscribers that are not connected. It is called after the fan-out, outside the channel's lock.
+/// Stores messages for offline subscribers. Runs after the fan-out, outside the channel's lock.
 pub trait PublishHook: Send + Sync {
-    /// Handles a run that this server has accepted. Returns for how many absent subscribers it is kept.
+    /// Handles a batch published on this server. Returns the number of offline subscribers it was
+    /// stored for.
     fn on_accepted(&self, batch: &AcceptedBatch<'_>, turn: &mut TurnContext) -> u64;
-    /// Handles a run that another server has accepted, and has forwarded for the subscribers in `wanted`. It may be transient.
+    /// Handles a batch that a peer forwarded for `audience`. The batch may be transient.
     fn on_forwarded(&self, batch: &MessageBatch<'_>, audience: Audience<'_>, turn: &mut TurnContext);
 }
 
-/// The state that all connections of one server share.
+/// The state shared by all connections of one server.
 pub struct Hub {
     /// This server's name.
     pub name: String,
-    /// The id of this run of the server: the `origin` of its messages.
+    /// The ID of this server incarnation, used as the `origin` of its messages.
     pub origin: String,
-    /// The connected clients.
     pub clients: ClientManager,
-    /// The connections that are evicted when the server is full.
+    /// Connections that may be evicted when the server is full.
     pub provisional: quota::ProvisionalConnections<Client>,
-    /// The channels and their subscribers.
     pub channels: ChannelManager,
-    /// What was published with a key. Taken before the locks of channels, and held while such a run is published.
+    /// Recently used idempotency keys. Locked before any channel, and held while a batch with keys
+    /// is published.
     pub dedup: Mutex<DedupCache>,
-    /// The groups whose members acknowledge messages.
+    /// Consumer groups, whose members acknowledge messages.
     pub groups: Groups,
-    /// Sees the messages that this server accepts.
     pub publish_hook: OnceLock<Arc<dyn PublishHook>>,
-    /// Counters for `stats`.
     pub counters: Counters,
-    /// The configured limits.
     pub limits: Limits,
     observers: Vec<Arc<dyn Observer>>,
     draining: AtomicBool,
     close_log_limit: Mutex<LogLimit>,
-    /// For the clients that have exceeded a limit, so that ordinary closings do not displace their lines.
+    /// Separate from `close_log_limit`, so that ordinary disconnects cannot suppress the logging of
+    /// exceeded limits.
     eviction_log_limit: Mutex<LogLimit>,
 }
 
 impl Hub {
-    /// A hub without clients.
     pub fn new(name: &str, origin: &str, limits: Limits, observers: Vec<Arc<dyn Observer>>) -> Self {
         Hub {
             name: name.to_owned(),
@@ -161,7 +163,7 @@ impl Hub {
         }
     }
 
-    /// Adds a connection. `format` is used until the client's protocol is known.
+    /// Registers a new connection. `format` applies until the client's protocol is detected.
     pub fn open(
         &self,
         addr: SocketAddr,
@@ -184,7 +186,7 @@ impl Hub {
         client
     }
 
-    /// Announces a client's new name.
+    /// Publishes a client's name change and notifies the observers.
     pub fn announce_rename(&self, client: &Arc<Client>, old: &str, turn: &mut TurnContext) {
         let name = client.name();
         let event = SysEvent::ClientNamed { client_id: client.id, old, name: name.as_str() };
@@ -192,13 +194,15 @@ impl Hub {
         self.notify_client_updated(client, turn);
     }
 
-    /// Tells the observers who a client is now.
+    /// Notifies the observers that a client has connected or changed its identity.
     pub fn notify_client_updated(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         self.observers.iter().for_each(|observer| observer.client_updated(self, client, turn));
     }
 
-    /// Closes a connection. The client is removed from everything at once, and its outbox closes after a last
-    /// message with the reason. Messages still queued to a slow consumer are dropped.
+    /// Closes a connection: removes the client and its subscriptions, queues the close reason, and
+    /// closes the outbox.
+    ///
+    /// Messages still queued for a slow consumer are dropped.
     pub fn close(&self, client: &Arc<Client>, reason: CloseReason, turn: &mut TurnContext) {
         let (description, code) = match &reason {
             CloseReason::ByClient(text) => ((*text).to_owned(), None),
@@ -241,7 +245,8 @@ impl Hub {
         client.waker.wake();
         self.groups.deliveries.client_closed(client, turn);
         if is_slow_consumer || code == Some(Code::TooLarge) {
-            // Many clients do not show the reason, and MQTT before version 5 cannot send it.
+            // Log the reason, because many clients do not display it and MQTT before 5.0 cannot
+            // carry it.
             if let Some(left_out) = self.eviction_log_limit.lock().try_acquire(turn.now.instant) {
                 log::info!(
                     client = info.name.as_str(), addr:% = client.addr, encoding = info.encoding.as_str(),
@@ -277,12 +282,13 @@ impl Hub {
         self.observers.iter().for_each(|observer| observer.client_closed(self, client, &info, turn));
     }
 
-    /// Returns whether data may be deleted for its age. It may not for an hour after the wall clock has jumped.
+    /// Returns `true` if data may be expired by age. Expiry is paused for an hour after the wall
+    /// clock jumps.
     pub fn may_expire(&self, now: Now) -> bool {
         self.channels.history.clock.lock().is_steady(now)
     }
 
-    /// Returns the time before which the messages of a channel have expired, in milliseconds since the Unix epoch.
+    /// Returns the expiry cutoff for a channel's messages, in milliseconds since the Unix epoch.
     pub fn expired_before(&self, channel: &str, now: Now) -> i64 {
         let default = Some(self.limits.history_age_s as u64);
         let seconds = self.channels.retention(channel).map_or(default, |retention| retention.seconds);
@@ -290,21 +296,21 @@ impl Hub {
         age_ms.filter(|_| self.may_expire(now)).map_or(i64::MIN, |ms| now.unix_ms - ms)
     }
 
-    /// Publishes an event about this server.
+    /// Publishes a system event about this server.
     pub fn announce(&self, event: &SysEvent<'_>, turn: &mut TurnContext) {
         self.announce_for(&self.name, event, turn);
     }
 
-    /// Publishes an event about another server. Each server tells only its own clients.
+    /// Publishes a system event about `server`, to local subscribers only.
     pub fn announce_for(&self, server: &str, event: &SysEvent<'_>, turn: &mut TurnContext) {
         let Ok(channel) = self.channels.open(event.channel(), turn.now) else { return };
         let Ok(data) = serde_json::to_string(event) else { return };
         let publisher = Publisher::named(server, DeliveryScope::Server);
-        // This fails only if there is no room for the channel, and then it has no subscribers.
+        // Fails only if the channel cannot be created, in which case it has no subscribers.
         let _ = self.publish(&channel, &publisher, &[Item::new(Payload::Json(&data))], turn);
     }
 
-    /// Publishes a run of messages. The caller must have checked that the publisher may use the channel.
+    /// Publishes a batch of messages. The caller must have authorized the publisher.
     pub fn publish(
         &self,
         channel: &Arc<Channel>,
@@ -352,18 +358,18 @@ impl Hub {
         Ok(published)
     }
 
-    /// Adds the messages of the batch to the counters.
+    /// Moves the turn's message counts into the server's counters.
     pub fn flush_counters(&self, turn: &mut TurnContext) {
         self.counters.messages_in.add(std::mem::take(&mut turn.messages_in));
         self.counters.messages_out.add(std::mem::take(&mut turn.messages_out));
     }
 
-    /// Queues something to a client. Returns whether it was queued.
+    /// Encodes `output` in the client's format and queues it. Returns `true` if it was queued.
     pub fn send(&self, client: &Arc<Client>, output: &Outgoing<'_>, messages: u64, turn: &mut TurnContext) -> bool {
         turn.write(client, messages, |out| client.encode(output, out))
     }
 
-    /// Queues a direct message to a client.
+    /// Queues a direct message to one connection.
     pub fn send_direct(&self, recipient: &Arc<Client>, content: DirectRef<'_>, turn: &mut TurnContext) -> Result<(), ProtocolError> {
         if !recipient.accepts_direct() {
             let message = match recipient.format() {
@@ -382,8 +388,11 @@ impl Hub {
         Ok(())
     }
 
-    /// Queues a direct message to the connections of a person. Returns the ids of those that get it, and refuses only if
-    /// none does. If the message has a key, it may come again, and is delivered once.
+    /// Queues a direct message to each of `recipients` and returns the IDs of the clients that
+    /// accepted it.
+    ///
+    /// Fails only if every recipient rejects the message. A duplicate of an earlier idempotency key
+    /// is not delivered again.
     pub fn send_direct_to_all(
         &self,
         recipients: &[Arc<Client>],
@@ -416,12 +425,12 @@ impl Hub {
         Ok(delivered)
     }
 
-    /// Returns whether this server has recently accepted a direct message with this idempotency key.
+    /// Returns `true` if this server recently accepted a direct message with this idempotency key.
     pub fn has_direct_key(&self, key: &str, now: Instant) -> bool {
         is_duplicate_direct(&mut self.dedup.lock(), &[IdempotencyKeys::split(key.into(), 0)], now)
     }
 
-    /// Records the idempotency key of a direct message that was stored.
+    /// Records the idempotency key of a direct message that was stored for later delivery.
     pub fn record_direct_key(&self, key: &str, now: Instant) {
         let (mut dedup, keys) = (self.dedup.lock(), [IdempotencyKeys::split(key.into(), 0)]);
         if !is_duplicate_direct(&mut dedup, &keys, now) {
@@ -429,7 +438,7 @@ impl Hub {
         }
     }
 
-    /// Queues a refusal to a client.
+    /// Queues an error reply to a client. Returns `true` if it was queued.
     pub fn send_error(
         &self,
         client: &Arc<Client>,
@@ -441,13 +450,14 @@ impl Hub {
         self.send(client, &Outgoing::Error(id, error), 0, turn)
     }
 
-    /// Ends a batch. Call it before the receivers are written to.
+    /// Notifies the observers and updates the counters at the end of a turn. Must be called before
+    /// flushing outboxes.
     pub fn finish_turn(&self, turn: &mut TurnContext) {
         self.observers.iter().for_each(|observer| observer.turn_ended(self, turn));
         self.flush_counters(turn);
     }
 
-    /// Closes a client whose queue exceeded its limit.
+    /// Disconnects a client whose outbox has overflowed.
     pub fn close_overflowed(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         let message = if memory::may_hold(self.limits.max_queue) {
             format!("you read too slowly: more than {} bytes were waiting", self.limits.max_queue)
@@ -457,33 +467,33 @@ impl Hub {
         self.close(client, CloseReason::Error(ProtocolError::new(Code::SlowConsumer, message)), turn);
     }
 
-    /// Starts to drain: the server accepts no new clients or commands from now on.
+    /// Starts draining, after which the server accepts no new clients or commands.
     pub fn begin_drain(&self, turn: &mut TurnContext) {
         if !self.draining.swap(true, Ordering::Relaxed) {
             self.announce(&SysEvent::ServerLeft { name: &self.name, origin: &self.origin }, turn);
         }
     }
 
-    /// Whether the server is draining.
     pub fn is_draining(&self) -> bool {
         self.draining.load(Ordering::Relaxed)
     }
 
-    /// The refusal for new clients and commands while the server drains.
+    /// Returns the error that new clients and commands receive while the server is draining.
     pub fn draining_error(&self) -> ProtocolError {
         ProtocolError::new(Code::Draining, format!("{} is shutting down", self.name))
     }
 }
 
-/// Whether a direct message with this key has come before.
+/// Returns `true` if a direct message with one of these idempotency keys was already delivered.
 fn is_duplicate_direct(dedup: &mut DedupCache, keys: &[IdempotencyKeys], now: Instant) -> bool {
     dedup.partition(DIRECT_NAMESPACE, keys, 1, now).iter().any(|segment| segment.receipt.is_some())
 }
 
-/// Notes the key of a direct message.
+/// Records the idempotency keys of a delivered direct message.
 fn record_direct(dedup: &mut DedupCache, keys: &[IdempotencyKeys], now: Instant) {
     for key in keys {
-        // Numbered like their keys, so that they are one entry.
+        // Using the key's number as the sequence number lets consecutive keys merge into one cache
+        // entry.
         let published = PublishOutcome { first_seq: key.number, receivers: 1, ..PublishOutcome::default() };
         dedup.record(DIRECT_NAMESPACE, keys, &PublishReceipt { origin: None, published }, now);
     }

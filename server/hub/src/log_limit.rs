@@ -1,17 +1,14 @@
-//! A rate limit for log lines that clients can cause at will, such as by connecting and leaving, so that they
-//! cannot fill the disk. Each line says how many were left out before it.
+//! Rate limiting for log lines that clients can trigger at will, so that they cannot fill the disk.
 
 use std::time::{Duration, Instant};
 
-/// Lines per [`WINDOW`]. A guess: as many as a person reads.
 const LINES_PER_WINDOW: u32 = 10;
-/// The time in which lines are counted.
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// What was logged recently.
+/// A fixed-window rate limiter for one kind of log line.
 #[derive(Debug)]
 pub struct LogLimit {
-    /// The factor by which the window, and the lines in it, exceed the default.
+    /// Multiplier for both the window length and the number of lines per window.
     burst: u32,
     window_start: Option<Instant>,
     logged: u32,
@@ -25,12 +22,13 @@ impl Default for LogLimit {
 }
 
 impl LogLimit {
-    /// Creates a limit that allows the lines of so many seconds at once.
+    /// Creates a limiter that allows bursts of `seconds` seconds' worth of lines.
     pub fn with_burst(seconds: u32) -> LogLimit {
         LogLimit { burst: seconds, window_start: None, logged: 0, suppressed: 0 }
     }
 
-    /// Whether to log one more line, and if so, how many were left out before it.
+    /// Returns `None` if the line must be suppressed, or else the number of lines suppressed since
+    /// the last one logged.
     pub fn try_acquire(&mut self, now: Instant) -> Option<u64> {
         if self.window_start.is_none_or(|start| now.saturating_duration_since(start) >= WINDOW * self.burst) {
             self.window_start = Some(now);

@@ -1,6 +1,7 @@
-//! Finds the wildcard patterns that cover a channel. They are in a tree by tokens, so a look-up costs what the
-//! channel's tokens and the matches cost, however many patterns there are. A part of the tree with few patterns is a
-//! list, so that long patterns take little more memory than short ones.
+//! Finds the wildcard patterns that match a channel.
+//!
+//! Patterns are stored in a trie keyed by token, so lookups do not scan unrelated patterns. Small
+//! subtrees are stored as flat lists, so long patterns need little more memory than short ones.
 
 use crate::client::{Client, Subscription};
 use crate::groups::group::ConsumerGroup;
@@ -12,13 +13,12 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
-/// One wildcard pattern and its subscribers.
+/// A wildcard pattern and its subscribers.
 pub struct PatternNode {
-    /// The pattern.
     pub pattern: Pattern,
-    /// Its subscribers here.
+    /// The local subscribers.
     pub subscribers: RwLock<Subscribers>,
-    /// Its subscribers on other servers.
+    /// The peers' interest in the pattern.
     pub remote: RwLock<RemoteInterests>,
 }
 
@@ -34,62 +34,60 @@ impl PatternNode {
     }
 }
 
-/// Up to this many patterns are in a list. A guess: a look-up compares the channel with each.
+/// Maximum length of a flat list before it is split into branches. Lookups scan each list linearly.
 const MAX_LIST_LEN: usize = 8;
 
 type Tree = PatternTree<PatternNode>;
 
-/// Nodes with distinct patterns, indexed by their tokens.
+/// A trie of nodes with distinct patterns, keyed by token.
 pub struct PatternTree<T> {
-    /// All patterns of this part. If there are branches, only those that have no token for them: one may end here,
-    /// and one may continue with `>`.
+    /// The patterns stored at this level. Once there are branches, at most two remain here: a
+    /// pattern that ends at this depth, and one that continues with `>`.
     list: Vec<Arc<T>>,
-    /// More patterns, by their next token, which may be `*`.
+    /// Subtrees by next token, which may be `*`.
     branches: HashMap<Box<str>, PatternTree<T>, foldhash::fast::RandomState>,
 }
 
-/// All wildcard patterns.
+/// The wildcard subscriptions of one server.
 #[derive(Default)]
 pub struct Matcher {
     tree: RwLock<Tree>,
     version: AtomicU64,
-    /// Counts subscriptions with groups or handlers.
+    /// Incremented by changes that may add per-message work, such as a new group or handler.
     group_version: AtomicU64,
     pattern_count: AtomicU64,
 }
 
 impl Matcher {
-    /// Counts changes to the set of patterns. Matches stay valid while the version is the same.
+    /// Returns a counter that changes whenever a pattern is added or removed. Cached matches are
+    /// valid until it changes.
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Counts changes to the set of patterns, and groups that were added to them.
+    /// Like [`Matcher::version`], but also changes when a group or handler is added to a pattern.
     #[inline]
     pub fn version_with_groups(&self) -> u64 {
         self.version() + self.group_version.load(Ordering::Relaxed)
     }
 
-    /// Distinct patterns now.
+    /// Returns the number of distinct patterns.
     pub fn len(&self) -> u64 {
         self.pattern_count.load(Ordering::Relaxed)
     }
 
-    /// Adds a subscriber to a pattern.
     pub fn subscribe(&self, client: &Arc<Client>, subscription: &Subscription) {
         let mut tree = self.tree.write();
         self.get_or_insert(&mut tree, &subscription.pattern).subscribers.write().add(client, subscription);
         self.group_version.fetch_add(u64::from(subscription.limits_batch_size()), Ordering::Relaxed);
     }
 
-    /// Makes publishes match a consumer group.
     pub fn attach_group(&self, group: &Arc<ConsumerGroup>) {
         let mut tree = self.tree.write();
         self.get_or_insert(&mut tree, &group.key.0).subscribers.write().attach_group(group);
         self.group_version.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Removes a consumer group.
     pub fn detach_group(&self, group: &ConsumerGroup) {
         let mut tree = self.tree.write();
         if let Some(node) = tree.find(&group.key.0) {
@@ -98,7 +96,7 @@ impl Matcher {
         }
     }
 
-    /// Removes the handler of a subscription. Nothing is delivered to its pattern while `flush` runs.
+    /// Removes a subscription's handler. Delivery to its pattern is blocked while `flush` runs.
     pub fn remove_handler(&self, client: &Arc<Client>, subscription: &Subscription, flush: impl FnOnce()) {
         let node = self.tree.read().find(&subscription.pattern);
         if let Some(node) = node {
@@ -106,7 +104,7 @@ impl Matcher {
         }
     }
 
-    /// Records how many subscribers another server has for a pattern.
+    /// Records a peer's interest in a pattern.
     pub fn set_remote(&self, pattern: &Pattern, peer: &Arc<dyn Remote>, interest: Option<Interest>) {
         let mut tree = self.tree.write();
         self.group_version.fetch_add(1, Ordering::Relaxed);
@@ -118,19 +116,18 @@ impl Matcher {
         }
     }
 
-    /// How many clients here are subscribed to a pattern.
+    /// Returns the local subscriber counts for a pattern.
     pub fn interest(&self, pattern: &Pattern) -> Interest {
         let node = self.tree.read().find(pattern);
         node.map(|node| node.subscribers.read().interest()).unwrap_or_default()
     }
 
-    /// The subscribers that other servers have for a pattern.
+    /// Returns the peers' interest in a pattern.
     pub fn remote(&self, pattern: &Pattern) -> RemoteInterests {
         let node = self.tree.read().find(pattern);
         node.map(|node| node.remote.read().clone()).unwrap_or_default()
     }
 
-    /// All patterns.
     pub fn patterns(&self) -> Vec<Pattern> {
         let mut patterns = Vec::new();
         self.tree.read().collect_patterns(&mut patterns);
@@ -159,7 +156,6 @@ impl Matcher {
         }
     }
 
-    /// Removes a subscriber from a pattern.
     pub fn unsubscribe(&self, client: &Client, subscription: &Subscription) {
         let mut tree = self.tree.write();
         let Some(node) = tree.find(&subscription.pattern) else { return };
@@ -167,7 +163,7 @@ impl Matcher {
         self.prune(&mut tree, &node);
     }
 
-    /// Finds the patterns that cover a channel.
+    /// Returns the patterns that match a channel.
     pub fn matching(&self, channel: &str) -> Matches {
         let tree = self.tree.read();
         let mut nodes = Vec::new();
@@ -178,15 +174,16 @@ impl Matcher {
 
 /// The result of [`Matcher::matching`].
 pub struct Matches {
-    /// The version of the set of patterns.
+    /// The [`Matcher::version`] for which the result is valid.
     pub version: u64,
-    /// The patterns that cover the channel.
     pub nodes: Vec<Arc<PatternNode>>,
-    /// How many patterns were compared. Many patterns with `*` make this far more than the matches.
+    /// Number of patterns compared. With many `*` patterns, this can far exceed the number of
+    /// matches.
     pub compared: usize,
 }
 
-/// The token by which a pattern is sorted into the branches at this depth. `None` if it ends there, or has `>`.
+/// Returns the token that selects a pattern's branch at `depth`, or `None` if the pattern ends or
+/// has `>` there.
 fn branch_token(pattern: &Pattern, depth: usize) -> Option<&str> {
     pattern.as_str().split('.').nth(depth).filter(|token| *token != ">")
 }
@@ -198,7 +195,6 @@ impl<T> Default for PatternTree<T> {
 }
 
 impl<T: AsRef<Pattern>> PatternTree<T> {
-    /// Finds the node of a pattern.
     pub fn find(&self, pattern: &Pattern) -> Option<Arc<T>> {
         let mut tree = self;
         for depth in 0.. {
@@ -210,24 +206,24 @@ impl<T: AsRef<Pattern>> PatternTree<T> {
         None
     }
 
-    /// Adds a node whose pattern it does not have, and returns it.
+    /// Inserts a node and returns it. Its pattern must not already be in the tree.
     pub fn insert(&mut self, node: T) -> Arc<T> {
         let node = Arc::new(node);
         self.insert_at(&node, 0);
         node
     }
 
-    /// Removes a pattern, and the branches that are empty then.
+    /// Removes a pattern and prunes any branches left empty.
     pub fn remove(&mut self, pattern: &Pattern) {
         self.remove_at(pattern, 0);
     }
 
-    /// Returns whether it has no nodes.
     pub fn is_empty(&self) -> bool {
         self.list.is_empty() && self.branches.is_empty()
     }
 
-    /// Calls `each` with the nodes whose patterns cover a channel. Returns how many patterns it has compared.
+    /// Calls `callback` for each node whose pattern matches `channel`. Returns the number of
+    /// patterns compared.
     pub fn for_each_match(&self, channel: &str, callback: &mut impl FnMut(&Arc<T>)) -> usize {
         self.visit(channel, Some(channel), callback)
     }
@@ -269,8 +265,8 @@ impl<T: AsRef<Pattern>> PatternTree<T> {
         self.branches.values().for_each(|tree| tree.collect_patterns(patterns));
     }
 
-    /// `path` is the part of the channel's name that belongs to this tree. The recursion is as deep as the channel has
-    /// tokens: at most 16.
+    /// `path` is the remainder of the channel name at this depth. Recursion is bounded by the limit
+    /// of 16 tokens per name.
     fn visit(&self, channel: &str, path: Option<&str>, callback: &mut impl FnMut(&Arc<T>)) -> usize {
         self.list.iter().filter(|node| T::as_ref(node).matches(channel)).for_each(&mut *callback);
         let Some(path) = path.filter(|_| !self.branches.is_empty()) else { return self.list.len() };
@@ -308,7 +304,7 @@ mod tests {
     }
 
     proptest! {
-        /// The tree finds the same patterns as checking each one in turn, after any additions and removals.
+        /// After any sequence of insertions and removals, the trie agrees with a linear scan.
         #[test]
         fn agrees_with_naive_matcher(
             patterns in prop::collection::vec((pattern(), any::<bool>()), 0..20),

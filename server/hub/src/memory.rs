@@ -1,8 +1,8 @@
-//! How much memory the process uses, and how much of the rest one holder may take. Every allocation is counted, so
-//! nothing that clients make the server keep can be forgotten.
+//! Process-wide memory accounting, based on a counting allocator.
 //!
-//! Nobody may hold more than a part of what is free. So the first who take much are refused more, there is always
-//! room for those who need little, and no limit has to be divided by the number of clients.
+//! Each consumer may hold only a fraction of the memory that is still free. Heavy consumers
+//! therefore reach their limit first, light ones can always be served, and no limit depends on the
+//! number of clients.
 
 use cap::Cap;
 use hubbub_shared::refusal::{Code, ProtocolError};
@@ -12,32 +12,35 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 #[global_allocator]
 static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
 
-/// What may be allocated. There is no limit until [`set_limit`].
+/// The allocation limit in bytes. Unlimited until [`set_limit`] is called.
 static LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
 
-/// What the process needs before the first client comes: its code and the stacks of its threads. Measured.
+/// Measured footprint of an idle process: code and thread stacks.
 const BASELINE_BYTES: usize = 16 << 20;
-/// Part of the rest that may be allocated, in eighths. Measured: memory that is free but in pieces adds up to two thirds.
+/// Eighths of the remaining memory that may be allocated. Fragmentation was measured to add up to
+/// two thirds.
 const USABLE_EIGHTHS: usize = 5;
-/// A holder may have this part of what is free. A guess: ten greedy ones leave half of it.
+/// One consumer may hold this fraction (1/n) of the free memory.
 const FAIR_SHARE_DIVISOR: usize = 8;
-/// With less than this part of the limit left, caches shrink. A guess: a client can then still send the longest frame.
+/// Caches shrink when less than this fraction (1/n) of the limit is free, which leaves enough for a
+/// maximum-size frame.
 const LOW_MEMORY_DIVISOR: usize = 4;
-/// Who holds less than this is never refused for lack of memory. A guess: what a connection needs anyway.
+/// Consumers that hold at most this many bytes may use the reserve. Roughly the baseline of one
+/// connection.
 const SMALL_USAGE_BYTES: usize = 4 << 10;
-/// This part of the limit is only for those.
+/// This fraction (1/n) of the limit is reserved for consumers within [`SMALL_USAGE_BYTES`].
 const RESERVE_DIVISOR: usize = 16;
-/// This part of the limit is only for connections that hold nothing.
+/// This fraction (1/n) of the limit is reserved for connections that hold no memory.
 const EMERGENCY_RESERVE_DIVISOR: usize = 32;
-/// With less left, no new clients are accepted. A guess.
+/// New clients are rejected when fewer bytes than this are free.
 const MIN_FREE_BYTES: usize = 256 << 10;
 
-/// Sets how much memory the process may use.
+/// Sets the memory limit of the whole process.
 pub fn set_limit(bytes: usize) {
     LIMIT.store(bytes.saturating_sub(BASELINE_BYTES) / 8 * USABLE_EIGHTHS, Ordering::Relaxed);
 }
 
-/// Bytes allocated now.
+/// Returns the number of bytes currently allocated.
 pub fn used() -> usize {
     ALLOCATOR.allocated()
 }
@@ -46,28 +49,28 @@ fn free() -> usize {
     LIMIT.load(Ordering::Relaxed).saturating_sub(used())
 }
 
-/// Whether caches should shrink: unused channels and histories.
+/// Returns `true` if idle channels and history should be evicted to free memory.
 pub fn is_low() -> bool {
     free() < LIMIT.load(Ordering::Relaxed) / LOW_MEMORY_DIVISOR
 }
 
-/// How many bytes somebody may hold now.
+/// Returns the number of bytes that one consumer may currently hold.
 pub fn fair_share() -> usize {
     free().saturating_sub(LIMIT.load(Ordering::Relaxed) / RESERVE_DIVISOR) / FAIR_SHARE_DIVISOR
 }
 
-/// Whether somebody may hold so many bytes in total. At the very end, nobody may hold anything.
+/// Returns `true` if one consumer may hold a total of `bytes`.
 #[inline]
 pub fn may_hold(bytes: usize) -> bool {
     bytes <= SMALL_USAGE_BYTES && free() > LIMIT.load(Ordering::Relaxed) / EMERGENCY_RESERVE_DIVISOR || bytes <= fair_share()
 }
 
-/// Whether there is no room for another client.
+/// Returns `true` if too little memory is free to accept another client.
 pub fn is_exhausted() -> bool {
     free() < MIN_FREE_BYTES
 }
 
-/// The refusal for lack of memory.
+/// Returns the error for a request that is rejected for lack of memory.
 pub fn exhausted_error() -> ProtocolError {
     ProtocolError::new(Code::TooMany, "this server is short of memory; use less of it, or try again later")
 }

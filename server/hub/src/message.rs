@@ -1,5 +1,7 @@
-//! Messages on their way to subscribers. Consecutive messages from one publisher to one channel travel together, as
-//! a run.
+//! Types that describe messages in transit.
+//!
+//! Consecutive messages from one publisher to one channel are processed together as a
+//! [`MessageBatch`].
 
 use crate::buffers::ReceiveBuffer;
 use crate::client::Client;
@@ -10,41 +12,38 @@ pub use hubbub_shared::message::Item;
 use hubbub_shared::message_id::MessageId;
 use std::sync::Arc;
 
-/// Who publishes a run.
+/// The sender of a batch, and its delivery options.
 pub struct Publisher<'a> {
-    /// The name that subscribers see.
+    /// The name shown to subscribers.
     pub name: &'a str,
-    /// Its connection, if it has one.
+    /// The publisher's connection, if any.
     pub client: Option<&'a Arc<Client>>,
-    /// Receives the failure of any commit that the connection's acknowledgement depends on.
+    /// Records the failure of any commit that the publisher's acknowledgment depends on.
     pub receipt: Option<&'a CommitReceipt>,
-    /// Whether that connection receives its own messages.
+    /// Whether the publisher receives its own messages.
     pub echo: bool,
-    /// The receive buffer that contains the payloads, if large ones may be kept without a copy.
+    /// The buffer that contains the payloads, if large ones may be retained without copying.
     pub receive_buffer: Option<&'a ReceiveBuffer>,
-    /// The keys of messages that may come again, for other servers.
+    /// The messages' idempotency keys, which are forwarded to peers.
     pub idempotency_keys: &'a [IdempotencyKeys<'a>],
-    /// Who may receive the messages.
     pub scope: DeliveryScope,
-    /// What the disk gave them, if they were committed before they are delivered.
+    /// Set if the messages were committed to the database before delivery.
     pub commit: Option<CommitInfo>,
 }
 
-/// What the disk gave the messages of a durable channel.
+/// The values assigned to a batch of durable messages when it was committed.
 #[derive(Debug, Clone, Copy)]
 pub struct CommitInfo {
-    /// The number of the first message.
     pub first_seq: u64,
-    /// The id of the first message.
     pub first_id: MessageId,
-    /// When the server accepted them.
+    /// When the server accepted the batch.
     pub at: Timestamp,
-    /// The position of the durable message before them, in any channel.
+    /// The position of the preceding durable message, in any channel.
     pub previous_position: u64,
 }
 
 impl<'a> Publisher<'a> {
-    /// A publisher without a connection: the hub, or an HTTP request.
+    /// Creates a publisher without a connection, such as the hub itself or an HTTP request.
     pub fn named(name: &'a str, scope: DeliveryScope) -> Publisher<'a> {
         Publisher {
             name,
@@ -58,53 +57,52 @@ impl<'a> Publisher<'a> {
         }
     }
 
-    /// Makes its connection, if it has one, wait for a commit until the result is dropped.
+    /// Returns a guard that marks a command as pending on the publisher's connection, if it has
+    /// one.
     pub fn pending_command(&self) -> Option<PendingCommand> {
         self.client.map(|client| PendingCommand::with_receipt(client, self.receipt))
     }
 }
 
-/// How far a run goes.
+/// The subscribers that a batch may be delivered to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeliveryScope {
-    /// To the subscribers of this server only. Events about a server use it.
+    /// Subscribers on this server only. Used for system events.
     Server,
-    /// To all subscribers.
+    /// Subscribers on all servers.
     Cluster,
-    /// To the subscribers that are connected now, on all servers. The run is *transient*: it has one message, whose `seq` is
-    /// [`TRANSIENT_SEQ`](hubbub_shared::message::TRANSIENT_SEQ), and no history, consumer group or session stores it.
+    /// Currently connected subscribers on all servers. The batch holds a single message, whose
+    /// `seq` is [`TRANSIENT_SEQ`](hubbub_shared::message::TRANSIENT_SEQ), and is not stored in any
+    /// history, consumer group or session.
     Transient,
 }
 
 /// Consecutive messages from one publisher to one channel.
 pub struct MessageBatch<'a> {
-    /// The channel.
     pub channel: &'a str,
-    /// The id of the server run that accepted them.
+    /// The ID of the server incarnation that accepted the batch.
     pub origin: &'a str,
     /// The publisher's name.
     pub from: &'a str,
-    /// When the server accepted them.
+    /// When the server accepted the batch.
     pub at: &'a Timestamp,
-    /// The number of the first message.
+    /// The sequence number of the first message.
     pub first_seq: u64,
-    /// The id of the first message. The places of the others follow.
+    /// The ID of the first message. The remaining IDs are consecutive.
     pub first_id: MessageId,
-    /// The messages.
     pub items: &'a [Item<'a>],
-    /// The keys of those that have one.
     pub idempotency_keys: &'a [IdempotencyKeys<'a>],
-    /// For durable messages, the position of the one before them, in any channel. Otherwise 0.
+    /// The position of the preceding durable message in any channel, or 0 if this batch is not
+    /// durable.
     pub previous_position: u64,
 }
 
 impl<'a> MessageBatch<'a> {
-    /// Returns the `seq` of its last message.
     pub(crate) fn last_seq(&self) -> u64 {
         self.first_seq.saturating_add(self.items.len().saturating_sub(1) as u64)
     }
 
-    /// Returns the run without its first `count` messages, and without keys.
+    /// Returns the batch without its first `count` messages and without idempotency keys.
     pub(crate) fn skip(&self, count: usize) -> MessageBatch<'a> {
         MessageBatch {
             first_seq: self.first_seq + count as u64,
@@ -116,43 +114,41 @@ impl<'a> MessageBatch<'a> {
     }
 }
 
-/// A run as a [`crate::PublishHook`] sees it.
+/// A batch as passed to a [`crate::PublishHook`].
 pub struct AcceptedBatch<'a> {
-    /// The channel.
     pub channel: &'a str,
-    /// The id of the first message. Those of the others follow.
+    /// The ID of the first message. The remaining IDs are consecutive.
     pub first_id: MessageId,
-    /// The messages.
     pub items: &'a [Item<'a>],
-    /// The publisher's connection, if it is to this server.
+    /// The publisher's connection, if it is local.
     pub publisher: Option<&'a Arc<Client>>,
-    /// Its receipt, if it waits until the hook has stored the messages.
+    /// Set if the publisher waits for the hook to store the messages.
     pub receipt: Option<&'a CommitReceipt>,
 }
 
 impl PublishOutcome {
-    /// The same about the n-th message after the first.
+    /// Returns the outcome for the message `n` places after the first.
     pub fn advanced_by(self, n: usize) -> PublishOutcome {
         PublishOutcome { first_seq: self.first_seq + n as u64, first_id: self.first_id.after(n), ..self }
     }
 }
 
-/// Which subscribers of a server should get a run.
+/// Selects the subscribers on one server that receive a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Audience<'a> {
-    /// Whether subscribers outside of groups get it.
+    /// Whether subscribers outside any group are included.
     pub ungrouped: bool,
-    /// Groups in which one member gets each message.
+    /// The groups in which one member receives each message.
     pub groups: &'a [&'a str],
 }
 
-/// The result of publishing a run.
+/// The result of publishing a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PublishOutcome {
-    /// The number of the first message.
+    /// The sequence number of the first message.
     pub first_seq: u64,
-    /// The id of the first message. The places of the others follow.
+    /// The ID of the first message. The remaining IDs are consecutive.
     pub first_id: MessageId,
-    /// How many clients each message was queued to.
+    /// The number of clients that each message was queued to.
     pub receivers: u64,
 }

@@ -1,6 +1,8 @@
-//! This server's cache of the channel metadata in the database. Only [`crate::ChannelManager::set_metadata`] changes it.
+//! This server's cache of the channel metadata in the database.
 //!
-//! It is separate from the channels, because those may be evicted. Its lock is innermost, except for those of the quotas.
+//! The cache is separate from the channels because channels may be evicted. It is updated through
+//! [`crate::ChannelManager::set_metadata`]. Only quota locks may be acquired while its lock is
+//! held.
 
 use crate::channel::Retention;
 use crate::quota::Lease;
@@ -8,14 +10,13 @@ use hubbub_shared::names::{is_inbox, Pattern};
 use parking_lot::RwLock;
 use std::collections::{HashMap, HashSet};
 
-/// The settings of a channel. The default is that of a channel that nobody has created.
+/// The settings of a channel. The default describes a channel that was never explicitly created.
 #[derive(Debug, Default)]
 pub struct Metadata {
-    /// Whether the channel exists until it is deleted, and so is never evicted.
+    /// Whether the channel is exempt from eviction and exists until it is deleted.
     pub is_permanent: bool,
-    /// The topic, if there is one.
     pub topic: Option<Topic>,
-    /// The stored retention. It overrides the rules.
+    /// The stored retention, which overrides any `--keep` rule.
     pub retention: Option<Retention>,
     /// The charge against the quota of the channel's creator.
     pub lease: Lease,
@@ -24,32 +25,33 @@ pub struct Metadata {
 /// The description of a channel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topic {
-    /// The text, which is not empty.
+    /// Never empty.
     pub text: String,
-    /// The name of the client that set it.
+    /// The name of the client that set the topic.
     pub by: String,
-    /// When it was set, in milliseconds since the Unix epoch.
+    /// When the topic was set, in milliseconds since the Unix epoch.
     pub at_ms: i64,
 }
 
-/// The metadata of the channels that are permanent, or whose retention does not follow from a rule.
+/// Caches the metadata of channels that are permanent or whose retention differs from the rules.
 ///
-/// A `--keep` rule that this server lacks may have made any number of channels durable. When these no longer fit, the cache
-/// adopts the rule instead.
+/// Another server's `--keep` rule may have made any number of channels durable. Once they exceed
+/// the capacity, the cache adopts the rule instead of listing them.
 pub struct MetadataCache(RwLock<Entries>);
 
 #[derive(Default)]
 struct Entries {
     by_name: HashMap<Box<str>, Metadata>,
     permanent_count: usize,
-    /// The limit on the entries that are not permanent.
+    /// Maximum number of non-permanent entries.
     capacity: usize,
     stored_rules: Vec<(Pattern, Retention)>,
     adopted_rules: Vec<(Pattern, Retention)>,
 }
 
 impl Entries {
-    /// Returns whether an adopted rule covers a channel. Adopts one if the cache is full.
+    /// Returns `true` if an adopted rule covers the channel, adopting a stored rule if the cache is
+    /// full.
     fn try_adopt_rule(&mut self, name: &str) -> bool {
         if matching_rule(&self.adopted_rules, name).is_some() {
             return true;
@@ -74,22 +76,19 @@ impl MetadataCache {
         MetadataCache(RwLock::new(Entries { capacity, ..Entries::default() }))
     }
 
-    /// Sets the `--keep` rules that any server has stored, the latest first.
+    /// Sets the `--keep` rules that servers have stored in the database, newest first.
     pub fn set_stored_rules(&self, rules: Vec<(Pattern, Retention)>) {
         self.0.write().stored_rules = rules;
     }
 
-    /// Returns whether a channel exists until it is deleted.
     pub fn is_permanent(&self, name: &str) -> bool {
         self.0.read().by_name.get(name).is_some_and(|metadata| metadata.is_permanent)
     }
 
-    /// Returns the number of permanent channels.
     pub fn permanent_count(&self) -> usize {
         self.0.read().permanent_count
     }
 
-    /// Returns the topic of a channel.
     pub fn topic(&self, name: &str) -> Option<Topic> {
         self.0.read().by_name.get(name)?.topic.clone()
     }
@@ -99,7 +98,8 @@ impl MetadataCache {
         self.0.read().by_name.keys().cloned().collect()
     }
 
-    /// Returns the retention of a channel. `rule` is that of this server's own rules.
+    /// Returns a channel's effective retention. `rule` is the retention from this server's own
+    /// rules.
     pub(crate) fn retention(&self, name: &str, rule: Option<Retention>) -> Option<Retention> {
         let stored = self.0.read().by_name.get(name).map(|metadata| metadata.retention);
         stored.map_or_else(|| rule.or_else(|| self.adopted_rule(name)), |stored| stored.or(rule))
@@ -109,10 +109,10 @@ impl MetadataCache {
         matching_rule(&self.0.read().adopted_rules, name).map(|(_, retention)| *retention)
     }
 
-    /// Replaces an entry. `rule` is the retention that the channel has without one.
+    /// Replaces a channel's entry. `rule` is the retention that applies without an entry.
     pub(crate) fn set(&self, name: &str, metadata: Metadata, rule: Option<Retention>) {
         let entries = &mut *self.0.write();
-        // A rule may cover any number of channels, which must not take memory.
+        // A rule may cover any number of channels, so do not store entries that merely repeat it.
         let is_needed =
             metadata.is_permanent || metadata.retention.or(rule) != rule && !entries.try_adopt_rule(name);
         entries.permanent_count += usize::from(metadata.is_permanent);

@@ -1,9 +1,10 @@
-//! The keys of messages that may be published twice, because their publisher does not know what became of the first
-//! time. Remembers what was taken under each key, on one channel, for two minutes. The server looks here before it
-//! publishes a message with a key, and before it delivers one that another server has taken.
+//! Deduplication of retried publishes by idempotency key.
 //!
-//! Publishers number their keys (`a1`, `a2`, …). So a key is split into a stem and a number, and consecutive ones are
-//! one entry, here and on the way to other servers.
+//! The cache stores the outcome for each key and channel for two minutes. The server consults it
+//! before publishing a message with a key, and before delivering such a message from a peer.
+//!
+//! Publishers typically number their keys (`a1`, `a2`, …). Keys are therefore split into a prefix
+//! and a number, so that a consecutive range needs only one entry, both in the cache and on links.
 
 use crate::expiry::ExpiryQueue;
 use crate::message::PublishOutcome;
@@ -17,28 +18,29 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// An entry grows for this long, and is kept for so much longer. A guess: a busy publisher has a dozen entries.
+/// How long an entry can absorb consecutive keys. Entries live this much longer to compensate.
 const MERGE_WINDOW: Duration = Duration::from_secs(10);
-/// The digits of a number at the most, so that it fits into 64 bits.
+/// Maximum digits in a key's number, so that it fits in a `u64`.
 const MAX_DIGITS: usize = 18;
-/// What an answer takes besides its text. A guess at its share of the tables.
+/// Estimated memory overhead per cached response, in bytes.
 const RESPONSE_OVERHEAD: usize = 160;
 
-/// The keys of consecutive messages of a run, if they count up.
+/// A range of consecutively numbered idempotency keys, belonging to consecutive messages of a
+/// batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IdempotencyKeys<'a> {
-    /// The index of the first message.
+    /// The index of the first message in the batch.
     pub index: usize,
-    /// How many messages.
+    /// The number of keys.
     pub count: usize,
-    /// What the keys have in common.
+    /// The text before the number, common to all keys.
     pub prefix: Cow<'a, str>,
-    /// The number at the end of the first key; 0 if it does not end in a number.
+    /// The numeric suffix of the first key, or 0 if it has none.
     pub number: u64,
 }
 
 impl<'a> IdempotencyKeys<'a> {
-    /// The key of one message.
+    /// Validates and parses the key of the message at `index`.
     pub fn new(key: Cow<'a, str>, index: usize) -> Result<Self, ProtocolError> {
         if !(1..=MAX_IDEMPOTENCY_KEY_BYTES).contains(&key.len()) || !key.bytes().all(|byte| matches!(byte, b' '..=b'~'))
         {
@@ -48,11 +50,11 @@ impl<'a> IdempotencyKeys<'a> {
         Ok(IdempotencyKeys::split(key, index))
     }
 
-    /// Splits a key that was validated before, and may have a scope by now.
+    /// Splits an already validated key, which may include a scope, into prefix and number.
     pub(crate) fn split(key: Cow<'a, str>, index: usize) -> Self {
         let digits = key.bytes().rev().take(MAX_DIGITS).take_while(u8::is_ascii_digit).count();
         let number = key[key.len() - digits..].trim_start_matches('0');
-        // Zeros belong to the stem, or `a1` and `a01` would be the same.
+        // Leading zeros belong to the prefix, so that `a1` and `a01` remain distinct.
         let (length, number) = (key.len() - number.len(), number.parse().unwrap_or(0));
         let prefix = match key {
             Cow::Borrowed(key) => Cow::Borrowed(&key[..length]),
@@ -61,17 +63,17 @@ impl<'a> IdempotencyKeys<'a> {
         IdempotencyKeys { index, count: 1, prefix, number }
     }
 
-    /// The same, to be kept.
     pub fn to_owned(&self) -> IdempotencyKeys<'static> {
         IdempotencyKeys { prefix: Cow::Owned(self.prefix.to_string()), ..*self }
     }
 
-    /// The number after the last one.
+    /// Returns the exclusive end of the number range.
     fn end(&self) -> u64 {
         self.number.saturating_add(self.count as u64)
     }
 
-    /// Adds the key of the next message, if it is the next key. Returns whether it is.
+    /// Appends `next` if it continues both the key range and the message range. Returns `true` if
+    /// it does.
     #[inline]
     pub fn try_extend(&mut self, next: &IdempotencyKeys<'_>) -> bool {
         let is_next = next.number == self.end() && next.index == self.index + self.count && next.prefix == self.prefix;
@@ -79,12 +81,12 @@ impl<'a> IdempotencyKeys<'a> {
         is_next
     }
 
-    /// Whether they have a key in common.
+    /// Returns `true` if the two ranges have a key in common.
     pub fn overlaps(&self, other: &IdempotencyKeys<'_>) -> bool {
         self.number < other.end() && other.number < self.end() && self.prefix == other.prefix
     }
 
-    /// The keys of a part of the run.
+    /// Returns the keys of the messages in `range`, indexed relative to its start.
     pub fn slice(&self, range: &Range<usize>) -> Option<IdempotencyKeys<'_>> {
         let (from, to) = (self.index.max(range.start), (self.index + self.count).min(range.end));
         (from < to).then(|| IdempotencyKeys {
@@ -96,46 +98,46 @@ impl<'a> IdempotencyKeys<'a> {
     }
 }
 
-/// What became of messages with keys.
+/// The outcome of the original publish of an idempotency key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublishReceipt {
-    /// The server run that took them; `None` is this one.
+    /// The server incarnation that accepted the messages, or `None` for this one.
     pub origin: Option<Arc<str>>,
-    /// The answer of that time.
     pub published: PublishOutcome,
 }
 
-/// A part of a run.
+/// A range of messages in a batch that are either all new or all duplicates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BatchSegment {
-    /// The indexes of its messages.
+    /// The indexes of the messages.
     pub messages: Range<usize>,
-    /// What became of them; `None` if they are new.
+    /// The original outcome if the messages are duplicates, or `None` if they are new.
     pub receipt: Option<PublishReceipt>,
 }
 
-/// Messages whose keys count up, and that were taken together.
+/// A range of consecutive keys whose messages have consecutive sequence numbers.
 #[derive(Debug)]
 struct Entry {
     count: u64,
     created_at: Instant,
-    /// How often it is in the eviction order: once, and once more for each renewal.
+    /// Number of references from the expiry queue: one, plus one per renewal.
     expiry_refs: u32,
     receipt: PublishReceipt,
 }
 
-/// What was taken, by the keys. Beyond [`MAX_DEDUP_ENTRIES`], the scope with the most entries loses its oldest.
+/// Maps recent idempotency keys to their outcomes. Beyond [`MAX_DEDUP_ENTRIES`], the largest scope
+/// loses its oldest entries.
 #[derive(Debug, Default)]
 pub struct DedupCache {
-    /// By the hash of channel and stem, and the first number. The hash is keyed and has 64 bits: nobody can find two
-    /// names with the same one, and chance does not.
+    /// Keyed by the hash of channel and prefix, and by the first number. The hash is a keyed 64-bit
+    /// one, so collisions are negligible even with hostile input.
     entries: BTreeMap<(u64, u64), Entry>,
     expiry: ExpiryQueue<(u64, u64)>,
     hasher: RandomState,
     responses: ResponseCache,
 }
 
-/// The answers to requests with keys, by the key.
+/// Responses to requests, by idempotency key.
 #[derive(Debug, Default)]
 struct ResponseCache {
     by_key: HashMap<Arc<str>, Result<Box<str>, ProtocolError>>,
@@ -143,20 +145,20 @@ struct ResponseCache {
 }
 
 impl ResponseCache {
-    /// Evicts those that have expired, or that exceed the capacity.
+    /// Evicts responses that have expired or exceed the capacity.
     fn evict(&mut self, now: Instant) {
         self.expiry.evict(now, DEDUP_WINDOW, MAX_DEDUP_RESPONSE_BYTES, |key| drop(self.by_key.remove(&key)));
     }
 }
 
-/// Returns the eviction queue of a key: the text before a tab, which keys of clients cannot contain. Addresses, which start with
-/// `@`, are cheap and share one queue.
+/// Returns a key's eviction scope: the text before the tab, a character that client keys cannot
+/// contain. Addresses (which start with `@`) are cheap to obtain, so they share one scope.
 fn scope(key: &str) -> &str {
     key.split_once('\t').map(|(scope, _)| scope).filter(|scope| !scope.starts_with('@')).unwrap_or_default()
 }
 
 impl DedupCache {
-    /// Splits a run into new messages and those that were taken before.
+    /// Partitions a batch of `length` messages into segments of new messages and duplicates.
     pub fn partition(
         &mut self,
         channel: &str,
@@ -195,7 +197,8 @@ impl DedupCache {
         segments
     }
 
-    /// Remembers new messages. `taken` is about the first message of the run.
+    /// Records the keys of newly published messages. `receipt` describes the first message of the
+    /// batch.
     pub fn record(&mut self, channel: &str, keys: &[IdempotencyKeys<'_>], receipt: &PublishReceipt, now: Instant) {
         for keys in keys {
             let hash = self.hasher.hash_one((channel, &*keys.prefix));
@@ -207,7 +210,8 @@ impl DedupCache {
                 let continuation = PublishReceipt {
                     published: PublishOutcome {
                         first_seq: last.receipt.published.first_seq + last.count,
-                        // Ids have gaps. What is counted from the first one is a little too early, which does no harm.
+                        // Ignore gaps between IDs. IDs derived from a merged entry are then
+                        // slightly too early, which is harmless.
                         first_id: receipt.published.first_id,
                         ..last.receipt.published
                     },
@@ -240,7 +244,8 @@ impl DedupCache {
         }
     }
 
-    /// Remembers what another server has taken, except what is known already. `taken` is about the first key.
+    /// Records keys that a peer has accepted, skipping known ones. `receipt` describes the first
+    /// key.
     pub fn record_remote(&mut self, channel: &str, keys: &IdempotencyKeys<'_>, receipt: &PublishReceipt, now: Instant) {
         for segment in self.partition(channel, std::slice::from_ref(keys), keys.count, now) {
             let new = keys.slice(&segment.messages).filter(|_| segment.receipt.is_none());
@@ -250,7 +255,8 @@ impl DedupCache {
         }
     }
 
-    /// What was taken from a key on, as other servers are told: the first number, how many, and what became of them.
+    /// Returns up to `limit` entries that cover `number` or later keys, newest first, as (first
+    /// number, count, receipt).
     pub fn entries_from(&self, channel: &str, prefix: &str, number: u64, limit: usize) -> Vec<(u64, u64, PublishReceipt)> {
         let hash = self.hasher.hash_one((channel, prefix));
         let entries = self.entries.range((hash, 0)..=(hash, u64::MAX)).rev();
@@ -258,7 +264,7 @@ impl DedupCache {
         entries.map(|((_, first), entry)| (*first, entry.count, entry.receipt.clone())).collect()
     }
 
-    /// Remembers the answer to a request, as JSON.
+    /// Caches the JSON response to a request.
     pub fn record_response(&mut self, key: &str, response: Result<&str, &ProtocolError>, now: Instant) {
         let ResponseCache { by_key, expiry } = &mut self.responses;
         let key: Arc<str> = key.into();
@@ -269,7 +275,7 @@ impl DedupCache {
         self.responses.evict(now);
     }
 
-    /// The answer to a request with this key, if there was one.
+    /// Returns the cached response to the request with this key.
     pub fn response(&mut self, key: &str, now: Instant) -> Option<Result<Box<str>, ProtocolError>> {
         self.responses.evict(now);
         self.responses.by_key.get(key).cloned()
@@ -339,7 +345,7 @@ mod tests {
         assert_eq!(cache.entries.len(), 1);
         assert_eq!(cache.entries_from("ops", "a", 10, 9), [(8, 4, receipt(5))]);
         assert_eq!(cache.entries_from("ops", "a", 12, 9), []);
-        // The middle of a longer run was taken before.
+        // Only the middle of this batch is a duplicate.
         let keys_in_batch = IdempotencyKeys { index: 1, count: 6, prefix: "a".into(), number: 7 };
         let segments = cache.partition("ops", std::slice::from_ref(&keys_in_batch), 8, now);
         let segment = |messages, receipt| BatchSegment { messages, receipt };
@@ -385,13 +391,14 @@ mod tests {
         assert!(is_cached(&mut cache, "a") && is_cached(&mut cache, "c"));
         cache.record_response("d", Ok(&"x".repeat(1_000)), now);
         assert!(!is_cached(&mut cache, "a") && !is_cached(&mut cache, "c") && is_cached(&mut cache, "d"));
-        // Nothing else has come since.
+        // Lookups also evict expired responses.
         assert_eq!(cache.response("d", now + 2 * DEDUP_WINDOW), None);
         assert_eq!((cache.responses.by_key.len(), cache.responses.expiry.weight()), (0, 0));
     }
 
     proptest! {
-        /// However keys are numbered and repeated, each is taken once, and always answered as the first time.
+        /// For any sequence of keys, each is accepted once and duplicates return the original
+        /// outcome.
         #[test]
         fn agrees_with_hash_map_model(texts in prop::collection::vec("[ab]?[0-2]{0,3}", 1..200)) {
             let (mut cache, now, mut model) = (DedupCache::default(), Instant::now(), HashMap::new());

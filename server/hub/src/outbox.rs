@@ -1,8 +1,8 @@
-//! The bounded queue of bytes to one client or server. It does not know what drains it: a socket, an encrypted
-//! session or a streaming response.
+//! The bounded output queue of a client or peer, independent of the transport that drains it.
 //!
-//! There is one writer at a time. The caller that gets [`PushResult::Flush`] writes, or has a task write, until
-//! [`Outbox::next`] has nothing more.
+//! An outbox has one writer at a time. A caller that receives [`PushResult::Flush`] becomes the
+//! writer, and must call [`Outbox::next_chunk`] (or have a task do so) until it returns no more
+//! data.
 
 use crate::block::{Block, EncodedBlock};
 use crate::buffers;
@@ -13,34 +13,34 @@ use std::io::IoSlice;
 use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
 use std::sync::Arc;
 
-/// If the client's own bytes come first, only blocks of at least this size are queued by reference: those bytes
-/// must become a block too. A guess, as [`crate::block::MIN_SHARED_LEN`].
+/// Minimum size of a block that is queued by reference behind a non-empty tail. Higher than
+/// [`crate::block::MIN_SHARED_LEN`], because the tail must first be sealed into a block.
 const SEAL_THRESHOLD: usize = 16 << 10;
 
-/// The most slices in one write. The system accepts 1,024; this is a guess at what fills a socket.
+/// Maximum number of slices per vectored write. The OS accepts 1,024, but this is usually enough to
+/// fill a socket buffer.
 const MAX_SLICES: usize = 64;
 
-/// One more slice is added to a write only below this length. A guess at half a millisecond.
+/// No further slices are added to a write of this size, which takes about half a millisecond.
 const MAX_WRITE_BYTES: usize = 1 << 20;
 
-/// A power of two. A guess: the look costs as much as a short append.
+/// Queue growth between checks of the memory limit, in bytes. Must be a power of two.
 const MEMORY_CHECK_INTERVAL: usize = 16 << 10;
 
-/// The result of an append.
+/// The result of appending to an [`Outbox`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PushResult {
-    /// Queued. Another caller writes it.
+    /// The data was queued, and a writer is already scheduled.
     Queued,
-    /// Queued. This caller must have it written.
+    /// The data was queued, and the caller must flush the outbox.
     Flush,
-    /// The limit is exceeded. Nothing was queued, and nothing will be. Returned once.
+    /// The data would exceed the limit, so the outbox is now closed. Returned at most once.
     Overflow,
-    /// The queue is closed.
+    /// The outbox was already closed.
     Closed,
 }
 
 impl PushResult {
-    /// Whether the bytes will be written.
     #[inline]
     pub fn is_queued(self) -> bool {
         matches!(self, PushResult::Queued | PushResult::Flush)
@@ -49,39 +49,37 @@ impl PushResult {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum WriterState {
-    /// Nothing to write.
     Idle,
-    /// A caller was told to write, or is writing.
+    /// A writer is scheduled or running.
     Busy,
 }
 
-/// Shared blocks. There are rarely more than two.
+/// A list of shared blocks, which rarely has more than two.
 type Blocks = SmallVec<[Arc<Block>; 2]>;
 
-/// What to write next: shared blocks, then the client's own bytes.
+/// Output handed to the writer: shared blocks, followed by a tail of unshared bytes.
 #[derive(Debug, Default)]
 pub struct Chunk {
     blocks: Blocks,
-    /// How many blocks are written.
     blocks_written: usize,
     tail: Vec<u8>,
-    /// How many bytes are written of the next block, or of the tail.
+    /// Bytes already written of the current block, or of the tail.
     offset: usize,
     remaining: usize,
 }
 
 impl Chunk {
-    /// Bytes not yet written.
+    /// Returns the number of bytes not yet written.
     pub fn remaining(&self) -> usize {
         self.remaining
     }
 
-    /// All its slices. Call it before any of them is written.
+    /// Returns all slices, including any that were already written.
     pub fn all_slices(&self) -> Vec<&[u8]> {
         self.blocks.iter().flat_map(|block| block.slices()).chain([self.tail.as_slice()]).collect()
     }
 
-    /// The first slices that are not written yet, and their length in bytes.
+    /// Returns the slices for the next vectored write, and their total length.
     pub fn slices(&self) -> (SmallVec<[IoSlice<'_>; 4]>, usize) {
         let (mut slices, mut length, mut skip) = (SmallVec::new(), 0, self.offset);
         let blocks = self.blocks[self.blocks_written..].iter().flat_map(|block| block.slices());
@@ -99,7 +97,7 @@ impl Chunk {
         (slices, length)
     }
 
-    /// Records that so many bytes were written.
+    /// Marks `bytes` more bytes as written.
     pub fn advance(&mut self, bytes: usize) {
         self.remaining -= bytes;
         self.offset += bytes;
@@ -110,54 +108,53 @@ impl Chunk {
     }
 }
 
-/// What the writer must do next.
+/// The result of [`Outbox::next_chunk`].
 #[derive(Debug)]
 pub enum NextWrite {
-    /// Write this.
     Chunk(Chunk),
-    /// Stop: everything is written.
+    /// The outbox is empty.
     Idle,
-    /// Stop and end the stream: nothing more will be queued.
+    /// The outbox is empty and closed, so the stream should be shut down.
     Ended,
 }
 
 #[derive(Debug)]
 struct Queue {
     blocks: Blocks,
-    /// The client's own bytes, after the blocks.
+    /// Unshared bytes that follow the blocks.
     tail: Vec<u8>,
     /// Bytes in the blocks and the tail.
     length: usize,
-    /// Bytes that the writer has taken.
+    /// Bytes handed to the writer and not yet confirmed.
     in_flight: usize,
     writer: WriterState,
     open: bool,
-    /// Whether it is closed because it exceeded its limit.
+    /// Whether the queue was closed for exceeding its limit.
     overflowed: bool,
     /// Whether queued bytes may have been dropped.
     discarded: bool,
-    /// Whether the last message is queued.
+    /// Whether the final message has been queued.
     ended: bool,
-    /// Whether it must not grow when memory is short.
+    /// Whether the queue is also bounded by its fair share of free memory.
     respects_memory_limit: bool,
     messages: u64,
-    /// The most bytes that it holds.
+    /// The size limit in bytes.
     max: usize,
 }
 
-/// The queue to one client or server.
+/// The output queue of one client or peer.
 #[derive(Debug)]
 pub struct Outbox {
     queue: Mutex<Queue>,
 }
 
 impl Outbox {
-    /// An empty queue for a client, for at most `max` bytes, or less when memory is short.
+    /// Creates a client's outbox, limited to `max` bytes or less under memory pressure.
     pub fn new(max: usize) -> Self {
         Outbox::with_options(max, true)
     }
 
-    /// An empty queue for another server, for at most `max` bytes.
+    /// Creates a peer's outbox, limited to `max` bytes regardless of memory pressure.
     pub fn for_peer(max: usize) -> Self {
         Outbox::with_options(max, false)
     }
@@ -180,17 +177,16 @@ impl Outbox {
         Outbox { queue: Mutex::new(queue) }
     }
 
-    /// The limit, in bytes.
+    /// Returns the size limit in bytes.
     pub fn max(&self) -> usize {
         self.queue.lock().max
     }
 
-    /// Changes the limit.
     pub fn set_max(&self, max: usize) {
         self.queue.lock().max = max;
     }
 
-    /// Queues encoded messages. Sets `pressed` if the queue is more than half full.
+    /// Queues encoded messages. Sets `congested` if the queue is more than half full.
     #[inline]
     pub fn push(&self, encoded: &EncodedBlock, messages: u64, congested: &mut bool) -> PushResult {
         let mut queue = self.queue.lock();
@@ -206,8 +202,8 @@ impl Outbox {
         push
     }
 
-    /// Queues what a closure appends. `messages` says how many messages that are. Sets `pressed` if the queue is
-    /// more than half full.
+    /// Queues the bytes that `write` appends, counting them as `messages` messages. Sets
+    /// `congested` if the queue is more than half full.
     #[inline]
     pub fn push_with(&self, messages: u64, congested: &mut bool, write: impl FnOnce(&mut Vec<u8>)) -> PushResult {
         let mut queue = self.queue.lock();
@@ -234,15 +230,17 @@ impl Outbox {
         push
     }
 
-    /// Closes the queue as if it had exceeded its limit, because too much waits for the client elsewhere.
+    /// Forces an overflow. Used when too much data is buffered for the client elsewhere.
     pub fn overflow(&self) -> PushResult {
         let mut queue = self.queue.lock();
         let excess = queue.max + 1;
         queue.admit(excess, 0, &mut false)
     }
 
-    /// Closes the queue after a last message. `drop_queued` first drops everything that no writer has taken. That
-    /// part starts at a message boundary, so the client can still read the last message.
+    /// Queues a final message and closes the outbox.
+    ///
+    /// With `drop_queued`, data not yet handed to the writer is discarded first. That data starts
+    /// at a message boundary, so the final message remains parsable.
     pub fn close(&self, drop_queued: bool, write_last: impl FnOnce(&mut Vec<u8>)) -> PushResult {
         let mut queue = self.queue.lock();
         if drop_queued {
@@ -255,8 +253,8 @@ impl Outbox {
         queue.schedule()
     }
 
-    /// The next chunk to write. Only the writer calls it: after [`PushResult::Flush`], and again after each chunk until
-    /// nothing is left.
+    /// Releases the `completed` chunk and returns the next one. Only the current writer may call
+    /// this.
     pub fn next_chunk(&self, completed: Chunk) -> NextWrite {
         if completed.tail.capacity() > 0 {
             buffers::release(completed.tail);
@@ -272,7 +270,7 @@ impl Outbox {
         NextWrite::Chunk(Chunk { blocks, blocks_written: 0, tail, offset: 0, remaining: queue.in_flight })
     }
 
-    /// The connection is broken. Drops everything and closes the queue.
+    /// Discards all data and closes the outbox after a connection failure.
     pub fn fail(&self) {
         let mut queue = self.queue.lock();
         queue.discard();
@@ -281,47 +279,50 @@ impl Outbox {
         queue.writer = WriterState::Idle;
     }
 
-    /// Whether it is open.
     pub fn is_open(&self) -> bool {
         self.queue.lock().open
     }
 
-    /// Whether it was closed because it exceeded its limit.
+    /// Returns `true` if the outbox was closed for exceeding its limit.
     pub fn is_overflowed(&self) -> bool {
         self.queue.lock().overflowed
     }
 
-    /// Returns whether queued bytes may have been dropped, because the connection broke or its client was too slow.
+    /// Returns `true` if queued data may have been dropped, because the connection failed or the
+    /// client was too slow.
     pub fn has_discarded(&self) -> bool {
         self.queue.lock().discarded
     }
 
-    /// Messages queued so far.
+    /// Returns the total number of messages ever queued.
     pub fn messages(&self) -> u64 {
         self.queue.lock().messages
     }
 
-    /// How long a reply may be, so that a client that reads everything is not closed.
+    /// Returns a reply size, in bytes, that will not overflow the outbox of a client that keeps
+    /// reading.
     pub fn reply_capacity(&self) -> usize {
         let queue = self.queue.lock();
         let free = queue.max.saturating_sub(queue.length + queue.in_flight);
         (free / 2).min(queue.max / 4).min(memory::fair_share() / 2)
     }
 
-    /// Returns how many bytes a reply that cannot be split may have. An eighth of the limit stays free for other output.
+    /// Returns the maximum size of a reply that cannot be split, in bytes. An eighth of the limit
+    /// is reserved for other output.
     pub fn max_reply_size(&self) -> usize {
         let queue = self.queue.lock();
         (queue.max.min(memory::fair_share()) / 8 * 7).saturating_sub(queue.length + queue.in_flight)
     }
 
-    /// Whether a command that sends much should wait: the queue has a quarter of its limit, or half of its share of memory.
+    /// Returns `true` if bulk output should pause: the queue exceeds a quarter of its limit or half
+    /// of its fair share of memory.
     pub fn is_backlogged(&self) -> bool {
         let queue = self.queue.lock();
         let share = if queue.respects_memory_limit { memory::fair_share() } else { usize::MAX };
         queue.open && queue.length + queue.in_flight > (queue.max / 4).min(share / 2)
     }
 
-    /// Bytes queued and not yet known to be written.
+    /// Returns the number of bytes that are queued or in flight.
     pub fn queued(&self) -> usize {
         let queue = self.queue.lock();
         queue.length + queue.in_flight
@@ -329,14 +330,14 @@ impl Outbox {
 }
 
 impl Queue {
-    /// Checks whether so many bytes fit, and counts them if they do.
+    /// Accounts for `bytes` additional bytes, or closes the queue if they do not fit.
     #[inline]
     fn admit(&mut self, bytes: usize, messages: u64, congested: &mut bool) -> PushResult {
         if !self.open {
             return PushResult::Closed;
         }
         let total = self.length + self.in_flight + bytes;
-        // The memory is looked at each time that the queue has grown by so much.
+        // Check the memory limit only when the size crosses a multiple of the interval.
         let crossed_interval = (total ^ (total - bytes)) >= MEMORY_CHECK_INTERVAL;
         if total > self.max || crossed_interval && self.respects_memory_limit && !memory::may_hold(total) {
             self.open = false;
@@ -356,7 +357,7 @@ impl Queue {
         }
     }
 
-    /// The buffer for the client's own bytes.
+    /// Returns the tail, backed by a pooled buffer if it had none.
     #[inline]
     fn tail_mut(&mut self) -> &mut Vec<u8> {
         if self.tail.capacity() == 0 {
@@ -365,7 +366,7 @@ impl Queue {
         &mut self.tail
     }
 
-    /// Turns the client's own bytes into a block, so that another block can follow.
+    /// Converts the tail into a block, so that another block can follow it.
     fn seal(&mut self) {
         if !self.tail.is_empty() {
             self.blocks.push(Block::from(std::mem::take(&mut self.tail)).into_shared());
@@ -427,7 +428,7 @@ mod tests {
         assert!(congested);
         assert_eq!(outbox.push(&block(4_000), 1, &mut congested), PushResult::Overflow);
         assert_eq!(outbox.push(&block(1), 1, &mut congested), PushResult::Closed);
-        // The writer may be done before the connection is closed with the reason.
+        // The writer may finish before the close reason is queued.
         let drained_outbox = Outbox::new(1_000);
         drained_outbox.push(&block(600), 1, &mut congested);
         let sent = next(&drained_outbox, Chunk::default()).expect("something to write");

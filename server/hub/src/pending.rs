@@ -1,4 +1,4 @@
-//! Tracks the commands of a client that complete in the background, and reports the outcome of its publishes.
+//! Tracks a client's commands that complete in the background, and the outcome of their commits.
 
 use crate::client::Client;
 use hubbub_shared::refusal::ProtocolError;
@@ -6,9 +6,11 @@ use std::any::Any;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-/// The outcome of the commits that a run of messages depends on: its history, its jobs, its copies for MQTT sessions.
+/// The combined outcome of the commits for one message batch: history, jobs and copies for MQTT
+/// sessions.
 ///
-/// It is for protocols that acknowledge messages themselves, and for pipelines that must stay in order. Clones share the outcome.
+/// Used by protocols that acknowledge messages themselves, and by pipelines that must preserve
+/// order. Clones share the outcome.
 #[derive(Clone, Default)]
 pub struct CommitReceipt(Arc<Outcome>);
 
@@ -18,9 +20,10 @@ struct Outcome {
     completion: Option<Box<dyn Completion>>,
 }
 
-/// Work that depends on the outcome of a [`CommitReceipt`].
+/// A callback that receives the outcome of a [`CommitReceipt`].
 pub trait Completion: Any + Send + Sync {
-    /// Runs when the last clone of the receipt is dropped. That can be on any thread, and under locks.
+    /// Runs when the last clone of the receipt is dropped, which may happen on any thread and with
+    /// locks held.
     fn complete(self: Box<Self>, failure: Option<&ProtocolError>);
 }
 
@@ -49,20 +52,19 @@ impl CommitReceipt {
         self.0.failure.get()
     }
 
-    /// Records that a commit has failed.
+    /// Records a failed commit. Only the first failure is retained.
     pub fn fail(&self, error: &ProtocolError) {
         self.0.failure.get_or_init(|| error.clone());
     }
 }
 
-/// A guard that counts in [`Client::pending_commands`]. Dropping it wakes the client's connection.
+/// A guard counted in [`Client::pending_commands`]. Dropping it wakes the client's connection task.
 pub struct PendingCommand {
     client: Arc<Client>,
     receipt: Option<CommitReceipt>,
 }
 
 impl PendingCommand {
-    /// Counts one more pending command of the client.
     pub fn new(client: &Arc<Client>) -> PendingCommand {
         PendingCommand::with_receipt(client, None)
     }
@@ -73,12 +75,11 @@ impl PendingCommand {
         PendingCommand { client: client.clone(), receipt: receipt.cloned() }
     }
 
-    /// Returns the client that waits.
     pub fn client(&self) -> &Arc<Client> {
         &self.client
     }
 
-    /// Returns the receipt, if the client's protocol has asked for one.
+    /// Returns the receipt, if the client's protocol requested one.
     pub fn receipt(&self) -> Option<&CommitReceipt> {
         self.receipt.as_ref()
     }

@@ -8,14 +8,15 @@ use std::net::Shutdown;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
-/// The bytes that a bounded pipe holds: more than one read of a publisher usually causes.
+/// Capacity of a bounded pipe, in bytes. One read from a publisher usually produces less.
 const CAPACITY: usize = 128 << 10;
-/// Its capacity while memory is short. Unlike an outbox, a pipe shares no bytes with others.
+/// Capacity under memory pressure. Unlike outboxes, pipes cannot share bytes.
 const SMALL_CAPACITY: usize = 8 << 10;
 
 /// Receives a client's output in place of its socket. See [`Client::redirect`](crate::Client::redirect).
 ///
-/// To the writer it is a [`Stream`], so ordering, backpressure and slow consumers work as on any connection.
+/// The writer treats it as a [`Stream`], so ordering, backpressure and slow-consumer handling work
+/// as on any connection.
 #[derive(Default)]
 pub struct Pipe {
     state: Mutex<State>,
@@ -23,22 +24,22 @@ pub struct Pipe {
     forwarded: AtomicU64,
 }
 
-/// How much a [`Pipe`] accepts.
+/// Limits how much a [`Pipe`] buffers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum FlowControl {
-    /// Everything, for a reply that is needed whole. The outbox has limited its size.
+    /// No limit, for a reply that is needed in one piece. The outbox has already bounded its size.
     #[default]
     Unbounded,
-    /// A little more than its reader has taken.
+    /// Buffers up to a fixed capacity ahead of the reader.
     Bounded,
-    /// Nothing. The output stays in the outbox until [`Pipe::detach`].
+    /// Accepts nothing. Output remains in the outbox until [`Pipe::detach`].
     Paused,
 }
 
 #[derive(Default)]
 struct State {
     bytes: Vec<u8>,
-    /// Whether bytes were accepted since the reader has last flushed the socket.
+    /// Whether bytes were accepted since the reader last flushed the socket.
     has_unsent: bool,
     flow: FlowControl,
     /// [`Shutdown::Write`] after the last byte, and [`Shutdown::Both`] if bytes were lost.
@@ -60,14 +61,13 @@ impl State {
 }
 
 impl Pipe {
-    /// Sets how much it accepts from now on.
     pub fn set_flow(&self, flow: FlowControl) {
         let mut state = self.state.lock();
         state.flow = flow;
         wake(&mut state.writer);
     }
 
-    /// Returns the client's output to its socket. Nothing may be in the pipe.
+    /// Directs the client's output back to its socket. The pipe must be empty.
     pub fn detach(&self) {
         self.is_detached.store(true, Ordering::Release);
         wake(&mut self.state.lock().writer);
@@ -77,10 +77,11 @@ impl Pipe {
         self.is_detached.load(Ordering::Acquire)
     }
 
-    /// Takes all buffered bytes. Returns `None` once the outbox is closed and everything was taken.
+    /// Removes and returns all buffered bytes. Returns `None` once the outbox is closed and the
+    /// pipe is empty.
     ///
     /// # Errors
-    /// `BrokenPipe` if the connection was given up.
+    /// `BrokenPipe` if the connection was aborted.
     pub fn poll_take(&self, context: &Context<'_>) -> Poll<Option<io::Result<Vec<u8>>>> {
         let mut state = self.state.lock();
         match state.shutdown {
@@ -97,7 +98,8 @@ impl Pipe {
         }
     }
 
-    /// Records that everything that the reader has taken is in the socket. Returns whether that was the last unsent byte.
+    /// Records that the reader has flushed the socket. Returns `true` if this completed all unsent
+    /// output.
     pub fn record_flush(&self) -> bool {
         let mut state = self.state.lock();
         state.bytes.is_empty() && std::mem::take(&mut state.has_unsent)
@@ -107,7 +109,8 @@ impl Pipe {
         self.state.lock().has_unsent
     }
 
-    /// Records that the reader has sent bytes to the socket. A client whose count grows has not stalled.
+    /// Records that the reader wrote `bytes` bytes to the socket, which shows that the client has
+    /// not stalled.
     pub fn record_forwarded(&self, bytes: usize) {
         self.forwarded.fetch_add(bytes as u64, Ordering::Relaxed);
     }

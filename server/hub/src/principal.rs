@@ -1,7 +1,7 @@
-//! The identity that a connection or a piece of deferred work acts under.
+//! The identity on whose behalf a connection or deferred work acts.
 //!
-//! A display name is never an identity: clients choose their names, and account names can be reused. These types only
-//! carry an identity. The server's access module decides whether it is still valid.
+//! Names cannot serve as identities, because clients choose their own and account names can be
+//! reused. Validating a principal is the job of the server's authorization code.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -15,14 +15,15 @@ pub struct AccountId {
     pub serial: u64,
 }
 
-/// The proof with which a client authenticated.
+/// The credential with which a client authenticated.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Credential {
-    /// The account's password, by its version. Changing the password changes the version.
+    /// The account's password, identified by a version that changes with the password.
     Password(u64),
-    /// A token, by its id.
+    /// A token, identified by its ID.
     Token(Box<str>),
-    /// A proof that the hub does not store, such as a TLS client certificate. It is valid as long as the account is.
+    /// A credential that the hub does not store, such as a TLS client certificate. Valid as long as
+    /// the account is.
     External,
 }
 
@@ -39,7 +40,7 @@ pub enum Principal {
 }
 
 impl Principal {
-    /// Returns its stored form.
+    /// Serializes the principal for storage.
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).expect("a principal serializes to JSON")
     }

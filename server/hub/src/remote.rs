@@ -1,6 +1,7 @@
-//! Subscribers on other servers: knows which servers want a channel's messages, and sends runs to them. A run is
-//! queued once per server, however many subscribers it has there. Runs from other servers never pass through here,
-//! so they cannot be forwarded.
+//! Forwards message batches to peers that have matching subscribers.
+//!
+//! A batch is queued once per peer, however many subscribers the peer has. Batches received from
+//! peers never pass through this module, which prevents forwarding loops.
 
 use crate::batch::TurnContext;
 use crate::block::EncodedBlock;
@@ -13,53 +14,48 @@ use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Another server. It has an outbox, like a client.
+/// A peer server, as seen by the routing code.
 pub trait Remote: Send + Sync {
-    /// A number that is unique among all clients and servers.
+    /// Returns an ID that is unique among all clients and peers.
     fn key(&self) -> u64;
-    /// Its name.
     fn name(&self) -> &Arc<str>;
-    /// The queue of bytes to it.
     fn outbox(&self) -> &Outbox;
-    /// The stream that carries its bytes; `None` in tests.
+    /// Returns the link's stream, or `None` in tests.
     fn stream(&self) -> Option<&dyn Stream>;
-    /// Wakes the task that reads from it, because the connection may have to end.
+    /// Wakes the link's reader task, so that it can close the link if necessary.
     fn wake(&self);
-    /// Appends a run in the encoding of the links.
+    /// Appends `batch` to `out` in the link protocol's encoding.
     fn encode_batch(&self, batch: &MessageBatch<'_>, audience: Audience<'_>, out: &mut Vec<u8>);
 }
 
-/// How many subscribers a server has for one channel or pattern.
+/// One server's subscriber counts for a channel or pattern.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Interest {
-    /// Clients that receive every message.
+    /// Number of subscribers outside any group.
     #[serde(rename = "n", default)]
     pub ungrouped: u32,
-    /// The members of each group.
+    /// Number of members, by group name.
     #[serde(rename = "g", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub groups: BTreeMap<String, u32>,
 }
 
 impl Interest {
-    /// Whether there are no subscribers.
     pub fn is_empty(&self) -> bool {
         self.ungrouped == 0 && self.groups.is_empty()
     }
 }
 
-/// The subscribers that one server has for a channel or pattern.
+/// A peer's interest in a channel or pattern.
 #[derive(Clone)]
 pub struct RemoteInterest {
-    /// The server.
     pub peer: Arc<dyn Remote>,
-    /// How many there are.
     pub interest: Interest,
 }
 
-/// The subscribers on all other servers for a channel or pattern.
+/// The interest of all peers in a channel or pattern.
 pub type RemoteInterests = Vec<RemoteInterest>;
 
-/// Replaces the entry of one server.
+/// Replaces the entry for `peer`, or removes it if `interest` is `None` or empty.
 pub fn set_interest(interests: &mut RemoteInterests, peer: &Arc<dyn Remote>, interest: Option<Interest>) {
     let index = interests.iter().position(|s| s.peer.key() == peer.key());
     match (index, interest.filter(|interest| !interest.is_empty())) {
@@ -70,12 +66,12 @@ pub fn set_interest(interests: &mut RemoteInterests, peer: &Arc<dyn Remote>, int
     }
 }
 
-/// One server that gets a run.
+/// A peer that a batch is forwarded to.
 struct Target<'a> {
     peer: &'a Arc<dyn Remote>,
-    /// Whether it has subscribers outside of groups.
+    /// Whether the batch is for the peer's subscribers outside any group.
     ungrouped: bool,
-    /// Groups in which one of its members gets each message.
+    /// The groups that the peer was selected to serve.
     groups: SmallVec<[&'a str; 2]>,
 }
 
@@ -91,14 +87,16 @@ impl<'a> Targets<'a> {
         &mut self.0[index]
     }
 
-    /// Whether one of the servers already serves the group.
+    /// Returns `true` if a peer was already selected for `group`.
     fn serves(&self, group: &str) -> bool {
         self.0.iter().any(|target| target.groups.contains(&group))
     }
 }
 
-/// Queues the run to every server with subscribers outside of groups. For each group without a member here, it also
-/// chooses one server that has members. Returns how many clients will get it, as far as is known here.
+/// Forwards a batch to every peer with ungrouped subscribers, and to one peer for each group that
+/// was not served locally.
+///
+/// Returns the expected number of remote receivers.
 pub fn forward<'a>(
     batch: &MessageBatch<'_>,
     interests: impl Iterator<Item = &'a RemoteInterest> + Clone,
@@ -109,7 +107,7 @@ pub fn forward<'a>(
     let mut receivers = 0;
     for RemoteInterest { peer, interest } in interests.clone() {
         if interest.ungrouped > 0 {
-            // All servers get durable runs anyway.
+            // Durable batches are already broadcast to all peers.
             if batch.first_id.position().is_none() {
                 targets.get_or_insert(peer).ungrouped = true;
             }
@@ -130,7 +128,8 @@ pub fn forward<'a>(
     receivers
 }
 
-/// Queues the run to one server that has members of `group`, for that group only. Returns whether there is such a server.
+/// Forwards a batch to one peer with members of `group`, for that group only. Returns `false` if
+/// there is no such peer.
 pub fn forward_to_group<'a>(
     batch: &MessageBatch<'_>,
     interests: impl Iterator<Item = &'a RemoteInterest> + Clone,
@@ -149,7 +148,7 @@ fn enqueue(batch: &MessageBatch<'_>, targets: &[Target<'_>], turn: &mut TurnCont
     };
     let mut shared_block: Option<EncodedBlock> = None;
     for target in targets {
-        // Usually there is one server; encode straight into its outbox.
+        // There is usually a single peer, so encode directly into its outbox.
         if targets.len() == 1 || !target.groups.is_empty() {
             turn.write_to_peer(target.peer, |out| encode(target, out));
             continue;
@@ -166,7 +165,7 @@ fn enqueue(batch: &MessageBatch<'_>, targets: &[Target<'_>], turn: &mut TurnCont
     }
 }
 
-/// Chooses a server for a group: in turn, weighted by the number of members.
+/// Selects a peer for `group` by round-robin, weighted by member count.
 fn select_peer<'a>(
     interests: impl Iterator<Item = &'a RemoteInterest> + Clone,
     group: &str,

@@ -1,5 +1,7 @@
-//! The size limit of a message. It applies to the encoded size, because a message that does not fit into an outbox
-//! disconnects its receivers. Publishes, schedules, imports, direct messages, requests and responses are checked here.
+//! Enforces the message size limit.
+//!
+//! The limit applies to the encoded size, because a message that does not fit into an outbox would
+//! disconnect its receivers.
 
 use crate::memory;
 use hubbub_shared::encoding::escape::{is_printable_ascii, needs_escape};
@@ -7,18 +9,19 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::limits::Limits;
 use hubbub_shared::refusal::{Code, ProtocolError};
 
-/// The most that escaping multiplies a length by: a control character becomes `\u0001`.
+/// Worst-case expansion factor of escaping: a control character becomes `\u0001`.
 const MAX_EXPANSION: usize = 6;
-/// The same for printable ASCII: JSON's `\b` may be encoded again as `\u0008`.
+/// Worst-case expansion factor for printable ASCII: JSON's `\b` may be re-encoded as `\u0008`.
 const MAX_PLAIN_EXPANSION: usize = 3;
-/// Encoded bytes up to which free memory is not consulted, as in an outbox.
+/// Encoded size up to which free memory is not checked. Matches the outbox's threshold.
 const MAX_UNCHECKED_BYTES: usize = 16 << 10;
 
 /// Checks that a payload and its headers fit into a receiver's outbox in every format.
 ///
 /// # Errors
 ///
-/// `too-large` above [`Limits::max_message`] or [`Limits::max_binary_message`], and `too-many` if memory is too short to queue the message.
+/// `too-large` above [`Limits::max_message`] or [`Limits::max_binary_message`], and `too-many` if
+/// there is not enough free memory to queue the message.
 #[inline]
 pub fn check_size(payload: Payload<'_>, headers: Option<&str>, limits: &Limits) -> Result<(), ProtocolError> {
     let (headers, max) = (headers.unwrap_or_default(), limits.max_message());
@@ -31,9 +34,10 @@ pub fn check_size(payload: Payload<'_>, headers: Option<&str>, limits: &Limits) 
     }
 }
 
-/// `fixed` is a number of bytes that need no escapes.
+/// Slow path of [`check_size`]. `unescaped_bytes` is the size of additional data that needs no
+/// escaping.
 fn check_large(parts: [&str; 2], unescaped_bytes: usize, max: usize) -> Result<(), ProtocolError> {
-    // Encoding uses memory too, so less is free by the time the message is queued.
+    // Leave a margin, because encoding allocates too before the message is queued.
     let fits = |bytes: usize| bytes <= max && (bytes <= MAX_UNCHECKED_BYTES || memory::may_hold(bytes + bytes / 2));
     let length = parts[0].len() + parts[1].len();
     if fits(unescaped_bytes + length * MAX_EXPANSION)
@@ -55,7 +59,7 @@ fn base64_len(bytes: &[u8]) -> usize {
     bytes.len().div_ceil(3) * 4
 }
 
-/// Returns an upper bound of the bytes of `text` in a JSON string or a text line.
+/// Returns an upper bound on the length of `text` when escaped for a JSON string or a text line.
 pub fn escaped_len(text: &str) -> usize {
     let (mut bytes, mut previous) = (0, ' ');
     for c in text.chars() {

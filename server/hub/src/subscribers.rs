@@ -1,5 +1,8 @@
-//! The subscribers of one channel or pattern. All that get the same bytes form a lane, so a fan-out is one encoding
-//! and one loop per lane. The members of a group share the messages.
+//! The subscribers of one channel or pattern.
+//!
+//! Subscribers that receive identical bytes form an [`EncodingGroup`], so a fan-out needs one
+//! encoding and one loop for each. In a [`Group`], by contrast, each message goes to a single
+//! member.
 
 use crate::client::{Client, Handler, Subscription};
 use crate::format::Format;
@@ -10,61 +13,55 @@ use smallvec::SmallVec;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 
-/// Clients by key: add, remove and find take constant time, and iteration is as fast as over an array.
+/// Clients by key, with constant-time updates and lookups, and array-like iteration.
 pub type Clients = IndexMap<u64, Arc<Client>, foldhash::fast::RandomState>;
 
-/// A subscription that is in no lane: it is in a group, or has a handler.
+/// A subscription that is delivered individually, because it is in a group or has a handler.
 pub struct Member {
-    /// The subscriber.
     pub client: Arc<Client>,
-    /// Its own number for the subscription.
+    /// The client-assigned subscription number.
     pub number: u64,
-    /// Sees the messages first.
     pub handler: Option<Arc<dyn Handler>>,
 }
 
-/// Members by their client's key and their number.
+/// Members by client key and subscription number.
 type Members = IndexMap<(u64, u64), Member, foldhash::fast::RandomState>;
 
-/// Subscribers that get the same bytes.
+/// Subscribers that receive identical bytes.
 pub struct EncodingGroup {
-    /// Their format.
     pub format: &'static Format,
-    /// Their own number for the subscription, if their protocol has such numbers.
+    /// The client-assigned subscription number, for protocols that have one.
     pub number: u64,
-    /// The subscribers.
     pub clients: Clients,
 }
 
 /// The subscribers of one channel or pattern.
 #[derive(Default)]
 pub struct Subscribers {
-    /// Usually one: most clients of a channel use the same protocol.
+    /// There is usually just one, because a channel's clients tend to use the same protocol.
     encoding_groups: SmallVec<[EncodingGroup; 1]>,
-    /// Those with a handler, outside of groups.
+    /// Ungrouped subscriptions that have a handler.
     with_handler: Option<Box<Members>>,
     groups: Vec<Group>,
 }
 
-/// Clients that share messages. Each message goes to one of them.
+/// A set of subscribers among which messages are distributed, each message going to one member.
 pub struct Group {
-    /// Its name.
     pub name: Arc<str>,
-    /// Set if its members acknowledge the messages. Such a group stays when its members leave.
+    /// Set if members acknowledge messages. Such a group persists without members.
     pub consumer_group: Option<Arc<ConsumerGroup>>,
     members: Members,
     next: AtomicUsize,
 }
 
 impl Subscribers {
-    /// Adds a client, plainly or to a group.
     pub fn add(&mut self, client: &Arc<Client>, subscription: &Subscription) {
         let number = subscription.number;
         let member = || Member { client: client.clone(), number, handler: subscription.handler.clone() };
         if let Some(name) = &subscription.group {
             let found = self.find_group(name, subscription.consumer_config.is_some());
             if found.is_none() && subscription.consumer_config.is_some() {
-                // Another thread has just deleted the group.
+                // The consumer group was deleted concurrently.
                 return;
             }
             let index = found.unwrap_or_else(|| {
@@ -94,12 +91,11 @@ impl Subscribers {
         self.encoding_groups[index].clients.insert(client.key, client.clone());
     }
 
-    /// How many subscribers are in no group.
     pub fn ungrouped_count(&self) -> usize {
         self.encoding_groups.iter().map(|group| group.clients.len()).sum::<usize>() + self.with_handler().len()
     }
 
-    /// Removes a client that was added with the same subscription.
+    /// Removes a subscription that was previously passed to [`Subscribers::add`].
     pub fn remove(&mut self, client: &Client, subscription: &Subscription) {
         let Some(name) = &subscription.group else {
             if subscription.handler.is_some() {
@@ -114,7 +110,7 @@ impl Subscribers {
                 if clients.is_empty() {
                     self.encoding_groups.swap_remove(index);
                 } else if clients.capacity() > 64 && clients.len() < clients.capacity() / 4 {
-                    // Many clients have left.
+                    // Release memory after a mass unsubscribe.
                     clients.shrink_to(clients.len() * 2);
                 }
             }
@@ -135,17 +131,16 @@ impl Subscribers {
         self.groups.iter().position(|existing| *existing.name == *group && existing.consumer_group.is_some() == is_durable)
     }
 
-    /// Adds a consumer group.
     pub fn attach_group(&mut self, consumer_group: &Arc<ConsumerGroup>) {
         self.groups.push(Group::new(&consumer_group.key.1, Some(consumer_group.clone())));
     }
 
-    /// Removes a consumer group.
     pub fn detach_group(&mut self, consumer_group: &ConsumerGroup) {
         self.groups.retain(|group| group.consumer_group.as_ref().is_none_or(|existing| existing.key != consumer_group.key));
     }
 
-    /// Calls `flush`, and then moves a subscription with a handler into a lane.
+    /// Calls `flush`, then removes the subscription's handler, which moves it into an encoding
+    /// group.
     pub fn remove_handler(
         &mut self,
         client: &Arc<Client>,
@@ -157,38 +152,35 @@ impl Subscribers {
         self.add(client, &Subscription { handler: None, ..subscription.clone() });
     }
 
-    /// Whether there are no subscribers.
     pub fn is_empty(&self) -> bool {
         self.groups.is_empty() && self.encoding_groups.is_empty() && self.with_handler.is_none()
     }
 
-    /// The subscribers outside of groups.
     #[inline]
     pub fn encoding_groups(&self) -> &[EncodingGroup] {
         &self.encoding_groups
     }
 
-    /// The subscriptions with a handler, outside of groups.
+    /// Returns the ungrouped subscriptions that have a handler.
     #[inline]
     pub fn with_handler(&self) -> impl ExactSizeIterator<Item = &Member> {
         self.with_handler.as_deref().map(Members::values).unwrap_or_default()
     }
 
-    /// Whether a client is in a lane.
+    /// Returns `true` if the client is in an encoding group.
     pub fn contains(&self, client: &Client) -> bool {
         self.encoding_groups.iter().any(|group| group.clients.contains_key(&client.key))
     }
 
-    /// The groups.
     pub fn groups(&self) -> &[Group] {
         &self.groups
     }
 
-    /// The counts that other servers get.
+    /// Returns the subscriber counts to advertise to peers.
     pub fn interest(&self) -> Interest {
         Interest {
             ungrouped: self.ungrouped_count() as u32,
-            // Every server knows the consumer groups from the database.
+            // Consumer groups are omitted, because every server loads them from the database.
             groups: self
                 .groups
                 .iter()
@@ -198,12 +190,12 @@ impl Subscribers {
         }
     }
 
-    /// How many there are, including the members of groups.
+    /// Returns the number of subscribers, including group members.
     pub fn len(&self) -> usize {
         self.ungrouped_count() + self.groups.iter().map(|group| group.members.len()).sum::<usize>()
     }
 
-    /// All subscribers, including the members of groups.
+    /// Returns all subscribers, including group members.
     pub fn clients(&self) -> impl Iterator<Item = &Arc<Client>> {
         let members = self
             .groups
@@ -221,7 +213,8 @@ impl Group {
     }
 }
 
-/// Chooses the next member among groups with the same name. Those for which `skip` returns true are left out.
+/// Selects the next member by round-robin across `groups`, which share a name. Ignores members for
+/// which `skip` returns `true`.
 pub fn select_member<'a>(groups: &[&'a Group], mut skip: impl FnMut(&Member) -> bool) -> Option<&'a Member> {
     let start = groups.first()?.next.fetch_add(1, Ordering::Relaxed);
     let count: usize = groups.iter().map(|group| group.members.len()).sum();

@@ -1,10 +1,11 @@
-//! Events that the hub publishes about itself, on its own channels.
+//! System events, which the hub publishes on the `$sys.*` channels.
 
 use serde::Serialize;
 use std::net::IpAddr;
 use uuid::Uuid;
 
-/// An event. Its fields are the payload.
+/// A system event. Its fields form the JSON payload and are documented in
+/// `docs/reference/protocol.md`.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 #[allow(missing_docs)] // the fields are described in docs/reference/protocol.md
@@ -52,7 +53,7 @@ pub enum SysEvent<'a> {
 }
 
 impl SysEvent<'_> {
-    /// The channel that it is published on.
+    /// Returns the channel that the event is published on.
     pub fn channel(&self) -> &'static str {
         match self {
             SysEvent::ClientOpened { .. } => "$sys.client.opened",

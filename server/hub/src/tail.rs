@@ -1,9 +1,10 @@
-//! This server's position in the hub-wide order of durable messages.
+//! This server's position in the global order of durable messages.
 //!
-//! The database assigns each durable message a position under its commit lock, and every server delivers these messages in
-//! that order, across all channels. A run that is next is delivered as it arrives, from the local commit or over a link. Any
-//! other run is dropped, and the server reads the database from its position instead. So a lost link, a crashed server and a
-//! commit without an answer are the same case.
+//! The database assigns each durable message a position under its commit lock, and every server
+//! delivers these messages in position order across all channels. The next batch in order is
+//! delivered as it arrives, from a local commit or a link. An out-of-order batch is dropped, and
+//! the server catches up from the database instead. The same mechanism covers lost links, crashed
+//! servers and in-doubt commits.
 
 use crate::client::Client;
 use crate::message::MessageBatch;
@@ -16,48 +17,50 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll};
 
-/// The number of overtaken runs that are remembered. A guess at a few minutes.
+/// Maximum number of overtaken batches to track, typically a few minutes' worth.
 const MAX_OVERTAKEN: usize = 4_096;
 
-/// Orders the delivery of durable messages. Never lock it while a channel or a client is locked.
+/// Orders the delivery of durable messages. Must not be locked while a channel or client is locked.
 #[derive(Default)]
 pub struct Tail {
     origin: OnceLock<Arc<str>>,
     state: Mutex<TailState>,
-    /// Whether the database has to be read.
+    /// Whether the server must catch up from the database.
     is_behind: AtomicBool,
     reader: AtomicWaker,
 }
 
-/// The locked state of a [`Tail`]. No durable message is delivered while it is held.
+/// The state of a [`Tail`]. Holding its lock blocks the delivery of durable messages.
 #[derive(Default)]
 pub struct TailState {
     position: u64,
-    /// The greatest place of the ids that earlier processes have assigned.
+    /// The highest HLC value assigned by earlier incarnations.
     started_after: u64,
-    /// The local publishers of runs that are not delivered yet, by ascending position.
+    /// The local publishers of undelivered batches, in position order.
     publishers: VecDeque<LocalPublisher>,
-    /// For runs that messages with greater ids have overtaken: the position before the run, and the greatest such place.
+    /// Batches that were delivered after a message with a higher ID. Each entry holds the position
+    /// before the batch and the highest HLC value seen by then.
     overtaken: VecDeque<(u64, u64)>,
-    /// The clients that have missed durable messages, by their keys, with their positions.
+    /// Clients that have missed durable messages, by client key, each with the last position it
+    /// received.
     lagging: HashMap<u64, (Weak<Client>, u64)>,
 }
 
-/// The connection that has published a run.
+/// The local connection that published a durable batch.
 #[derive(Clone)]
 pub struct LocalPublisher {
-    /// The positions of the run.
+    /// The positions of the batch's messages.
     pub positions: Range<u64>,
-    /// The name under which it has published.
+    /// The name under which the batch was published.
     pub name: Arc<str>,
-    /// The connection.
     pub client: Arc<Client>,
-    /// Whether it receives its own messages.
+    /// Whether the publisher receives its own messages.
     pub echo: bool,
 }
 
 impl Tail {
-    /// Starts after the last `position` in the database, with the id clock at `place`. Call it before any client connects.
+    /// Initializes the tail with the database's last `position` and the current HLC value. Must be
+    /// called before any client connects.
     pub fn start(&self, origin: &str, position: u64, hlc: u64) {
         let _ = self.origin.set(origin.into());
         *self.state.lock() = TailState { position, started_after: hlc, ..TailState::default() };
@@ -69,18 +72,18 @@ impl Tail {
         self.origin.get()
     }
 
-    /// Waits for the delivery in progress, and locks the state.
+    /// Locks the state, waiting for any delivery in progress.
     pub fn lock(&self) -> MutexGuard<'_, TailState> {
         self.state.lock()
     }
 
-    /// Wakes the task that reads the database.
+    /// Wakes the task that catches up from the database.
     pub fn request_read(&self) {
         self.is_behind.store(true, Ordering::Release);
         self.reader.wake();
     }
 
-    /// Completes once [`Tail::request_read`] was called.
+    /// Polls for a call to [`Tail::request_read`].
     pub fn poll_behind(&self, context: &mut Context<'_>) -> Poll<()> {
         self.reader.register(context.waker());
         if self.is_behind.swap(false, Ordering::AcqRel) {
@@ -102,29 +105,33 @@ impl TailState {
         self.lagging.get(&client.key).map_or(self.position, |(_, position)| *position)
     }
 
-    /// Returns a position that was delivered when this server delivered the non-durable message at `place`, or `None` if that
-    /// was before it started.
+    /// Returns a position that had already been delivered when this server delivered the
+    /// non-durable message at `hlc`, or `None` if that message predates this incarnation.
     pub fn position_at(&self, hlc: u64) -> Option<u64> {
         let overtaken = self.overtaken.iter().find(|(_, overtaking)| hlc <= *overtaking);
         (hlc > self.started_after)
             .then(|| overtaken.map_or(self.position, |(before, _)| *before).min(hlc))
     }
 
-    /// Registers the publisher of a run. Call it before the commit, because the run may be read before that returns.
+    /// Registers the publisher of a batch. Call this before committing, because the batch may be
+    /// read back before the commit returns.
     pub fn add_publisher(&mut self, publisher: LocalPublisher) {
         self.publishers.push_back(publisher);
     }
 
-    /// Removes the publisher of the run that starts with `first`, because its transaction has failed.
+    /// Unregisters the publisher of the batch that starts at `first`, after its transaction has
+    /// failed.
     pub fn remove_publisher(&mut self, first: MessageId) {
         if let Ok(index) = self.publishers.binary_search_by_key(&first.hlc, |publisher| publisher.positions.start) {
             self.publishers.remove(index);
         }
     }
 
-    /// Records that a client could not be sent the durable messages after `position`, because the database is unavailable.
+    /// Records that a client missed the durable messages after `position` because the database was
+    /// unavailable.
     ///
-    /// Any later one would move its cursor past them. So none is delivered until the client is closed.
+    /// A later message would move the client's cursor past the gap, so durable delivery pauses
+    /// until the client is closed.
     pub fn add_lagging(&mut self, client: &Arc<Client>, position: u64) {
         if self.lagging.len() == self.lagging.capacity() {
             self.lagging.retain(|_, (client, _)| client.strong_count() > 0);
@@ -133,17 +140,20 @@ impl TailState {
         self.lagging.insert(client.key, (Arc::downgrade(client), position));
     }
 
-    /// Returns the clients of [`TailState::add_lagging`], which must be closed and then passed to [`TailState::remove_lagging`].
+    /// Returns the lagging clients. Each must be closed and then passed to
+    /// [`TailState::remove_lagging`].
     pub fn lagging(&self) -> Vec<(u64, Option<Arc<Client>>)> {
         self.lagging.iter().map(|(key, (client, _))| (*key, client.upgrade())).collect()
     }
 
-    /// Forgets a lagging client by its key, once it is closed.
     pub fn remove_lagging(&mut self, key: u64) {
         self.lagging.remove(&key);
     }
 
-    /// Moves to `position` if there is no message after `previous` and up to it. Returns false if it is not at `previous` yet.
+    /// Advances to `position`, given that no undelivered messages lie between `previous` and
+    /// `position`.
+    ///
+    /// Returns `false` if the tail has not reached `previous`, or if any client is lagging.
     pub fn skip(&mut self, previous: u64, position: u64) -> bool {
         if previous > self.position || !self.lagging.is_empty() {
             return false;
@@ -152,9 +162,10 @@ impl TailState {
         true
     }
 
-    /// Moves past a run if it is next. Returns how many of its messages were delivered before, and its local publisher.
+    /// Advances past a batch if it is next in order. Returns the number of its messages that were
+    /// already delivered, and its local publisher.
     ///
-    /// `last_hlc` is that of the greatest id that this server has seen.
+    /// `last_hlc` is the highest HLC value that this server has seen.
     pub(crate) fn advance(
         &mut self,
         batch: &MessageBatch<'_>,
@@ -177,7 +188,7 @@ impl TailState {
         }
 
         while self.publishers.pop_front_if(|publisher| publisher.positions.end <= first).is_some() {}
-        // After a rollback, another server may have used the same positions.
+        // After a rollback, a peer may have reused the same positions.
         let matches_batch =
             |publisher: &&LocalPublisher| publisher.positions.contains(&first) && *publisher.name == *batch.from;
         let publisher = self.publishers.front().filter(matches_batch).cloned();
@@ -185,7 +196,8 @@ impl TailState {
         Some(((before + 1).saturating_sub(first) as usize, publisher))
     }
 
-    /// Returns the end of the registered run that contains `position`, or the start of the next one, if there is one.
+    /// Returns the end of the registered batch that contains `position`, or else the start of the
+    /// next registered batch.
     pub fn batch_boundary(&self, position: u64) -> Option<u64> {
         let next = self.publishers.iter().map(|publisher| &publisher.positions).find(|positions| position < positions.end)?;
         Some(if position < next.start { next.start } else { next.end })
@@ -198,7 +210,7 @@ mod tests {
     use crate::{Item, Timestamp};
     use hubbub_shared::encoding::Payload;
 
-    /// Offers a run of three messages, and returns how many of them were delivered before.
+    /// Advances past a batch of three messages, and returns how many were already delivered.
     fn advance(tail: &mut TailState, previous_position: u64, first: u64, last_hlc: u64) -> Option<usize> {
         let items = [(); 3].map(|()| Item::new(Payload::Text("x")));
         let batch = MessageBatch {
@@ -222,7 +234,7 @@ mod tests {
         assert_eq!(advance(&mut tail, 0, 10, 0), Some(0));
         assert_eq!(advance(&mut tail, 0, 10, 0), Some(3));
 
-        // A page of the database has ended within the next run.
+        // A page read from the database ended in the middle of the next batch.
         assert!(tail.skip(12, 20));
         assert_eq!((advance(&mut tail, 12, 20, 0), tail.position()), (Some(1), 22));
     }

@@ -1,44 +1,44 @@
-//! The current time. The shells read the clocks once per batch. Everything below takes a [`Now`] from its caller,
-//! so that tests can choose the time.
+//! Clock readings and timestamps.
+//!
+//! The clocks are read once per turn and passed down as a [`Now`], which lets tests control time.
 
 use arrayvec::ArrayString;
 use std::cell::Cell;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// One point in time, on both clocks.
+/// A reading of both the monotonic clock and the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
     /// The monotonic clock, for durations.
     pub instant: Instant,
-    /// The wall clock: milliseconds since 1970, UTC.
+    /// The wall clock, in milliseconds since the Unix epoch.
     pub unix_ms: i64,
 }
 
 impl Now {
-    /// Reads the clocks.
+    /// Reads both clocks.
     pub fn read() -> Now {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let unix_ms = i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX);
         Now { instant: Instant::now(), unix_ms }
     }
 
-    /// The time since an earlier point.
+    /// Returns the monotonic time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(&self, earlier: Now) -> Duration {
         self.instant.saturating_duration_since(earlier.instant)
     }
 
-    /// The time as the protocol writes it.
     pub fn timestamp(&self) -> Timestamp {
         Timestamp::from_unix_ms(self.unix_ms)
     }
 }
 
-/// A duration in seconds, in whole milliseconds, as replies show it.
+/// Converts a duration to seconds with millisecond precision, as used in replies.
 pub fn seconds(duration: Duration) -> f64 {
     duration.as_millis() as f64 / 1000.0
 }
 
-/// A point in time as text: `2026-05-01T09:30:00.123Z`.
+/// A preformatted RFC 3339 timestamp, such as `2026-05-01T09:30:00.123Z`.
 #[derive(Debug, Clone, Copy)]
 pub struct Timestamp {
     text: ArrayString<24>,
@@ -46,19 +46,19 @@ pub struct Timestamp {
 }
 
 thread_local! {
-    /// The last formatted second, up to the decimal point, so that chrono runs once a second and not once a batch.
+    /// The last formatted second, up to the decimal point. Caching it avoids calling chrono on
+    /// every turn.
     static CACHED_SECOND: Cell<(i64, ArrayString<24>)> = const { Cell::new((i64::MIN, ArrayString::new_const())) };
 }
 
 impl Timestamp {
-    /// Formats milliseconds since 1970.
     pub fn from_unix_ms(unix_ms: i64) -> Timestamp {
         let (second, ms) = (unix_ms.div_euclid(1000), unix_ms.rem_euclid(1000));
         let (cached, mut text) = CACHED_SECOND.get();
         if cached != second {
             let datetime = chrono::DateTime::from_timestamp(second, 0).unwrap_or_default();
             let formatted = datetime.format("%Y-%m-%dT%H:%M:%S.").to_string();
-            // Only years from 10,000 on would be longer.
+            // The text overflows only for years beyond 9999.
             text = ArrayString::from(&formatted).unwrap_or_default();
             CACHED_SECOND.set((second, text));
         }
@@ -69,13 +69,11 @@ impl Timestamp {
         Timestamp { text, unix_ms }
     }
 
-    /// The text.
     #[inline]
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// Milliseconds since 1970.
     pub fn unix_ms(&self) -> i64 {
         self.unix_ms
     }

@@ -1,5 +1,7 @@
-//! Delivers committed messages. Subscribers get them in the order of the [`crate::tail::Tail`]. Groups get them at once, from
-//! the server that has accepted them.
+//! Delivery of committed messages.
+//!
+//! Ungrouped subscribers receive them in the order defined by the [`crate::tail::Tail`]. Groups
+//! receive them immediately from the server that accepted them.
 
 use super::{Channel, ChannelRemoved, PUBLISH_COST};
 use crate::batch::TurnContext;
@@ -11,14 +13,15 @@ use smallvec::SmallVec;
 use std::sync::Arc;
 
 impl Channel {
-    /// Returns the greatest `seq` of a durable message that this server has seen, or 0.
+    /// Returns the highest sequence number that this server has seen on a durable message, or 0.
     pub fn durable_seq(&self) -> u64 {
         self.state.lock().durable_seq
     }
 
-    /// Counts a run that this server has committed, and delivers it to the groups on all servers.
+    /// Counts a batch that this server has committed, and delivers it to groups on all servers.
     ///
-    /// Returns the number of receivers in groups and on other servers, and the number of the other subscriptions here.
+    /// Returns the number of receivers in groups or on peers, and the number of local ungrouped
+    /// subscriptions.
     pub(crate) fn accept_committed(
         &self,
         batch: &MessageBatch<'_>,

@@ -1,4 +1,5 @@
-//! The jobs that members on this server hold, and the results that the dispatcher has yet to commit.
+//! Tracks the jobs in flight to local group members, and the completions that the dispatcher has
+//! yet to commit.
 
 use super::group::{Activity, ConsumerGroup, GroupId, GroupKey};
 use crate::batch::TurnContext;
@@ -12,56 +13,54 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The cost of delivering one job, in the batch's unit of work. A guess at five microseconds.
+/// Estimated cost of delivering one job, in work units (about 5 µs).
 const DELIVERY_COST: usize = 1_280;
-/// The cost of ending a delivery. A guess at a microsecond.
+/// Estimated cost of completing a delivery, in work units (about 1 µs).
 const COMPLETION_COST: usize = 256;
 
 /// A job that this server has leased.
 #[derive(Clone)]
 pub struct LeasedJob {
-    /// Its group.
     pub group: Arc<ConsumerGroup>,
-    /// Its id in the database.
+    /// The job's ID in the database.
     pub id: i64,
     /// The fencing token of the lease.
     pub fence: i64,
-    /// The number of this attempt, from 1.
+    /// The attempt number, starting at 1.
     pub attempt: u32,
 }
 
 /// The result of a delivery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Disposition {
-    /// The job is done.
+    /// The job was processed successfully.
     Ack,
-    /// The attempt has failed. The job is due again after the delay.
+    /// The attempt failed, and the job is redelivered after the delay.
     Retry(Duration),
-    /// The job is due again, and the attempt does not count.
+    /// The job is redelivered without counting the attempt.
     Release,
-    /// The last attempt has failed, for this reason.
+    /// The final attempt failed for the given reason.
     DeadLetter(String),
 }
 
-/// Replies to a member. It receives whether the lease was still valid, or the error of the commit.
+/// A callback that replies to a member. Receives whether the lease was still valid, or the commit
+/// error.
 pub type OnCommit = Box<dyn FnOnce(Result<bool, ProtocolError>, &mut TurnContext) + Send + Sync>;
 
-/// A finished delivery.
+/// A finished delivery that is waiting to be committed.
 pub struct Completion {
-    /// The job.
     pub job: LeasedJob,
-    /// What to do with it.
     pub disposition: Disposition,
-    /// Set if a member waits for the commit.
+    /// Set if the member is waiting for the commit.
     pub on_commit: Option<OnCommit>,
 }
 
-/// The number of jobs that the members of a group can take.
+/// The free capacity of a group's local members.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Capacity {
-    /// Jobs that they can take now.
+    /// Number of jobs that they can accept now.
     pub jobs: usize,
-    /// Whether a member could take more once its outbox has drained.
+    /// Whether a member could accept more once its outbox drains.
     pub is_backpressured: bool,
 }
 
@@ -103,7 +102,6 @@ impl Deliveries {
         Deliveries { state: Mutex::default(), activity }
     }
 
-    /// Returns how many jobs the members of a group can take.
     pub fn capacity(&self, group: &ConsumerGroup) -> Capacity {
         let (state, mut is_backpressured) = (self.state.lock(), false);
         let jobs = group.capacity(|client, config| {
@@ -114,7 +112,8 @@ impl Deliveries {
         Capacity { jobs, is_backpressured }
     }
 
-    /// Sends a job to the next member of its group. Releases it if no member can take it.
+    /// Delivers a job to the next member of its group, or releases the job if no member can accept
+    /// it.
     pub fn deliver(&self, job: LeasedJob, message: &MessageRef<'_>, turn: &mut TurnContext) {
         turn.consume_budget(DELIVERY_COST);
         let mut state = self.state.lock();
@@ -149,7 +148,7 @@ impl Deliveries {
         state.by_id.insert(id, Delivery { job, client, config, deadline });
     }
 
-    /// Ends a client's delivery successfully, or with `retry_after` as a failed attempt.
+    /// Acknowledges a delivery, or marks the attempt as failed if `retry_after` is set.
     ///
     /// # Errors
     /// `bad-argument` if the client has no such delivery.
@@ -169,7 +168,7 @@ impl Deliveries {
         Ok(())
     }
 
-    /// Restarts the timeout of a client's delivery.
+    /// Restarts the ack timeout of a delivery.
     ///
     /// # Errors
     /// `bad-argument` if the client has no such delivery.
@@ -184,17 +183,17 @@ impl Deliveries {
         Ok(())
     }
 
-    /// Returns whether a client has unanswered deliveries.
+    /// Returns `true` if the client has unacknowledged deliveries.
     pub fn has_in_flight(&self, client: &Client) -> bool {
         self.state.lock().ids_for_client(client).next().is_some()
     }
 
-    /// Releases a client's jobs in the groups that `is_denied` selects.
+    /// Releases the client's jobs in all groups for which `is_denied` returns `true`.
     pub fn requeue(&self, client: &Client, is_denied: impl Fn(&GroupKey) -> bool, turn: &mut TurnContext) {
         let state = self.state.lock();
         let held: Vec<_> =
             state.ids_for_client(client).map(|id| (id, state.by_id[&id].job.group.clone())).collect();
-        // Authorization takes other locks.
+        // `is_denied` acquires other locks.
         drop(state);
         let denied = held.iter().filter(|(_, group)| is_denied(&group.key)).map(|(id, _)| *id);
         self.finish_all(denied.collect(), |_| Disposition::Release, turn);
@@ -206,7 +205,8 @@ impl Deliveries {
         self.finish_all(ids, |delivery| delivery.failure_disposition("its member has gone", Duration::ZERO), turn);
     }
 
-    /// Fails overdue deliveries until the batch is long. Returns the next deadline, or `None` if there are no deliveries.
+    /// Fails overdue deliveries until the turn's budget is exhausted. Returns the next deadline, or
+    /// `None` if there are no deliveries.
     pub fn expire(&self, turn: &mut TurnContext) -> Option<Instant> {
         let mut state = self.state.lock();
         loop {
@@ -222,19 +222,19 @@ impl Deliveries {
         }
     }
 
-    /// Returns the id and the fencing token of every job that a member holds.
+    /// Returns the ID and fencing token of every job in flight.
     pub fn leases(&self) -> Vec<(i64, i64)> {
         self.state.lock().by_id.values().map(|delivery| (delivery.job.id, delivery.job.fence)).collect()
     }
 
-    /// Takes the oldest completions, at most `limit`.
+    /// Removes and returns up to `limit` completions, oldest first.
     pub fn take_completions(&self, limit: usize) -> Vec<Completion> {
         let completions = &mut self.state.lock().completions;
         let count = completions.len().min(limit);
         completions.drain(..count).collect()
     }
 
-    /// Returns completions whose commit has failed, so that they are taken again.
+    /// Requeues completions whose commit failed.
     pub fn restore_completions(&self, completions: Vec<Completion>) {
         self.state.lock().completions.extend(completions);
     }
@@ -252,7 +252,7 @@ impl Deliveries {
     }
 }
 
-/// Returns the refusal for a delivery that a client does not hold.
+/// Returns the error for a delivery ID that the client does not hold.
 pub fn unknown_delivery(delivery: &str) -> ProtocolError {
     ProtocolError::bad_argument(format!(
         "you have no delivery {}: it was answered, or its time was over and another member gets the message",
@@ -270,8 +270,8 @@ impl State {
         id.filter(|id| self.by_client.contains(&(client.key, *id))).ok_or_else(|| unknown_delivery(delivery))
     }
 
-    /// A member whose outbox is filling takes no job. One without any delivery is exempt, so that its other subscriptions
-    /// cannot starve it.
+    /// Returns a member's free capacity. A backlogged member has none, unless it holds no jobs at
+    /// all, so that its other subscriptions cannot starve it.
     fn capacity(&self, group: GroupId, client: &Client, config: &ConsumerConfig) -> Capacity {
         let jobs =
             config.max_in_flight.saturating_sub(self.in_flight.get(&(group, client.key)).copied().unwrap_or(0));

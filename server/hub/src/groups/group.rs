@@ -1,4 +1,4 @@
-//! One consumer group with acknowledgement, and its members on this server.
+//! A consumer group and its local members.
 
 use crate::client::{Client, ConsumerConfig};
 use crate::principal::Principal;
@@ -15,29 +15,25 @@ use std::time::Instant;
 /// The id of a group, which is also the id of its durable queue. It is never reused.
 pub type GroupId = i64;
 
-/// The pattern and the name of a group. They are unique together.
+/// A group's pattern and name, which together identify it.
 pub type GroupKey = (Pattern, Arc<str>);
 
-/// A group as the database defines it.
+/// A consumer group as stored in the database.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct GroupDefinition {
-    /// Its id.
     pub id: GroupId,
     /// The channel or pattern.
     pub pattern: String,
-    /// Its name.
     pub name: String,
-    /// Its owner, unless it was created on a hub without accounts.
+    /// `None` if the group was created on a hub without accounts.
     pub owner: Option<Principal>,
 }
 
-/// A consumer group. Its jobs are in the database.
+/// A consumer group. Its jobs are stored in the database.
 pub struct ConsumerGroup {
-    /// Its id.
     pub id: GroupId,
-    /// Its pattern and name.
     pub key: GroupKey,
-    /// When this server began to enqueue for it.
+    /// When this server started enqueueing jobs for the group.
     pub added_at: Instant,
     pub(super) owner: Mutex<Option<Principal>>,
     members: Mutex<Members>,
@@ -52,13 +48,11 @@ struct Members {
     next: usize,
 }
 
-/// Wakes the dispatcher.
+/// Pending notifications for the dispatcher.
 #[derive(Default)]
 pub(super) struct Activity {
     pub event: Event,
-    /// The groups that have new jobs.
     pub with_new_jobs: Mutex<BTreeSet<GroupId>>,
-    /// The groups that have new members.
     pub with_new_members: Mutex<BTreeSet<GroupId>>,
 }
 
@@ -73,7 +67,7 @@ impl ConsumerGroup {
         self.owner.lock().clone()
     }
 
-    /// Returns its row, as far as this server knows it.
+    /// Returns the group's definition, as cached by this server.
     pub fn definition(&self) -> GroupDefinition {
         let (pattern, name) = (self.key.0.to_string(), self.key.1.to_string());
         GroupDefinition { id: self.id, pattern, name, owner: self.owner() }
@@ -89,12 +83,12 @@ impl ConsumerGroup {
         self.members.lock().by_key.values().map(|(client, _)| client.clone()).collect()
     }
 
-    /// Returns whether it has had a member on this server since the last call.
+    /// Returns `true` if the group has had a local member since the last call.
     pub fn take_was_used(&self) -> bool {
         self.was_joined.swap(false, Ordering::Relaxed) || self.member_count() > 0
     }
 
-    /// Adds a member, or changes its terms.
+    /// Adds a member, or updates its configuration.
     pub(crate) fn join(&self, client: &Arc<Client>, config: ConsumerConfig) {
         self.members.lock().by_key.insert(client.key, (client.clone(), config));
         self.was_joined.store(true, Ordering::Relaxed);
@@ -111,7 +105,7 @@ impl ConsumerGroup {
         self.members.lock().by_key.values().map(|(client, config)| capacity(client, config)).sum()
     }
 
-    /// Returns the next member, round-robin, that `accepts` a job.
+    /// Returns the next member in round-robin order for which `accepts` returns `true`.
     pub(super) fn next_member(
         &self,
         mut accepts: impl FnMut(&Client, &ConsumerConfig) -> bool,

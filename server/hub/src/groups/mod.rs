@@ -1,8 +1,8 @@
-//! Consumer groups with acknowledgement, as far as they live in memory: a cache of the groups in the database, their
-//! members on this server, and the jobs that those hold.
+//! The in-memory state of consumer groups: a cache of their definitions, their local members, and
+//! the jobs in flight.
 //!
-//! A cached group is attached to its channel or pattern like a subscriber, so a publish finds it at no extra cost. The
-//! server's dispatcher moves jobs between the database and [`Deliveries`].
+//! A cached group is attached to its channel or pattern like a subscriber, so publishes find it at
+//! no extra cost. The server's dispatcher moves jobs between the database and [`Deliveries`].
 
 mod deliveries;
 pub(crate) mod group;
@@ -24,17 +24,16 @@ use std::time::Instant;
 
 /// The consumer groups of one server.
 pub struct Groups {
-    /// The jobs that members hold.
     pub deliveries: Deliveries,
     cache: RwLock<Cache>,
-    /// Serializes changes. It is held while channels are locked, which `cache` never is.
+    /// Serializes updates. Unlike `cache`, it may be held while locking channels.
     update_lock: Mutex<()>,
     activity: Arc<Activity>,
 }
 
 #[derive(Default)]
 struct Cache {
-    /// The database's version of the groups, if the cache equals it.
+    /// The database version that the cache reflects exactly, if any.
     version: Option<i64>,
     by_key: BTreeMap<GroupKey, Arc<ConsumerGroup>>,
     by_id: HashMap<GroupId, Arc<ConsumerGroup>>,
@@ -49,33 +48,30 @@ impl Default for Groups {
 }
 
 impl Groups {
-    /// Returns the group with this pattern and name.
     pub fn find(&self, key: &GroupKey) -> Option<Arc<ConsumerGroup>> {
         self.cache.read().by_key.get(key).cloned()
     }
 
-    /// Returns the group with this id.
     pub fn get(&self, id: GroupId) -> Option<Arc<ConsumerGroup>> {
         self.cache.read().by_id.get(&id).cloned()
     }
 
-    /// Returns all groups.
     pub fn all(&self) -> Vec<Arc<ConsumerGroup>> {
         self.cache.read().by_key.values().cloned().collect()
     }
 
-    /// Returns the id and the number of members of each group that has members on this server.
+    /// Returns the ID and local member count of each group that has local members.
     pub fn member_counts(&self) -> Vec<(GroupId, usize)> {
         let counts = self.all().into_iter().map(|group| (group.id, group.member_count()));
         counts.filter(|(_, members)| *members > 0).collect()
     }
 
-    /// Returns the version of the database that the cache equals, if any.
+    /// Returns the database version that the cache reflects exactly, if any.
     pub fn version(&self) -> Option<i64> {
         self.cache.read().version
     }
 
-    /// Returns the groups that cover a channel, and the [`Groups::version`] of that result.
+    /// Returns the groups that match a channel, and the [`Groups::version`] of that result.
     pub fn matching(&self, channel: &str) -> (Vec<GroupId>, Option<i64>) {
         let cache = self.cache.read();
         let groups = cache.by_key.values().filter(|group| group.key.0.matches(channel));
@@ -85,7 +81,7 @@ impl Groups {
     /// Adds a committed group ahead of the next [`Groups::reload`], or updates its owner.
     ///
     /// # Errors
-    /// Fails if there is no room for its channel.
+    /// Fails if the group's channel cannot be created.
     pub fn add(
         &self,
         definition: GroupDefinition,
@@ -97,7 +93,7 @@ impl Groups {
         self.insert(definition, channels, turn)
     }
 
-    /// Removes a deleted group ahead of the next [`Groups::reload`], and ends the subscriptions of its members.
+    /// Removes a deleted group ahead of the next [`Groups::reload`], and unsubscribes its members.
     pub fn remove(&self, group: &ConsumerGroup, channels: &ChannelManager, turn: &mut TurnContext) {
         let _guard = self.update_lock.lock();
         self.cache.write().version = None;
@@ -121,7 +117,7 @@ impl Groups {
             if group.added_at < read_at {
                 self.evict(group, channels, turn);
             } else {
-                // It may be newer than the snapshot.
+                // The group may be newer than the snapshot.
                 is_exact = false;
             }
         }
@@ -135,7 +131,7 @@ impl Groups {
         self.cache.write().version = is_exact.then_some(version);
     }
 
-    /// Reports that jobs were committed for these groups.
+    /// Notifies the dispatcher that jobs were committed for these groups.
     pub fn notify_new_jobs(&self, groups: &[GroupId]) {
         if !groups.is_empty() {
             self.activity.with_new_jobs.lock().extend(groups);
@@ -143,12 +139,12 @@ impl Groups {
         }
     }
 
-    /// Takes the groups that were passed to [`Groups::notify_new_jobs`].
+    /// Returns the groups that have received jobs since the last call.
     pub fn take_with_new_jobs(&self) -> BTreeSet<GroupId> {
         std::mem::take(&mut self.activity.with_new_jobs.lock())
     }
 
-    /// Takes the groups that have new members.
+    /// Returns the groups that have gained members since the last call.
     pub fn take_with_new_members(&self) -> BTreeSet<GroupId> {
         std::mem::take(&mut self.activity.with_new_members.lock())
     }

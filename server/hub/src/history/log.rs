@@ -1,9 +1,11 @@
-//! The last messages of all channels in one sequence, as they came. Appending writes where the processor's cache
-//! already is, however many channels there are. Each record points to the previous one of its channel, and the channel
-//! knows only its newest.
+//! An append-only log of the recent messages of all channels, in arrival order.
 //!
-//! The log consists of segments. The oldest one is dropped when the log is full. Each segment lists the channels that
-//! may still want records from there on, so that [`super::History`] can keep them first.
+//! A single log keeps appends cache-friendly regardless of the number of channels. Each record
+//! links to the previous record of its channel, so a channel only needs the offset of its newest
+//! one.
+//!
+//! The log consists of segments, and drops the oldest when it is full. Each segment lists the
+//! channels that may still need its records, so that [`super::History`] can spill them first.
 
 use super::record::{self, RecordParts, RawRecord};
 use crate::buffers::SharedSlice;
@@ -11,19 +13,22 @@ use crate::channel::Channel;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Bytes of a segment. A longer record has a segment of its own. A guess: dropping one is a small piece of work.
+/// Maximum segment size, small enough that dropping a segment is cheap. A larger record gets its
+/// own segment.
 const MAX_SEGMENT_BYTES: usize = 1 << 20;
 const MIN_SEGMENT_BYTES: usize = 1 << 10;
-/// The log has so many segments before the first is dropped. Measured: a short log stays in the processor's cache.
+/// The initial segment limit. Measurements show that a short log stays in the CPU cache.
 const MIN_SEGMENTS: usize = 8;
-/// If more than this part of a segment must be kept elsewhere, the log is too short and grows. Keeping a record costs as
-/// much as appending several. A guess.
+/// The log grows if more than this fraction (1/n) of a segment has to be spilled, because spilling
+/// a record costs as much as several appends.
 const SPILL_DIVISOR: usize = 8;
 
-/// Bytes before each record: the place of the previous one of its channel.
+/// Size of the link that precedes each record and holds the offset of the channel's previous
+/// record.
 const LINK_LEN: usize = 8;
 
-/// Where a record is: the number of the segment, and the offset in it. The default is nowhere.
+/// The location of a record: a segment number and a byte offset. The default value points to no
+/// record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct LogOffset(u64);
 
@@ -44,37 +49,37 @@ impl LogOffset {
 #[derive(Default)]
 struct Segment {
     bytes: Vec<u8>,
-    /// Payloads that are kept by reference, with the offsets of their records.
+    /// Payloads stored by reference, with the offsets of their records.
     shared: Vec<(usize, SharedSlice)>,
-    /// The memory that these keep.
+    /// Bytes kept alive by `shared`.
     pinned: usize,
-    /// Channels whose oldest record that nobody else keeps is here or later.
+    /// Channels whose oldest unspilled record is in this segment or a later one.
     channels: Vec<Arc<Channel>>,
 }
 
-/// The log.
+/// The shared history log.
 pub struct Log {
     segments: VecDeque<Segment>,
-    /// The number of the first segment. They count from 1.
+    /// Number of segments dropped so far. Segments are numbered from 1.
     dropped: u64,
-    /// The buffer of the last dropped segment.
+    /// The buffer of the last dropped segment, for reuse.
     spare: Vec<u8>,
     pinned: usize,
-    /// Bytes of a segment.
     segment_bytes: usize,
-    /// How many segments it may have now, and at most.
+    /// The current limit on the number of segments, which can grow up to `max_segments`.
     segment_limit: usize,
     pub max_segments: usize,
-    /// Bytes of the oldest segment that were kept elsewhere.
+    /// Bytes spilled since a segment was last dropped.
     spilled_bytes: usize,
-    /// Channels that were taken from a list and are being looked at. Nothing is dropped meanwhile.
+    /// Number of channels that are checked out. No segment is dropped until all are checked in
+    /// again.
     checked_out: usize,
 }
 
 impl Log {
-    /// An empty log for at most so many bytes.
+    /// Creates an empty log limited to `max_bytes`.
     pub fn new(max_bytes: usize) -> Log {
-        // A small log has small segments, so that there are some of them.
+        // Scale the segments down so that a small log still has several.
         let segment_bytes = (max_bytes / 32).clamp(MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES);
         Log {
             segments: VecDeque::new(),
@@ -89,7 +94,8 @@ impl Log {
         }
     }
 
-    /// Adds a record, and returns where it is. `previous` is the channel's last one.
+    /// Appends a record and returns its offset. `previous` is the offset of the channel's previous
+    /// record.
     #[inline]
     pub fn append(&mut self, previous: LogOffset, record: &RecordParts<'_>, shared: Option<SharedSlice>) -> LogOffset {
         let length = LINK_LEN + record.len();
@@ -128,7 +134,7 @@ impl Log {
         self.segments.push_back(Segment { bytes, ..Segment::default() });
     }
 
-    /// The records of a channel that are still here, the newest first.
+    /// Returns a channel's remaining records, newest first.
     pub fn records(&self, newest: LogOffset) -> impl Iterator<Item = RawRecord<'_>> {
         let mut next = newest;
         std::iter::from_fn(move || {
@@ -146,7 +152,7 @@ impl Log {
         })
     }
 
-    /// Lists a channel that wants its records from some position on.
+    /// Registers a channel that needs its records from offset `from` onward.
     pub fn register(&mut self, channel: Arc<Channel>, from: LogOffset) {
         let index = from.segment().saturating_sub(self.dropped + 1) as usize;
         let last = self.segments.len().saturating_sub(1);
@@ -155,25 +161,27 @@ impl Log {
         }
     }
 
-    /// How many channels are listed.
+    /// Returns the number of registered channels.
     pub fn registered_count(&self) -> usize {
         self.segments.iter().map(|segment| segment.channels.len()).sum()
     }
 
-    /// Takes a channel from the oldest list that has one. Call [`Log::check_in`] when it is listed again or kept.
+    /// Removes a channel from the oldest segment that has one. Call [`Log::check_in`] once it is
+    /// spilled or registered again.
     pub fn check_out(&mut self) -> Option<Arc<Channel>> {
         let channel = self.segments.iter_mut().find_map(|segment| segment.channels.pop())?;
         self.checked_out += 1;
         Some(channel)
     }
 
-    /// The same for the oldest segment, if the log is full. If no channel wants anything there, it drops the segment.
+    /// Takes one step toward shrinking a full log: checks out a channel from the oldest segment, or
+    /// drops that segment if none is left. Grows the log instead if too much was spilled.
     pub fn reclaim(&mut self) -> Option<Arc<Channel>> {
         if !self.is_full() {
             return None;
         }
         if self.spilled_bytes > self.segment_bytes / SPILL_DIVISOR && self.segment_limit < self.max_segments {
-            // Most of it will be out of date soon.
+            // Growing is cheaper than spilling records that will soon be superseded.
             (self.segment_limit, self.spilled_bytes) = (self.segment_limit + 1, 0);
             return None;
         }
@@ -186,41 +194,41 @@ impl Log {
         channel
     }
 
-    /// A channel that was taken from a list was looked at, and so many of its bytes are kept elsewhere now.
+    /// Completes the processing of a checked-out channel, of which `spilled_bytes` were spilled.
     pub fn check_in(&mut self, spilled_bytes: usize) {
         self.checked_out -= 1;
         self.spilled_bytes += spilled_bytes;
     }
 
-    /// Whether the oldest segment should be dropped.
+    /// Returns `true` if the oldest segment should be dropped.
     #[inline]
     pub fn is_full(&self) -> bool {
         self.segments.len() > self.segment_limit
     }
 
-    /// Gives memory back, because there is little left.
+    /// Halves the segment limit to relieve memory pressure.
     pub fn shrink(&mut self) {
         self.segment_limit = (self.segment_limit / 2).max(1);
         self.spare = Vec::new();
     }
 
-    /// Has it drop segments from the first one on.
+    /// Starts with one minimal segment, so that tests exercise spilling.
     #[cfg(test)]
     pub fn use_minimal_size(&mut self) {
         (self.segment_bytes, self.segment_limit, self.max_segments) = (MIN_SEGMENT_BYTES, 1, usize::MAX);
     }
 
-    /// Whether there is no room for more than what channels cannot do without.
+    /// Returns `true` if the log cannot grow and is spilling heavily.
     pub fn is_under_pressure(&self) -> bool {
         self.segment_limit >= self.max_segments && self.spilled_bytes > self.segment_bytes / SPILL_DIVISOR
     }
 
-    /// Whether a position is in the oldest segment, or before it.
+    /// Returns `true` if `offset` lies in or before the oldest segment.
     pub fn is_in_oldest_segment(&self, offset: LogOffset) -> bool {
         offset.segment() <= self.dropped + 1
     }
 
-    /// Where the next record will be, or a little before.
+    /// Returns the start of the newest segment, a lower bound for the offset of the next record.
     pub fn end(&self) -> LogOffset {
         LogOffset::new(self.dropped + self.segments.len() as u64, 0)
     }
@@ -237,7 +245,7 @@ impl Log {
         self.spilled_bytes = 0;
     }
 
-    /// Memory used, in bytes.
+    /// Returns the memory used, in bytes.
     pub fn memory(&self) -> usize {
         self.segments.iter().map(|segment| segment.bytes.len()).sum::<usize>() + self.pinned
     }

@@ -1,10 +1,13 @@
-//! What the hub remembers of its channels. New messages go to one [`Log`] for all channels. The log drops its oldest
-//! part when it is full, and what a channel still wants of that part becomes the channel's own [`RecordBuffer`].
+//! The history cache, which holds each channel's recent messages in memory.
 //!
-//! If there is a disk, somebody calls [`History::next_changed`] in the background, and saves what has changed. A channel's
-//! own past is dropped when the disk has it.
+//! New messages are appended to one [`Log`] shared by all channels. When the log is full it drops
+//! its oldest segment. Records that a channel still needs are first *spilled*, that is, copied to a
+//! per-channel [`RecordBuffer`].
 //!
-//! Locks are taken in this order: a channel's state, the log, the lists of channels.
+//! With a database, the history writer calls [`History::next_changed`] in the background to save
+//! changed channels. Spilled records are dropped once they are saved.
+//!
+//! Lock order: channel state, then the log, then the channel queues.
 
 mod log;
 mod past;
@@ -32,32 +35,34 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Listed channels that a publish looks at when the log is full: more than one, so that the list becomes shorter. A
-/// guess.
+/// Number of channels processed per publish while the log is full. Must exceed 1, so that the
+/// backlog shrinks.
 const RECLAIM_STEPS: usize = 8;
-/// A channel with so few new messages is quiet: they are kept even if the log is as long as it may be. A guess.
+/// A channel with at most this many new messages counts as quiet, and is spilled even when the log
+/// is under pressure.
 pub const QUIET_CHANNEL_MESSAGES: u64 = 4;
-/// Channels that get a second chance before their past is dropped. It bounds the time of one publish. A guess.
+/// Number of channels examined before spilled records are evicted unconditionally. Bounds the
+/// latency of a publish.
 const MAX_SECOND_CHANCES: usize = 64;
 
-/// Channels that [`History::unsaved_evictions`] examines. A guess at a tenth of a millisecond.
+/// Maximum number of channels that [`History::unsaved_evictions`] examines (about 0.1 ms of work).
 const MAX_EXAMINED: usize = 1_000;
 
-/// Where to start reading.
+/// The starting point of a history read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Since {
     /// At the oldest message.
     Start,
-    /// After the message with this number.
+    /// After the message with this sequence number.
     AfterSeq(u64),
-    /// At a time, in milliseconds since 1970.
+    /// At this time, in milliseconds since the Unix epoch.
     Time(i64),
     /// After the message with this id.
     AfterId(MessageId),
 }
 
 impl Since {
-    /// Whether it includes a message.
+    /// Returns `true` if a message lies at or after this starting point.
     pub fn includes(self, seq: u64, hlc: u64, at_ms: i64) -> bool {
         match self {
             Since::Start => true,
@@ -68,48 +73,44 @@ impl Since {
     }
 }
 
-/// How much of each channel is remembered.
+/// Per-channel limits of the history cache.
 #[derive(Debug, Clone, Copy)]
 pub struct HistoryLimits {
-    /// Messages per channel.
     pub messages: usize,
-    /// Bytes per channel.
     pub bytes: usize,
 }
 
-/// The history of all channels of this server.
+/// The history cache for all channels of one server.
 pub struct History {
-    /// The newest messages.
     pub log: Mutex<Log>,
-    /// The limits of each channel.
     pub limits: HistoryLimits,
     /// Pauses expiry after the wall clock has jumped.
     pub(crate) clock: Mutex<ClockMonitor>,
     max_spilled_bytes: isize,
-    /// Channels with a past of their own, which is dropped when there is too much.
+    /// Channels with spilled records, in eviction order.
     spilled_channels: Mutex<EvictionQueue>,
     spilled_bytes: AtomicIsize,
-    /// The place of the newest message.
+    /// The hybrid logical clock for message IDs: the highest HLC value assigned or seen.
     last_hlc: AtomicU64,
-    /// The number of this server in the ids of messages.
+    /// This server's number, as embedded in message IDs.
     server: AtomicU32,
-    /// Which channels are durable by their names.
+    /// Rules that make channels durable based on their names.
     rules: OnceLock<Vec<(Pattern, Retention)>>,
-    /// Whether somebody saves what has changed.
+    /// Whether a history writer saves changes to a database.
     is_persistent: AtomicBool,
-    /// Whether whoever does that waits for the next change, and how to call it.
+    /// Whether the history writer is waiting for `callback` to signal the next change.
     is_writer_waiting: AtomicBool,
     callback: OnceLock<Box<dyn Fn() + Send + Sync>>,
-    /// Channels that changed, besides those that the log lists.
+    /// Changed channels, in addition to those registered with the log.
     changed: Mutex<VecDeque<Arc<Channel>>>,
-    /// Those of them that were evicted with unsaved messages, with the `seq` and the place of the last one.
+    /// Channels that were evicted with unsaved messages, with the sequence number and HLC value of
+    /// the last message.
     evicted: Mutex<BTreeMap<Arc<str>, (u64, u64)>>,
 }
 
 impl History {
-    /// An empty history.
     pub fn new(limits: &Limits) -> History {
-        // A quarter is for what channels keep themselves.
+        // A quarter of the budget is for spilled records.
         let spill_budget = limits.history_total_bytes / 4;
         History {
             log: Mutex::new(Log::new(limits.history_total_bytes - spill_budget)),
@@ -129,19 +130,21 @@ impl History {
         }
     }
 
-    /// Makes the channels durable that a rule covers. Call it before any client comes.
+    /// Sets the rules that make channels durable. Must be called before any client connects.
     pub fn set_rules(&self, rules: Vec<(Pattern, Retention)>) {
         let _ = self.rules.set(rules);
     }
 
-    /// Goes on after the last run of this server. From now on, somebody saves what has changed.
+    /// Restores the ID clock from the previous incarnation, and enables change tracking for the
+    /// history writer.
     pub fn resume(&self, server: u16, last_hlc: u64) {
         self.server.store(u32::from(server), Ordering::Relaxed);
         self.last_hlc.fetch_max(last_hlc, Ordering::Relaxed);
         self.is_persistent.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the retention of a channel that has no stored one: that of the first matching rule, or the default.
+    /// Returns the retention for a channel without a stored one, from the first matching rule or
+    /// the default.
     pub fn rule(&self, channel: &str) -> Option<Retention> {
         let rules = self.rules.get().filter(|_| !is_inbox(channel))?;
         let rule =
@@ -149,14 +152,15 @@ impl History {
         rule.or_else(|| self.default_retention(channel))
     }
 
-    /// Returns the retention of a channel that no rule covers. Only dead letters have one, and only with a database.
+    /// Returns the retention of a channel that no rule covers. Only dead-letter channels have one,
+    /// and only with a database.
     pub fn default_retention(&self, channel: &str) -> Option<Retention> {
         let retention =
             Retention { seconds: Some(CONSUMER_GROUP_TTL.as_secs()), bytes: Some(MAX_DEAD_LETTER_BYTES) };
         (is_dead_letter_channel(channel) && self.is_persistent()).then_some(retention)
     }
 
-    /// The ids of the next messages: the first one. The others follow it.
+    /// Allocates `messages` consecutive IDs and returns the first.
     #[inline]
     pub fn next_id(&self, at_ms: i64, messages: usize) -> MessageId {
         let earliest = MessageId::hlc_at(at_ms);
@@ -171,28 +175,29 @@ impl History {
         }
     }
 
-    /// Advances the id clock to a place that another server or the database has used. Returns the greatest place seen before.
+    /// Advances the ID clock to a value used by a peer or the database. Returns the previous value.
     #[inline]
     pub fn observe(&self, hlc: u64) -> u64 {
         self.last_hlc.fetch_max(hlc, Ordering::Relaxed)
     }
 
-    /// Reads the id clock, in milliseconds since the Unix epoch. No id seen here is later.
+    /// Returns the ID clock in milliseconds since the Unix epoch. No ID seen by this server is
+    /// later.
     pub fn clock_ms(&self, now_ms: i64) -> i64 {
         now_ms.max(self.id(self.last_hlc.load(Ordering::Relaxed)).unix_ms())
     }
 
-    /// The id of a message of this server.
+    /// Returns this server's message ID for an HLC value.
     pub fn id(&self, hlc: u64) -> MessageId {
         MessageId { hlc, server: self.server.load(Ordering::Relaxed) as u16 }
     }
 
-    /// Memory used, in bytes.
+    /// Returns the memory used, in bytes.
     pub fn memory(&self) -> u64 {
         self.log.lock().memory() as u64 + self.spilled_bytes.load(Ordering::Relaxed).max(0) as u64
     }
 
-    /// Shortens a full log, by a little at a time. Call it after each publish that found it full.
+    /// Incrementally shrinks a full log. Call this after each publish that finds the log full.
     #[cold]
     pub fn reclaim(&self) {
         for _ in 0..RECLAIM_STEPS {
@@ -204,7 +209,8 @@ impl History {
         }
     }
 
-    /// A channel was taken from a list of the log: keeps what it still wants, or lists it again.
+    /// Spills the records of a channel that was checked out from the log, or registers the channel
+    /// again.
     fn spill(&self, channel: &Arc<Channel>, is_saving: bool) {
         let delta = channel.spill_from_log(self, is_saving);
         if let Some(delta) = delta {
@@ -215,7 +221,8 @@ impl History {
         }
     }
 
-    /// Counts by how much a channel's own past has grown, and makes room if that is too much.
+    /// Accounts for a change of `delta` bytes in a channel's spill buffer, and evicts spilled
+    /// records if over budget.
     pub fn record_spill(&self, channel: &Arc<Channel>, delta: isize) {
         let total = self.spilled_bytes.fetch_add(delta, Ordering::Relaxed) + delta;
         self.spilled_channels.lock().set(channel, channel.has_spilled());
@@ -224,8 +231,8 @@ impl History {
         }
     }
 
-    /// Drops the past of channels, at least one: of those that have more than others, so that quiet ones keep theirs.
-    /// Channels that somebody created come last.
+    /// Evicts spill buffers until they fit the budget. Prefers larger-than-average buffers to
+    /// protect quiet channels, and evicts from permanent channels last.
     fn evict_spilled(&self) {
         for step in 1..=2 * MAX_SECOND_CHANCES {
             let (channel, count) = {
@@ -247,7 +254,7 @@ impl History {
         }
     }
 
-    /// A channel has changed, and should be saved.
+    /// Queues a channel for the history writer.
     pub fn mark_changed(&self, channel: &Arc<Channel>) {
         let should_save = self.is_persistent.load(Ordering::Relaxed) && !is_inbox(&channel.name);
         if should_save && !channel.is_dirty.swap(true, Ordering::AcqRel) {
@@ -256,7 +263,8 @@ impl History {
         }
     }
 
-    /// Queues an evicted channel for the saver, and remembers what it has lost until [`History::eviction_saved`].
+    /// Queues an evicted channel for the history writer, and tracks its lost messages until
+    /// [`History::eviction_saved`].
     pub(crate) fn record_eviction(&self, channel: &Arc<Channel>) {
         let unsaved = channel.unsaved();
         if let Some(hlc) = unsaved.dropped_until.filter(|_| self.is_persistent()) {
@@ -265,7 +273,8 @@ impl History {
         self.mark_changed(channel);
     }
 
-    /// Forgets the loss of an evicted channel whose last message had this `seq`, because the database has recorded it.
+    /// Stops tracking an evicted channel's lost messages once the database has recorded the loss up
+    /// to `last_seq`.
     pub fn eviction_saved(&self, name: &str, last_seq: u64) {
         let mut evicted = self.evicted.lock();
         if evicted.get(name).is_some_and(|(seq, _)| *seq == last_seq) {
@@ -273,9 +282,11 @@ impl History {
         }
     }
 
-    /// Returns the greatest place that the channels of a pattern have lost by an eviction that the database does not know yet.
+    /// Returns the highest HLC value that channels matching `pattern` lost in evictions not yet
+    /// recorded in the database.
     ///
-    /// `prefix` is the pattern up to its first wildcard. If too many channels begin with it, the result is only an upper bound.
+    /// `prefix` is the pattern up to its first wildcard. If too many channels share it, the result
+    /// is only an upper bound.
     pub fn unsaved_evictions(&self, pattern: &Pattern, prefix: &str) -> Option<u64> {
         let evicted = self.evicted.lock();
         let end = if pattern.has_wildcards() { Bound::Unbounded } else { Bound::Included(prefix) };
@@ -286,18 +297,18 @@ impl History {
         candidates.next().map(|_| self.last_hlc.load(Ordering::Relaxed)).or(hlc)
     }
 
-    /// Sets what is called at the first change after [`History::request_notification`].
+    /// Sets the callback to run on the first change after [`History::request_notification`].
     pub fn on_change(&self, callback: Box<dyn Fn() + Send + Sync>) {
         let _ = self.callback.set(callback);
     }
 
-    /// Whoever saves the channels waits for the next change. Returns whether there is something already.
+    /// Requests a callback on the next change. Returns `true` if changes are already pending.
     pub fn request_notification(&self) -> bool {
         self.is_writer_waiting.store(true, Ordering::SeqCst);
         self.changed_count() > 0
     }
 
-    /// Calls whoever saves the channels, if it waits.
+    /// Wakes the history writer if it is waiting.
     #[inline]
     pub fn notify_writer(&self) {
         if self.is_writer_waiting.load(Ordering::Relaxed) && self.is_writer_waiting.swap(false, Ordering::AcqRel) {
@@ -305,17 +316,17 @@ impl History {
         }
     }
 
-    /// Whether there is a database, which may know channels that are not in memory.
+    /// Returns `true` if there is a database, which may hold channels that are not in memory.
     pub fn is_persistent(&self) -> bool {
         self.is_persistent.load(Ordering::Relaxed)
     }
 
-    /// How many channels wait to be saved, at most.
+    /// Returns an upper bound on the number of channels waiting to be saved.
     pub fn changed_count(&self) -> usize {
         self.changed.lock().len() + self.log.lock().registered_count()
     }
 
-    /// The next channel to save. Its new messages are in [`Channel::unsaved`].
+    /// Returns the next channel to save. Its new messages are available from [`Channel::unsaved`].
     pub fn next_changed(&self) -> Option<Arc<Channel>> {
         let queued = self.changed.lock().pop_front();
         let channel = match queued {
@@ -330,7 +341,7 @@ impl History {
         Some(channel)
     }
 
-    /// The disk has a channel's messages up to this number.
+    /// Records that a channel's messages up to `seq` are in the database.
     pub fn mark_saved(&self, channel: &Arc<Channel>, seq: u64) {
         let delta = channel.mark_saved(seq);
         self.record_spill(channel, delta);

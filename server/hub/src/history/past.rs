@@ -1,5 +1,5 @@
-//! Messages of one channel, one after the other: copied out of the log for a reply or for the disk, or kept for the
-//! channel because the log goes on without them.
+//! A contiguous buffer of one channel's records, used for replies, database writes and records
+//! spilled from the log.
 
 use super::record::{self, RecordParts, Record, RawRecord};
 use crate::buffers::SharedSlice;
@@ -11,18 +11,18 @@ use hubbub_shared::message_id::MessageId;
 pub struct RecordBuffer {
     bytes: Vec<u8>,
     count: usize,
-    /// The number of the last message.
     last_seq: u64,
-    /// Payloads that are kept by reference, the oldest first.
+    /// Payloads stored by reference, oldest first.
     shared: Vec<SharedSlice>,
-    /// Bytes of all texts.
+    /// Total content length of the records, in bytes.
     content_len: usize,
-    /// A place up to which requested messages are lost: they are beyond the limits of the channel, or were dropped unsaved.
+    /// The HLC value up to which requested messages are lost, because they exceeded the channel's
+    /// limits or were dropped before being saved.
     pub evicted_hlc: Option<u64>,
 }
 
 impl RecordBuffer {
-    /// Packs a run of messages.
+    /// Serializes a batch of messages.
     pub fn pack(from: &str, items: &[Item<'_>], first: MessageId, at_ms: i64) -> RecordBuffer {
         let mut buffer = RecordBuffer { count: items.len(), last_seq: items.len() as u64, ..RecordBuffer::default() };
         for (n, item) in items.iter().enumerate() {
@@ -33,7 +33,7 @@ impl RecordBuffer {
         buffer
     }
 
-    /// Copies records that end with the message with this number. They are given the newest first.
+    /// Copies records into a new buffer. `last_seq` is the sequence number of the newest.
     pub(super) fn new(newest_first: &[RawRecord<'_>], last_seq: u64) -> RecordBuffer {
         let length = newest_first.iter().map(|record| record.bytes.len()).sum();
         let mut buffer = RecordBuffer { bytes: Vec::with_capacity(length), ..RecordBuffer::default() };
@@ -41,7 +41,7 @@ impl RecordBuffer {
         buffer
     }
 
-    /// Adds records that follow, given the newest first.
+    /// Appends records that directly follow the existing ones.
     pub(super) fn append(&mut self, newest_first: &[RawRecord<'_>], last_seq: u64) {
         for record in newest_first.iter().rev() {
             self.bytes.extend_from_slice(record.bytes);
@@ -52,7 +52,7 @@ impl RecordBuffer {
         self.last_seq = last_seq;
     }
 
-    /// Drops the oldest messages beyond the limits.
+    /// Drops the oldest messages until both limits are met.
     pub(super) fn trim(&mut self, max_messages: usize, max_bytes: usize) {
         let (mut dropped_bytes, mut dropped, mut dropped_shared, mut content_len) = (0, 0, 0, self.content_len);
         for record in self.raw_records() {
@@ -69,32 +69,29 @@ impl RecordBuffer {
         (self.count, self.content_len) = (self.count - dropped, content_len);
     }
 
-    /// Drops the messages up to this number.
+    /// Drops the messages up to and including `seq`.
     pub(super) fn drop_until(&mut self, seq: u64) {
         self.trim(self.last_seq.saturating_sub(seq) as usize, usize::MAX);
     }
 
-    /// How many messages there are.
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// The number of the last message.
     pub fn last_seq(&self) -> u64 {
         self.last_seq
     }
 
-    /// The number of the first message, or of the next one if there are none.
+    /// Returns the sequence number of the first message, or `last_seq + 1` if the buffer is empty.
     pub fn first_seq(&self) -> u64 {
         self.last_seq + 1 - self.count as u64
     }
 
-    /// Memory used, in bytes.
+    /// Returns the memory used, in bytes.
     pub fn memory(&self) -> usize {
         self.bytes.capacity() + self.shared.iter().map(|shared| shared.pinned).sum::<usize>()
     }
@@ -110,7 +107,8 @@ impl RecordBuffer {
         })
     }
 
-    /// The messages with their numbers, the oldest first.
+    /// Returns the messages with their sequence numbers, oldest first. Placeholders for oversized
+    /// messages are skipped.
     pub fn iter(&self) -> impl Iterator<Item = (u64, Record<'_>)> {
         let numbered = (self.first_seq()..).zip(self.raw_records());
         numbered.filter(|(_, record)| !record.is_placeholder()).map(|(seq, record)| (seq, record.decode()))

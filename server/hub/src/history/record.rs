@@ -1,25 +1,27 @@
-//! One stored message as bytes: a header and the texts. The log and [`Past`](super::Past) use the same bytes, so that a
-//! record moves from one to the other with one copy.
+//! The in-memory record format: a fixed-size header followed by variable-length fields.
+//!
+//! The log and [`RecordBuffer`](super::RecordBuffer) share this format, so moving a record between
+//! them is a single copy.
 
 use crate::buffers::SharedSlice;
 use crate::message::Item;
 use hubbub_shared::encoding::Payload;
 
-/// One stored message. The channel and the number are known to the caller.
+/// A decoded history record. Its channel and sequence number are implied by its location.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Record<'a> {
-    /// Its place among the messages of this server ([`hubbub_shared::message_id`]).
+    /// The HLC value of the message's ID (see [`hubbub_shared::message_id`]).
     pub hlc: u64,
-    /// Milliseconds since 1970.
+    /// When the message was accepted, in milliseconds since the Unix epoch.
     pub at_ms: i64,
     /// The publisher's name.
     pub from: &'a str,
-    /// The message.
     pub item: Item<'a>,
 }
 
 impl Record<'_> {
-    /// Returns the bytes that count towards [`Keep::bytes`](super::Keep::bytes): publisher, payload, headers and reply channel.
+    /// Returns the size that counts toward [`HistoryLimits::bytes`](super::HistoryLimits::bytes):
+    /// publisher, payload, headers and reply channel.
     pub fn content_len(&self) -> usize {
         let optional = [self.item.headers, self.item.reply.as_deref()];
         self.from.len()
@@ -28,7 +30,7 @@ impl Record<'_> {
     }
 }
 
-/// A record as it is stored. A large payload may be kept by reference instead.
+/// An encoded record, along with its payload if that is stored by reference.
 #[derive(Debug, Clone, Copy)]
 pub struct RawRecord<'a> {
     pub bytes: &'a [u8],
@@ -43,18 +45,19 @@ const HEADER_LEN: usize = 33;
 
 const IS_JSON: u8 = 1;
 const IS_SHARED: u8 = 2;
-/// The message was too long. It counts, but cannot be read.
+/// The message was too large to cache. The record occupies its sequence number but has no content.
 const IS_PLACEHOLDER: u8 = 4;
 const IS_BYTES: u8 = 8;
 
-/// The parts of a record, before they are stored.
+/// The header and fields of a record that is about to be appended.
 pub struct RecordParts<'a> {
     header: [u8; HEADER_LEN],
     parts: [&'a [u8]; 4],
 }
 
 impl<'a> RecordParts<'a> {
-    /// A record. `is_shared` says that the payload is kept by reference.
+    /// Prepares a record. If `is_shared` is set, the payload is omitted because it is stored by
+    /// reference.
     #[inline]
     pub fn new(hlc: u64, at_ms: i64, from: &'a str, item: &'a Item<'_>, is_shared: bool) -> RecordParts<'a> {
         let (payload, kind) = match item.payload {
@@ -68,7 +71,7 @@ impl<'a> RecordParts<'a> {
             item.headers.unwrap_or_default().as_bytes(),
             item.reply.as_deref().unwrap_or_default().as_bytes(),
         ];
-        // A message is far shorter than 4 GiB.
+        // Each length fits in 32 bits, because messages are far smaller than 4 GiB.
         let lengths = parts.iter().rev().fold(0u128, |packed, part| packed << 32 | part.len() as u128);
         let mut header = [0; HEADER_LEN];
         header[HLC_OFFSET..TIMESTAMP_OFFSET].copy_from_slice(&hlc.to_le_bytes());
@@ -78,7 +81,7 @@ impl<'a> RecordParts<'a> {
         RecordParts { header, parts }
     }
 
-    /// Stands for a message that is too long to be remembered.
+    /// Prepares a placeholder for a message that is too large to cache.
     pub fn placeholder(hlc: u64, at_ms: i64) -> RecordParts<'static> {
         let item = Item::new(Payload::Text(""));
         let mut record = RecordParts::new(hlc, at_ms, "", &item, false);
@@ -86,19 +89,17 @@ impl<'a> RecordParts<'a> {
         RecordParts { header: record.header, parts: [&[]; 4] }
     }
 
-    /// The bytes of its texts.
+    /// Returns the total length of the fields, excluding the header.
     #[inline]
     pub fn content_len(&self) -> usize {
         self.parts.iter().map(|part| part.len()).sum()
     }
 
-    /// Its length in bytes.
     #[inline]
     pub fn len(&self) -> usize {
         HEADER_LEN + self.content_len()
     }
 
-    /// Appends it.
     #[inline(always)]
     pub fn append_to(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.header);
@@ -110,13 +111,13 @@ impl<'a> RecordParts<'a> {
     }
 }
 
-/// How much of the bytes the first record takes.
+/// Returns the encoded length of the first record in `bytes`.
 #[inline]
 pub fn length(bytes: &[u8]) -> usize {
     HEADER_LEN + lengths(bytes).iter().map(|length| *length as usize).sum::<usize>()
 }
 
-/// Whether the payload of the first record is kept by reference.
+/// Returns `true` if the first record in `bytes` stores its payload by reference.
 #[inline]
 pub fn is_shared(bytes: &[u8]) -> bool {
     bytes[FLAGS_OFFSET] & IS_SHARED != 0
@@ -128,30 +129,27 @@ fn lengths(bytes: &[u8]) -> [u32; 4] {
 }
 
 impl<'a> RawRecord<'a> {
-    /// Its place among the messages of this server.
     #[inline]
     pub fn hlc(self) -> u64 {
         u64::from_le_bytes(*self.bytes[HLC_OFFSET..].first_chunk().expect("a record starts with a header"))
     }
 
-    /// When it was accepted, in milliseconds since the Unix epoch.
+    /// Returns when the message was accepted, in milliseconds since the Unix epoch.
     #[inline]
     pub fn at_ms(self) -> i64 {
         i64::from_le_bytes(*self.bytes[TIMESTAMP_OFFSET..].first_chunk().expect("a record starts with a header"))
     }
 
-    /// Whether the message was too long to be remembered.
     pub fn is_placeholder(self) -> bool {
         self.bytes[FLAGS_OFFSET] & IS_PLACEHOLDER != 0
     }
 
-    /// The bytes of its texts. They count towards the limits of a channel.
+    /// Returns the total length of the fields, which counts toward the channel's limits.
     #[inline]
     pub fn content_len(self) -> usize {
         self.bytes.len() - HEADER_LEN + self.shared.map_or(0, |shared| shared.bytes.len())
     }
 
-    /// The message.
     pub fn decode(self) -> Record<'a> {
         let mut rest = &self.bytes[HEADER_LEN..];
         let [from, payload, headers, reply] = lengths(self.bytes).map(|length| {

@@ -1,5 +1,4 @@
-//! What one channel knows of its messages: where they are in the log, and which it keeps itself. It is part of the
-//! channel's state, under the channel's lock.
+//! Locates one channel's cached messages, in the shared log and in the channel's spill buffer.
 
 use super::log::{Log, LogOffset};
 use super::past::RecordBuffer;
@@ -8,44 +7,45 @@ use super::{HistoryLimits, Since};
 use crate::message::{Item, Publisher};
 use std::sync::Arc;
 
-/// The messages that a channel remembers.
+/// A channel's view of the history cache. Protected by the channel's lock.
 #[derive(Default)]
 pub struct HistoryIndex {
-    /// The newest record in the log.
+    /// The offset of the channel's newest record in the log.
     newest: LogOffset,
-    /// Records that are too old to be remembered, or nearly. The last mark is renewed after half as many messages as
-    /// are remembered, or as many bytes, so all of those come after the first.
+    /// Rolling checkpoints, oldest first. A checkpoint is added after half the message limit or the
+    /// full byte limit, so every record within the limits comes after the first checkpoint.
     checkpoints: [LogOffset; 3],
     checkpoint_seq: u64,
     bytes_since_checkpoint: usize,
-    /// Messages that are not in the log any more, or wait to be saved.
+    /// Records copied out of the log, because it is dropping them or they are waiting to be saved.
     spilled: Option<Arc<RecordBuffer>>,
-    /// Everything up to this number is in `past` or saved.
+    /// Messages up to this sequence number are spilled or saved.
     spilled_seq: u64,
-    /// Everything up to this number was saved, or dropped before that.
+    /// Messages up to this sequence number are saved, or were dropped before they could be.
     saved_seq: u64,
-    /// Whether a list in the log has the channel, because there are later messages.
+    /// Whether the channel is registered with the log, because it has unspilled records.
     pub is_registered: bool,
 }
 
-/// Why reading ended.
+/// The reason why a read stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StopReason {
-    /// It found what was asked for.
+    /// All requested messages were found.
     Complete,
-    /// A channel remembers no more than that. Has the place of the next message, if the log still has that.
+    /// The channel's limits were reached. Holds the HLC value of the next older message, if it is
+    /// still available.
     Limit(Option<u64>),
     /// There are no more records.
     Exhausted,
 }
 
 impl HistoryIndex {
-    /// Nothing yet. Everything up to this number may be on disk.
+    /// Creates an empty index. Messages up to `last_seq` may be in the database.
     pub fn starting_after(last_seq: u64) -> HistoryIndex {
         HistoryIndex { spilled_seq: last_seq, saved_seq: last_seq, checkpoint_seq: last_seq, ..HistoryIndex::default() }
     }
 
-    /// Adds messages to the log. Returns where the first of them is.
+    /// Appends messages to the log and returns the offset of the first.
     pub fn append(
         &mut self,
         log: &mut Log,
@@ -77,17 +77,18 @@ impl HistoryIndex {
         first
     }
 
-    /// A position before which nothing is wanted any more.
+    /// Returns an offset before which the channel needs no records.
     pub fn needed_from(&self) -> LogOffset {
         self.checkpoints[0]
     }
 
-    /// How many messages only the log has.
+    /// Returns the number of messages that exist only in the log.
     pub fn unspilled_count(&self, last_seq: u64) -> u64 {
         last_seq - self.spilled_seq
     }
 
-    /// Copies what only the log has. Returns how many bytes that are.
+    /// Copies the messages that exist only in the log to the spill buffer. Returns the number of
+    /// bytes copied.
     pub fn spill(&mut self, log: &Log, last_seq: u64, limits: HistoryLimits) -> usize {
         let count = self.unspilled_count(last_seq);
         let max_records = (count as usize).min(limits.messages);
@@ -105,7 +106,7 @@ impl HistoryIndex {
         records.iter().map(|record| record.bytes.len()).sum()
     }
 
-    /// The last messages since some point, at most `limit`.
+    /// Returns the newest `limit` messages that match `since`.
     pub fn read(&self, log: &Log, since: Since, limit: usize, last_seq: u64, limits: HistoryLimits) -> RecordBuffer {
         let (mut records, mut reason) = take_newest(log.records(self.newest), since, limit, limits, last_seq);
         let next = last_seq - records.len() as u64;
@@ -129,23 +130,24 @@ impl HistoryIndex {
         buffer
     }
 
-    /// What waits to be saved.
+    /// Returns the messages that are waiting to be saved.
     pub fn unsaved(&self) -> Option<Arc<RecordBuffer>> {
         self.spilled.clone()
     }
 
-    /// Returns a place up to which messages were dropped since the last save, if any were.
+    /// Returns the HLC value up to which messages were dropped since the last save, if any were.
     pub fn dropped_until(&self) -> Option<u64> {
         self.lost_before(self.spilled.as_ref()?)
     }
 
-    /// Returns the place before `past` if messages between it and the saved ones are missing.
+    /// Returns the HLC value just before `buffer` if there is a gap between it and the saved
+    /// messages.
     fn lost_before(&self, buffer: &RecordBuffer) -> Option<u64> {
         let first = buffer.raw_records().next()?;
         (buffer.first_seq() > self.saved_seq + 1).then_some(first.hlc() - 1)
     }
 
-    /// Everything up to this number is on disk.
+    /// Records that messages up to `seq` are in the database, and drops them from the spill buffer.
     pub fn mark_saved(&mut self, seq: u64) {
         self.saved_seq = self.saved_seq.max(seq);
         match &mut self.spilled {
@@ -154,24 +156,23 @@ impl HistoryIndex {
         }
     }
 
-    /// Forgets everything.
     pub fn clear(&mut self, last_seq: u64) {
-        // The log may still list the channel.
+        // The channel may still be registered with the log.
         *self = HistoryIndex { is_registered: self.is_registered, ..HistoryIndex::starting_after(last_seq) };
     }
 
-    /// Drops what is not in the log.
     pub fn drop_spilled(&mut self) {
         self.spilled = None;
     }
 
-    /// Memory that only this channel uses, in bytes.
+    /// Returns the size of the spill buffer, in bytes.
     pub fn memory(&self) -> usize {
         self.spilled.as_deref().map_or(0, RecordBuffer::memory)
     }
 }
 
-/// The first of these records, which come the newest first, within the limits.
+/// Collects records, which must be ordered newest first, until `since`, `limit` or the channel's
+/// limits are reached.
 fn take_newest<'a>(
     records: impl Iterator<Item = RawRecord<'a>>,
     since: Since,

@@ -89,12 +89,13 @@ fn saved_messages_leave_spill_buffer() {
     let channel = channels.history.next_changed().expect("it has changed");
     let unsaved = channel.unsaved().records.expect("a new message");
     assert_eq!((unsaved.first_seq(), unsaved.last_seq()), (2, 2));
-    // What is still in the log can be read from there.
+    // Saved messages remain readable while they are in the log.
     assert_eq!(texts(&read(&channels, "a", Since::Start, 9)), ["one", "three"]);
 }
 
 proptest! {
-    /// While there is room, each channel has what a plain list with the same limits has, wherever it is kept.
+    /// Within the memory budget, each channel's history equals a bounded list, whether its records
+    /// are in the log or spilled.
     #[test]
     fn agrees_with_vec_model(
         batches in prop::collection::vec((0usize..8, 1usize..30, 0usize..700), 1..400),
@@ -110,7 +111,7 @@ proptest! {
             publish(&channels, &name, &texts);
             model.entry(name).or_default().extend(texts);
             if n % save_every == 0 {
-                // Somebody took it to save it, and could not.
+                // Simulate a failed save.
                 channels.history.next_changed();
             }
         }

@@ -1,27 +1,27 @@
-//! Which channels make room first when there are too many, or too much history. Used only by
-//! [`crate::eviction`] and [`super`].
+//! A FIFO queue of eviction candidates that supports removal from the middle.
 
 use crate::channel::Channel;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
-/// Channels in the order in which they are examined when room is needed. One to which something was published since
-/// then gets a second chance (the CLOCK algorithm).
+/// Channels in the order in which they are considered for eviction. Callers requeue a channel to
+/// give it a second chance, as in the CLOCK algorithm.
 pub struct EvictionQueue {
     by_ticket: BTreeMap<u64, Arc<Channel>>,
     last_ticket: u64,
-    /// Where a channel has its turn.
+    /// Returns the field in which a channel stores its ticket for this queue. A ticket of 0 means
+    /// "not queued".
     ticket_of: fn(&Channel) -> &AtomicU64,
 }
 
 impl EvictionQueue {
-    /// No channels.
     pub fn new(ticket_of: fn(&Channel) -> &AtomicU64) -> EvictionQueue {
         EvictionQueue { by_ticket: BTreeMap::new(), last_ticket: 0, ticket_of }
     }
 
-    /// Puts a channel at the end, or takes it out.
+    /// Appends the channel if `is_member` is set and it is not already queued, or removes it if
+    /// `is_member` is not set.
     pub fn set(&mut self, channel: &Arc<Channel>, is_member: bool) {
         let ticket = (self.ticket_of)(channel);
         let old = ticket.load(Ordering::Relaxed);
@@ -35,12 +35,10 @@ impl EvictionQueue {
         }
     }
 
-    /// How many there are.
     pub fn len(&self) -> usize {
         self.by_ticket.len()
     }
 
-    /// Takes the channel that is next.
     pub fn pop_front(&mut self) -> Option<Arc<Channel>> {
         let (_, channel) = self.by_ticket.pop_first()?;
         (self.ticket_of)(&channel).store(0, Ordering::Relaxed);

@@ -21,7 +21,7 @@ use std::hash::{BuildHasher, Hash};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// One in this many of `--max-clients` is reserved for admins and logins in progress. A guess.
+/// This fraction (1/n) of `--max-clients` is reserved for admins and logins in progress.
 const RESERVED_SOCKETS_DIVISOR: usize = 32;
 
 /// A resource that the clients of one server share.
@@ -33,7 +33,7 @@ pub enum Resource {
     Sockets,
     /// Distinct channels that are subscribed to or created, and therefore cannot be evicted.
     Channels,
-    /// Distinct groups of one channel or pattern, which is identified by a hash.
+    /// Distinct groups on one channel or pattern, identified by its hash.
     Groups(u64),
     /// Distinct filters of HTTP streams.
     Filters,
@@ -41,7 +41,7 @@ pub enum Resource {
     Memory,
 }
 
-/// The ledger of one server.
+/// Tracks the resource usage of all tenants on one server.
 pub struct Quotas {
     limits: Limits,
     tenant_limits: TenantLimits,
@@ -51,7 +51,6 @@ pub struct Quotas {
 }
 
 impl Quotas {
-    /// Creates an empty ledger.
     pub fn new(limits: Limits, tenant_limits: TenantLimits) -> Arc<Quotas> {
         let (hasher, ledger, rates) = Default::default();
         Arc::new(Quotas { limits, tenant_limits, hasher, ledger, rates })
@@ -109,7 +108,7 @@ impl Quotas {
     }
 }
 
-/// The `too-many` error for an exhausted quota of `what`.
+/// Returns the `too-many` error for an exhausted quota.
 pub fn exceeded(description: &str) -> ProtocolError {
     ProtocolError::new(Code::TooMany, format!("your quota of {description} is used up; release some, or ask an admin"))
 }
@@ -130,7 +129,8 @@ impl Quota {
         self.charge(resource, amount, None)
     }
 
-    /// Leases one item that counts once however often it is leased. Fails with `too-many` if that exceeds the quota.
+    /// Leases an item that counts only once, however many leases it has. Fails with `too-many` if
+    /// that exceeds the quota.
     pub fn acquire_shared(&self, resource: Resource, item: impl Hash) -> Result<Lease, ProtocolError> {
         self.charge(resource, 1, Some(self.quotas.hasher.hash_one(item)))
     }
@@ -181,17 +181,18 @@ impl std::fmt::Debug for Lease {
 pub struct Admission {
     /// The quota that the connection's resources are charged to.
     pub quota: Option<Quota>,
-    /// Its lease of [`Resource::Connections`].
+    /// The lease on [`Resource::Connections`].
     pub connection: Option<Lease>,
-    /// Its lease of [`Resource::Sockets`].
+    /// The lease on [`Resource::Sockets`].
     pub socket: Option<Lease>,
-    /// Its lease of [`Resource::Memory`] for incomplete input.
+    /// The lease on [`Resource::Memory`] for incomplete input.
     pub input: Lease,
-    /// Set while it has no socket lease and may be evicted.
+    /// Set while the connection has no socket lease and may be evicted.
     pub provisional: Option<Box<Registration>>,
-    /// Whether it is an idle keep-alive connection of a proxy, which belongs to no tenant.
+    /// Whether this is a proxy's idle keep-alive connection, which belongs to no tenant.
     pub is_parked: bool,
-    /// Whether it uses a function that requires no rights, such as a download, and so need not log in.
+    /// Whether the connection is using a public feature, such as a download, and so need not log
+    /// in.
     pub is_public: bool,
 }
 
@@ -225,7 +226,8 @@ impl Drop for Charge {
     }
 }
 
-/// A tenant (`None`: all of them), a resource, and a shared item whose references are counted (`None`: the amount).
+/// Identifies a counter by tenant (`None` for the total), resource, and shared item. With an item,
+/// the counter is its reference count. Without one, it is the amount in use.
 type LedgerKey = (Option<u64>, Resource, Option<u64>);
 
 #[derive(Default)]

@@ -1,5 +1,5 @@
-//! The registry of provisional connections: those that hold no share of `--max-clients`, usually because they have yet
-//! to log in. The listener evicts them when the server is full. Generic over the connection type.
+//! Tracks provisional connections, which hold no share of `--max-clients`, usually because they
+//! have not logged in yet. The listener evicts them when the server is full.
 
 use event_listener::Event;
 use parking_lot::Mutex;
@@ -19,7 +19,7 @@ pub struct ProvisionalConnections<T> {
 struct State<T> {
     last_id: u64,
     by_network: HashMap<IpAddr, BTreeMap<u64, Weak<T>>>,
-    /// Networks by their number of connections, then by the age of their oldest one.
+    /// Networks ordered by connection count, then by the age of their oldest connection.
     ranking: BTreeSet<(usize, Reverse<u64>, IpAddr)>,
 }
 
@@ -57,7 +57,8 @@ impl<T: Send + Sync + 'static> ProvisionalConnections<T> {
         }
     }
 
-    /// Removes the oldest connection of the network that has the most, so that a flood displaces itself first.
+    /// Removes the oldest connection of the network with the most connections, so that a flood
+    /// displaces itself first.
     pub fn pop_victim(&self) -> Option<Arc<T>> {
         let mut state = self.state.lock();
         loop {

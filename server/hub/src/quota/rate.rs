@@ -1,29 +1,30 @@
-//! Limits the messages and bytes that one tenant sends per second, with the generic cell rate algorithm. Pure.
+//! Per-tenant rate limits on messages and bytes, using the generic cell rate algorithm (GCRA).
 
 use hubbub_shared::refusal::{Code, ProtocolError};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// What may come at once after a pause. A guess: a script that publishes a file, or a client that reconnects.
+/// The burst allowance, as time at the permitted rate. Accommodates a script publishing a file, or
+/// a reconnecting client.
 const BURST: Duration = Duration::from_secs(5);
 
-/// What one user may do. 0 is no limit.
+/// The configured limits for each tenant. A value of 0 means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TenantLimits {
-    /// Connections at a time.
+    /// Maximum concurrent connections.
     pub connections: u32,
-    /// Messages and requests a second.
+    /// Maximum messages and requests per second.
     pub messages: u64,
-    /// Bytes of them a second.
+    /// Maximum bytes of messages and requests per second.
     pub bytes: u64,
 }
 
-/// The send rate of one tenant.
+/// Limits the send rate of one tenant.
 #[derive(Debug)]
 pub struct RateLimiter {
     limits: TenantLimits,
     created_at: Instant,
-    /// When what was done so far would be over at the allowed pace, in nanoseconds since `since`.
+    /// The GCRA theoretical arrival time, in nanoseconds since `created_at`.
     messages_due: AtomicU64,
     bytes_due: AtomicU64,
 }
@@ -35,7 +36,8 @@ impl RateLimiter {
         RateLimiter { limits, created_at: now, messages_due: messages, bytes_due: bytes }
     }
 
-    /// Returns how many messages to [`try_acquire`](Self::try_acquire) at once. It admits a run whole, so a longer one would overshoot.
+    /// Returns the maximum number of messages per call to [`try_acquire`](Self::try_acquire).
+    /// Batches are admitted whole, so longer ones would overshoot the limit.
     pub fn max_batch_len(&self) -> usize {
         match self.limits.messages {
             0 => usize::MAX,
@@ -43,14 +45,15 @@ impl RateLimiter {
         }
     }
 
-    /// Whether it can be forgotten.
+    /// Returns `true` if the full burst is available, so that the limiter can be dropped.
     pub fn is_idle(&self, now: Instant) -> bool {
         let now = self.elapsed(now);
         let has_passed = |due: &AtomicU64| due.load(Ordering::Relaxed) <= now;
         has_passed(&self.messages_due) && has_passed(&self.bytes_due)
     }
 
-    /// Counts messages that are about to be sent. Refuses them if there were too many lately.
+    /// Charges for messages that are about to be sent. Fails with `rate-limited` if the burst is
+    /// already exhausted.
     pub fn try_acquire(&self, messages: u64, bytes: u64, now: Instant) -> Result<(), ProtocolError> {
         let now = self.elapsed(now);
         let TenantLimits { messages: max_messages, bytes: max_bytes, .. } = self.limits;

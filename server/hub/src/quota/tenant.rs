@@ -1,4 +1,4 @@
-//! The identity that quotas are charged to, and the fair-share rule that applies to it. Pure.
+//! Tenants, to which quotas are charged, and the fair-share rule that limits them.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv6Addr};
 pub struct Tenant {
     /// A hash of the account or network, stable across servers and restarts.
     pub id: u64,
-    /// The share of each resource that it may hold.
+    /// Determines the share of each resource that the tenant may hold.
     pub tier: Tier,
 }
 
@@ -20,17 +20,18 @@ pub enum Tier {
     Unlimited,
     /// An ordinary account.
     Account,
-    /// An address. Addresses are cheap, so the last quarter of each resource is reserved for accounts.
+    /// An anonymous client. Addresses are cheap to obtain, so the last quarter of each resource is
+    /// reserved for accounts.
     Anonymous,
 }
 
 impl Tenant {
-    /// Whether the fair-share rule applies.
+    /// Returns `true` if the fair-share rule applies.
     pub fn is_limited(self) -> bool {
         self.tier != Tier::Unlimited
     }
 
-    /// The part of `capacity` that tenants of this tier can reach together.
+    /// Returns the part of `capacity` that all tenants of this tier may use together.
     pub fn usable_capacity(self, capacity: usize) -> usize {
         match self.tier {
             Tier::Anonymous => capacity - capacity / 4,
@@ -38,16 +39,19 @@ impl Tenant {
         }
     }
 
-    /// Whether its holdings may grow to `wanted` while `used` of `capacity` is allocated.
+    /// Returns `true` if the tenant's usage may grow to `requested` while `used` of `capacity` is
+    /// allocated.
     ///
-    /// A tenant may hold half of the capacity, and no more than is still free (the dynamic threshold of Choudhury and
-    /// Hahne, 1998). This leaves room for newcomers without knowing the number of tenants.
+    /// A tenant may hold half of the capacity, and no more than is still free (the dynamic
+    /// threshold of Choudhury and Hahne, 1998). This leaves capacity for new tenants without
+    /// knowing their number.
     pub fn may_hold(self, requested: usize, used: usize, capacity: usize) -> bool {
         let capacity = self.usable_capacity(capacity);
         !self.is_limited() || requested <= capacity.div_ceil(2).min(capacity.saturating_sub(used))
     }
 
-    /// Parses the [`Display`](fmt::Display) form, which is stored with what it is charged for.
+    /// Parses the [`Display`](fmt::Display) form, which is stored alongside the data charged to the
+    /// tenant.
     pub fn parse(text: &str) -> Option<Tenant> {
         let (tier, id) = text.split_at_checked(1)?;
         let tier = match tier {

@@ -1,4 +1,4 @@
-//! Fixed-window quotas, for stored data whose rows do not record their owner. Pure.
+//! Fixed-window quotas, for stored data whose rows do not record their owner.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -33,7 +33,7 @@ impl WindowQuota {
         fits
     }
 
-    /// Returns units that were consumed, but not used.
+    /// Refunds units that were consumed but turned out not to be needed.
     pub fn refund(&self, account: &str, amount: u64) {
         if let Some((_, used)) = self.used.lock().get_mut(account) {
             *used = used.saturating_sub(amount);
