@@ -1,5 +1,4 @@
-//! The services that compute, at their worst: products of two primes of the same length, and large Fibonacci
-//! numbers with their printing. `cargo bench -p hubbub-builtin`.
+//! Worst-case benchmarks of the CPU-bound services. Run with `cargo bench -p hubbub-builtin`.
 
 use divan::{black_box, Bencher};
 use hubbub_builtin::factor::{factorize, is_prime};
@@ -12,7 +11,7 @@ fn main() {
     divan::main();
 }
 
-/// A prime of exactly so many bits.
+/// Returns a random prime with exactly `bits` bits.
 fn random_prime(rng: &mut fastrand::Rng, bits: u32) -> u64 {
     loop {
         let n = rng.u64(..) >> (64 - bits) | 1 << (bits - 1) | 1;
@@ -22,7 +21,7 @@ fn random_prime(rng: &mut fastrand::Rng, bits: u32) -> u64 {
     }
 }
 
-/// Each time another number, the same ones in each run.
+/// Factors a different product of two `bits`-bit primes in each sample, using a fixed seed.
 #[divan::bench(args = [16, 20, 24, 28, 32], sample_count = 100, sample_size = 1)]
 fn factor_semiprime(bencher: Bencher<'_, '_>, bits: u32) {
     let rng = RefCell::new(fastrand::Rng::with_seed(7));

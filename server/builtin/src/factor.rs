@@ -1,22 +1,21 @@
-//! The service `factor`: the prime factors of a number of up to 64 bits, ascending, each as often as it
-//! divides.
+//! The `factor` service: prime factorization of integers up to 64 bits.
 //!
-//! Trial division finds the small ones, Pollard's rho the others. The hardest numbers, products of two primes
-//! of 32 bits, take a few milliseconds, so nothing here looks at the flag of cancelled work.
+//! Small factors are found by trial division, and the rest by Pollard's rho algorithm. The worst
+//! case, a product of two 32-bit primes, takes a few milliseconds, so cancellation is not checked.
 
 use crate::task::{Cost, Task};
 use hubbub_shared::refusal::{Code, ProtocolError};
 
-/// Trial division goes up to here. A guess: more would take longer than rho, which follows.
+/// The bound for trial division, beyond which Pollard's rho is expected to be faster.
 const TRIAL_DIVISION_LIMIT: u64 = 256;
-/// Steps of rho between two checks for a divisor. A guess: a check costs as much as some 30 steps.
+/// The number of rho steps per GCD computation, which costs about as much as 30 steps.
 const STEPS_PER_GCD: usize = 128;
-/// Numbers below it take some ten microseconds at most (`cargo bench -p hubbub-builtin`).
+/// Inputs below this limit take at most about 10 µs (`cargo bench -p hubbub-builtin`).
 const INLINE_LIMIT: u64 = 1 << 40;
 
 const USAGE: &str = "factor takes a whole number from 1 on, such as 75";
 
-/// By the size of the number; an error is found at once.
+/// Estimates the cost from the size of the input. Invalid input is rejected inline.
 pub(crate) fn cost(task: &Task<'_>) -> Cost {
     match parse(task) {
         Ok(n) if n >= INLINE_LIMIT => Cost::Short,
@@ -37,7 +36,7 @@ fn parse(task: &Task<'_>) -> Result<u64, ProtocolError> {
             "0 has no prime factors, since every number divides it; factor takes 1 and more",
         )),
         Ok(n) if n <= largest => Ok(n),
-        // Digits that do not parse are too many.
+        // A string of digits can fail to parse only by overflowing.
         Ok(_) | Err(_) => Err(ProtocolError::new(
             Code::TooLarge,
             format!("this hub factors numbers of up to {bits} bits: {largest} is the largest"),
@@ -45,7 +44,8 @@ fn parse(task: &Task<'_>) -> Result<u64, ProtocolError> {
     }
 }
 
-/// The prime factors of a number, ascending, each as often as it divides; none for 1 and 0.
+/// Returns the prime factors of `n` in ascending order, with multiplicity. The result is empty for
+/// 0 and 1.
 pub fn factorize(n: u64) -> Vec<u64> {
     let (mut factors, mut rest) = (Vec::new(), n.max(1));
     for d in std::iter::once(2).chain((3..TRIAL_DIVISION_LIMIT).step_by(2)) {
@@ -67,8 +67,8 @@ pub fn factorize(n: u64) -> Vec<u64> {
     factors
 }
 
-/// Whether a number is prime: the test of Miller and Rabin. With the first twelve primes as bases it is exact
-/// for all numbers below 3·10^23 (Sorenson and Webster, 2015).
+/// Tests `n` for primality with the Miller–Rabin test. With the first twelve primes as bases, the
+/// test is deterministic below 3·10^23 (Sorenson and Webster, 2015).
 pub fn is_prime(n: u64) -> bool {
     const BASES: [u64; 12] = [2, 3, 5, 7, 11, 13, 17, 19, 23, 29, 31, 37];
     if n < 2 || BASES.iter().any(|base| n.is_multiple_of(*base)) {
@@ -85,22 +85,26 @@ pub fn is_prime(n: u64) -> bool {
             square = mul(square, square);
             exponent /= 2;
         }
-        // 1 at once, or -1 before the last squaring.
+        // `n` passes if `x` is 1, or becomes -1 before the last squaring.
         x == 1
             || std::iter::successors(Some(x), |x| Some(mul(*x, *x))).take(twos as usize).any(|x| x == n - 1)
     })
 }
 
-/// A divisor of an odd composite number that has none below [`TRIAL_DIVISION_LIMIT`]: Pollard's rho in Brent's form.
+/// Returns a nontrivial divisor of a composite number that has no factor below
+/// [`TRIAL_DIVISION_LIMIT`].
 fn find_divisor(n: u64) -> u64 {
-    // A constant fails if all divisors show up in the same step. That is rare, and worse for small numbers.
+    // An attempt fails if all factors appear in the same step. This is rare, and more likely for
+    // small numbers.
     (1..n).find_map(|constant| pollard_rho(n, constant)).expect("the number is composite")
 }
 
-/// Iterates x² + constant until two values are equal modulo a divisor.
+/// Runs Brent's variant of Pollard's rho with the polynomial x² + `constant`. Returns `None` if it
+/// finds only the trivial divisor `n`.
 fn pollard_rho(n: u64, constant: u64) -> Option<u64> {
-    // Montgomery's product, a·b / 2^64 modulo n, needs no division. The factor makes no difference to rho.
-    let mut inverse = n; // of n modulo 2^64; each round doubles the bits that are right, from 3 on
+    // Montgomery multiplication (a·b / 2^64 mod n) avoids division, and its constant factor does
+    // not affect rho.
+    let mut inverse = n; // n⁻¹ mod 2^64 by Newton's method: each round doubles the correct bits, starting from 3
     for _ in 0..5 {
         inverse = inverse.wrapping_mul(2_u64.wrapping_sub(n.wrapping_mul(inverse)));
     }
@@ -133,7 +137,7 @@ fn pollard_rho(n: u64, constant: u64) -> Option<u64> {
             }
             let mut divisor = gcd(product, n);
             if divisor == n {
-                // Several divisors in one run: repeat it step by step.
+                // The accumulated product contains all factors, so backtrack and check each step.
                 x = checkpoint;
                 divisor = 1;
                 while divisor == 1 {
@@ -169,7 +173,7 @@ mod tests {
 
     #[test]
     fn agrees_with_trial_division() {
-        // The first numbers, and those around the smallest that rho gets.
+        // Small numbers, and numbers near the smallest input that reaches Pollard's rho.
         for n in (1..10_000_u64).chain(TRIAL_DIVISION_LIMIT * TRIAL_DIVISION_LIMIT..TRIAL_DIVISION_LIMIT * TRIAL_DIVISION_LIMIT + 10_000) {
             let (mut rest, mut expected) = (n, Vec::new());
             let mut d = 2;
@@ -190,12 +194,12 @@ mod tests {
         assert_eq!(factorize(u64::MAX), [3, 5, 17, 257, 641, 65_537, 6_700_417]);
         assert_eq!(factorize(1 << 63), [2; 63]);
         assert_eq!(factorize(u64::MAX - 58), [u64::MAX - 58], "the largest prime");
-        // The largest primes of 32 bits, and powers of one prime.
+        // The two largest 32-bit primes, and prime powers.
         assert_eq!(factorize(4_294_967_291 * 4_294_967_279), [4_294_967_279, 4_294_967_291]);
         for (prime, power) in [(4_294_967_291, 2), (2_097_143, 3), (65_521, 4), (257, 7)] {
             assert_eq!(factorize(u64::pow(prime, power)), vec![prime; power as usize]);
         }
-        // Composite, but prime to the first nine bases.
+        // A strong pseudoprime to the first nine prime bases.
         assert!(!is_prime(3_825_123_056_546_413_051));
     }
 

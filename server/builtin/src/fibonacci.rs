@@ -1,13 +1,13 @@
-//! The service `fibonacci`: the Fibonacci number of an index, exact, however long. F(0) = 0, F(1) = 1.
+//! The `fibonacci` service: arbitrary-precision Fibonacci numbers, with F(0) = 0 and F(1) = 1.
 
 use crate::task::{CancellationFlag, Cost, Task};
 use hubbub_shared::refusal::{Code, ProtocolError};
 use num_bigint::BigUint;
 
-/// Indexes up to it take some ten microseconds at most (`cargo bench -p hubbub-builtin`).
+/// Indices up to this limit take at most about 10 µs (`cargo bench -p hubbub-builtin`).
 const INLINE_LIMIT: u64 = 1_000;
 
-/// Indexes beyond it take more than a millisecond; the same benchmark.
+/// Indices above this limit take more than 1 ms.
 const SHORT_LIMIT: u64 = 50_000;
 
 const USAGE: &str = "fibonacci takes a whole number from 0 on, such as 12";
@@ -30,8 +30,9 @@ fn parse(task: &Task<'_>) -> Result<u64, ProtocolError> {
     n.ok_or_else(|| ProtocolError::new(Code::TooLarge, format!("this hub counts Fibonacci numbers up to {max}")))
 }
 
-/// F(n), by doubling: F(2k) = F(k) L(k), where L are the numbers of Lucas, and L(2k) = L(k)² ± 2. An error if
-/// it is cancelled. Printing the number takes longer than this, and cannot be cancelled.
+/// Computes F(n) by fast doubling with the Lucas numbers L: F(2k) = F(k) L(k) and L(2k) = L(k)² ± 2.
+///
+/// Fails if canceled. Formatting the result takes longer than computing it, and cannot be canceled.
 pub fn fibonacci(n: u64, cancellation: &CancellationFlag) -> Result<BigUint, ProtocolError> {
     let (mut f, mut l) = (BigUint::ZERO, BigUint::from(2_u8));
     let bits = u64::BITS - n.leading_zeros();
@@ -42,7 +43,7 @@ pub fn fibonacci(n: u64, cancellation: &CancellationFlag) -> Result<BigUint, Pro
         if is_last && !is_odd {
             return Ok(double);
         }
-        // k, which is doubled here, is even where the bit before this one is 0.
+        // The sign depends on the parity of k, which is the previously processed bit of `n`.
         let square = &l * &l;
         l = if n >> bit >> 1 & 1 == 1 { square + 2_u8 } else { square - 2_u8 };
         f = double;
@@ -80,7 +81,7 @@ mod tests {
     fn large_result_is_exact() {
         let digits = call(Payload::Json("121212"), 1_000_000).expect("an answer");
         assert_eq!(digits.len(), 25_332);
-        // F(n + 1) = F(n) + F(n - 1), and the last digits have a period of 60, 300 and so on.
+        // Check the recurrence, and the last digit, which has a period of 60.
         let fib = |n| fibonacci(n, &CancellationFlag::new()).expect("it is not cancelled");
         assert_eq!(fib(121_213), fib(121_212) + fib(121_211));
         assert_eq!(digits.bytes().last(), fib(121_212 % 60).to_string().bytes().last());

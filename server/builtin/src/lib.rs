@@ -1,8 +1,8 @@
-//! The services that the server answers itself, most of them for clients of the older systems: the table of
-//! them, and the functions behind it. The server decides when and on which thread a function runs.
+//! Built-in services, most of which exist for clients of the legacy protocols.
 //!
-//! Nothing here opens a socket or a file, starts a task or takes a lock. Random bytes and the time of a uuid
-//! are all that comes from the system.
+//! Each service is a synchronous function that performs no I/O, apart from obtaining random bytes
+//! and the time for a UUID. The server chooses the thread to run it on, based on its estimated
+//! [`Cost`].
 
 pub mod factor;
 pub mod fibonacci;
@@ -15,22 +15,23 @@ pub use task::{CancellationFlag, Cost, Task};
 
 use hubbub_shared::refusal::ProtocolError;
 
-/// One service that the server answers itself.
+/// The definition of a built-in service.
 #[derive(Debug)]
 pub struct Builtin {
-    /// The name under which clients request it.
+    /// The name that clients use in requests.
     pub name: &'static str,
-    /// What the command `services` says about it.
+    /// The description shown by the `services` command.
     pub about: &'static str,
-    /// What it takes to answer a request.
+    /// Estimates the CPU time needed for a request.
     pub cost: fn(&Task<'_>) -> Cost,
-    /// The answer, as JSON.
+    /// Handles a request and returns the response as JSON.
     pub handler: fn(&Task<'_>) -> Result<String, ProtocolError>,
-    /// Whether clients may offer the service too. While one does, the server leaves it to them.
+    /// Whether clients may also provide the service. While any client does, it handles the requests
+    /// instead.
     pub replaceable: bool,
 }
 
-/// All of them, by name.
+/// All built-in services, sorted by name.
 pub const BUILTINS: &[Builtin] = &[
     Builtin {
         name: "echo",

@@ -1,9 +1,9 @@
-//! The service `normalize`: brings the name of a person or an organisation to one canonical form, by a few
-//! rules and short tables. docs/reference/normalize-service.md describes the rules.
+//! The `normalize` service: converts the name of a person or organization to a canonical form.
 //!
-//! It does the common cases of European names and legal forms. It looks nothing up, so it is wrong wherever a
-//! name is an exception: `MACARTHUR` becomes `Macarthur`. Names of other parts of the world are only trimmed
-//! and given capitals. A client that knows better can offer the service instead.
+//! The rules, described in `docs/reference/normalize-service.md`, are heuristics for common
+//! European names and legal forms. They do not handle exceptions: `MACARTHUR` becomes `Macarthur`.
+//! Other names are only trimmed and capitalized. A client can replace the service with a better
+//! implementation.
 
 use crate::task::{to_json, Task};
 use hubbub_shared::encoding::{json, Payload};
@@ -12,15 +12,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use unicode_normalization::UnicodeNormalization;
 
-/// Characters of a name, in the request and in the answer. A guess: the longest names on record have some
-/// 750.
+/// The maximum length of a name in a request or response. The longest names on record have about
+/// 750 characters.
 const MAX_NAME_CHARS: usize = 1_000;
 
-/// The rules are applied until nothing changes, since one can make room for another. A guess: names that
-/// people have need three rounds at most.
+/// The maximum number of passes. The rules are applied until a fixed point, because one rule can
+/// enable another. Real names need at most three passes.
 const MAX_ROUNDS: usize = 32;
 
-/// Whose name it is.
+/// The kind of entity that a name refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Kind {
@@ -69,7 +69,8 @@ pub(crate) fn handle(task: &Task<'_>) -> Result<String, ProtocolError> {
     serde_json::to_string(&Response { name: request.name, normalized: &normalized, kind }).map_err(|_| usage_error())
 }
 
-/// The canonical form of a name, and whose name it is where that was not given.
+/// Returns the canonical form of a name and its kind, enforcing the length limit. Detects the kind
+/// if `kind` is `None`.
 fn normalize(name: &str, kind: Option<Kind>) -> Result<(String, Kind), ProtocolError> {
     let check_length = |name: &str| match name.chars().nth(MAX_NAME_CHARS) {
         None => Ok(()),
@@ -80,12 +81,12 @@ fn normalize(name: &str, kind: Option<Kind>) -> Result<(String, Kind), ProtocolE
     check_length(name)?;
     let blank = || ProtocolError::bad_argument("normalize takes a name; this one has no visible characters");
     let result = canonicalize(name, kind).ok_or_else(blank)?;
-    // Some characters stand for many, and clients may ask for what they were answered.
+    // NFKC can expand a name, and every response must also be valid as a request.
     check_length(&result.0)?;
     Ok(result)
 }
 
-/// None for a name that has nothing to see.
+/// Applies the rules until a fixed point. Returns `None` if the name has no visible characters.
 fn canonicalize(name: &str, kind: Option<Kind>) -> Option<(String, Kind)> {
     let apply_rules = |name: &str| {
         let name = clean(name);
@@ -107,8 +108,8 @@ fn canonicalize(name: &str, kind: Option<Kind>) -> Option<(String, Kind)> {
     Some(current)
 }
 
-/// One way to write each character (NFKC), one kind of space, apostrophe, quotation mark and hyphen, and
-/// nothing invisible.
+/// Applies NFKC, unifies spaces, apostrophes, quotation marks and hyphens, and removes invisible
+/// characters.
 fn clean(name: &str) -> String {
     let unify = |ch: char| match ch {
         '\u{2018}' | '\u{2019}' | '\u{2bc}' | '\u{b4}' | '`' => Some('\''),
@@ -123,12 +124,13 @@ fn clean(name: &str) -> String {
         _ if ch.is_control() && !ch.is_whitespace() => None,
         _ => Some(ch),
     };
-    // Before as well as after: ´ would become a space and an accent, and ŉ becomes an apostrophe and an n.
+    // Unify both before and after NFKC: it would turn ´ into a space and an accent, and turns ŉ
+    // into an apostrophe and an n.
     let name: String = name.chars().filter_map(unify).nfkc().filter_map(unify).collect();
     trim_punctuation(&name.split_whitespace().collect::<Vec<_>>().join(" ")).to_owned()
 }
 
-/// A name without the punctuation around it, and without quotation marks around all of it.
+/// Removes leading and trailing punctuation, and quotation marks that enclose the whole name.
 fn trim_punctuation(name: &str) -> &str {
     let name = name.trim_matches([' ', ',', ';', '-']);
     match name.strip_prefix('"').and_then(|name| name.strip_suffix('"')) {
@@ -137,19 +139,20 @@ fn trim_punctuation(name: &str) -> &str {
     }
 }
 
-/// By which words are found in the tables: small letters without spaces and punctuation, so that `Ph.D.`,
-/// `Ph. D.` and `PhD` are the same.
+/// Returns the key for table lookups: lower case without spaces or punctuation, so that `Ph.D.`,
+/// `Ph. D.` and `PhD` are equal.
 fn lookup_key(words: &[&str]) -> String {
     let is_significant = |ch: &char| ch.is_alphanumeric() || matches!(ch, '&' | '/');
     words.concat().to_lowercase().chars().filter(is_significant).collect()
 }
 
-/// Whether a text has capitals as well as small letters, so that they mean something.
+/// Returns `true` if `text` has both upper- and lower-case letters, in which case its
+/// capitalization is assumed to be deliberate.
 fn is_mixed_case(text: &str) -> bool {
     text.contains(char::is_lowercase) && text.contains(char::is_uppercase)
 }
 
-/// A word with a capital at the start, and behind a hyphen or a letter with an apostrophe: `Jean-Luc`,
+/// Capitalizes the first letter, and any letter after a hyphen or a one-letter prefix: `Jean-Luc`,
 /// `O'Neill`.
 fn capitalize(word: &str) -> String {
     let word = word.to_lowercase();
@@ -158,7 +161,7 @@ fn capitalize(word: &str) -> String {
     }
     let (mut out, mut letters) = (String::with_capacity(word.len()), 0);
     for ch in word.chars() {
-        // Georgian has capitals for headlines only.
+        // Georgian uses capitals only in headings.
         if letters == 0 && !matches!(ch, '\u{10d0}'..='\u{10ff}') {
             out.extend(ch.to_uppercase());
         } else {
@@ -173,7 +176,7 @@ fn capitalize(word: &str) -> String {
     out
 }
 
-/// Whether a word is read letter by letter: `IBM`, `KPMG`.
+/// Returns `true` if `word` is a known acronym such as `IBM`, or has no vowels, such as `KPMG`.
 fn is_acronym(word: &str) -> bool {
     let has_no_vowel =
         || word.len() > 2 && word.bytes().all(|b| b.is_ascii_alphabetic() && !b"aeiouyAEIOUY".contains(&b));
@@ -182,18 +185,18 @@ fn is_acronym(word: &str) -> bool {
 
 fn is_title(words: &[&str]) -> bool {
     let (key, text) = (lookup_key(words), words.concat());
-    // M. R. James is no Mr. James, and H. C. Andersen no Dr. h.c.
+    // Initials are not titles: M. R. James is not Mr. James, and H. C. Andersen is not a Dr. h.c.
     let is_initials = words.len() > 1 && text.chars().filter(|ch| ch.is_alphabetic()).count() == words.len();
     TITLES.contains(&key.as_str()) && !is_initials
         || key == "hc" && !text.contains(char::is_uppercase)
         || text.contains('.') && DOTTED_TITLES.contains(&key.as_str())
 }
 
-/// Whether a name is an organisation's: by its legal form, an ampersand, a word that people are not called,
-/// or because it is an acronym.
+/// Returns `true` if the name has a legal form, an ampersand or a typical organization word, or is
+/// an acronym.
 fn is_organization(name: &str) -> bool {
     let words: Vec<&str> = name.split(' ').collect();
-    // Smith, A.G. has initials, and Nguyen Co is a person.
+    // Two-letter forms are ambiguous: "Smith, A.G." has initials, and "Nguyen Co" is a person.
     let is_unambiguous = |at: usize| {
         let (key, form) = (lookup_key(&words[at..]), words[at..].concat());
         let may_be_name = AMBIGUOUS_FORMS.contains(&key.as_str())
@@ -201,11 +204,11 @@ fn is_organization(name: &str) -> bool {
             && form.contains(char::is_lowercase);
         key.chars().count() > 2 || !may_be_name && !words[at - 1].ends_with(',')
     };
-    // Mr. & Mrs. Smith
+    // "Mr. & Mrs. Smith" is not an organization.
     let is_couple = |at: usize| {
         at > 0 && at + 1 < words.len() && is_title(&[words[at - 1]]) && is_title(&[words[at + 1]])
     };
-    // University of California, Berkeley; but Bank, Anna
+    // "University of California, Berkeley" is an organization, but "Bank, Anna" is a person.
     let before_comma = name.split(',').next().unwrap_or_default().to_lowercase();
     legal_form(&words).is_some_and(|(at, _)| is_unambiguous(at))
         || (0..words.len()).any(|at| words[at].contains('&') && !is_couple(at))
@@ -213,7 +216,8 @@ fn is_organization(name: &str) -> bool {
         || words.len() == 1 && is_acronym(name)
 }
 
-/// Where the legal form at the end of a name begins, and its one spelling.
+/// Returns the index of the word at which a trailing legal form starts, and the form's canonical
+/// spelling.
 fn legal_form(words: &[&str]) -> Option<(usize, &'static str)> {
     let start = words.len().saturating_sub(MAX_FORM_WORDS).max(1);
     (start..words.len()).find_map(|at| {
@@ -239,7 +243,7 @@ fn normalize_organization(name: &str) -> String {
 }
 
 fn normalize_person(name: &str) -> String {
-    // Prof.Dr.Braun and J.R.R.Tolkien are several words, J.-P. is one.
+    // Split "Prof.Dr.Braun" and "J.R.R.Tolkien" into words, but not "J.-P.".
     let mut spaced = String::with_capacity(name.len());
     for ch in name.chars() {
         if ch.is_alphabetic() && spaced.ends_with('.') {
@@ -251,11 +255,11 @@ fn normalize_person(name: &str) -> String {
     let parts: Vec<_> = parts.filter(|part| !part.is_empty()).collect();
     let mut generation = None;
     let mut parts = parts.iter().enumerate().map(|(n, part)| {
-        // Smith, M.A. has initials; John Smith, M.A. has a degree.
+        // "Smith, M.A." has initials, whereas "John Smith, M.A." has a degree.
         let may_be_initials = n == 1 && parts[0].len() == 1;
         strip_affixes(part, n == 0, may_be_initials, &mut generation)
     });
-    // Last, First
+    // Reorder "Last, First" to "First Last".
     let last = parts.next().unwrap_or_default();
     let words: Vec<&str> = parts.flatten().chain(last).copied().collect();
     let is_name_mixed_case = is_mixed_case(&words.concat());
@@ -263,7 +267,7 @@ fn normalize_person(name: &str) -> String {
         let (word, lower) = (*word, word.to_lowercase());
         let is_letter = word.chars().nth(1).is_none() && lower != word.to_uppercase();
         let is_lower = is_name_mixed_case && word == lower;
-        // Costa e Silva
+        // Preserve deliberate capitalization, as in "Costa e Silva".
         if is_mixed_case(word) || is_lower && is_letter || is_name_mixed_case && word.starts_with('(') {
             word.to_owned()
         } else if (n > 0 || is_lower) && PARTICLES.contains(&lower.as_str()) {
@@ -275,15 +279,17 @@ fn normalize_person(name: &str) -> String {
         }
     };
     let name = words.iter().enumerate().map(fix_case).collect::<Vec<_>>().join(" ");
-    // A full stop ends a sentence, not a name, unless it is behind an initial.
+    // Remove a trailing period unless it follows an initial.
     let bare = name.trim_end_matches('.');
     let ends_with_letter = bare.rsplit([' ', '-']).next().is_some_and(|last| last.chars().nth(1).is_none());
     let name = if ends_with_letter { &name } else { bare };
     generation.map_or(name.to_owned(), |generation| format!("{name} {generation}"))
 }
 
-/// The words of a name between two commas, without titles and degrees. A generation is taken out. The first
-/// part has the family name, of which a word stays whatever it is.
+/// Strips titles, degrees and a generational suffix from one comma-separated part of a name,
+/// storing the suffix in `generation`.
+///
+/// The first part contains the family name, so at least one of its words is preserved.
 fn strip_affixes<'a, 'b>(
     mut part: &'a [&'b str],
     is_first: bool,
@@ -313,11 +319,11 @@ fn strip_affixes<'a, 'b>(
     part
 }
 
-/// The most words of a title or a degree, where each letter with a full stop is one: `Ph. D.`, `Rt. Hon.`
+/// The maximum number of words in a title or degree, such as `Ph. D.` or `Rt. Hon.`
 const MAX_TITLE_WORDS: usize = 3;
 
-/// Words before the name of a person that are no part of it. These tables have keys as [`key`] makes them.
-#[rustfmt::skip] // a list, not a column
+/// Titles that precede a person's name. Entries are in the form returned by [`lookup_key`].
+#[rustfmt::skip] // avoid one entry per line
 const TITLES: &[&str] = &[
     "mr", "mrs", "ms", "miss", "mx", "&", "and", "und", "et", "dr", "doctor", "prof", "professor", "sir",
     "dame", "lord", "lady", "rev", "reverend", "hon", "rthon", "thehon", "therthon", "capt", "captain",
@@ -328,20 +334,21 @@ const TITLES: &[&str] = &[
     "др",
 ];
 
-/// Titles only with a full stop: without it, they are also surnames.
+/// Words that count as titles only with a period, because they are also surnames.
 const DOTTED_TITLES: &[&str] = &["ing", "fr", "sr", "gen", "col", "sen", "gov"];
 
-/// Behind the name of a person.
-#[rustfmt::skip] // a list, not a column
+/// Degrees and honors that follow a person's name.
+#[rustfmt::skip] // avoid one entry per line
 const DEGREES: &[&str] = &[
     "phd", "dphil", "mphil", "msc", "bsc", "mba", "llm", "llb", "edd", "dds", "csc", "bsn", "esq", "cpa",
     "obe", "mbe", "cbe",
 ];
 
-/// Degrees only with full stops or after a comma, because they are also names: `Yo-Yo Ma`.
+/// Words that count as degrees only with periods or after a comma, because they are also names:
+/// `Yo-Yo Ma`.
 const AMBIGUOUS_DEGREES: &[&str] = &["md", "jd", "ba", "ma", "bs", "ms", "rn", "qc", "kc", "mp"];
 
-/// Part of the name of a person, and its last word.
+/// Generational suffixes: the canonical spelling and its lookup keys.
 const GENERATIONS: &[(&str, &[&str])] = &[
     ("Jr", &["jr", "jnr", "junior"]),
     ("Sr", &["sr", "snr", "senior"]),
@@ -350,15 +357,15 @@ const GENERATIONS: &[(&str, &[&str])] = &[
     ("IV", &["iv", "4th"]),
 ];
 
-/// Small letters inside the name of a person.
-#[rustfmt::skip] // a list, not a column
+/// Particles that are lower case within a person's name.
+#[rustfmt::skip] // avoid one entry per line
 const PARTICLES: &[&str] = &[
     "de", "del", "della", "di", "da", "dos", "du", "la", "las", "los", "van", "von", "zu", "der", "den",
     "ten", "ter", "'t", "af", "av", "bin", "ibn", "al", "el", "y", "und", "and",
 ];
 
-/// Words in names of organisations that hardly anybody is called.
-#[rustfmt::skip] // a list, not a column
+/// Words that are common in the names of organizations and rare in personal names.
+#[rustfmt::skip] // avoid one entry per line
 const ORGANIZATION_WORDS: &[&str] = &[
     "university", "universität", "université", "universidad", "università", "college", "institute",
     "institut", "academy", "foundation", "stiftung", "fondation", "ministry", "ministerium", "bank",
@@ -367,27 +374,28 @@ const ORGANIZATION_WORDS: &[&str] = &[
     "museum", "hospital", "nations", "club",
 ];
 
-/// Small letters inside the name of an organisation.
-#[rustfmt::skip] // a list, not a column
+/// Words that are lower case within an organization's name.
+#[rustfmt::skip] // avoid one entry per line
 const LOWERCASE_WORDS: &[&str] = &[
     "of", "the", "and", "for", "in", "on", "at", "to", "de", "del", "la", "du", "des", "di", "do", "da",
     "und", "für", "der", "die", "das", "zu", "von", "van", "y", "et",
 ];
 
-/// Read letter by letter though they have vowels.
-#[rustfmt::skip] // a list, not a column
+/// Acronyms that the no-vowel heuristic does not detect.
+#[rustfmt::skip] // avoid one entry per line
 const ACRONYMS: &[&str] = &[
     "3M", "AEG", "AXA", "BASF", "BP", "EU", "HP", "IBM", "IKEA", "LG", "NASA", "NATO", "NEC", "SAP", "TUI",
     "UBS", "UK", "UN", "UNESCO", "UNICEF", "UPS", "USA", "VW",
 ];
 
-/// The most words of a legal form: `S.A. de C.V.` written as `S. A. de C. V.`
+/// The maximum number of words in a legal form, as in `S. A. de C. V.`
 const MAX_FORM_WORDS: usize = 5;
 
-/// Legal forms that are also names or words: they tell an organisation only in capitals or with a full stop.
+/// Legal forms that are also names or words. They indicate an organization only in capitals or with
+/// a period.
 const AMBIGUOUS_FORMS: &[&str] = &["ab", "co", "sa", "se"];
 
-/// The legal forms, as they are written and as they are found.
+/// Legal forms: the canonical spelling and its lookup keys.
 const LEGAL_FORMS: &[(&str, &[&str])] = &[
     ("Inc.", &["inc", "incorporated"]),
     ("Corp.", &["corp", "corporation"]),

@@ -1,4 +1,4 @@
-//! The services with something random in their answers: `points` and `uuid`.
+//! The `points` and `uuid` services.
 
 use crate::task::{to_json, Task};
 use hubbub_shared::encoding::Payload;
@@ -14,8 +14,8 @@ struct PointsResponse {
     b: [f64; 2],
 }
 
-/// 16 random bytes and the two points that they stand for. The endpoint of the points system sends the bytes
-/// alone.
+/// Returns 16 random bytes and the two points that they encode. The legacy points listener sends
+/// only the bytes.
 pub(crate) fn points(task: &Task<'_>) -> Result<String, ProtocolError> {
     if !matches!(task.payload, Payload::Text("" | "{}" | "null") | Payload::Json("null" | "{}" | "\"\"")) {
         return Err(ProtocolError::bad_argument("points takes nothing: leave the data out, or say null"));
@@ -41,7 +41,8 @@ struct UuidResponse<'a> {
     uuid: String,
 }
 
-/// Answers `{"title":T}` with `{"title":T,"uuid":32 hex digits}`. A text is taken as the title.
+/// Responds to `{"title":T}` with `{"title":T,"uuid":U}`, where `U` has 32 hexadecimal digits. A
+/// plain string is used as the title.
 pub(crate) fn uuid(task: &Task<'_>) -> Result<String, ProtocolError> {
     let usage_error = || ProtocolError::bad_argument(r#"uuid takes {"title":T}, a text as the title, or nothing"#);
     let object = match (task.object(), task.text()) {

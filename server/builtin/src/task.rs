@@ -1,5 +1,4 @@
-//! What the functions of this crate are given, and how they read a payload. Every other file uses this one;
-//! it uses none of them.
+//! The input of a built-in service, and helpers for parsing its payload.
 
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::encoding::{json, Payload};
@@ -8,49 +7,50 @@ use hubbub_shared::refusal::{Code, ProtocolError};
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// A request for a builtin service.
+/// A request to a built-in service.
 #[derive(Debug)]
 pub struct Task<'a> {
-    /// The request's data.
+    /// The request's payload.
     pub payload: Payload<'a>,
-    /// Some services refuse what is beyond a limit.
+    /// The server's limits, which bound the input of some services.
     pub limits: &'a Limits,
-    /// Long work looks at it from time to time.
+    /// The flag that long computations check periodically.
     pub cancellation: &'a CancellationFlag,
 }
 
-/// What it takes to answer a request.
+/// The estimated CPU time needed to handle a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cost {
-    /// Some 20 µs at most: less than a hand-over to another thread and back.
+    /// At most about 20 µs, which is less than a round trip to a worker thread.
     Inline,
-    /// A few milliseconds at most.
+    /// At most a few milliseconds.
     Short,
-    /// Up to some hundred milliseconds.
+    /// Up to a few hundred milliseconds.
     Long,
 }
 
-/// Set when nobody waits for an answer any more.
+/// A flag that is set when a request's response is no longer needed.
 #[derive(Debug, Default)]
 pub struct CancellationFlag(AtomicBool);
 
 impl CancellationFlag {
-    /// Not cancelled.
+    /// Creates an unset flag.
     pub const fn new() -> Self {
         CancellationFlag(AtomicBool::new(false))
     }
 
-    /// Cancels.
+    /// Requests cancellation.
     pub fn set(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it is cancelled.
+    /// Returns `true` if cancellation was requested.
     pub fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Ends work that is cancelled, with an error that nobody will see.
+    /// Returns an error if cancellation was requested. The error only aborts the computation and
+    /// never reaches a client.
     pub fn check(&self) -> Result<(), ProtocolError> {
         if self.is_set() {
             return Err(ProtocolError::new(Code::Timeout, "nobody waits for the answer any more"));
@@ -60,12 +60,14 @@ impl CancellationFlag {
 }
 
 impl<'a> Task<'a> {
-    /// A task that is never cancelled.
+    /// Creates a task that cannot be canceled.
     pub fn new(payload: Payload<'a>, limits: &'a Limits) -> Self {
         static NEVER: CancellationFlag = CancellationFlag::new();
         Task { payload, limits, cancellation: &NEVER }
     }
 
+    /// Returns [`Cost::Inline`] for a payload of at most `bytes` bytes, and [`Cost::Short`]
+    /// otherwise.
     pub(crate) fn inline_up_to(&self, bytes: usize) -> Cost {
         if self.payload.len() <= bytes {
             Cost::Inline
@@ -74,7 +76,7 @@ impl<'a> Task<'a> {
         }
     }
 
-    /// The text of a payload that is one, or a JSON string.
+    /// Returns the payload as a string, if it is text or a JSON string.
     pub(crate) fn text(&self) -> Option<Cow<'a, str>> {
         match self.payload {
             Payload::Text(text) => Some(text.into()),
@@ -83,8 +85,8 @@ impl<'a> Task<'a> {
         }
     }
 
-    /// The JSON object of a payload that is one, or a text that holds one: text clients and `hubbub request`
-    /// cannot send anything else.
+    /// Returns the payload as a raw JSON object. Also accepts a string that contains an object,
+    /// because text clients and `hubbub request` can send only strings.
     pub(crate) fn object(&self) -> Option<Cow<'a, str>> {
         if let Payload::Json(raw) = self.payload {
             if raw.starts_with('{') {
@@ -97,13 +99,13 @@ impl<'a> Task<'a> {
         self.text().filter(|text| is_object(text))
     }
 
-    /// The digits of a whole number, given as JSON or as a text, without leading zeros. `expected` is the
-    /// error message for anything else.
+    /// Returns the digits of a non-negative integer given as JSON or text, without leading zeros.
+    /// Any other payload fails with `usage` as the message.
     pub(crate) fn digits(&self, usage: &'static str) -> Result<&'a str, ProtocolError> {
         let digits = match self.payload {
             Payload::Text(text) => text.trim(),
             Payload::Bytes(_) => "",
-            // `hubbub request` sends a string, which has no escapes if it holds digits.
+            // `hubbub request` sends a JSON string. Digits need no unescaping.
             Payload::Json(raw) => match raw.strip_prefix('"').and_then(|raw| raw.strip_suffix('"')) {
                 Some(text) => text.trim(),
                 None => raw,
@@ -117,7 +119,7 @@ impl<'a> Task<'a> {
     }
 }
 
-/// A payload as JSON on one line; a text becomes a string.
+/// Encodes a payload as single-line JSON. Text becomes a JSON string.
 pub(crate) fn to_json(payload: Payload<'_>) -> String {
     let mut out = Vec::new();
     json::push_payload(payload, &mut out);

@@ -1,11 +1,11 @@
-//! The services `echo`, `palindrome` and `reverse`.
+//! The `echo`, `palindrome` and `reverse` services.
 
 use crate::task::{to_json, Task};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::refusal::ProtocolError;
 use unicode_segmentation::UnicodeSegmentation;
 
-/// Answers with the payload.
+/// Returns the payload unchanged.
 pub(crate) fn echo(task: &Task<'_>) -> Result<String, ProtocolError> {
     Ok(to_json(task.payload))
 }
@@ -20,13 +20,14 @@ pub(crate) fn reverse(task: &Task<'_>) -> Result<String, ProtocolError> {
     Ok(to_json(Payload::Text(&reversed(&text))))
 }
 
-/// Whether a text reads the same backwards. White space does not count; case and punctuation do.
+/// Returns `true` if `text` is a palindrome. Whitespace is ignored; case and punctuation are
+/// significant.
 pub fn is_palindrome(text: &str) -> bool {
     let significant_chars = || text.chars().filter(|c| !c.is_whitespace());
     significant_chars().eq(significant_chars().rev())
 }
 
-/// A text, reversed by grapheme cluster: accents and flags stay whole.
+/// Reverses `text` by grapheme cluster, which keeps accented letters and flags intact.
 pub fn reversed(text: &str) -> String {
     text.graphemes(true).rev().collect()
 }
@@ -51,7 +52,7 @@ mod tests {
         {
             assert!(is_palindrome(text), "{text:?}");
         }
-        // Case, marks, and accents that are characters of their own.
+        // Case, punctuation and combining accents are significant.
         for text in ["ab", "Was it a cat i saw", "was it a cat, i saw?", "a.b a", "e\u{301}ae"] {
             assert!(!is_palindrome(text), "{text:?}");
         }

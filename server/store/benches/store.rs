@@ -1,5 +1,6 @@
-//! How fast messages are written and read: 128-byte payloads, through the public interface, on the disk of the
-//! temporary folder. `cargo bench -p hubbub-store [PART OF A NAME]`. Each line is the median of its rounds.
+//! Measures SQLite write and read throughput with 128-byte payloads, in the temporary directory.
+//!
+//! Run with `cargo bench -p hubbub-store [FILTER]`. Each line reports the median of several rounds.
 
 #![allow(clippy::unwrap_used)]
 
@@ -10,7 +11,7 @@ use std::time::{Duration, Instant};
 
 const NOW_MS: i64 = 1_797_532_800_000;
 
-/// Publishes to `channels` in turn.
+/// Publishes to its channels round-robin.
 struct Publisher {
     database: Sqlite,
     names: Vec<String>,
@@ -29,7 +30,7 @@ impl Publisher {
         Publisher { database, names, hlc, seq: 0, payload: "x".repeat(128), _dir: dir }
     }
 
-    /// The next message.
+    /// Advances the clock and returns the next message.
     fn record<'a>(hlc: &mut u64, seq: u64, payload: &'a str) -> Record<'a> {
         *hlc += 7;
         let at_ms = (*hlc >> 13) as i64;
@@ -47,7 +48,7 @@ impl Publisher {
         }
     }
 
-    /// One transaction with `batch` messages to kept channels in turn.
+    /// Appends `batch` durable messages in one transaction.
     fn append(&mut self, durability: Durability, batch: usize) {
         let mut transaction = self.database.begin(durability, &[]).unwrap();
         for _ in 0..batch {
@@ -58,7 +59,7 @@ impl Publisher {
         transaction.commit().unwrap();
     }
 
-    /// Saves `new` messages of each channel, and keeps 100.
+    /// Saves `count` new messages per channel, and trims each channel to 100.
     fn save(&mut self, count: u64) {
         let mut transaction = self.database.begin(Durability::Relaxed, &[]).unwrap();
         for name in &self.names {
@@ -73,7 +74,7 @@ impl Publisher {
     }
 }
 
-/// Prepares and measures something, unless the command line asks for another name.
+/// Runs one benchmark, unless the command-line filter excludes it.
 fn measure<T>(name: &str, messages: usize, rounds: usize, prepare: impl FnOnce() -> T, run: impl Fn(&mut T)) {
     let filter = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));
     if filter.is_some_and(|filter| !name.contains(&filter)) {
@@ -97,7 +98,7 @@ fn measure<T>(name: &str, messages: usize, rounds: usize, prepare: impl FnOnce()
     println!("{name:<44} {median:>10.2?} {slowest:>10.2?} {rate:>10.0}/s {:>10.2} µs", cpu * 1e6);
 }
 
-/// How long this thread has run, which other programs on the machine change less than the time that passed.
+/// Returns this thread's CPU time, which is less sensitive to other load than wall time.
 fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
     Duration::from_nanos(stat.split_whitespace().next().unwrap().parse().unwrap())

@@ -1,41 +1,44 @@
-//! Copies a whole hub from one database to another, for `hubbubd migrate`. The source is never changed.
+//! Copies all of a hub's data from one database to another, for `hubbubd migrate`.
 //!
-//! Until the copy is complete, the target is marked, so that no server starts on it and an interrupted copy can be repeated.
+//! The source is never modified. The target is marked as incomplete until the copy finishes, so
+//! that no server starts on it and an interrupted copy can be retried.
 
 use crate::migrations::TABLES;
 use crate::repository::channels;
 use crate::repository::history::{self, Query};
 use crate::{WriteIntent, ChannelRow, Database, Durability, Error, ErrorKind, Reader, Sql, Sqlite, ToParam, Transaction};
 
-/// Messages in one transaction, and their maximum size in bytes. A guess.
+/// Maximum number of messages, and their total size in bytes, copied per transaction.
 const PAGE_MESSAGES: usize = 5_000;
 const PAGE_BYTES: usize = 8 << 20;
-/// Rows of other tables in one transaction. A guess: a row may have a megabyte.
+/// Rows of other tables copied per transaction. Small, because a row can be as large as a megabyte.
 const PAGE_ROWS: usize = 200;
 
-/// How much was copied.
+/// The amount of data transferred by [`copy`].
 #[derive(Debug, Clone, Default)]
 pub struct CopyStats {
-    /// The number of channels.
     pub channels: u64,
-    /// The number of their messages.
     pub messages: u64,
-    /// The other tables that have rows, with the number of these.
+    /// The name and row count of every other non-empty table.
     pub tables: Vec<(&'static str, u64)>,
 }
 
-/// Copies everything, and keeps all ids. `progress` receives the number of messages copied, and their total.
+/// Copies all data, preserving ids. `progress` is called with the number of messages copied so far
+/// and the total.
 ///
-/// No server may use either database, and the source must have no staged rows of an earlier version.
+/// Neither database may be in use by a server, and the source must not contain rows from an earlier
+/// version that still await import.
 ///
 /// # Errors
-/// [`ErrorKind::Other`] if the target has channels or accounts, unless they come from an interrupted copy of the same source.
+///
+/// [`ErrorKind::Other`] if the target contains channels or accounts, unless they were left by an
+/// interrupted copy of the same source.
 pub fn copy(
     source: &dyn Database,
     target: &mut dyn Database,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<CopyStats, Error> {
-    // One lists while the other reads.
+    // One reader iterates over the channels while the other reads their messages.
     let (mut channel_reader, mut reader) = (source.reader()?, source.reader()?);
     commit(target, Durability::Sync, |sql| prepare_target(sql, source.origin()))?;
 
@@ -66,7 +69,7 @@ pub fn copy(
     Ok(stats)
 }
 
-/// Fails with [`ErrorKind::Other`] if a database is the target of an unfinished copy.
+/// Fails with [`ErrorKind::Other`] if the database is the target of an unfinished copy.
 pub fn check_complete(sql: &mut dyn Sql) -> Result<(), Error> {
     if sql.query_opt("SELECT 1 FROM hub WHERE copying_from IS NOT NULL", &[])?.is_some() {
         return Err(Error::new(
@@ -77,11 +80,12 @@ pub fn check_complete(sql: &mut dyn Sql) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the tables to copy, parents first. `access` has the stored options, and the keys that were imported.
+/// Returns the tables to copy, parents first. `access` holds stored options and imported keys.
 fn tables() -> impl DoubleEndedIterator<Item = &'static str> {
     TABLES.iter().copied().chain(["access"])
 }
 
+/// Clears the target and marks it as an incomplete copy of the hub with the given origin.
 fn prepare_target(sql: &mut dyn Transaction, origin: &str) -> Result<(), Error> {
     let has_other_data = "SELECT 1 FROM hub WHERE coalesce(copying_from <> $1,
         EXISTS (SELECT 1 FROM channel WHERE name NOT LIKE '$sys.%') OR EXISTS (SELECT 1 FROM acl_state))";
@@ -131,12 +135,12 @@ fn copy_channel(
     Ok(())
 }
 
-/// The statements that copy one table in pages, by its primary key or else by a unique column.
+/// The statements that copy one table page by page, ordered by its primary key or a unique column.
 struct TableCopier {
     first_page: &'static str,
     next_page: &'static str,
     insert: &'static str,
-    /// The number of key columns. They come first.
+    /// The number of key columns, which are selected first.
     key_columns: usize,
 }
 
@@ -161,7 +165,7 @@ impl TableCopier {
         })
     }
 
-    /// Returns the number of rows.
+    /// Copies all rows and returns their count.
     fn copy(&self, source: &mut dyn Sql, target: &mut dyn Database) -> Result<u64, Error> {
         let (mut page, mut copied) = (source.query(self.first_page, &[])?, 0);
         while let Some(last) = page.last() {
@@ -186,7 +190,8 @@ fn commit(
     transaction.commit()
 }
 
-/// Prepared statements are cached by their static text. This leaks a few per table, in a process that then ends.
+/// Leaks `sql`, because prepared statements are cached by `&'static str`. Only a few leak per
+/// table, in a short-lived process.
 fn leak_statement(sql: String) -> &'static str {
     sql.leak()
 }

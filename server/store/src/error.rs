@@ -1,34 +1,33 @@
-//! What can go wrong with the database: a kind for the program, and a text for the operator.
+//! The error type for database operations.
 
 use rusqlite::ErrorCode;
 use std::io;
 
-/// Why the database refused. The same [`crate::Database`] works again as soon as the cause is gone.
+/// A failed database operation. The [`crate::Database`] remains usable once the cause is resolved.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
-    /// For the program.
     pub kind: ErrorKind,
-    /// For the operator.
+    /// A description for the operator.
     pub message: String,
 }
 
-/// The kinds of errors.
+/// The category of an [`Error`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ErrorKind {
     /// The disk is full.
     Full,
-    /// The disk or the file system failed, or refuses access.
+    /// The disk or file system failed, or denied access.
     Io,
-    /// The database is damaged or missing.
+    /// The database is corrupt or missing.
     Corrupt,
-    /// Another process uses the database.
+    /// Another process is using the database.
     InUse,
-    /// Nobody answers, or nobody who accepts writes. Nothing was written.
+    /// The database is unreachable or read-only. Nothing was written.
     Unavailable,
-    /// The same, but something may have been written.
+    /// A commit was not confirmed, so it may or may not have been applied.
     InDoubt,
-    /// Anything else, such as a file of a newer version.
+    /// Any other error, such as a schema from a newer version.
     Other,
 }
 
@@ -38,7 +37,7 @@ impl Error {
         Error { kind, message: message.into() }
     }
 
-    /// An error of the file system while doing something, such as "cannot lock FILE".
+    /// Wraps a file system error with context, such as "cannot lock FILE".
     pub(crate) fn io(context: String, error: io::Error) -> Error {
         let kind = if error.kind() == io::ErrorKind::StorageFull { ErrorKind::Full } else { ErrorKind::Io };
         Error::new(kind, format!("{context}: {error}"))

@@ -1,19 +1,24 @@
-//! Decides when stored idempotency keys expire. Pure.
+//! Expiry of stored idempotency keys.
 //!
-//! A client retries a publish for as long as the database is unavailable, and its first attempt may have been committed. So keys
-//! expire only after the database has been available for their whole lifetime.
+//! A client retries a publish for as long as the database is unavailable, and its first attempt may
+//! have been committed. Keys therefore expire only after the database has been continuously
+//! available for a full key lifetime.
 
-/// The lifetime of a key: the two minutes of the protocol, and a margin for clock skew.
+/// The lifetime of a key: the two minutes that the protocol guarantees, plus a margin for clock
+/// skew.
 const LIFETIME_MS: i64 = 150_000;
-/// A longer pause between two cleanups counts as an outage. After a shorter one, a client retries within the lifetime.
+/// A longer gap between two cleanups counts as an outage. After a shorter one, clients retry within
+/// the key lifetime.
 const MAX_PAUSE_MS: i64 = 100_000;
 
-/// The current period of availability, as its first and last cleanup in Unix milliseconds. Drop it if a cleanup fails.
+/// Tracks the current period of availability as the times of its first and latest cleanup, in Unix
+/// milliseconds. Must be reset if a cleanup fails.
 #[derive(Debug, Default)]
 pub(crate) struct KeyExpiry(Option<(i64, i64)>);
 
 impl KeyExpiry {
-    /// Records a cleanup, and returns the time before which keys have expired, in Unix milliseconds: 0 while none may expire.
+    /// Records a cleanup and returns the Unix time in milliseconds before which keys have expired,
+    /// or 0 if none may expire yet.
     pub(crate) fn cutoff_ms(&mut self, now_ms: i64) -> i64 {
         let first_ms = match self.0 {
             Some((first_ms, last_ms)) if (now_ms - last_ms).abs() <= MAX_PAUSE_MS => first_ms,
@@ -32,7 +37,7 @@ impl KeyExpiry {
 mod tests {
     use super::*;
 
-    /// Cleans up every ten seconds, and returns after how many seconds keys begin to expire.
+    /// Simulates a cleanup every ten seconds and returns the seconds until keys start to expire.
     fn seconds_until_expiry(expiry: &mut KeyExpiry, from_ms: i64) -> Option<i64> {
         (0..1_000).step_by(10).find(|seconds| expiry.cutoff_ms(from_ms + seconds * 1_000) > 0)
     }

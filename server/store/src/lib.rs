@@ -1,25 +1,28 @@
-//! The database that all servers of a hub share: an SQLite file, `hubbub.db`, or a PostgreSQL database.
+//! The database shared by all servers of a hub: an SQLite file (`hubbub.db`) or PostgreSQL.
 //!
-//! This crate is plain functions that block: it knows no async runtime. The server
-//! calls [`Database`] from the one thread that writes, and any number of [`Reader`]s from threads for blocking work.
+//! The API is blocking and independent of any async runtime. A server uses one [`Database`] on its
+//! writer thread, and any number of [`Reader`]s on other threads. Writes take borrowed data such as
+//! [`Record`] to avoid an allocation per message.
 //!
-//! Whatever is written is borrowed ([`Record`], [`ChannelRow`], …), so that a message costs no allocation here.
+//! Some SQL names differ from their Rust counterparts: `place` is a hybrid logical clock (HLC)
+//! value, `kept` means durable, `stays` means permanent, and the table `once` stores idempotency
+//! keys, whose prefix is the column `stem`.
 //!
 //! ```
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let folder = tempfile::tempdir()?;
+//! # let dir = tempfile::tempdir()?;
 //! use hubbub_store::repository::history;
-//! use hubbub_store::{Database, Durability, Payload, Range, Record, Sqlite};
+//! use hubbub_store::{Database, Durability, Payload, HlcRange, Record, Sqlite};
 //!
 //! let now_ms = 1_797_532_800_000;
-//! let mut database = Sqlite::open(folder.path())?;
-//! let mut transaction = database.begin(Durability::Disk, &[])?;
-//! let place = hubbub_shared::message_id::MessageId::place_at(now_ms);
-//! let record = Record { place, at_ms: now_ms, from: "ann", payload: Payload::Text("hello"), ..Record::default() };
+//! let mut database = Sqlite::open(dir.path())?;
+//! let mut transaction = database.begin(Durability::Sync, &[])?;
+//! let hlc = hubbub_shared::message_id::MessageId::hlc_at(now_ms);
+//! let record = Record { hlc, at_ms: now_ms, from: "ann", payload: Payload::Text("hello"), ..Record::default() };
 //! let seq = transaction.append("ops", 0, &record)?;
 //! transaction.commit()?;
 //!
-//! let page = history::newest(&mut *database.reader()?, "ops", Range::ALL, 10, 1 << 20)?;
+//! let page = history::newest(&mut *database.reader()?, "ops", HlcRange::ALL, 10, 1 << 20)?;
 //! assert_eq!(page.iter().map(|(_, record)| record.payload.to_str()).collect::<Vec<_>>(), ["hello"]);
 //! # assert_eq!(seq, 1);
 //! # Ok(())
@@ -50,24 +53,23 @@ pub use traits::{WriteIntent, Database, Durability, Replication, HlcRange, Reade
 
 use hubbub_shared::message::Item;
 
-/// A message.
+/// A borrowed message, as stored in the history.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Record<'a> {
-    /// Its place in time: the first part of its id. No two messages of one server have the same.
+    /// The hybrid logical clock value in the message's id. Unique among the messages of one server.
     pub hlc: u64,
-    /// Its number in the channel.
+    /// The sequence number within the channel.
     pub seq: u64,
-    /// The id of the server run that accepted it.
+    /// The server incarnation that accepted the message.
     pub origin: &'a str,
-    /// The number of the server that accepted it. A writer may omit its own.
+    /// The number of the server that accepted the message. When writing, `None` means this server.
     pub server: Option<u16>,
-    /// When, in milliseconds since 1970.
+    /// The publish time, in milliseconds since the Unix epoch.
     pub at_ms: i64,
     /// The publisher's name.
     pub from: &'a str,
-    /// The payload.
     pub payload: Payload<'a>,
-    /// Headers: a JSON object of strings.
+    /// The headers, as a JSON object of strings.
     pub headers: Option<&'a str>,
     /// The channel to reply to.
     pub reply: Option<&'a str>,
@@ -82,12 +84,13 @@ impl Default for Record<'_> {
 }
 
 impl<'a> Record<'a> {
-    /// Returns what its publisher has sent.
+    /// Returns the payload, headers and reply channel.
     pub fn item(&self) -> Item<'a> {
         Item { payload: self.payload, headers: self.headers, reply: self.reply.map(Into::into) }
     }
 
-    /// What the message counts towards a limit in bytes: its payload, headers, publisher and reply channel.
+    /// Returns the size that counts toward byte limits: the payload, headers, publisher name and
+    /// reply channel.
     pub fn bytes(&self) -> u64 {
         let metadata = [Some(self.from), self.headers, self.reply];
         let metadata_len: usize = metadata.iter().flatten().map(|text| text.len()).sum();
@@ -95,58 +98,58 @@ impl<'a> Record<'a> {
     }
 }
 
-/// What is known of a channel.
+/// A channel's stored counters and settings, as listed by [`Reader::channels`].
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct ChannelRow<'a> {
-    /// Its name.
     pub name: &'a str,
-    /// When it was first used, in milliseconds since 1970.
+    /// The time of first use, in milliseconds since the Unix epoch.
     pub created_ms: i64,
-    /// The number of its last message. Numbers are never used again, not even after the channel was deleted.
+    /// The last sequence number. Sequence numbers are never reused, even after the channel is
+    /// deleted.
     pub last_seq: u64,
-    /// How many messages were ever published to it.
+    /// The total number of messages ever published.
     pub published: u64,
-    /// Whether somebody created or described it, so that it stays.
+    /// Whether the channel was explicitly created or configured, and so exists until it is deleted.
     pub is_permanent: bool,
-    /// The rule of a kept channel.
+    /// The retention limits, if the channel is durable.
     pub retention: Option<RetentionLimits>,
-    /// Whether any server has stored messages in it.
+    /// Whether the channel has stored messages from any server.
     pub has_messages: bool,
 }
 
-/// What a transaction has to know of a channel before it adds messages.
+/// The channel state that a transaction checks before adding messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ChannelState {
-    /// Whether it has a stored retention.
+    /// Whether the channel has stored retention limits.
     pub is_durable: bool,
-    /// The metadata version of its last deletion, or 0.
+    /// The metadata version of the last deletion, or 0.
     pub deleted_version: i64,
-    /// The number of its stored messages.
+    /// The number of stored messages.
     pub messages: u64,
-    /// Their size, as [`Record::bytes`] counts it.
+    /// The total [`Record::bytes`] of the stored messages.
     pub bytes: u64,
 }
 
-/// How long a channel keeps its messages. [`Database::clean`] deletes what is beyond.
+/// The retention limits of a durable channel, enforced by [`Database::clean`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RetentionLimits {
-    /// For so many milliseconds; `None` is for ever.
+    /// The maximum message age in milliseconds, or `None` for no limit.
     pub max_age_ms: Option<u64>,
-    /// At most so many bytes, as [`Record::bytes`] counts them.
+    /// The maximum total of [`Record::bytes`], or `None` for no limit.
     pub max_bytes: Option<u64>,
 }
 
-/// Messages that were published with consecutive keys: a stem and a number.
+/// A range of messages published with consecutively numbered idempotency keys that share a prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DedupRecord {
-    /// The number of the first key.
+    /// The numeric suffix of the first key.
     pub number: u64,
-    /// How many messages.
+    /// The number of messages.
     pub count: u64,
-    /// The number of the first message in its channel.
+    /// The sequence number of the first message.
     pub seq: u64,
-    /// The place of the first message.
+    /// The HLC value of the first message.
     pub hlc: u64,
-    /// The number of the server that accepted them, if that was another one.
+    /// The number of the server that accepted the messages. When writing, `None` means this server.
     pub server: Option<u16>,
 }

@@ -1,12 +1,15 @@
-//! The schema, as a sequence of migrations. A released migration never changes: append another one.
+//! Schema migrations. Never edit a released migration; append a new one instead.
 //!
-//! The files in `migrations/` are PostgreSQL, and run on SQLite after the translations of [`crate::sql`]. Use the types
-//! `BIGINT`, `BOOLEAN`, `TEXT` and `BYTEA`, and `BIGSERIAL PRIMARY KEY` for an id that is never reused. They follow the
-//! migrations in `migrations/sqlite/` and `migrations/postgres/`, which create the history tables.
+//! The files in `migrations/` use PostgreSQL syntax and are translated for SQLite as described in
+//! [`crate::sql`]. Use the types `BIGINT`, `BOOLEAN`, `TEXT` and `BYTEA`, and
+//! `BIGSERIAL PRIMARY KEY` for ids that must not be reused. These migrations run after the
+//! backend-specific ones in `migrations/sqlite/` and `migrations/postgres/`, which create the
+//! history tables.
 //!
-//! The statements after a line `-- only sqlite` or `-- only postgres`, up to the next such line, run on that database only.
+//! Statements after a `-- only sqlite` or `-- only postgres` line, up to the next such line, run
+//! only on that backend.
 
-/// The migrations that both databases share.
+/// The migrations common to both backends.
 pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/002_queue.sql"),
     include_str!("../migrations/003_access.sql"),
@@ -36,12 +39,14 @@ pub(crate) const SHARED: &[&str] = &[
 
 const UNICODE_NAMES: &str = include_str!("../migrations/023_unicode_names.sql");
 
-/// Returns whether [`crate::respell`] must run after this migration, in the same transaction.
+/// Returns `true` if stored channel names must be converted to Unicode after `migration`, in the
+/// same transaction.
 pub(crate) fn needs_name_conversion(migration: &str) -> bool {
     migration.lines().next() == UNICODE_NAMES.lines().next()
 }
 
-/// The tables with durable state that [`SHARED`] creates, parents first. [`crate::copy`] copies them.
+/// The tables created by [`SHARED`] that hold durable state, parents first. [`crate::copy`] copies
+/// these.
 pub(crate) const TABLES: &[&str] = &[
     "queue",
     "job",
@@ -72,7 +77,7 @@ pub(crate) const TABLES: &[&str] = &[
     // Append here.
 ];
 
-/// Returns the statements of [`SHARED`] for the database `sqlite` or `postgres`.
+/// Returns the [`SHARED`] migrations for `backend`, which is `"sqlite"` or `"postgres"`.
 pub(crate) fn shared(backend: &'static str) -> impl Iterator<Item = String> {
     SHARED.iter().map(move |migration| {
         let mut sections = migration.split("\n-- only ");

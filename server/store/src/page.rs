@@ -1,9 +1,10 @@
-//! Messages that were read from the database, and the columns in which they are stored.
+//! Pages of stored messages, and the mapping between messages and columns.
 
 use crate::{Error, Payload, Record, Row};
 use hubbub_shared::message_id::MessageId;
 
-/// The start of a statement whose rows [`Page::push`] accepts. `$2` and `$3` are the fields of an [`crate::Expiry`].
+/// Expands to the start of a `SELECT` whose rows [`Page::push`] accepts. `$2` and `$3` are the
+/// fields of [`crate::Expiry`].
 macro_rules! select_messages {
     () => {
         concat!(
@@ -15,7 +16,8 @@ macro_rules! select_messages {
     };
 }
 
-/// The SQL condition that a row of `message` has not expired. `$2` and `$3` are the fields of an [`crate::Expiry`].
+/// Expands to an SQL condition that is true for unexpired rows of `message`. `$2` and `$3` are the
+/// fields of [`crate::Expiry`].
 macro_rules! is_live {
     () => {
         "coalesce(at_ms >= $2 - (SELECT CASE WHEN kept THEN keep_ms ELSE $3 END FROM channel WHERE id = message.channel), true)"
@@ -23,43 +25,43 @@ macro_rules! is_live {
 }
 pub(crate) use {is_live, select_messages};
 
-/// Some messages, in the order of their ids.
+/// A page of stored messages, ordered by id.
 #[derive(Debug, Default, Clone)]
 pub struct Page {
     rows: Vec<(MessageId, Row)>,
-    /// The last place that it covers, if its limits have left out messages.
+    /// The last HLC value covered, if the page was truncated by its limits.
     pub(crate) end: Option<u64>,
-    /// The channels and ids of the messages that it omits because they have expired.
+    /// The channel and id of each message that was omitted because it has expired.
     pub expired: Vec<(String, MessageId)>,
 }
 
 impl Page {
-    /// Returns the messages with their channels.
+    /// Iterates over the messages and their channel names.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&str, Record<'_>)> + ExactSizeIterator {
         self.rows.iter().map(|(_, row)| decode(row).expect("a row is validated when it is added"))
     }
 
-    /// Returns the number of messages.
     pub fn len(&self) -> usize {
         self.rows.len()
     }
 
-    /// Returns whether it has no messages.
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
-    /// Returns whether the limits may have left out messages.
+    /// Returns `true` if the page may have been truncated by its limits.
     pub fn has_more(&self) -> bool {
         self.end.is_some()
     }
 
-    /// Returns the place after which the next page starts, or `None` if there is none. For pages that were read forwards.
+    /// Returns the HLC value after which the next page starts, or `None` for the last page. Only
+    /// meaningful for forward reads.
     pub fn resume_after(&self) -> Option<u64> {
         self.end
     }
 
-    /// Adds a row of [`select_messages`]. Fails with [`crate::Kind::Damaged`] if it is not a message.
+    /// Adds a row selected by [`select_messages`]. Fails with [`crate::ErrorKind::Corrupt`] if it
+    /// is not a valid message.
     pub(crate) fn push(&mut self, row: Row) -> Result<(), Error> {
         let (channel, record) = decode(&row)?;
         let id = MessageId { hlc: record.hlc, server: row.get(3)? };
@@ -71,7 +73,7 @@ impl Page {
         Ok(())
     }
 
-    /// Sorts the messages, and keeps the last `most`.
+    /// Sorts the messages and keeps the last `limit` of them.
     pub(crate) fn finish(&mut self, limit: usize) {
         self.rows.sort_by_key(|(id, _)| *id);
         self.rows.drain(..self.rows.len().saturating_sub(limit));
@@ -102,7 +104,7 @@ pub(crate) fn from_columns<'a>(is_json: bool, text: &'a str, bytes: Option<&'a [
     }
 }
 
-/// The inverse of [`from_columns`].
+/// Splits a payload into the columns `is_json`, `payload` and `payload_bytes`.
 pub(crate) fn to_columns(payload: Payload<'_>) -> (bool, &str, Option<&[u8]>) {
     match payload {
         Payload::Text(text) => (false, text, None),

@@ -1,6 +1,8 @@
-//! The data migration to Unicode channel names. Earlier versions percent-encoded spaces and all characters beyond ASCII.
+//! Converts stored channel names to Unicode. Earlier versions percent-encoded spaces and non-ASCII
+//! characters.
 //!
-//! Messages keep their `reply` and their headers, so readers that publish them again must call [`migrate_spelling`].
+//! The `reply` field and headers of stored messages are not converted, so code that republishes
+//! them must convert the names itself.
 
 use crate::{Error, Param, Sql, ToParam, Value};
 use hubbub_shared::access::SubjectKind;
@@ -8,14 +10,15 @@ use hubbub_shared::names::migrate_spelling;
 use serde_json::value::{to_raw_value, RawValue};
 use std::collections::{BTreeMap, HashSet};
 
-/// The rows that are updated in one round trip.
+/// Rows updated per round trip.
 const BATCH_SIZE: usize = 1_000;
 
 /// A column that contains channel names.
 struct Column {
-    /// Selects the scope and the value of the rows that may have to change. Values are unique within their scope.
+    /// Selects the scope and value of each row that may need conversion. Values are unique within a
+    /// scope.
     select: &'static str,
-    /// Takes the new value, the scope and the old value.
+    /// Updates one row, given the new value, the scope and the old value.
     update: &'static str,
     convert: fn(&str) -> Option<String>,
 }
@@ -69,7 +72,8 @@ const COLUMNS: &[Column] = &[
 
 const INCOMING: Column = column!("incoming", "channel", "id", convert_name);
 
-/// Gives all stored names their current spelling. Only PostgreSQL has the table `incoming`.
+/// Converts all stored names. `has_incoming` is `true` for PostgreSQL, the only backend with an
+/// `incoming` table.
 pub(crate) fn run(sql: &mut dyn Sql, has_incoming: bool) -> Result<(), Error> {
     COLUMNS.iter().chain(has_incoming.then_some(&INCOMING)).try_for_each(|column| convert_column(sql, column))
 }
@@ -87,11 +91,12 @@ fn convert_column(sql: &mut dyn Sql, column: &Column) -> Result<(), Error> {
         for row in batch {
             let (scope, old) = (&row.0[0], row.get::<&str>(1)?);
             let Some(mut new) = (column.convert)(old).filter(|new| new != old) else { continue };
-            // Only names with a literal `%` can collide: `50%` and `50%25` were two channels.
+            // Only names with a literal `%` can collide: `50%` and `50%25` used to be distinct
+            // channels.
             while new.contains('%') && !used_names.insert(id(scope, &new)) {
                 new = new.replacen('%', "~%", 1);
                 log::warn!(old = old, new = new.as_str(); "renamed a channel whose new spelling is taken");
-                // The rules for its new spelling must also protect its history.
+                // Copy the ACL rules so that the renamed channel's history stays protected.
                 let copy_rules =
                     "INSERT INTO acl_rule SELECT who, $1, access, account FROM acl_rule WHERE subject = $2
                     ON CONFLICT DO NOTHING";
@@ -132,7 +137,7 @@ fn convert_rules(old: &str) -> Option<String> {
     serde_json::to_string(&rules.iter().map(convert).collect::<Option<Vec<_>>>()?).ok()
 }
 
-/// Converts the name of a queue, or a key of the table `access`.
+/// Converts a queue name or a key of the `access` table.
 fn convert_key(old: &str) -> Option<String> {
     if let Some(channel) = old.strip_prefix("value/mqtt/retained/") {
         return Some(format!("value/mqtt/retained/{}", migrate_spelling(channel)));
@@ -153,12 +158,12 @@ fn convert_schedule_key(old: &str) -> Option<String> {
     Some(format!("{scope}\t{}\t{key}", migrate_spelling(channel)))
 }
 
-/// Converts the names in a JSON record, and leaves the publisher's payload and headers as they are.
+/// Converts the names in a JSON record, leaving message payloads and headers untouched.
 fn convert_json(old: &str) -> Option<String> {
     let convert_string = |old: &str| serde_json::to_string(&migrate_spelling(&serde_json::from_str::<String>(old).ok()?)).ok();
     let raw = |new: String| RawValue::from_string(new).ok();
 
-    // A queued MQTT message of version 0.2.0 is its channel and its content.
+    // Version 0.2.0 stored a queued MQTT message as `[channel, message]`.
     if let Ok([channel, message]) = serde_json::from_str::<[&RawValue; 2]>(old) {
         return Some(format!("[{},{}]", convert_string(channel.get())?, convert_json(message.get())?));
     }

@@ -1,18 +1,19 @@
-//! Statements that are written once and run on both databases.
+//! A common SQL interface for both backends.
 //!
-//! Statements use PostgreSQL's syntax, restricted to what SQLite also understands, with parameters `$1`, `$2`, and so on.
-//! These constructs are translated for SQLite:
+//! Statements use the subset of PostgreSQL syntax that SQLite also accepts, with parameters `$1`,
+//! `$2` and so on. In addition, these constructs are translated for SQLite:
 //!
 //! | construct | meaning |
 //! |---|---|
 //! | `= ANY($1)` | membership in a list parameter |
 //! | `FOR UPDATE`, `FOR UPDATE SKIP LOCKED` | row locks; SQLite has one writer at a time and needs none |
-//! | `COLLATE "C"` | comparison of texts by their bytes |
+//! | `COLLATE "C"` | bytewise text comparison |
 //! | `now_ms()` | the database clock, in milliseconds since the Unix epoch |
 //! | `message.bytes` | [`crate::Record::bytes`], which only PostgreSQL stores |
 //!
-//! PostgreSQL runs transactions at `READ COMMITTED`, so lock the rows that a decision depends on. It also needs a cast
-//! around sums, `CAST(sum(x) AS BIGINT)`, and cannot store U+0000 in text: store payloads as bytes.
+//! PostgreSQL runs transactions at `READ COMMITTED`, so lock any rows that a decision depends on.
+//! It also requires a cast around sums, as in `CAST(sum(x) AS BIGINT)`, and cannot store U+0000 in
+//! text, so store payloads as bytes.
 
 use crate::{Error, ErrorKind};
 
@@ -21,10 +22,11 @@ pub trait Sql {
     /// Runs a statement and returns its rows.
     fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error>;
 
-    /// Runs a statement that returns no rows, and returns the number of rows that it changed.
+    /// Runs a statement that returns no rows, and returns the number of affected rows.
     fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error>;
 
-    /// Runs a statement once per parameter list, in one round trip, and returns the rows changed by each run.
+    /// Runs a statement once per parameter list, in one round trip, and returns the number of rows
+    /// affected by each execution.
     fn execute_many(&mut self, sql: &'static str, rows: &[Vec<Param<'_>>]) -> Result<Vec<u64>, Error> {
         let execute_one = |row: &Vec<Param<'_>>| {
             self.execute(sql, &row.iter().map(|param| param as &dyn ToParam).collect::<Vec<_>>())
@@ -37,7 +39,8 @@ pub trait Sql {
         Ok(self.query(sql, params)?.into_iter().next())
     }
 
-    /// Runs a statement and returns its first row. Fails with [`ErrorKind::Corrupt`] if there is none.
+    /// Runs a statement and returns its first row. Fails with [`ErrorKind::Corrupt`] if there is
+    /// none.
     fn query_one(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Row, Error> {
         let row = self.query_opt(sql, params)?;
         row.ok_or_else(|| Error::new(ErrorKind::Corrupt, format!("a required row is missing: {sql}")))
@@ -133,10 +136,11 @@ pub enum Value {
 pub struct Row(pub Vec<Value>);
 
 impl Row {
-    /// Returns a column by its index, starting at 0.
+    /// Returns the column at a zero-based index.
     ///
     /// # Errors
-    /// [`ErrorKind::Corrupt`] if the column is missing, or has another type or range.
+    ///
+    /// [`ErrorKind::Corrupt`] if the column is missing, has the wrong type or is out of range.
     pub fn get<'a, T: FromValue<'a>>(&'a self, index: usize) -> Result<T, Error> {
         self.0.get(index).and_then(T::from_value).ok_or_else(|| {
             let message = format!("column {index} of a row is not a valid {}", std::any::type_name::<T>());
@@ -145,9 +149,9 @@ impl Row {
     }
 }
 
-/// Converts the value of a column.
+/// A type that can be decoded from a column value.
 pub trait FromValue<'a>: Sized {
-    /// Returns `None` if the value has another type or is out of range.
+    /// Returns `None` if the value has the wrong type or is out of range.
     fn from_value(value: &'a Value) -> Option<Self>;
 }
 

@@ -1,99 +1,111 @@
-//! The interface of a database. [`crate::Sqlite`] is shared by the servers of one machine, and [`crate::Postgres`] by those of
-//! several.
+//! The traits implemented by the [`crate::Sqlite`] and [`crate::Postgres`] backends.
 
 use crate::repository::queue::{NewJob, QueueId};
 use crate::{Budget, ChannelRow, ChannelState, Error, Expiry, Record, Sql, DedupRecord};
 use std::time::Duration;
 
-/// What a commit survives.
+/// The durability guarantee of a commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
-    /// It is on disk when `commit` returns: it survives a power cut.
+    /// The data is on disk when `commit` returns, and survives a power failure.
     Sync,
-    /// It survives a killed process. A power cut may take the last seconds, but nothing older.
+    /// The data survives a process crash, but a power failure can lose the last few seconds of
+    /// commits.
     Relaxed,
 }
 
-/// The places between two others, without these.
+/// An exclusive range of hybrid logical clock values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HlcRange {
-    /// Only later places. For a time, that is one less than `MessageId::hlc_at`.
+    /// The exclusive lower bound. To start at a given time, use `MessageId::hlc_at(time) - 1`.
     pub after: u64,
-    /// Only earlier places.
+    /// The exclusive upper bound.
     pub before: u64,
 }
 
 impl HlcRange {
-    /// All places.
+    /// The unbounded range.
     pub const ALL: HlcRange = HlcRange { after: 0, before: u64::MAX };
 }
 
-/// Messages that a transaction will add to a channel. A database with other writers wants to know before.
+/// Declares that a transaction will write to a channel, so that the backend can take its locks and
+/// prefetch idempotency keys up front.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WriteIntent {
-    /// The channel.
     pub channel: String,
-    /// The keys of the messages: a stem, and numbers.
+    /// The idempotency keys of the messages, each as a prefix and a range of numeric suffixes.
     pub keys: Vec<(String, std::ops::Range<u64>)>,
 }
 
-/// The writing side of a database. A server has one.
+/// The write side of a database. Each server has exactly one.
 pub trait Database: Send {
-    /// The number of this server, for the ids of its messages. It was chosen at random when the server first came.
+    /// Returns this server's number in message ids, which was chosen at random when it first opened
+    /// the database.
     fn server(&self) -> u16;
-    /// The largest place ever written. New ones must be larger, even if the clock went back.
+    /// Returns the greatest HLC value ever written. New values must be greater, even if the system
+    /// clock went backward.
     fn last_hlc(&self) -> u64;
-    /// Returns the `origin` of the messages that all servers number together, those of durable channels.
+    /// Returns the `origin` of durable messages, whose sequence numbers are shared by all servers.
     fn origin(&self) -> &str;
-    /// Opens a reader. It works beside this writer, on any thread.
+    /// Opens a reader, which can run on any thread concurrently with this writer.
     fn reader(&self) -> Result<Box<dyn Reader>, Error>;
-    /// Opens a connection that observes what others write.
+    /// Opens a connection that monitors replication and messages published through SQL.
     fn watch(&self) -> Result<Box<dyn Watch>, Error>;
-    /// Begins a transaction. Nothing of it is there until it is committed.
+    /// Begins a transaction.
     fn begin<'a>(
         &'a mut self,
         durability: Durability,
         intents: &[WriteIntent],
     ) -> Result<Box<dyn Transaction + 'a>, Error>;
-    /// Writes everything to disk that was committed [`Durability::Relaxed`].
+    /// Flushes all [`Durability::Relaxed`] commits to disk.
     fn sync(&mut self) -> Result<(), Error>;
-    /// Deletes expired messages and those of deleted channels: about `most` in one transaction, and fewer if they are large.
-    /// Returns whether there is more to do: call it again then.
+    /// Deletes expired messages and the messages of deleted channels: about `limit` in one
+    /// transaction, or fewer if they are large. Returns `true` if work remains, in which case it
+    /// should be called again.
     ///
-    /// With a `budget`, it also scans all channels, and this and the following calls delete the oldest messages of those that
-    /// are too large: of durable ones beyond their byte limit, and of the largest others until all these together are within the
-    /// budget.
+    /// A `budget` also starts a sweep over all channels. This call and the following ones then
+    /// delete the oldest messages of durable channels that exceed their byte limit, and of the
+    /// largest non-durable channels until their total fits the budget.
     fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, limit: usize) -> Result<bool, Error>;
-    /// Returns whether the disk had next to no room for messages at the last transaction, as far as that is known.
+    /// Returns `true` if the disk was almost out of space for messages at the last transaction.
+    /// Returns `false` if the backend cannot detect that.
     fn is_nearly_full(&self) -> bool {
         false
     }
-    /// Copies committed changes from the write-ahead log into the main file, as far as running reads allow.
+    /// Copies committed changes from the write-ahead log into the main file, as far as active
+    /// readers allow.
     fn checkpoint(&mut self) -> Result<(), Error> {
         Ok(())
     }
-    /// The server stops. Call it last.
+    /// Finalizes the database at shutdown. Must be the last call.
     fn finish(&mut self) -> Result<(), Error>;
 }
 
-/// Everything that can be written, in one transaction. It is rolled back if it is dropped, or if any part of it fails.
+/// A write transaction. Rolled back if it is dropped or any operation fails.
 pub trait Transaction: Sql {
-    /// Adds a message to a kept channel and returns its number: the next one after the channel's last and after `floor`, the
-    /// last that the hub knows. `record.seq` is ignored. If the place is there already, because this is a retry, nothing is
-    /// added, and the number is that of the first time.
+    /// Appends a message to a durable channel and returns its sequence number.
+    ///
+    /// `record.seq` is ignored. The assigned number is greater than both the channel's last stored
+    /// sequence number and `floor`, the last sequence number in the hub's memory. If the message is
+    /// already stored because this is a retry, its original sequence number is returned.
     fn append(&mut self, channel: &str, floor: u64, record: &Record<'_>) -> Result<u64, Error>;
-    /// Takes the commit lock of durable messages, and returns the last position. Adding a message with the server number
-    /// `MessageId::DURABLE` advances it.
+    /// Acquires the commit lock for durable messages and returns the last position. Adding a
+    /// message with the server number `MessageId::DURABLE` advances the position.
     fn last_position(&mut self) -> Result<u64, Error>;
-    /// The place of a channel's last message, or 0. A new one must have a later place.
+    /// Returns the HLC value of a channel's last message, or 0. New messages must have a greater
+    /// one.
     fn last_hlc_of(&mut self, channel: &str) -> Result<u64, Error>;
-    /// Makes the common sequence numbers of a channel continue after `seq`, unless they have begun.
+    /// Starts a channel's durable sequence numbers after `seq`, unless any have already been
+    /// assigned.
     fn init_durable_seq(&mut self, channel: &str, seq: u64) -> Result<(), Error>;
-    /// Adds a message to a recent channel. It has its number already. Does nothing if the place is there.
+    /// Stores a message of a non-durable channel under its existing sequence number. Does nothing
+    /// if it is already stored.
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error>;
-    /// Does what [`Transaction::save`] for each of a channel's latest messages, [`Transaction::update_counters`] and
-    /// [`crate::repository::retention::trim`] with `limits` do, if the database has a way to write less for so few. Returns false
-    /// if it has not added them.
+    /// Writes a few messages to the backend's staging table, if it has one.
+    ///
+    /// This is a cheaper equivalent of [`Transaction::save`] for each record, followed by
+    /// [`Transaction::update_counters`] and [`crate::repository::retention::trim`] with `limits`.
+    /// Returns `false` if the messages were not stored.
     fn stage(
         &mut self,
         _channel: &str,
@@ -103,41 +115,48 @@ pub trait Transaction: Sql {
     ) -> Result<bool, Error> {
         Ok(false)
     }
-    /// Records the last number of a recent channel, and how many messages were ever published to it: most may never be
-    /// saved.
+    /// Records a non-durable channel's last sequence number and total message count, which include
+    /// messages that are never saved.
     fn update_counters(&mut self, channel: &str, last_seq: u64, published: u64, now_ms: i64) -> Result<(), Error>;
-    /// Returns the state of a channel, which no other transaction can change before this one ends.
+    /// Returns a channel's state and locks it until this transaction ends.
     fn channel_state(&mut self, name: &str) -> Result<ChannelState, Error>;
-    /// Writes and discards the cached copy of a channel's row. Call it before changing the row with SQL.
+    /// Writes back and discards the cached copy of a channel's row. Must be called before modifying
+    /// the row with SQL.
     fn flush_channel(&mut self, name: &str) -> Result<(), Error>;
-    /// Replaces a channel's row with an empty one that continues its numbers. [`Database::clean`] deletes the old messages.
-    /// This is a part of [`crate::repository::channels::delete`].
+    /// Replaces a channel's row with an empty one that continues its sequence numbers, leaving the
+    /// old messages to [`Database::clean`]. Used by [`crate::repository::channels::delete`].
     fn reset_channel(&mut self, name: &str) -> Result<(), Error>;
-    /// Removes an evicted channel, unless it is permanent or durable, was deleted, or is used by other servers.
-    /// If it may have been removed, returns the place of its last message, and otherwise 0.
+    /// Removes a channel that was evicted from memory, unless it is permanent, durable, marked as
+    /// deleted or used by other servers.
+    ///
+    /// Returns the HLC value of its last message if it may have been removed, and 0 otherwise.
     fn evict_channel(&mut self, name: &str) -> Result<u64, Error>;
-    /// Messages of a channel that were taken under these keys before: those with the stem and one of the numbers.
+    /// Returns the records of earlier publishes to a channel whose idempotency keys have this
+    /// prefix and a suffix in `numbers`.
     fn find_dedup_records(
         &mut self,
         channel: &str,
         prefix: &str,
         numbers: std::ops::Range<u64>,
     ) -> Result<Vec<DedupRecord>, Error>;
-    /// Remembers for some minutes under which keys messages were taken.
+    /// Stores the idempotency keys of published messages. They expire after a few minutes.
     fn save_dedup_record(&mut self, channel: &str, prefix: &str, record: &DedupRecord, now_ms: i64) -> Result<(), Error>;
     /// Returns [`crate::repository::groups::version`], as of the start of the transaction or later.
     fn groups_version(&mut self) -> Result<i64, Error>;
     /// Returns the version of [`crate::repository::sessions::changes`], as of the start of the transaction or later. It is read
     /// together with [`Transaction::groups_version`].
     fn sessions_version(&mut self) -> Result<i64, Error>;
-    /// Adds jobs to each of the consumer groups, except for those whose key the group has. This is part of publishing, so
-    /// a database may buffer them, and report an error later.
+    /// Adds jobs to each consumer group, skipping keys that the group already has. This is on the
+    /// publish path, so a backend may buffer the write and report errors later.
     fn enqueue_for_groups(&mut self, groups: &[QueueId], jobs: &[NewJob<'_>]) -> Result<(), Error> {
         crate::repository::groups::enqueue(self, groups, jobs)
     }
-    /// Removes the first messages that applications have published to these channels: at most `most` of about `bytes`. They
-    /// have no place, time or number yet. The transaction must have begun with the channels.
-    /// The callback gets the channel and the message.
+    /// Dequeues the oldest messages that applications have published to `channels` through SQL, and
+    /// passes each to `visit` with its channel name.
+    ///
+    /// Dequeues at most `max_messages`, totaling about `max_bytes`. The messages have no HLC value,
+    /// timestamp or sequence number yet. The transaction must have declared a [`WriteIntent`] for
+    /// each channel.
     fn take_incoming(
         &mut self,
         _channels: &[&str],
@@ -147,53 +166,57 @@ pub trait Transaction: Sql {
     ) -> Result<(), Error> {
         Ok(())
     }
-    /// Makes generated ids continue after the rows that were inserted with explicit ones.
+    /// Advances id sequences past rows that were inserted with explicit ids.
     fn advance_sequences(&mut self) -> Result<(), Error> {
         Ok(())
     }
-    /// Commits. After any error but [`crate::Kind::InDoubt`], nothing of the transaction is there, and no number is used up.
+    /// Commits the transaction. After any error other than [`crate::ErrorKind::InDoubt`], nothing
+    /// was written and no sequence numbers were consumed.
     fn commit(self: Box<Self>) -> Result<(), Error>;
 }
 
-/// Reads beside the writer, from any thread. Each call sees one moment of the database and ends quickly.
+/// A read-only connection that runs concurrently with the writer. Each call reads a consistent
+/// snapshot.
 pub trait Reader: Sql + Send {
     /// Runs several statements on one consistent snapshot of the database.
     fn snapshot(&mut self, work: &mut dyn FnMut(&mut dyn Sql) -> Result<(), Error>) -> Result<(), Error>;
-    /// Returns a number that changes with each new connection, which may be to a replica that has lost commits.
+    /// Returns a number that changes on every reconnect. After a failover, the new primary may be
+    /// missing recent commits.
     fn generation(&self) -> u64 {
         0
     }
-    /// Omits expired messages from the following pages, even if they are not deleted yet.
+    /// Makes subsequent pages omit expired messages, even if they have not been deleted yet.
     fn set_expiry(&mut self, expiry: Expiry);
-    /// Returns what was last passed to [`Reader::set_expiry`], or [`Expiry::NEVER`].
+    /// Returns the value last passed to [`Reader::set_expiry`], or [`Expiry::NEVER`].
     fn expiry(&self) -> Expiry;
-    /// Calls `each` for every channel, also for the deleted ones.
+    /// Calls `visit` for every channel, including deleted ones.
     fn channels(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error>;
 }
 
-/// What a shared database can promise for a new message.
+/// The replication state of the database, which determines the failures that a commit survives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Replication {
-    /// Nothing: it does not answer, or refuses.
+    /// The database is unreachable or rejects writes.
     Unavailable,
-    /// Nothing: a commit would wait for a replica that is away.
+    /// The synchronous replica is down, so commits would block.
     ReplicaDown,
-    /// It survives a crash, but not the loss of the SQLite file.
+    /// An SQLite file. Commits survive a crash, but not the loss of the file.
     LocalFile,
-    /// It survives a crash, but not the loss of the database's disk.
+    /// PostgreSQL without a replica. Commits survive a crash, but not the loss of the disk.
     Standalone,
-    /// It survives the loss of one of two machines, except in its first moments.
+    /// Asynchronous replication. A failover can lose the most recent commits.
     Async,
-    /// It survives the loss of one of two machines.
+    /// Synchronous replication. Commits survive the loss of either machine.
     Sync,
 }
 
-/// Looks at what others do in a shared database.
+/// Monitors a database's replication state and the messages that applications publish through SQL.
 pub trait Watch: Send {
-    /// Returns when an application may have published something, and after this time in any case.
+    /// Blocks until an application may have published a message, or `timeout` elapses.
     fn wait(&mut self, timeout: Duration) -> Result<(), Error>;
-    /// The channels of the first messages that applications have published, if this server is to take them.
+    /// Returns the channels of the oldest `limit` messages published through SQL, if this server
+    /// should process them.
     fn incoming(&mut self, limit: usize) -> Result<Vec<String>, Error>;
-    /// What a commit survives right now.
+    /// Returns the current replication state.
     fn replication(&mut self) -> Result<Replication, Error>;
 }

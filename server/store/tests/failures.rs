@@ -1,4 +1,4 @@
-//! What survives a killed process, a full disk and a damaged file.
+//! SQLite's behavior after a killed process, with a failing or full disk, and with a corrupt file.
 
 #![allow(clippy::unwrap_used)]
 
@@ -17,7 +17,7 @@ fn open(dir: &Path) -> Sqlite {
     Sqlite::open(dir).unwrap()
 }
 
-/// Appends one message to `ops` and returns its place and number.
+/// Appends one message to `ops` and returns its HLC value and sequence number.
 fn append(database: &mut Sqlite, durability: Durability, text: &str) -> Result<(u64, u64), Error> {
     let hlc = database.last_hlc().max((NOW_MS as u64) << 13) + 1;
     let mut transaction = database.begin(durability, &[])?;
@@ -28,7 +28,7 @@ fn append(database: &mut Sqlite, durability: Durability, text: &str) -> Result<(
     Ok((hlc, seq))
 }
 
-/// The places and numbers of all messages in `ops`.
+/// Returns the HLC value and sequence number of every message in `ops`.
 fn stored_messages(database: &Sqlite) -> Vec<(u64, u64)> {
     let page =
         history::newest(&mut *database.reader().unwrap(), "ops", HlcRange::ALL, usize::MAX, usize::MAX).unwrap();
@@ -37,7 +37,7 @@ fn stored_messages(database: &Sqlite) -> Vec<(u64, u64)> {
 
 const CHILD_DIR_ENV: &str = "HUBBUB_STORE_CHILD";
 
-/// Not a test: the process that the next one kills. Prints what is committed.
+/// The child process of [`commits_survive_killed_process`]. Appends forever and prints each commit.
 #[test]
 fn child_that_appends() {
     let Some(dir) = std::env::var_os(CHILD_DIR_ENV) else { return };
@@ -65,7 +65,8 @@ fn commits_survive_killed_process() {
             .spawn()
             .unwrap();
         let mut out = BufReader::new(child.stdout.take().unwrap());
-        // Where in a commit the signal arrives is up to the two processes.
+        // Vary the number of commits. The point within a commit at which the signal arrives depends
+        // on scheduling.
         let mut remaining = round * 37 % 100;
         let mut output = String::new();
         while remaining > 0 && out.read_line(&mut output).unwrap() > 0 {
@@ -91,7 +92,7 @@ fn commits_survive_killed_process() {
     assert!(committed.len() > 100, "the children only committed {}", committed.len());
 }
 
-/// Not a test: the process whose disk fails in the next one.
+/// The child process of [`writes_resume_after_disk_failure`], run with injected `fsync` errors.
 #[test]
 fn child_with_a_failing_disk() {
     let Some(dir) = std::env::var_os(CHILD_DIR_ENV) else { return };
@@ -159,7 +160,7 @@ fn writes_resume_after_full_disk_is_freed() {
     assert_eq!(stored_messages(&open(dir)), committed);
 }
 
-/// A closed database with some messages, and its path.
+/// Creates and closes a database with some messages, and returns the file's path.
 fn create_database(dir: &Path, messages: usize, bytes: usize) -> PathBuf {
     let mut database = open(dir);
     for _ in 0..messages {
@@ -168,7 +169,7 @@ fn create_database(dir: &Path, messages: usize, bytes: usize) -> PathBuf {
     dir.join("hubbub.db")
 }
 
-/// Checks that opening fails repeatedly, and leaves the file in place.
+/// Asserts that opening fails repeatedly and leaves the file's length unchanged.
 fn assert_rejected_as_corrupt(dir: &Path, length: u64) {
     for _ in 0..2 {
         assert_eq!(Sqlite::open(dir).unwrap_err().kind, ErrorKind::Corrupt);

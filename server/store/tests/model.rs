@@ -1,4 +1,5 @@
-//! Random operations against a plain model, with reopening in between: the database says what the model says.
+//! Model-based test: applies random operations, including reopening, to the database and to an
+//! in-memory model, and compares the results.
 
 #![allow(clippy::unwrap_used)]
 
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 const CHANNELS: [&str; 4] = ["ops", "builds.512", "alerts.disk", "größe"];
 const NOW_MS: i64 = 1_797_532_800_000;
 
-/// One step. Channels are given by their index.
+/// A random operation. Channels are indexes into [`CHANNELS`].
 #[derive(Debug, Clone)]
 enum Step {
     Append { channel: usize, count: usize, floor: u64 },
@@ -109,10 +110,10 @@ struct Model {
 }
 
 impl Model {
-    /// Does a step to the open transaction and to the model.
+    /// Applies a step to both the open transaction and the model.
     fn apply(&mut self, step: &Step, transaction: &mut dyn Transaction, hlc: &mut u64) {
         let mut next_hlc = || {
-            // Between two and three messages in a millisecond.
+            // Yields two to three messages per millisecond.
             *hlc += 3_001;
             *hlc
         };
@@ -187,7 +188,7 @@ impl Model {
         }
     }
 
-    /// What [`Database::clean`] leaves.
+    /// Models [`Database::clean`].
     fn clean(&mut self, now_ms: i64) {
         for state in self.channels.values_mut() {
             let Some(RetentionLimits { max_age_ms, max_bytes }) = state.retention else { continue };
@@ -224,7 +225,7 @@ impl Model {
         assert_eq!(channels, self.channels);
         assert_eq!(database.last_hlc(), self.last_hlc);
 
-        // All channels but one, in small pages.
+        // Read all channels but one, in small pages.
         let mut expected: Vec<(&str, Message)> = Vec::new();
         for (channel, state) in self.channels.iter().filter(|(channel, _)| **channel != 1) {
             expected.extend(state.messages.iter().map(|message| (CHANNELS[*channel], message.clone())));
@@ -246,7 +247,7 @@ impl Model {
     }
 }
 
-/// The messages of a page; all other fields must be as they were written.
+/// Returns the messages of a page, asserting that every field matches what was written.
 fn messages(page: &hubbub_store::Page) -> Vec<Message> {
     page.iter()
         .map(|(_, record)| {
@@ -265,7 +266,7 @@ fn clean(database: &mut Sqlite, now_ms: i64, limit: usize) {
 }
 
 fn run(steps: Vec<Step>) {
-    // In memory if possible: what a disk adds is tested elsewhere, and takes a minute.
+    // Prefer a RAM disk: a real disk takes a minute, and durability is tested elsewhere.
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
     let mut database = Sqlite::open(dir.path()).unwrap();
     let mut reader = database.reader().unwrap();

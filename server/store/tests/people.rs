@@ -1,4 +1,4 @@
-//! What operators do with the file while a server uses it: read it with `sqlite3`, check it and copy it.
+//! Operator access to a database that is in use: `sqlite3` queries, integrity checks and backups.
 
 #![allow(clippy::unwrap_used)]
 
@@ -11,7 +11,7 @@ use std::process::Command;
 
 const NOW_MS: i64 = 1_797_532_800_000;
 
-/// A database with two channels.
+/// Creates a database with three messages in two channels.
 fn create_database(dir: &Path) -> Sqlite {
     let mut database = Sqlite::open(dir).unwrap();
     let mut transaction = database.begin(Durability::Sync, &[]).unwrap();

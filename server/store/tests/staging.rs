@@ -1,4 +1,4 @@
-//! Staged messages behave like stored ones, and write far less.
+//! Tests that staged messages behave like merged ones and reduce write amplification.
 
 #![allow(clippy::unwrap_used)]
 
@@ -12,7 +12,7 @@ const NOW_MS: i64 = 1_797_532_800_000;
 const TEXT: &str =
     "0123456789012345678901234567890123456789012345678901234567890123456789012345678901234567890123456789";
 
-/// Returns the `n`th message of all, which has a sequence number in its channel.
+/// Returns the `n`th message across all channels, with sequence number `seq`.
 fn record(n: u64, seq: u64) -> Record<'static> {
     let at_ms = NOW_MS + 100 * n as i64;
     let (hlc, payload) = (MessageId::hlc_at(at_ms), Payload::Text(TEXT));
@@ -116,7 +116,8 @@ fn staged_messages_are_trimmed() {
     }
 }
 
-/// Ten messages a second over 200 channels that are at their limit, committed every two seconds, through one merge.
+/// Writes ten messages per second across 200 channels that are at their limit, committing every two
+/// seconds, for one full merge cycle.
 #[test]
 #[cfg(target_os = "linux")]
 fn low_rate_writes_under_two_kilobytes_per_message() {
@@ -130,7 +131,7 @@ fn low_rate_writes_under_two_kilobytes_per_message() {
     let mut database = Sqlite::open(dir.path()).unwrap();
     let message = |n: u64| (format!("z.{}", n * 37 % 200), record(n, n / 200 + 1));
     commit(&mut database, |transaction| {
-        // In the order in which earlier merges have left them.
+        // Insert in the order that earlier merges would have produced.
         let mut messages: Vec<_> = (0..200 * HISTORY_LIMIT).map(message).collect();
         messages.sort_by_key(|(channel, record)| ((record.seq - 1) / 120, channel.clone()));
         messages.iter().for_each(|(channel, record)| transaction.save(channel, record).unwrap());

@@ -1,10 +1,10 @@
-//! What becomes of which name, and that the canonical form of any text is its own canonical form.
+//! Example-based and idempotence tests of name normalization.
 
 use super::*;
 use hubbub_shared::limits::Limits;
 use proptest::prelude::*;
 
-#[rustfmt::skip] // a list, not a column
+#[rustfmt::skip] // avoid one entry per line
 const PEOPLE: &[(&str, &str)] = &[
     ("  John \t  Smith ", "John Smith"), ("Ｊｏｈｎ　Ｓｍｉｔｈ", "John Smith"),
     ("Zoe\u{308} Kravitz", "Zoë Kravitz"), ("Jo\u{200b}hn Sm\u{ad}ith", "John Smith"),
@@ -53,7 +53,7 @@ const PEOPLE: &[(&str, &str)] = &[
     ("nguyen co", "Nguyen Co"), ("Ma, Jack", "Jack Ma"),
 ];
 
-#[rustfmt::skip] // a list, not a column
+#[rustfmt::skip] // avoid one entry per line
 const ORGANIZATIONS: &[(&str, &str)] = &[
     ("Acme, Inc.", "Acme Inc."), ("ACME INC", "Acme Inc."), ("Acme Corporation", "Acme Corp."),
     ("Ford Motor Company", "Ford Motor Co."), ("Coca-Cola Company, The", "The Coca-Cola Co."),
@@ -146,7 +146,7 @@ fn invalid_requests_are_rejected() {
     }
     assert!(call(Payload::Text(&"ä".repeat(MAX_NAME_CHARS))).is_ok());
     assert_eq!(call(Payload::Text(&"ä".repeat(MAX_NAME_CHARS + 1))), Err(Code::TooLarge));
-    // One character that stands for eighteen.
+    // NFKC expands this character to eighteen characters.
     assert_eq!(call(Payload::Text(&"\u{fdfa}".repeat(900))), Err(Code::TooLarge));
 }
 
@@ -158,8 +158,8 @@ fn assert_idempotent(name: &str, kind: Option<Kind>) -> Result<(), TestCaseError
     Ok(())
 }
 
-/// Bits that the rules look for.
-#[rustfmt::skip] // a list, not a column
+/// Fragments that trigger the normalization rules.
+#[rustfmt::skip] // avoid one entry per line
 const FRAGMENTS: &[&str] = &[
     "Dr.", "dr", "Mr.", "M.", "Sr.", "jr", "III", "Ph.D.", "ma", "MD", "h.c.", "med.", "von", "DE", "d'",
     "O'", "Mc", "y", "'t", "&", "C&A", "(UK)", "AB", "SA", "the", "L.L.BEAN", "University", "and", "Co.",
@@ -181,7 +181,7 @@ fn arbitrary_name() -> impl Strategy<Value = String> {
     prop_oneof![
         4 => any::<String>(),
         8 => fragments.prop_map(|fragments| fragments.into_iter().flat_map(|(fragment, separator)| [fragment, separator.to_owned()]).collect()),
-        // The longest names.
+        // Names of the maximum length.
         1 => (prop::sample::select(FRAGMENTS), prop::sample::select(&["", " ", ", "][..]))
             .prop_map(|(fragment, separator)| format!("{fragment}{separator}").chars().cycle().take(MAX_NAME_CHARS).collect()),
     ]

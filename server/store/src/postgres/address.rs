@@ -1,4 +1,5 @@
-//! Where a PostgreSQL server is: `postgres://USER@HOST:PORT/DATABASE`, with what else `psql` understands.
+//! PostgreSQL connection URLs: `postgres://USER@HOST:PORT/DATABASE`, with the same parameters as
+//! `psql`.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -8,31 +9,32 @@ use tokio_postgres::Config;
 
 const DEFAULT_PORT: u16 = 5432;
 
-/// One database, and the servers that may have it.
+/// A parsed connection URL, which names one database on one or more hosts.
 #[derive(Debug, Clone)]
 pub struct PostgresUrl {
-    /// What the library needs.
+    /// The connection parameters for `tokio_postgres`.
     pub config: Config,
-    /// How much of a server's certificate is checked, if it has one.
+    /// How the server's TLS certificate is verified.
     pub verification: TlsVerification,
     redacted: String,
 }
 
-/// Which certificates are accepted, as for `psql`.
+/// How a server's certificate is verified, following the `sslmode` values of `psql`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TlsVerification {
-    /// All: `sslmode` is `prefer` or `require`.
+    /// Accept any certificate (`sslmode=prefer` or `require`).
     Disabled,
-    /// Those for the host's name, from an authority in this file, or one that the system knows: `verify-full`.
+    /// Verify the host name and the chain (`verify-full`), against the root certificates in this
+    /// file or else those of the system.
     Full(Option<PathBuf>),
 }
 
-/// A server.
+/// The address of a PostgreSQL server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Host {
-    /// A name or an IP address, and a port.
+    /// A host name or IP address, and a port.
     Tcp(String, u16),
-    /// The folder of a Unix socket, and the port in its name.
+    /// The directory of a Unix socket, and the port number in the socket's name.
     Unix(PathBuf, u16),
 }
 
@@ -46,12 +48,12 @@ impl fmt::Display for Host {
 }
 
 impl PostgresUrl {
-    /// Whether a text is such an address.
+    /// Returns `true` if `text` starts with a PostgreSQL URL scheme.
     pub fn has_scheme(text: &str) -> bool {
         text.starts_with("postgres://") || text.starts_with("postgresql://")
     }
 
-    /// The servers, in the order in which they are tried.
+    /// Returns the hosts in the order in which they are tried.
     pub fn hosts(&self) -> Vec<Host> {
         let ports = self.config.get_ports();
         let port = |n: usize| ports.get(n).or(ports.first()).copied().unwrap_or(DEFAULT_PORT);
@@ -74,7 +76,7 @@ impl FromStr for PostgresUrl {
         if !PostgresUrl::has_scheme(text) {
             return Err("it must be like postgres://USER@HOST/DATABASE".to_owned());
         }
-        // Otherwise a part of the password would be shown as the host.
+        // Otherwise, part of the password would be displayed as the host.
         if text.matches('@').count() > 1 || text.split_once('@').is_some_and(|(login, _)| login.contains('?'))
         {
             return Err("write @ as %40 and ? as %3F in names and passwords".to_owned());
@@ -118,7 +120,7 @@ impl FromStr for PostgresUrl {
     }
 }
 
-/// The same without the password.
+/// Replaces the password in a URL with `***`.
 fn redact_password(text: &str) -> String {
     let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
     let rest = match rest.split_once('@').and_then(|(login, location)| Some((login.split_once(':')?.0, location))) {
@@ -131,7 +133,7 @@ fn redact_password(text: &str) -> String {
     format!("{scheme}://{base}?{}", pairs.collect::<Vec<_>>().join("&"))
 }
 
-/// Without the password.
+/// Formats the URL with its password redacted.
 impl fmt::Display for PostgresUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.redacted)

@@ -1,12 +1,12 @@
-//! Rows that a transaction collects, as one array for each column, and the statements that take them. So thousands of rows are
-//! one statement.
+//! Columnar row buffers. Each column is sent as one array parameter, so that thousands of rows need
+//! a single statement.
 //!
 //! `(SELECT $1)` hides the length of an array from the planner. Otherwise a plan for one row looks cheaper than the cached
 //! generic plan, and PostgreSQL plans the statement again for each commit, which takes longer than running it.
 
 use super::connection::Values;
 
-/// Defines the arrays of a statement, in the order of its parameters.
+/// Defines a buffer with one array per column, in the order of the statement's parameters.
 macro_rules! columns {
     ($(#[$attr:meta])* $name:ident { $($column:ident: $kind:ty),* } $statement:expr) => {
         $(#[$attr])*
@@ -22,7 +22,8 @@ macro_rules! columns {
                 $(self.$column.push($column);)*
             }
 
-            /// The statement with all rows so far, if there are any.
+            /// Drains the buffer into a statement and its parameters. Returns `None` if it is
+            /// empty.
             pub fn take(&mut self) -> Option<(&'static str, Values)> {
                 let $name { $($column),* } = std::mem::take(self);
                 ($(!$column.is_empty())&&*).then(|| ($statement, vec![$(Box::new($column) as _),*]))
@@ -53,11 +54,13 @@ macro_rules! add_messages {
     };
 }
 
-/// The statement of [`MessageRows`] for rows that cannot exist yet. Without speculative insertion, it is cheaper.
+/// A variant of the [`MessageRows`] statement for rows that are known to be new. It is cheaper
+/// because it avoids speculative insertion.
 pub const INSERT_NEW_MESSAGES: &str = add_messages!("");
 
 columns! {
-    /// New messages. One that is there already was saved before its answer was lost, and is not counted again.
+    /// Messages to insert. Duplicates, which come from retrying an unconfirmed commit, are skipped
+    /// and not counted again.
     MessageRows {
         channel: i64, hlc: i64, server: i32, seq: i64, origin: i32, at_ms: i64, bytes: i32, is_json: bool, sender: String,
         headers: Option<String>, reply: Option<String>, payload: String, payload_bytes: Option<Vec<u8>>
@@ -66,14 +69,14 @@ columns! {
 }
 
 columns! {
-    /// The keys under which messages were taken.
+    /// Idempotency keys to insert.
     DedupRows { channel: i64, prefix: String, number: i64, count: i64, seq: i64, hlc: i64, server: i32, at_ms: i64 }
     "INSERT INTO hubbub.once SELECT * FROM unnest((SELECT $1::bigint[]), $2::text[], $3::bigint[], $4::bigint[], $5::bigint[],
         $6::bigint[], $7::integer[], $8::bigint[]) ON CONFLICT DO NOTHING"
 }
 
 columns! {
-    /// What one server has counted in channels.
+    /// Per-server channel counters to upsert.
     CounterRows { channel: i64, server: i32, last_seq: i64, published: i64 }
     "INSERT INTO hubbub.counted AS old SELECT channel, server, max(last_seq), max(published)
     FROM unnest($1::bigint[], $2::integer[], $3::bigint[], $4::bigint[]) AS new (channel, server, last_seq, published)
@@ -82,7 +85,8 @@ columns! {
 }
 
 columns! {
-    /// Keys that may have been taken. The rows of a stem do not overlap, so only one can begin before the first number.
+    /// Ranges of idempotency keys to look up. Stored ranges with the same prefix do not overlap, so
+    /// at most one match starts before `first`.
     DedupLookups { channel: String, prefix: String, first: i64, last: i64 }
     "SELECT DISTINCT wanted.channel, wanted.stem, once.number, count, seq, place, server
     FROM unnest($1::text[], $2::text[], $3::bigint[], $4::bigint[]) AS wanted (channel, stem, first, last)

@@ -1,7 +1,7 @@
-//! A connection to the PostgreSQL server that accepts writes. It blocks: the caller's thread sends, waits and reads.
+//! A blocking connection to the PostgreSQL primary, driven by the calling thread.
 //!
-//! Every wait has an end, so a server that hangs is like one that is gone. A connection that has failed once is not used
-//! again.
+//! Every operation has a timeout, so an unresponsive server is treated like an unreachable one. A
+//! connection that is lost or times out is never reused.
 
 use super::address::{PostgresUrl, Host};
 use super::socket::Socket;
@@ -21,47 +21,51 @@ use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{AsyncMessage, Client, Error as PgError, Row, SimpleQueryMessage, Statement};
 
-/// How long one server may take to accept a connection. A guess: some round trips on a bad line.
+/// The connect timeout per host. Allows for several round trips on a slow network.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a statement may take. A guess: a replica that is a little behind, or a large page from a slow disk.
+/// The timeout per statement. Allows for a lagging replica, or a large page from a slow disk.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What holds for each connection, whatever the operator has set for applications.
-/// - A hub that hangs or whose machine is gone lets go of its channels before the others stop waiting for them.
-/// - No statement is cancelled, and the warning is heard if somebody cancels a commit.
-/// - Plans last long. One that was made for an empty table must be good for a full one.
+/// Session settings that override the operator's defaults:
+///
+/// - A hung or unreachable server releases its channel locks before its peers time out waiting for
+///   them.
+/// - Statements are never canceled by a timeout, and the warning about a canceled commit is
+///   delivered.
+/// - Index scans are preferred, because a cached plan made for an empty table must also suit a full
+///   one.
 const SETTINGS: &str = "SET idle_in_transaction_session_timeout = '5s'; SET lock_timeout = '8s';
     SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; SET tcp_keepalives_count = 3; SET tcp_user_timeout = 11000;
     SET statement_timeout = 0; SET client_min_messages = warning; SET default_transaction_isolation = 'read committed';
     SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off; SET search_path = hubbub";
 
-/// Polls what moves the bytes. `None` when the connection has ended.
+/// Polls the connection's I/O. Yields `None` once the connection is closed.
 type Driver = Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<Result<AsyncMessage, PgError>>> + Send>;
-/// The values of a statement.
+/// The owned parameters of a statement.
 pub type Values = Vec<Box<dyn ToSql + Sync + Send>>;
 
-/// An open connection.
 pub struct Connection {
     socket: Socket,
     client: Client,
     driver: Driver,
     statements: HashMap<&'static str, Statement>,
-    /// The first warning since the last look.
+    /// The first warning received since the last call to [`Connection::take_warning`].
     warning: Option<String>,
-    /// Whether somebody has said that there is something new.
+    /// Whether a `NOTIFY` has been received and not yet consumed.
     is_notified: bool,
     is_closed: bool,
 }
 
 impl Connection {
-    /// Connects to the first of the servers that accepts writes.
+    /// Connects to the first host that accepts writes, and applies [`SETTINGS`].
     pub fn open(url: &PostgresUrl) -> Result<Connection, Error> {
         let mut connection = Connection::connect(url)?;
         connection.execute_batch(SETTINGS)?;
         Ok(connection)
     }
 
-    /// Refuses a pooler that hands out a connection for each transaction. It passes no notifications on.
+    /// Fails if the URL points to a pooler in transaction mode, which does not forward
+    /// notifications.
     pub fn check_direct(url: &PostgresUrl) -> Result<(), Error> {
         let mut listener = Connection::connect(url)?;
         listener.execute_batch("LISTEN hubbub_probe")?;
@@ -74,7 +78,7 @@ impl Connection {
         is_notified.then_some(()).ok_or_else(|| Error::new(ErrorKind::Other, message))
     }
 
-    /// Connects, and leaves nothing in the session.
+    /// Like [`Connection::open`], but leaves the session settings unchanged.
     fn connect(url: &PostgresUrl) -> Result<Connection, Error> {
         let (mut errors, mut kind) = (Vec::new(), ErrorKind::Unavailable);
         for host in url.hosts() {
@@ -134,7 +138,8 @@ impl Connection {
         }
     }
 
-    /// Whether it may be used. Notices if the server has closed it while nobody used it.
+    /// Returns `true` if the connection is usable. Detects whether the server closed it while it
+    /// was idle.
     pub fn is_open(&mut self) -> bool {
         let Connection { socket, driver, warning, is_notified, is_closed, .. } = self;
         let closed = poll_fn(|context| {
@@ -147,7 +152,7 @@ impl Connection {
         !*is_closed
     }
 
-    /// Waits for the end of some work with the connection, which moves the bytes meanwhile.
+    /// Drives the connection until the future returned by `work` completes or `timeout` elapses.
     fn run<'c, T, W: Future<Output = Result<T, PgError>>>(
         &'c mut self,
         timeout: Duration,
@@ -161,7 +166,8 @@ impl Connection {
         let result = socket.block_on(
             timeout,
             poll_fn(|context| {
-                // The answer first: it may have come before the end of the connection.
+                // Poll the response first, because it may have arrived before the connection
+                // closed.
                 loop {
                     if let Poll::Ready(result) = work.as_mut().poll(context) {
                         return Poll::Ready(Some(result));
@@ -188,7 +194,7 @@ impl Connection {
         Err(error)
     }
 
-    /// Prepares a statement, unless it is.
+    /// Returns a prepared statement, from the cache if possible.
     fn prepare(&mut self, sql: &'static str) -> Result<Statement, Error> {
         if let Some(statement) = self.statements.get(sql) {
             return Ok(statement.clone());
@@ -198,31 +204,31 @@ impl Connection {
         Ok(statement)
     }
 
-    /// The rows of a statement.
+    /// Runs a statement and returns its rows.
     pub fn fetch_all(&mut self, sql: &'static str, values: &[&(dyn ToSql + Sync)]) -> Result<Vec<Row>, Error> {
         let statement = self.prepare(sql)?;
         self.run(STATEMENT_TIMEOUT, |client| async move { client.query(&statement, values).await })
     }
 
-    /// The only row of a statement.
+    /// Runs a statement that must return a row.
     pub fn fetch_one(&mut self, sql: &'static str, values: &[&(dyn ToSql + Sync)]) -> Result<Row, Error> {
         let mut rows = self.fetch_all(sql, values)?;
         rows.pop().ok_or_else(|| Error::new(ErrorKind::Other, "PostgreSQL has found no row"))
     }
 
-    /// Runs a statement, and returns how many rows it has changed.
+    /// Runs a statement and returns the number of affected rows.
     pub fn execute(&mut self, sql: &'static str, values: &[&(dyn ToSql + Sync)]) -> Result<u64, Error> {
         let statement = self.prepare(sql)?;
         self.run(STATEMENT_TIMEOUT, |client| async move { client.execute(&statement, values).await })
     }
 
-    /// Runs statements without values.
+    /// Runs one or more statements without parameters.
     pub fn execute_batch(&mut self, sql: &str) -> Result<(), Error> {
         self.run(STATEMENT_TIMEOUT, |client| client.batch_execute(sql))
     }
 
-    /// Sends several statements at once, in order, and returns the rows of each. If one fails, the error is that of the
-    /// first.
+    /// Pipelines several statements in one round trip and returns the rows of each, or the first
+    /// error.
     pub fn pipeline(&mut self, statements: &[(&'static str, Values)]) -> Result<Vec<Vec<Row>>, Error> {
         let mut prepared = Vec::with_capacity(statements.len());
         for (sql, values) in statements {
@@ -230,7 +236,7 @@ impl Connection {
             prepared.push((self.prepare(sql)?, values));
         }
         self.run(STATEMENT_TIMEOUT, |client| {
-            // In order: each is sent when it is first polled.
+            // Each request is sent when it is first polled, and `FuturesOrdered` polls in order.
             let mut requests = FuturesOrdered::new();
             for (statement, values) in &prepared {
                 requests.push_back(client.query(statement, values));
@@ -240,7 +246,7 @@ impl Connection {
                 while let Some(rows) = requests.next().await {
                     match rows {
                         Ok(rows) => results.push(rows),
-                        // Those that follow fail because of it.
+                        // Later statements fail as a consequence of the first error.
                         Err(error) => drop(first_error.get_or_insert(error)),
                     }
                 }
@@ -249,12 +255,12 @@ impl Connection {
         })
     }
 
-    /// The warning that came with the last answers, if there was one.
+    /// Returns and clears the first warning received since the last call.
     pub fn take_warning(&mut self) -> Option<String> {
         self.warning.take()
     }
 
-    /// Waits until somebody says that there is something new, or the time is over. Returns whether somebody has.
+    /// Waits for a `NOTIFY`. Returns `false` if `timeout` elapses first.
     pub fn wait_for_notification(&mut self, timeout: Duration) -> Result<bool, Error> {
         if std::mem::take(&mut self.is_notified) {
             return Ok(true);
@@ -313,7 +319,7 @@ fn handle_async_message(message: AsyncMessage, warning: &mut Option<String>, is_
     }
 }
 
-/// What went wrong, without "db error".
+/// Returns an error's message without the "db error" prefix.
 fn error_message(error: &PgError) -> String {
     match error.as_db_error() {
         Some(db_error) => db_error.message().to_owned(),
@@ -325,13 +331,13 @@ fn has_source<E: std::error::Error + 'static>(error: &PgError) -> bool {
     std::error::Error::source(error).is_some_and(|source| source.is::<E>())
 }
 
-/// Turns an error into one for the caller.
+/// Classifies a PostgreSQL error by its SQLSTATE.
 fn convert_error(error: &PgError) -> Error {
     let severity = error.as_db_error().and_then(|db_error| db_error.parsed_severity());
     let is_in_class =
         |code: &SqlState, classes: &[&str]| classes.iter().any(|class| code.code().starts_with(class));
     let (kind, summary) = match error.code() {
-        // A wrong password, or no such database: waiting does not help.
+        // Authentication failures, unknown databases and invalid statements are not transient.
         Some(code) if is_in_class(code, &["28", "3D", "42"]) => (ErrorKind::Other, "PostgreSQL refused"),
         _ if matches!(severity, Some(Severity::Fatal | Severity::Panic)) => {
             (ErrorKind::Unavailable, "PostgreSQL has ended the connection")
@@ -348,7 +354,8 @@ fn convert_error(error: &PgError) -> Error {
         Some(code) if *code == SqlState::READ_ONLY_SQL_TRANSACTION => {
             (ErrorKind::Unavailable, "PostgreSQL accepts no writes any more")
         }
-        // Class 57 is an operator's intervention, such as a shutdown; 08 are connections, 53 resources.
+        // 57P is operator intervention such as a shutdown, 08 a connection exception, and 53
+        // insufficient resources.
         Some(code) if is_in_class(code, &["57P", "08", "53"]) => (ErrorKind::Unavailable, "PostgreSQL is not available"),
         Some(_) => (ErrorKind::Other, "PostgreSQL refused"),
         None if error.is_closed() || has_source::<io::Error>(error) => {

@@ -30,7 +30,8 @@ impl ToSql for Param<'_> {
     to_sql_checked!();
 }
 
-/// PostgreSQL rejects U+0000, which would fail everybody else's writes in the same transaction.
+/// Replaces U+0000 with U+FFFD. PostgreSQL rejects U+0000, which would fail every other write in
+/// the same group commit.
 fn without_nul(text: &str) -> Cow<'_, str> {
     if text.contains('\0') {
         text.replace('\0', "\u{fffd}").into()

@@ -1,10 +1,12 @@
-//! The database that all servers of a cluster share, in PostgreSQL.
+//! The PostgreSQL backend, shared by servers on any number of machines.
 //!
-//! Durable messages have one order. A transaction that adds some holds the row of `durable_position` and those of its channels
-//! until it commits. To avoid deadlocks, it locks the former first, and the channels in the order of their ids.
+//! Durable messages are totally ordered. A transaction that writes durable messages holds locks on
+//! the `durable_position` row and on the rows of its channels until it commits. To avoid deadlocks,
+//! it locks `durable_position` first, and then the channels in id order.
 //!
-//! Advisory locks have the class 7411. A server holds that of its number as long as it is connected. -1 is for changing the
-//! tables, -2 for deleting old messages, and -3 for publishing what comes from applications.
+//! Advisory locks use the class 7411. While a server is connected, it holds the lock whose key is
+//! its server number. Lock -1 guards schema migrations, -2 cleanup, and -3 the processing of
+//! messages published through SQL.
 
 mod address;
 mod columns;
@@ -27,35 +29,37 @@ use std::collections::HashMap;
 use transaction::PostgresTransaction;
 use watch::PostgresWatch;
 
-/// So many times more rows are deleted at a time than in SQLite: PostgreSQL only marks them. A guess.
+/// Scales the cleanup batch size relative to SQLite. Deletes are cheaper in PostgreSQL, which only
+/// marks rows as dead.
 const CLEAN_BATCH_FACTOR: usize = 10;
 
-/// The database as one server writes to it.
+/// A server's write connection to a PostgreSQL database.
 pub struct Postgres {
     url: PostgresUrl,
-    /// `None` after it has failed. The next transaction opens another.
+    /// `None` after a connection failure. The next transaction reconnects.
     session: Option<Session>,
     server: i32,
-    /// The process of PostgreSQL that served the last session.
+    /// The PostgreSQL backend process of the latest session.
     backend_pid: i32,
     last_hlc: u64,
     origin: String,
     cleaner: Cleaner,
 }
 
-/// A connection, and what is known of the database as long as it lasts.
+/// A connection and the caches that are valid for its lifetime.
 struct Session {
     connection: Connection,
-    /// The numbers of origins.
+    /// Origin ids by name.
     origins: HashMap<Box<str>, i32>,
 }
 
 impl Postgres {
-    /// Opens the database for the server of this name, and creates its tables.
+    /// Opens the database for the server called `name`, creating or migrating the schema as needed.
     pub fn open(url: PostgresUrl, name: &str) -> Result<Postgres, Error> {
         Connection::check_direct(&url)?;
         let mut connection = Connection::open(&url)?;
-        // A server may start while the replica is away. Its first durable commit takes this along.
+        // A server must be able to start while the replica is down. Its first durable commit also
+        // replicates these writes.
         connection.execute_batch("SET synchronous_commit = local")?;
         schema::upgrade(&mut connection)?;
         let insert = "INSERT INTO hubbub.server (number, name)
@@ -66,7 +70,8 @@ impl Postgres {
             ON CONFLICT (name) DO NOTHING";
         connection.execute(insert, &[&name])?;
         wait_for_previous_session(&mut connection, name)?;
-        // A server that is merely reconnecting registers again.
+        // Remove stopped servers from the registry. A server that is only reconnecting registers
+        // again.
         let delete_stopped = "DELETE FROM peer WHERE name NOT IN (SELECT name FROM server JOIN pg_locks
             ON locktype = 'advisory' AND classid = 7411 AND objid = number::oid
             AND database = (SELECT oid FROM pg_database WHERE datname = current_database()))";
@@ -85,7 +90,8 @@ impl Postgres {
         Ok(Postgres { url, session, server, backend_pid, last_hlc, origin, cleaner: Cleaner::default() })
     }
 
-    /// Like [`Postgres::open`], but fails with [`ErrorKind::Corrupt`] instead of creating the tables.
+    /// Like [`Postgres::open`], but fails with [`ErrorKind::Corrupt`] instead of creating the
+    /// schema.
     pub fn open_existing(url: PostgresUrl, name: &str) -> Result<Postgres, Error> {
         Connection::check_direct(&url)?;
         if !schema::exists(&mut Connection::open(&url)?)? {
@@ -94,7 +100,7 @@ impl Postgres {
         Postgres::open(url, name)
     }
 
-    /// The connection, or a new one.
+    /// Returns the current session, reconnecting if necessary.
     fn session(&mut self) -> Result<&mut Session, Error> {
         self.session.take_if(|session| !session.connection.is_open());
         let session = match self.session.take() {
@@ -104,8 +110,11 @@ impl Postgres {
         Ok(self.session.insert(session))
     }
 
-    /// Connects when the last session is over, so that its last transaction is either committed or not. If that waits for
-    /// the replica, it is left to wait: otherwise subscribers would get what only one machine has.
+    /// Reconnects after ensuring that the previous session has ended, so that the outcome of its
+    /// last transaction is final.
+    ///
+    /// A session whose commit is waiting for the replica is not terminated, because subscribers
+    /// would then receive unreplicated messages.
     fn reconnect(&mut self) -> Result<Connection, Error> {
         let mut connection = Connection::open(&self.url)?;
         let terminate = "SELECT pg_terminate_backend(pid, 2000) FROM pg_locks JOIN pg_stat_activity USING (pid)
@@ -118,7 +127,8 @@ impl Postgres {
     }
 }
 
-/// Waits, up to `lock_timeout`, until no session has the number of this server. A session outlives its process for a moment.
+/// Waits, for at most `lock_timeout`, until no session holds this server's advisory lock. A session
+/// can briefly outlive its client process.
 fn wait_for_previous_session(connection: &mut Connection, name: &str) -> Result<(), Error> {
     let server: i32 = connection.fetch_one("SELECT number FROM hubbub.server WHERE name = $1", &[&name])?.get(0);
     connection.execute_batch(&format!(
@@ -126,8 +136,8 @@ fn wait_for_previous_session(connection: &mut Connection, name: &str) -> Result<
     ))
 }
 
-/// Shows others that a server lives, as long as the connection does. Returns the connection's process, unless another
-/// one has the server's number.
+/// Acquires the advisory lock that marks a server as running for the lifetime of the connection.
+/// Returns the backend pid, or `None` if another session holds the lock.
 fn try_lock_server(connection: &mut Connection, server: i32) -> Result<Option<i32>, Error> {
     let rows = connection.fetch_all("SELECT pg_backend_pid() WHERE pg_try_advisory_lock(7411, $1)", &[&server])?;
     Ok(rows.first().map(|row| row.get(0)))
@@ -164,19 +174,19 @@ impl Database for Postgres {
     }
 
     fn sync(&mut self) -> Result<(), Error> {
-        // The server does that by itself within a second.
+        // PostgreSQL flushes asynchronous commits automatically within a second.
         Ok(())
     }
 
     fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, limit: usize) -> Result<bool, Error> {
-        // After an error, the plan is dropped.
+        // Take the cleaner so that an error discards its plan.
         let (server, mut cleaner) = (self.server, std::mem::take(&mut self.cleaner));
         cleaner.sweep = budget.or(cleaner.sweep);
         let connection = &mut self.session()?.connection;
         let mut clean = || {
             connection.execute_batch("BEGIN; SET LOCAL synchronous_commit = off")?;
             connection.execute("UPDATE hubbub.server SET seen = now() WHERE number = $1", &[&server])?;
-            // It never waits for another server's cleaning.
+            // Skip this round if another server is already cleaning.
             let is_locked: bool = connection.fetch_one("SELECT pg_try_advisory_xact_lock(7411, -2)", &[])?.get(0);
             Ok(is_locked && cleaner.clean(connection, expiry, limit.saturating_mul(CLEAN_BATCH_FACTOR))?)
         };

@@ -1,14 +1,14 @@
-//! Reads from PostgreSQL, over a connection of its own that is opened when it is needed.
+//! The PostgreSQL reader, which connects lazily.
 
 use super::address::PostgresUrl;
 use super::connection::Connection;
 use crate::{ChannelRow, Error, Expiry, RetentionLimits, ErrorKind, Reader, Row, Sql, ToParam};
 use std::time::{Duration, Instant};
 
-/// After a failure to connect, reads fail at once for so long: each of those that wait would take seconds. A guess.
+/// How long reads fail fast after a failed connect. Otherwise, each queued read would block for
+/// seconds.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
-/// A reader.
 pub struct PostgresReader {
     url: PostgresUrl,
     connection: Option<Connection>,

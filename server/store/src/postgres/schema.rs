@@ -1,19 +1,19 @@
-//! The tables in PostgreSQL, in a schema of their own, and how those of older versions become new ones.
+//! PostgreSQL schema creation and migration. All tables are in the `hubbub` schema.
 
 use super::connection::Connection;
 use crate::{migrations, respell, Error, ErrorKind};
 
-/// The migrations that precede [`migrations::SHARED`].
+/// The PostgreSQL-specific migrations, which run before [`migrations::SHARED`].
 const POSTGRES_MIGRATIONS: &[&str] = &[
     include_str!("../../migrations/postgres/v1.sql"),
     include_str!("../../migrations/postgres/v2.sql"),
     include_str!("../../migrations/postgres/v3.sql"),
 ];
 
-/// Servers that start together do this one after the other.
+/// Serializes the migrations of servers that start concurrently.
 const LOCK: &str = "SELECT pg_advisory_xact_lock(7411, -1)";
 
-/// Creates the tables, or brings them to the last version.
+/// Creates the schema or migrates it to the latest version.
 pub fn upgrade(connection: &mut Connection) -> Result<(), Error> {
     connection.execute_batch("BEGIN")?;
     // After an error, the caller drops the connection.
@@ -21,7 +21,7 @@ pub fn upgrade(connection: &mut Connection) -> Result<(), Error> {
     connection.execute_batch("COMMIT")
 }
 
-/// Returns whether the database has the tables of any version.
+/// Returns `true` if any version of the schema exists.
 pub fn exists(connection: &mut Connection) -> Result<bool, Error> {
     let select = "SELECT count(*) > 0 FROM pg_tables WHERE schemaname = 'hubbub' AND tablename = 'hub'";
     Ok(connection.fetch_one(select, &[])?.get(0))

@@ -1,7 +1,7 @@
-//! A socket for futures that run on a thread of their own, which waits for it with `poll(2)`.
+//! A socket for futures that run on a dedicated thread, which blocks in `poll(2)`.
 //!
-//! The runtime's reactor belongs to the thread that serves clients. Waiting through it would wake that thread for every
-//! response of the database, and for every timeout that is set.
+//! The runtime's reactor belongs to the thread that serves clients. Using it would wake that thread
+//! for every database response and every new timeout.
 
 use super::address::Host;
 use rustix::event::{self, PollFd, PollFlags, Timespec};
@@ -30,7 +30,7 @@ struct State {
     /// Whether a read or a write has returned `WouldBlock` since the last wait.
     wants_read: AtomicBool,
     wants_write: AtomicBool,
-    /// Whether a part of the future has woken another.
+    /// Whether the future has woken itself and must be polled again before waiting.
     is_woken: AtomicBool,
 }
 
@@ -41,12 +41,12 @@ impl Wake for State {
 }
 
 impl Socket {
-    /// Connects to the first address of `host` that accepts. The addresses share `timeout`.
+    /// Connects to the first reachable address of `host`. `timeout` is divided among the addresses.
     pub fn connect(host: &Host, timeout: Duration) -> io::Result<Socket> {
         let socket = match host {
             Host::Unix(dir, port) => {
                 let socket = socket2::Socket::new(Domain::UNIX, Type::STREAM, None)?;
-                // A full backlog then fails instead of blocking.
+                // Connect in non-blocking mode, so that a full backlog fails instead of blocking.
                 socket.set_nonblocking(true)?;
                 socket.connect(&SockAddr::unix(dir.join(format!(".s.PGSQL.{port}")))?)?;
                 socket
@@ -57,8 +57,8 @@ impl Socket {
         Ok(Socket(Arc::new(State { socket, wants_read, wants_write, is_woken })))
     }
 
-    /// Runs a future that waits for nothing but this socket. Returns `None` if it is not ready after `timeout`; the socket is
-    /// checked at least once.
+    /// Runs a future that waits only on this socket. Returns `None` if it is not ready after
+    /// `timeout`. The socket is polled at least once.
     pub fn block_on<T>(&self, timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
         let (deadline, waker) = (Instant::now() + timeout, Waker::from(self.0.clone()));
         let mut future = pin!(future);

@@ -1,4 +1,4 @@
-//! TLS to a PostgreSQL server.
+//! A rustls adapter for `tokio_postgres`.
 
 use super::address::{PostgresUrl, Host, TlsVerification};
 use super::socket::Socket;
@@ -16,13 +16,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use tokio_rustls::TlsConnector;
 
-/// Encrypts a connection.
+/// Performs the TLS handshake with one host.
 pub struct Connector {
     tls: TlsConnector,
     name: ServerName<'static>,
 }
 
-/// What encrypts the connection to a host.
+/// Builds the TLS connector for `host` from the URL's verification settings.
 pub fn connector(url: &PostgresUrl, host: &Host) -> Result<Connector, String> {
     let provider = Arc::new(crypto::aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(provider.clone())
@@ -45,13 +45,13 @@ pub fn connector(url: &PostgresUrl, host: &Host) -> Result<Connector, String> {
             builder.with_root_certificates(roots).with_no_client_auth()
         }
     };
-    // Unix sockets have no TLS.
+    // Unix sockets do not use TLS, so the name is a placeholder.
     let name = if let Host::Tcp(name, _) = host { name.clone() } else { "localhost".to_owned() };
     let name = ServerName::try_from(name).map_err(|error| error.to_string())?;
     Ok(Connector { tls: TlsConnector::from(Arc::new(config)), name })
 }
 
-/// Accepts every certificate, as `psql` does unless it is told to verify.
+/// A verifier that accepts any certificate, as `psql` does by default.
 #[derive(Debug)]
 struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
@@ -92,7 +92,7 @@ impl ServerCertVerifier for AcceptAnyCertificate {
     }
 }
 
-/// An encrypted stream.
+/// A TLS stream to a PostgreSQL server.
 pub struct TlsSocket(tokio_rustls::client::TlsStream<Socket>);
 
 impl TlsConnect<Socket> for Connector {

@@ -1,5 +1,8 @@
-//! One transaction in PostgreSQL. Beginning it locks the channels and reads what is needed of them. Until the commit, everything
-//! is in memory here; then it is sent at once. So a transaction takes two round trips, however much it has.
+//! PostgreSQL write transactions.
+//!
+//! Beginning a transaction locks its channels and prefetches their state. Writes are then buffered
+//! in memory and pipelined with the commit, so a transaction takes two round trips regardless of
+//! its size.
 
 use super::columns::{CounterRows, DedupRows, MessageRows, DedupLookups, INSERT_NEW_MESSAGES};
 use super::connection::{Connection, Values};
@@ -15,26 +18,26 @@ use std::ops::Range;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::Row;
 
-/// A transaction. It is rolled back if it is dropped.
+/// A PostgreSQL write transaction. Rolled back if it is dropped.
 pub struct PostgresTransaction<'a> {
     connection: &'a mut Connection,
     server: i32,
-    /// The numbers of origins in the database.
+    /// Origin ids by name.
     origins: &'a mut HashMap<Box<str>, i32>,
     channels: HashMap<Box<str>, LockedChannel>,
     dedup_records: HashMap<(Box<str>, Box<str>), Vec<DedupRecord>>,
     rows: BufferedRows,
-    /// What is sent after that, in order.
+    /// Statements to send after the buffered rows, in order.
     deferred: Vec<(&'static str, Values)>,
     /// Read together with the locks, so that a publish needs no further round trip.
     groups_version: i64,
     sessions_version: i64,
-    /// The last position of a durable message, once its row is locked, and whether the commit has to store it.
+    /// The last durable position and whether it has changed, or `None` until its row is locked.
     position: Option<(u64, bool)>,
     is_committed: bool,
 }
 
-/// A locked row, as it will be.
+/// A locked channel row, including this transaction's buffered changes.
 #[derive(Debug, Clone, Default)]
 struct LockedChannel {
     id: i64,
@@ -46,19 +49,23 @@ struct LockedChannel {
     deleted_version: i64,
 }
 
-/// Rows that are not sent yet.
+/// Rows that have not been sent yet.
 #[derive(Default)]
 struct BufferedRows {
     messages: MessageRows,
-    /// Whether one of the messages may be stored already.
+    /// Whether any of the messages may already be stored.
     may_conflict: bool,
     keys: DedupRows,
     counts: CounterRows,
 }
 
-/// A lock is written to the log. So even a commit of nothing but repeated messages waits until the replica has all before it.
+/// Locks channel rows in id order.
 ///
-/// The subquery keeps the plan cached, as in [`super::columns`]. `+ 0` keeps it from scanning the primary key for its order.
+/// Row locks are written to the WAL, so even a commit that contains only duplicates waits until the
+/// replica has all earlier commits.
+///
+/// The subquery keeps the plan cached, as in [`super::columns`]. `+ 0` stops the planner from
+/// scanning the primary key to get the order.
 const LOCK_CHANNELS: &str =
     "SELECT name, id, last_seq, last_place, messages, bytes, kept, deleted_version FROM hubbub.channel
     WHERE name = ANY((SELECT $1::text[])::text[]) ORDER BY id + 0 FOR UPDATE";
@@ -68,7 +75,8 @@ const SELECT_VERSIONS: &str =
 const CREATE_CHANNELS: &str = "INSERT INTO hubbub.channel (name, created_ms)
     SELECT name, extract(epoch FROM now()) * 1000 FROM unnest($1::text[]) AS name ON CONFLICT (name) DO NOTHING";
 const ASYNC_COMMIT: &str = "SET LOCAL synchronous_commit = off";
-/// Locks the position if `$1`, and makes the commit synchronous if `$2`. A stronger setting of the operator's stays.
+/// Locks the position if `$1`, and makes the commit synchronous if `$2`. Preserves the stronger
+/// `remote_apply` if the operator has set it.
 const SET_UP: &str =
     "SELECT (SELECT position FROM hubbub.durable_position WHERE (SELECT $1::boolean) FOR UPDATE),
     set_config('synchronous_commit', CASE WHEN NOT $2 THEN 'off'
@@ -96,7 +104,8 @@ impl<'a> PostgresTransaction<'a> {
         };
         let mut missing = this.lock(durability, intents)?;
         while !missing.is_empty() {
-            // In a transaction of its own, or the new rows would be locked out of order.
+            // Create the rows in a separate transaction; otherwise, they would be locked out of
+            // order.
             let without_params = |sql| (sql, Values::new());
             let create = (CREATE_CHANNELS, vec![Box::new(missing) as _]);
             this.connection.pipeline(&[
@@ -108,12 +117,13 @@ impl<'a> PostgresTransaction<'a> {
             ])?;
             missing = this.lock(durability, intents)?;
         }
-        // Only the warnings of the commit count.
+        // Discard earlier warnings, so that any warning after the commit belongs to it.
         this.connection.take_warning();
         Ok(this)
     }
 
-    /// Begins, locks the channels, and reads which keys were taken. Returns the channels that have no row.
+    /// Begins the transaction, locks the channels and prefetches their idempotency keys. Returns
+    /// the channels that have no row yet.
     fn lock(&mut self, durability: Durability, intents: &[WriteIntent]) -> Result<Vec<String>, Error> {
         let names: BTreeSet<&String> = intents.iter().map(|intent| &intent.channel).collect();
         let mut names: Vec<String> = names.into_iter().cloned().collect();
@@ -173,7 +183,7 @@ impl<'a> PostgresTransaction<'a> {
         }
     }
 
-    /// A channel's row. It is locked now if that was not said at the beginning.
+    /// Returns a channel's row, creating and locking it now if it was not declared at the start.
     fn channel(&mut self, name: &str) -> Result<&mut LockedChannel, Error> {
         if !self.channels.contains_key(name) {
             let names = || -> Values { vec![Box::new(vec![name.to_owned()])] };
@@ -191,7 +201,7 @@ impl<'a> PostgresTransaction<'a> {
             SELECT id FROM new UNION ALL SELECT id FROM hubbub.origin WHERE name = $1 LIMIT 1";
         let mut rows = self.connection.fetch_all(insert, &[&name])?;
         if rows.is_empty() {
-            // Somebody else has added it since this statement began.
+            // Another transaction inserted it after this statement's snapshot was taken.
             rows = self.connection.fetch_all("SELECT id FROM hubbub.origin WHERE name = $1", &[&name])?;
         }
         let id = rows.first().map(|row| row.get(0));
@@ -200,7 +210,7 @@ impl<'a> PostgresTransaction<'a> {
         Ok(id)
     }
 
-    /// Does something now, after all that was collected.
+    /// Sends the buffered statements followed by `sql`, and returns the rows of `sql`.
     fn flush_and_query(&mut self, sql: &'static str, values: Values) -> Result<Vec<Row>, Error> {
         let mut statements = self.take_buffered();
         statements.push((sql, values));
@@ -241,7 +251,8 @@ impl Sql for PostgresTransaction<'_> {
 }
 
 impl Transaction for PostgresTransaction<'_> {
-    /// The number is the next one of all servers. `floor` is beyond it if a failover has lost messages that were delivered.
+    /// `floor` exceeds the stored sequence number if a failover lost messages that had already been
+    /// delivered.
     fn append(&mut self, channel: &str, floor: u64, record: &Record<'_>) -> Result<u64, Error> {
         let locked = self.channel(channel)?;
         locked.last_seq = locked.last_seq.max(floor as i64) + 1;
@@ -371,7 +382,6 @@ impl Transaction for PostgresTransaction<'_> {
         self.execute(insert, &[&name, &id]).map(drop)
     }
 
-    /// Unless others use it.
     fn evict_channel(&mut self, name: &str) -> Result<u64, Error> {
         let update = "WITH own AS (DELETE FROM hubbub.counted WHERE channel = $1 AND server = $2)
             UPDATE hubbub.channel SET name = NULL WHERE id = $1 AND NOT stays AND NOT kept AND last_seq = 0
@@ -447,7 +457,7 @@ impl Transaction for PostgresTransaction<'_> {
             result => drop(result?),
         }
         self.is_committed = true;
-        // It is in the database, but maybe on one machine only.
+        // After a warning, the commit succeeded but may not have been replicated.
         self.connection.take_warning().map_or(Ok(()), |warning| in_doubt(&warning))
     }
 }
@@ -461,7 +471,8 @@ impl Drop for PostgresTransaction<'_> {
     }
 }
 
-/// Like [`to_columns`]. PostgreSQL's text cannot hold U+0000, so such text is stored as a JSON string.
+/// Like [`to_columns`], but returns owned values. PostgreSQL cannot store U+0000 in `TEXT`, so such
+/// text is stored as a JSON string.
 fn to_owned_columns(payload: Payload<'_>) -> (bool, String, Option<Vec<u8>>) {
     match to_columns(payload) {
         (false, text, None) if text.contains('\0') => (true, serde_json::Value::from(text).to_string(), None),

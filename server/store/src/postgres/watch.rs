@@ -1,16 +1,18 @@
-//! Looks at what others do in PostgreSQL, over a connection of its own: applications and replicas. It never
-//! writes, so it answers while commits wait.
+//! Monitors PostgreSQL for replication state and for messages published through SQL.
+//!
+//! Uses a dedicated connection that never writes, so it stays responsive while commits are blocked.
 
 use super::address::PostgresUrl;
 use super::connection::Connection;
 use crate::{Error, Replication, Watch};
 use std::time::Duration;
 
-/// The connection that listens.
+/// The [`Watch`] implementation for PostgreSQL.
 pub struct PostgresWatch {
     url: PostgresUrl,
     connection: Option<Connection>,
-    /// Whether this server publishes for applications. Any could, but all would queue for the same rows.
+    /// Whether this server processes the messages published through SQL. Any server could, but they
+    /// would all contend for the same rows.
     is_leader: bool,
 }
 
@@ -43,7 +45,7 @@ impl Watch for PostgresWatch {
         if !self.is_leader {
             self.is_leader = self.connection()?.fetch_one("SELECT pg_try_advisory_lock(7411, -3)", &[])?.get(0);
         }
-        // The one in charge may hang.
+        // Other servers pick up messages that are older than two seconds, in case the leader hangs.
         let select = "SELECT DISTINCT channel FROM (SELECT channel, at FROM hubbub.incoming ORDER BY id LIMIT $1) AS first
             WHERE $2 OR at < now() - interval '2 seconds'";
         let is_leader = self.is_leader;
@@ -52,7 +54,8 @@ impl Watch for PostgresWatch {
     }
 
     fn replication(&mut self) -> Result<Replication, Error> {
-        // Without the role pg_monitor, the states are null. A commit waits for the right replica all the same.
+        // Without the `pg_monitor` role, the state columns are null. Commits still wait for the
+        // right replica.
         let select = "SELECT current_setting('synchronous_standby_names') <> '',
                 count(*) FILTER (WHERE coalesce(sync_state, 'sync') IN ('sync', 'quorum')) > 0, count(*) > 0
             FROM pg_stat_replication WHERE coalesce(state = 'streaming', application_name <> 'pg_basebackup')

@@ -1,52 +1,53 @@
-//! Attachments, stored in chunks so that no transaction is long.
+//! Attachments, stored in chunks to keep transactions short.
 //!
-//! An attachment is [`create`]d, written one chunk per transaction, and visible once it is [`complete`]. An upload counts towards
-//! quotas from then on. Deleting an attachment hides it and releases its quota at once; [`purge`] removes its chunks later.
+//! An upload starts with [`create`], writes one chunk per transaction, and becomes visible and
+//! counts toward quotas after [`complete`]. Deleting an attachment hides it and releases its quota
+//! immediately; [`purge`] removes the chunks later.
 
 use crate::{Error, Param, Row, Sql};
 use std::collections::BTreeMap;
 
 /// The maximum size of a chunk in bytes.
 pub const CHUNK_BYTES: usize = 256 << 10;
-/// The owner in `attachment_usage` whose row counts all attachments. Locking it serializes all changes of usage.
+/// The `attachment_usage` owner whose row holds the total. Locking that row serializes all usage
+/// changes.
 const TOTAL: &str = "*";
 
 /// An attachment to create.
 #[derive(Debug, Clone, Copy)]
 pub struct NewAttachment<'a> {
-    /// The last segment of its URL.
+    /// The last segment of the attachment's URL.
     pub name: &'a str,
-    /// The name that it was uploaded with.
+    /// The original file name.
     pub filename: Option<&'a str>,
-    /// The channel whose deletion deletes it.
+    /// The associated channel. Deleting it also deletes the attachment.
     pub channel: Option<&'a str>,
-    /// The tenant that it is charged to.
+    /// The tenant that the attachment is charged to.
     pub owner: &'a str,
-    /// When it was uploaded, in milliseconds since the Unix epoch.
+    /// The upload time, in milliseconds since the Unix epoch.
     pub created_ms: i64,
-    /// Its size in bytes.
+    /// The size in bytes.
     pub size: usize,
-    /// The bytes that it counts towards quotas.
+    /// The bytes counted toward quotas.
     pub charged: usize,
 }
 
 /// A complete attachment.
 #[derive(Debug, Clone)]
 pub struct StoredAttachment {
-    /// The id of its row.
     pub id: i64,
-    /// Its size in bytes.
+    /// The size in bytes.
     pub size: usize,
-    /// The name that it was uploaded with.
+    /// The original file name.
     pub filename: Option<String>,
 }
 
 /// A candidate for eviction.
 #[derive(Debug, Clone, Copy)]
 pub struct Candidate {
-    /// Its creation time and id, which candidates are sorted by.
+    /// The sort key: creation time and id.
     pub cursor: (i64, i64),
-    /// The bytes that it counts towards quotas.
+    /// The bytes counted toward quotas.
     pub charged: usize,
 }
 
@@ -85,22 +86,24 @@ pub fn create(sql: &mut dyn Sql, new: NewAttachment<'_>) -> Result<i64, Error> {
     sql.query_one(insert, &[&name, &channel, &owner, &created_ms, &size, &charged, &filename])?.get(0)
 }
 
-/// Writes at most [`CHUNK_BYTES`] bytes at an offset, which is a multiple of that. Returns false if the attachment was deleted.
+/// Writes up to [`CHUNK_BYTES`] at `offset`, which must be a multiple of the chunk size. Returns
+/// `false` if the attachment was deleted.
 pub fn write_chunk(sql: &mut dyn Sql, id: i64, offset: usize, data: &[u8]) -> Result<bool, Error> {
     let insert = "INSERT INTO attachment_chunk (attachment, start, data)
         SELECT id, $2, $3 FROM attachment WHERE id = $1 AND state = 0";
     Ok(sql.execute(insert, &[&id, &offset, &data])? > 0)
 }
 
-/// Restarts the time after which an incomplete attachment is an orphan.
+/// Resets the timeout after which an incomplete upload is considered abandoned.
 pub fn touch(sql: &mut dyn Sql, id: i64) -> Result<(), Error> {
     sql.execute("UPDATE attachment SET created_ms = now_ms() WHERE id = $1 AND state = 0", &[&id]).map(drop)
 }
 
-/// Makes an attachment visible that was created without a charge, and charges its owner without checking quotas.
+/// Makes an attachment visible and charges its owner, without checking quotas. It must have been
+/// created with no charge.
 ///
-/// Returns its new creation time, or `None` if it was deleted or lacks a chunk. A crash of the database can lose the latest
-/// chunks, which are committed without an fsync.
+/// Returns the new creation time, or `None` if the attachment was deleted or is missing a chunk.
+/// Chunks are committed without an fsync, so a database crash can lose the latest ones.
 pub fn complete(sql: &mut dyn Sql, id: i64, size: usize, charged: usize) -> Result<Option<i64>, Error> {
     let update = "UPDATE attachment SET state = 1, size = $2, charged = $3, created_ms = now_ms()
         WHERE id = $1 AND state = 0 AND (SELECT count(*) FROM attachment_chunk WHERE attachment = $1) = $4
@@ -127,7 +130,8 @@ pub fn read_chunk(sql: &mut dyn Sql, id: i64, offset: usize) -> Result<Option<Ve
     sql.query_opt(select, &[&id, &offset])?.map(|row| row.get(0)).transpose()
 }
 
-/// Returns the next few charged attachments of `owner` after a [`Candidate::cursor`], oldest first.
+/// Returns the next page of `owner`'s charged attachments after a [`Candidate::cursor`], oldest
+/// first.
 pub fn oldest_of(sql: &mut dyn Sql, owner: &str, after: (i64, i64)) -> Result<Vec<Candidate>, Error> {
     let select = "SELECT created_ms, id, charged FROM attachment
         WHERE owner = $1 AND state < 2 AND charged > 0 AND (created_ms, id) > ($2, $3)
@@ -142,7 +146,8 @@ pub fn oldest_of_others(sql: &mut dyn Sql, owner: &str, after: (i64, i64)) -> Re
     sql.query(select, &[&owner, &after.0, &after.1])?.iter().map(decode_candidate).collect()
 }
 
-/// Returns the ids of some attachments that are older than `max_age_ms`, or incomplete and untouched for `max_upload_ms`.
+/// Returns the ids of up to 500 attachments that are older than `max_age_ms`, or are incomplete and
+/// have been idle for `max_upload_ms`.
 pub fn expired(sql: &mut dyn Sql, max_age_ms: i64, max_upload_ms: i64) -> Result<Vec<i64>, Error> {
     let select = "SELECT id FROM attachment WHERE state = 0 AND created_ms <= now_ms() - $2
         UNION ALL SELECT id FROM attachment WHERE state = 1 AND created_ms <= now_ms() - $1 LIMIT 500";
@@ -207,12 +212,14 @@ pub fn purge(sql: &mut dyn Sql) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// Returns whether a file of an earlier version was imported. Its attachment may have been deleted since.
+/// Returns `true` if this file from an earlier version has been imported, even if its attachment
+/// has since been deleted.
 pub fn is_imported(sql: &mut dyn Sql, name: &str) -> Result<bool, Error> {
     Ok(sql.query_opt("SELECT name FROM imported_file WHERE name = $1", &[&name])?.is_some())
 }
 
-/// Like [`complete`] for a file of an earlier version. Backdates it, and records that it was imported.
+/// Like [`complete`], for a file from an earlier version. Backdates the attachment and records the
+/// import.
 pub fn complete_import(sql: &mut dyn Sql, id: i64, created_ms: i64) -> Result<bool, Error> {
     let record = "INSERT INTO imported_file (name) SELECT name FROM attachment WHERE id = $1 AND state = 0
         ON CONFLICT DO NOTHING";

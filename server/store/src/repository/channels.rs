@@ -1,53 +1,50 @@
-//! Channel metadata: topic, retention, owner, and whether the channel is permanent.
+//! Channel metadata: topic, retention, owner and permanence.
 //!
-//! Every change stamps the channel's row with the next version of a change feed. A deleted channel leaves an empty row,
-//! so the feed needs no log of deletions. Begin a transaction with the channels that it changes, which locks their rows.
+//! Every change tags the channel's row with the next version of a change feed. A deleted channel
+//! leaves an empty row as a tombstone, so the feed needs no deletion log. A transaction must
+//! declare a [`crate::WriteIntent`] for each channel that it changes, which locks the row.
 
 use super::{attachment, feed, queue, retained, session_queue, FeedCursor};
 use crate::{Error, RetentionLimits, Param, Reader, Row, Sql, ToParam, Transaction};
 
 const FEED: &str = "channels";
-/// Rows that [`for_each`] and [`with_messages`] read at a time. A guess: a topic has at most a kilobyte.
+/// Rows per page in [`for_each`] and [`with_messages`]. A topic is at most a kilobyte.
 const PAGE_ROWS: usize = 1_000;
-/// The largest limit of a retention. A time in milliseconds must fit into a message's place.
+/// The largest retention limit. An age in milliseconds must fit in an HLC value.
 const MAX_LIMIT: u64 = i64::MAX as u64 >> 14;
 
-/// The settings of a channel. The default is that of a channel that nobody has created.
+/// The settings of a channel. The default applies to channels that were never explicitly created.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Metadata {
     /// Whether the channel exists until it is deleted.
     pub is_permanent: bool,
-    /// The topic, if there is one.
     pub topic: Option<Topic>,
-    /// The retention of a durable channel.
+    /// The retention limits, if the channel is durable.
     pub retention: Option<RetentionLimits>,
-    /// Who may delete the channel besides admins.
+    /// The owner, who can delete the channel without being an admin.
     pub owner: Option<String>,
-    /// The tenant whose quota it is charged to.
+    /// The tenant whose quota the channel counts toward.
     pub tenant: Option<String>,
 }
 
 /// The description of a channel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topic {
-    /// The text, which is not empty.
+    /// Never empty.
     pub text: String,
-    /// The name of the client that set it.
+    /// The name of the client that set the topic.
     pub by: String,
-    /// When it was set, in milliseconds since the Unix epoch.
+    /// The time the topic was set, in milliseconds since the Unix epoch.
     pub at_ms: i64,
 }
 
-/// The row of a channel.
+/// A channel's stored settings and state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StoredChannel {
-    /// The channel's name.
     pub name: String,
-    /// Its settings.
     pub metadata: Metadata,
-    /// Whether the database has messages of it.
     pub has_messages: bool,
-    /// The version of its last deletion, or 0.
+    /// The feed version of the last deletion, or 0.
     pub deleted_version: i64,
 }
 
@@ -61,15 +58,14 @@ impl StoredChannel {
 /// A channel that has messages in the database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Summary {
-    /// The channel's name.
     pub name: String,
-    /// Its topic; empty if it has none.
+    /// Empty if the channel has no topic.
     pub topic: String,
-    /// Its retention, if it is durable.
+    /// The retention limits, if the channel is durable.
     pub retention: Option<RetentionLimits>,
-    /// The number of its stored messages, without staged ones.
+    /// The number of stored messages, excluding staged ones.
     pub messages: u64,
-    /// When it was created, in milliseconds since the Unix epoch.
+    /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: i64,
 }
 
@@ -88,7 +84,7 @@ pub fn cursor(sql: &mut dyn Reader) -> Result<FeedCursor, Error> {
     feed::cursor(sql, FEED).map(|(cursor, _)| cursor)
 }
 
-/// Returns a channel. One without a row has the default settings.
+/// Returns a channel, with default settings if it has no row.
 pub fn get(sql: &mut dyn Sql, name: &str) -> Result<StoredChannel, Error> {
     match sql.query_opt(select!("name = $1"), &[&name])? {
         Some(row) => decode(&row),
@@ -96,15 +92,15 @@ pub fn get(sql: &mut dyn Sql, name: &str) -> Result<StoredChannel, Error> {
     }
 }
 
-/// Returns the next page of the channels that have messages and begin with `prefix`, in the order of their names' bytes.
-/// It starts after the name `after`, and is empty at the end.
+/// Returns a page of the non-empty channels whose names start with `prefix` and sort after `after`,
+/// in byte order. An empty page marks the end.
 pub fn with_messages(sql: &mut dyn Sql, prefix: &str, after: &str) -> Result<Vec<Summary>, Error> {
     // After a deletion, `created_ms` is the time of that deletion.
     let select = r#"SELECT name, coalesce(topic, ''), kept, keep_ms, keep_bytes, messages,
             CASE WHEN deleted_version > 0 THEN coalesce(oldest_ms, created_ms) ELSE created_ms END
         FROM channel WHERE name COLLATE "C" >= $1 AND name COLLATE "C" < $2 AND name <> $3 AND messages > 0
         ORDER BY name COLLATE "C" LIMIT $4"#;
-    // No name contains that noncharacter.
+    // `char::MAX` is a noncharacter, which no name contains.
     let (start, end) = (prefix.max(after), format!("{prefix}{}", char::MAX));
     let decode = |row: &Row| {
         Ok(Summary {
@@ -120,11 +116,12 @@ pub fn with_messages(sql: &mut dyn Sql, prefix: &str, after: &str) -> Result<Vec
 
 /// Returns the channels that were changed or deleted after a version.
 pub fn changed_after(sql: &mut dyn Sql, version: i64) -> Result<Vec<StoredChannel>, Error> {
-    // `<> 0` selects the partial index. With `> 0`, SQLite would start its scan there.
+    // `<> 0` matches the partial index. With `> 0`, SQLite would scan from 0 instead of from
+    // `version`.
     sql.query(select!("version <> 0 AND version > $1"), &[&version])?.iter().map(decode).collect()
 }
 
-/// Calls `each` for all channels that are permanent or durable, or were deleted.
+/// Calls `visit` for every permanent, durable or deleted channel.
 pub fn for_each(sql: &mut dyn Sql, mut visit: impl FnMut(StoredChannel)) -> Result<(), Error> {
     let mut after = 0_i64;
     loop {
@@ -150,7 +147,7 @@ pub fn usage(sql: &mut dyn Sql, tenant: &str, owner: &str) -> Result<(usize, usi
 
 /// Returns the names of an owner's channels, in alphabetical order.
 pub fn owned_by(sql: &mut dyn Sql, owner: &str) -> Result<Vec<String>, Error> {
-    // A channel with an owner has a tenant, and only that has an index.
+    // Every channel with an owner also has a tenant, and only `tenant` is indexed.
     let select = "SELECT name FROM channel WHERE tenant IS NOT NULL AND owner = $1 AND name IS NOT NULL";
     let mut names: Vec<String> =
         sql.query(select, &[&owner])?.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
@@ -186,7 +183,7 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &Metadata) -> Result
     Ok(())
 }
 
-/// Sets the retention of channels, except for those that were changed after the version `read_at`.
+/// Sets the retention of channels, skipping any that were changed after the version `read_at`.
 pub fn set_retention(
     sql: &mut dyn Transaction,
     channels: &[(&str, RetentionLimits)],
@@ -210,7 +207,7 @@ pub fn set_retention(
 pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
     sql.reset_channel(name)?;
     let version = feed::advance(sql, FEED)?;
-    // The times are for purging the row, and for merging the files of earlier releases.
+    // The timestamps are used to purge the tombstone and to merge databases from earlier releases.
     let update = "UPDATE channel SET version = $2, deleted_version = $2, deleted_ms = $3, cleared_ms = $3 WHERE name = $1";
     sql.execute(update, &[&name, &version.number, &version.now_ms])?;
 
@@ -236,7 +233,7 @@ fn retention_params(RetentionLimits { max_age_ms, max_bytes }: RetentionLimits) 
 }
 
 fn decode(row: &Row) -> Result<StoredChannel, Error> {
-    // Earlier releases stored an empty text for a removed topic.
+    // Earlier releases stored a removed topic as an empty string.
     let topic = match row.get::<Option<String>>(2)?.filter(|text| !text.is_empty()) {
         Some(text) => Some(Topic { text, by: row.get(3)?, at_ms: row.get(4)? }),
         None => None,

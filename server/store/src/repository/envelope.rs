@@ -1,5 +1,7 @@
-//! The stored form of a message in the durable queue: the payload is the job's, and the rest is JSON in its metadata. An
-//! *envelope* adds the fields that one kind of queue needs, such as the sender.
+//! The encoding of messages in the durable queue.
+//!
+//! The message's payload is the job's payload, and its other fields are JSON in the job's metadata.
+//! An *envelope* adds queue-specific fields, such as the sender.
 
 use super::queue::Job;
 use crate::{Error, ErrorKind};
@@ -15,7 +17,7 @@ struct Metadata<'a, T> {
     envelope: T,
     #[serde(default)]
     kind: PayloadKind,
-    /// Stands for `kind` in rows from before migration 013.
+    /// Used instead of `kind` by rows written before migration 013.
     #[serde(default, skip_serializing)]
     is_json: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -31,14 +33,15 @@ impl<T: DeserializeOwned> Metadata<'_, T> {
     }
 }
 
-/// Returns the metadata of a message's job. `envelope` must serialize to a JSON object.
+/// Encodes the job metadata for a message. `envelope` must serialize to a JSON object.
 pub fn encode(envelope: &impl Serialize, item: Item<'_>) -> String {
     let (kind, headers) = (item.payload.kind(), item.headers.map(Into::into));
     let metadata = Metadata { envelope, kind, is_json: false, headers, reply: item.reply };
     serde_json::to_string(&metadata).expect("an envelope serializes to a JSON object")
 }
 
-/// Returns a job's metadata with a changed envelope, or `None` if it is damaged.
+/// Applies `change` to the envelope in a job's metadata. Returns the new metadata, or `None` if it
+/// is corrupt.
 pub fn update<T: Serialize + DeserializeOwned>(
     metadata: &str,
     change: impl FnOnce(&mut T),
@@ -48,7 +51,7 @@ pub fn update<T: Serialize + DeserializeOwned>(
     serde_json::to_string(&metadata).ok()
 }
 
-/// Returns the envelope and the message of a job. Fails with [`ErrorKind::Corrupt`] if it holds anything else.
+/// Decodes a job's envelope and message. Fails with [`ErrorKind::Corrupt`] if the job is malformed.
 pub fn decode<T: DeserializeOwned>(job: &Job) -> Result<(T, Message<'_>), Error> {
     let corrupt =
         |reason: String| Error::new(ErrorKind::Corrupt, format!("job {} is unreadable: {reason}", job.lease.job));

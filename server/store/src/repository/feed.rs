@@ -1,37 +1,41 @@
-//! Change feeds, by which caches follow a table incrementally.
+//! Change feeds, which let caches follow a table incrementally.
 //!
-//! A transaction that changes the table takes the next version under a lock, so versions ascend in commit order. It stamps
-//! its rows with that version, and logs its deletions. A reader that is too far behind gets a snapshot.
+//! A transaction that modifies the table allocates the next version under a lock, so versions
+//! increase in commit order. It tags its rows with that version and logs its deletions. A reader
+//! that is too far behind receives a snapshot.
 
 use super::lock_hub;
 use crate::{Error, Param, Reader, Sql};
 
-/// The number of versions for which a deletion is remembered. A guess at some minutes on a busy hub.
+/// The number of versions for which deletions stay in the log: an estimated few minutes on a busy
+/// hub.
 const DELETION_LOG_VERSIONS: i64 = 10_000;
 
-/// How far a cache has followed a feed. The default is the empty table.
+/// A cache's position in a feed. The default value stands for an empty table.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FeedCursor {
-    /// The [`Reader::generation`] in which the version was read. After a failover, the same version may mean other rows.
+    /// The [`Reader::generation`] in which the version was read. After a failover, the same version
+    /// may refer to different rows.
     generation: u64,
     /// The version of the table.
     pub version: i64,
 }
 
 impl FeedCursor {
-    /// Returns whether the changes after `earlier` lead to this cursor. They do not if the database may have lost commits and
-    /// used their versions again, or was restored from a backup.
+    /// Returns `true` if this cursor can be reached incrementally from `earlier`. That is not the
+    /// case if the database may have lost commits and reused their versions, or was restored from a
+    /// backup.
     pub fn continues(self, earlier: FeedCursor) -> bool {
         self.generation == earlier.generation && self.version >= earlier.version
     }
 }
 
-/// The changes of a table since some version.
+/// The changes to a table since a given version.
 #[derive(Debug)]
 pub struct Changes<T> {
-    /// Where to continue. Some rows may be newer, and are returned again then.
+    /// The cursor for the next read. Rows that are newer than it will be returned again.
     pub cursor: FeedCursor,
-    /// Whether `rows` is the whole table, so that everything else was deleted.
+    /// Whether `rows` is the entire table, which replaces the cache's contents.
     pub is_snapshot: bool,
     /// The keys of deleted rows, unless this is a snapshot. Apply them before `rows`.
     pub deleted: Vec<String>,
@@ -52,13 +56,13 @@ impl<T> Changes<T> {
 pub(super) struct Version {
     feed: &'static str,
     pub number: i64,
-    /// The database clock when it was taken, in milliseconds since the Unix epoch.
+    /// The database time at which the version was allocated, in milliseconds since the Unix epoch.
     pub now_ms: i64,
 }
 
-/// Takes the next version of a feed. Other writers wait until the transaction ends.
+/// Allocates the next version of a feed. Other writers block until the transaction ends.
 pub(super) fn advance(sql: &mut dyn Sql, feed: &'static str) -> Result<Version, Error> {
-    // One lock for all feeds: transactions are committed in groups, and take their locks in any order.
+    // All feeds share one lock, because a group commit could acquire per-feed locks in any order.
     lock_hub(sql)?;
     let upsert = "INSERT INTO mqtt_feed (name, version, horizon) VALUES ($1, 1, 0)
         ON CONFLICT (name) DO UPDATE SET version = mqtt_feed.version + 1 RETURNING version, now_ms()";
@@ -67,7 +71,7 @@ pub(super) fn advance(sql: &mut dyn Sql, feed: &'static str) -> Result<Version, 
 }
 
 impl Version {
-    /// Logs the deletion of keys, each with its time, and forgets old deletions.
+    /// Logs the deleted keys with their deletion times, and prunes old log entries.
     pub(super) fn log_deletions(self, sql: &mut dyn Sql, keys: &[(&str, i64)]) -> Result<(), Error> {
         if keys.is_empty() {
             return Ok(());
@@ -79,7 +83,7 @@ impl Version {
         });
         sql.execute_many(upsert, &rows.collect::<Vec<_>>())?;
 
-        // One version may have many deletions, so their number is bounded too.
+        // A single version can have many deletions, so bound the number of entries too.
         let nth = "SELECT version FROM mqtt_deletion WHERE feed = $1 ORDER BY version DESC LIMIT 1 OFFSET $2";
         let mut horizon = self.number - DELETION_LOG_VERSIONS;
         if keys.len() > 1 {
@@ -123,13 +127,14 @@ pub(super) fn changes<T>(
     Ok(Changes { cursor, is_snapshot: true, deleted: Vec::new(), rows: rows_after(sql, 0)? })
 }
 
-/// Returns the cursor at the end of a feed, and its horizon.
+/// Returns the cursor at the end of a feed and the feed's horizon.
 pub(super) fn cursor(sql: &mut dyn Reader, feed: &str) -> Result<(FeedCursor, i64), Error> {
     let (version, horizon) = head(sql, feed)?;
     Ok((FeedCursor { generation: sql.generation(), version }, horizon))
 }
 
-/// Returns the version and the horizon of a feed.
+/// Returns a feed's latest version and its horizon, the version up to which the deletion log has
+/// been pruned.
 pub(super) fn head(sql: &mut dyn Sql, feed: &str) -> Result<(i64, i64), Error> {
     let row = sql.query_opt("SELECT version, horizon FROM mqtt_feed WHERE name = $1", &[&feed])?;
     row.map_or(Ok((0, 0)), |row| Ok((row.get(0)?, row.get(1)?)))

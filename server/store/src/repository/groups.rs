@@ -1,6 +1,7 @@
-//! Consumer groups with acknowledgement. Each has one [`queue`], whose id is also the id of the group.
+//! Consumer groups. Each group has one [`queue`], whose id is also the group's id.
 //!
-//! Servers cache the groups. Every change replaces [`version`] under [`super::lock_hub`], so one read validates a cache.
+//! Servers cache the groups. Every change updates [`version`] under [`super::lock_hub`], so a
+//! single read validates the cache.
 
 use super::queue::{self, Lease, NewJob, QueueId};
 use crate::{Error, Row, Sql};
@@ -9,33 +10,31 @@ use std::time::Duration;
 /// The name of the queue in which failed jobs wait until they are published as dead letters.
 pub const DEAD_LETTER_QUEUE: &str = "dead-letters";
 
-/// A group.
+/// A stored consumer group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
-    /// Its id.
+    /// The id of the group and its queue.
     pub queue: QueueId,
-    /// Its name.
     pub name: String,
-    /// Its channel or pattern.
+    /// The channel or pattern that the group consumes.
     pub pattern: String,
-    /// The principal that owns it, as JSON.
+    /// The owning principal, as JSON.
     pub owner: Option<String>,
 }
 
 /// A range of history that still has to be copied into a group's queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Backfill {
-    /// Its id.
     pub id: i64,
-    /// The group.
+    /// The group's id.
     pub queue: QueueId,
     /// The group's channel or pattern.
     pub pattern: String,
-    /// Restricts it to the messages that this server accepted.
+    /// If set, only messages accepted by this server are copied.
     pub server: Option<u16>,
-    /// The place after which it continues.
+    /// The HLC value after which copying resumes.
     pub after: u64,
-    /// Its last place.
+    /// The last HLC value to copy.
     pub until: u64,
 }
 
@@ -68,7 +67,7 @@ pub fn all(sql: &mut dyn Sql) -> Result<Vec<Group>, Error> {
     sql.query(select, &[])?.iter().map(decode).collect()
 }
 
-/// Returns the groups of exactly this channel, and all groups with a wildcard.
+/// Returns the groups that might match a channel: exact matches and all wildcard groups.
 pub fn candidates(sql: &mut dyn Sql, channel: &str) -> Result<Vec<Group>, Error> {
     let select = "SELECT queue, name, pattern, owner FROM consumer_group
         WHERE name IS NOT NULL AND (pattern = $1 OR pattern LIKE '%*%' OR pattern LIKE '%>')";
@@ -81,7 +80,7 @@ pub fn find(sql: &mut dyn Sql, name: &str, pattern: &str) -> Result<Option<Group
     sql.query_opt(select, &[&name, &pattern])?.as_ref().map(decode).transpose()
 }
 
-/// Returns the number of all groups, and of those that `owner` owns.
+/// Returns the total number of groups and the number owned by `owner`.
 pub fn count(sql: &mut dyn Sql, owner: Option<&str>) -> Result<(usize, usize), Error> {
     let select =
         "SELECT count(*), count(CASE WHEN owner = $1 THEN 1 END) FROM consumer_group WHERE name IS NOT NULL";
@@ -89,7 +88,8 @@ pub fn count(sql: &mut dyn Sql, owner: Option<&str>) -> Result<(usize, usize), E
     Ok((row.get(0)?, row.get(1)?))
 }
 
-/// Creates a group that does not exist. Dead letters up to `place` are not its own.
+/// Creates a group, which must not exist yet. Dead letters up to `hlc` predate the group and are
+/// excluded from its retries.
 pub fn create(
     sql: &mut dyn Sql,
     name: &str,
@@ -119,7 +119,8 @@ pub fn delete(sql: &mut dyn Sql, group: QueueId) -> Result<(), Error> {
     sql.execute("DELETE FROM group_backfill WHERE queue = $1", &[&group]).map(drop)
 }
 
-/// Deletes at most `limit` jobs of a deleted group, and its queue once that is empty. Returns whether there was one.
+/// Deletes up to `limit` jobs of a deleted group, and its queue once empty. Returns `false` if
+/// there was no group to purge.
 pub fn purge(sql: &mut dyn Sql, limit: usize) -> Result<bool, Error> {
     let select = "SELECT queue FROM consumer_group WHERE name IS NULL LIMIT 1 FOR UPDATE SKIP LOCKED";
     let Some(row) = sql.query_opt(select, &[])? else { return Ok(false) };
@@ -131,12 +132,13 @@ pub fn purge(sql: &mut dyn Sql, limit: usize) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// Records that groups have members now.
+/// Records that the groups currently have members, which postpones their expiry.
 pub fn touch(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<(), Error> {
     sql.execute("UPDATE consumer_group SET used_ms = now_ms() WHERE queue = ANY($1)", &[&groups]).map(drop)
 }
 
-/// Deletes the groups that were not used for `lifetime`, and dead letter quotas of that age. Returns the groups.
+/// Deletes groups that have been unused for `lifetime`, and dead letter quotas of that age. Returns
+/// the deleted groups.
 pub fn expire(sql: &mut dyn Sql, lifetime: Duration) -> Result<Vec<Group>, Error> {
     let lifetime = lifetime.as_millis() as i64;
     super::lock_hub(sql)?;
@@ -151,7 +153,8 @@ pub fn expire(sql: &mut dyn Sql, lifetime: Duration) -> Result<Vec<Group>, Error
     Ok(expired)
 }
 
-/// Returns the number of a group's jobs that wait, and of those that are leased. The cost is linear in their number.
+/// Returns the number of waiting and of leased jobs in a group. The cost is linear in the number of
+/// jobs.
 pub fn count_jobs(sql: &mut dyn Sql, group: QueueId) -> Result<(u64, u64), Error> {
     let select = "SELECT (SELECT count(*) FROM job WHERE queue = $1),
         (SELECT count(*) FROM job WHERE queue = $1 AND due_ms > now_ms() AND is_leased)";
@@ -160,7 +163,7 @@ pub fn count_jobs(sql: &mut dyn Sql, group: QueueId) -> Result<(u64, u64), Error
     Ok((total - leased, leased))
 }
 
-/// The due time and the id of a job, by which a queue is ordered.
+/// A job's sort key within its queue: the due time and the id.
 pub type JobOrder = (i64, i64);
 
 /// Returns the last `limit` jobs of a group before `before`, in descending order, with their sizes in bytes.
@@ -176,7 +179,8 @@ pub fn job_sizes(
     rows.iter().map(|row| Ok(((row.get(0)?, row.get(1)?), row.get(2)?))).collect()
 }
 
-/// Locks the first `limit` jobs of a group up to `until` that no member holds. Returns their leases and attempts.
+/// Locks a group's first `limit` unleased jobs up to `until`. Returns their leases and attempt
+/// counts.
 pub fn lock_waiting(
     sql: &mut dyn Sql,
     group: QueueId,
@@ -190,14 +194,15 @@ pub fn lock_waiting(
     rows.iter().map(|row| Ok((Lease { job: row.get(0)?, fence: row.get(1)? }, row.get(2)?))).collect()
 }
 
-/// Returns those of the groups that have a due job.
+/// Returns the subset of `groups` that have a due job.
 pub fn with_due_jobs(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<Vec<QueueId>, Error> {
     let select = "SELECT id FROM queue
         WHERE id = ANY($1) AND (SELECT min(due_ms) FROM job WHERE job.queue = queue.id) <= now_ms()";
     sql.query(select, &[&groups])?.iter().map(|row| row.get(0)).collect()
 }
 
-/// Adds jobs to each of the groups, except for those whose key the group has. See [`crate::Transaction::enqueue_for_groups`].
+/// Adds jobs to each group, skipping keys that the group already has. See
+/// [`crate::Transaction::enqueue_for_groups`].
 pub(crate) fn enqueue(
     sql: &mut (impl Sql + ?Sized),
     groups: &[QueueId],
@@ -213,7 +218,7 @@ pub(crate) fn enqueue(
     Ok(())
 }
 
-/// Moves the end of all running leases of groups forward by `amount`. They stay valid, and can be renewed.
+/// Shortens all active group leases by `amount`. They remain valid and can be renewed.
 pub fn shorten_leases(sql: &mut dyn Sql, amount: Duration) -> Result<(), Error> {
     let update = "UPDATE job SET due_ms = due_ms - $1
         WHERE queue IN (SELECT queue FROM consumer_group) AND due_ms > now_ms() AND is_leased";
@@ -243,19 +248,20 @@ pub fn charge_dead_letter(sql: &mut dyn Sql, scope: &str, bytes: u64, limit: u64
     Ok(sql.execute(update, &[&scope, &bytes, &limit])? > 0)
 }
 
-/// Returns the place up to which a group's dead letters were retried, or `None` if it was deleted.
+/// Returns the HLC value up to which a group's dead letters have been retried, or `None` if the
+/// group was deleted.
 pub fn retried_hlc(sql: &mut dyn Sql, group: QueueId) -> Result<Option<u64>, Error> {
     let select = "SELECT retried_place FROM consumer_group WHERE queue = $1 AND name IS NOT NULL";
     sql.query_opt(select, &[&group])?.map(|row| row.get(0)).transpose()
 }
 
-/// Advances [`retried_hlc`] if it is still `from`, and returns whether it was.
+/// Sets [`retried_hlc`] to `to` if it still equals `from`. Returns whether it was updated.
 pub fn advance_retried_hlc(sql: &mut dyn Sql, group: QueueId, from: u64, to: u64) -> Result<bool, Error> {
     let update = "UPDATE consumer_group SET retried_place = $3 WHERE queue = $1 AND retried_place = $2";
     Ok(sql.execute(update, &[&group, &from, &to])? > 0)
 }
 
-/// Requests that the messages after the place `after`, up to `until`, are copied into a group's queue.
+/// Schedules the messages with HLC values in `(after, until]` to be copied into a group's queue.
 pub fn add_backfill(
     sql: &mut dyn Sql,
     group: &Group,
@@ -269,7 +275,7 @@ pub fn add_backfill(
     Ok(Backfill { id, queue: group.queue, pattern: group.pattern.clone(), server, after, until })
 }
 
-/// Returns the unfinished backfills whose range ends before `place`.
+/// Returns the unfinished backfills whose range ends before `hlc`.
 pub fn backfills(sql: &mut dyn Sql, hlc: u64) -> Result<Vec<Backfill>, Error> {
     let select = "SELECT id, queue, pattern, server, after_place, until_place
         FROM group_backfill JOIN consumer_group USING (queue) WHERE until_place < $1 ORDER BY id";
@@ -286,7 +292,8 @@ pub fn backfills(sql: &mut dyn Sql, hlc: u64) -> Result<Vec<Backfill>, Error> {
     sql.query(select, &[&hlc])?.iter().map(decode).collect()
 }
 
-/// Advances a backfill to the place `after`, or finishes it with `None`. Returns false if another server has done so.
+/// Advances a backfill to the HLC value `after`, or completes it if that is `None`. Returns `false`
+/// if another server has already advanced it.
 pub fn advance_backfill(sql: &mut dyn Sql, backfill: &Backfill, after: Option<u64>) -> Result<bool, Error> {
     let changed = match after {
         Some(after) => sql.execute(
@@ -302,7 +309,8 @@ pub fn advance_backfill(sql: &mut dyn Sql, backfill: &Backfill, after: Option<u6
 }
 
 fn bump_version(sql: &mut dyn Sql) -> Result<(), Error> {
-    // Not a counter: after a failover that has lost commits, a version must not name other groups than before.
+    // Add the time instead of incrementing, so that versions lost in a failover are not reused for
+    // different groups.
     sql.execute("UPDATE hub SET groups_version = (groups_version + now_ms()) % 2000000000 + 1", &[]).map(drop)
 }
 

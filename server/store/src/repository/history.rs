@@ -1,46 +1,54 @@
-//! Reads the history: forwards, with durable messages by their position merged with the others, and backwards.
+//! History queries. Forward reads merge durable messages, ordered by position, with write-behind
+//! messages; backward reads return the newest messages of one channel.
 //!
-//! A read first finds the places and sizes of its messages, and then fetches those that fit into the page. Each statement
-//! has one usable index, so that a plan that was made for an empty table is good for a full one.
+//! A read first finds the HLC values and sizes of matching messages, and then fetches the messages
+//! that fit in the page. Each statement has only one usable index, so that a plan cached for an
+//! empty table also suits a full one.
 
 use crate::page::{is_live, select_messages};
 use crate::{Error, Expiry, Page, HlcRange, Reader, Record, Sql, ToParam, Transaction};
 use hubbub_shared::message_id::MessageId;
 use std::collections::HashSet;
 
-/// A page scans the messages of all channels up to this many times its number of messages.
+/// A scan across all channels reads at most this many times the page size.
 const SCAN_FACTOR: usize = 4;
-/// The durable messages of up to this many channels are found by the index of each, instead of such a scan.
+/// Queries for up to this many channels use the per-channel index for durable messages, instead of
+/// scanning all channels.
 const MAX_INDEXED_CHANNELS: usize = 8;
-/// Channels in one statement, and messages in a page of [`newest`]. They only bound the memory.
+/// Maximum channels per statement, to bound memory use.
 const MAX_CHANNELS: usize = 10_000;
+/// Maximum messages per page of [`newest`], to bound memory use.
 const MAX_NEWEST: usize = 50_000;
 
-/// Selects messages in ascending order.
+/// The parameters of a forward [`read`].
 pub struct Query<'a> {
-    /// The place after which non-durable messages are read, or `None` to omit them.
+    /// The HLC value after which non-durable messages are read, or `None` to omit them.
     pub after: Option<u64>,
     /// The position after which durable messages are read.
     pub position: u64,
-    /// The channels, if they are known by name. `accept` must agree.
+    /// The exact channel names, if known. Must be consistent with `accept`.
     pub names: Option<&'a [&'a str]>,
-    /// Selects channels by their name.
+    /// Filters channels by name.
     pub accept: &'a dyn Fn(&str) -> bool,
-    /// The limit on messages. Those that share a place stay together, and may exceed it.
+    /// The maximum number of messages. May be exceeded to keep messages with the same HLC value on
+    /// one page.
     pub max_messages: usize,
-    /// The limit on their bytes. The first message may exceed it.
+    /// The maximum total size in bytes. The first message is returned even if it is larger.
     pub max_bytes: usize,
 }
 
-/// Returns the position of the last committed durable message. All that are committed later have greater ones.
+/// Returns the position of the last committed durable message. Later commits have greater
+/// positions.
 pub fn last_position(sql: &mut dyn Sql) -> Result<u64, Error> {
     sql.query_opt("SELECT position FROM durable_position", &[])?.map_or(Ok(0), |row| row.get(0))
 }
 
-/// Adds a message of an earlier time, and returns whether it was new. If another one has its id, it gets the next free place.
+/// Imports a historical message and returns `true` if it was stored. If a different message has the
+/// same id, the next free HLC value is used.
 ///
-/// A channel that has reached its `limits` (messages and bytes) takes nothing older than what it has. `record.server` is
-/// required, and [`Transaction::flush_channel`] must have been called.
+/// A channel that has reached its `limits` (messages and bytes) skips messages older than its
+/// oldest one. `record.server` must be set, and [`Transaction::flush_channel`] must have been
+/// called.
 pub fn import(
     sql: &mut dyn Transaction,
     channel: &str,
@@ -70,7 +78,7 @@ pub fn import(
     sql.save(channel, &record).map(|()| true)
 }
 
-/// Records that messages of a channel up to a place were dropped before they could be saved.
+/// Records that a channel's messages up to `hlc` were dropped before they could be saved.
 pub fn record_eviction(sql: &mut dyn Sql, channel: &str, hlc: u64) -> Result<(), Error> {
     sql.execute(
         "UPDATE channel SET evicted_place = $2 WHERE name = $1 AND evicted_place < $2",
@@ -79,9 +87,11 @@ pub fn record_eviction(sql: &mut dyn Sql, channel: &str, hlc: u64) -> Result<(),
     .map(drop)
 }
 
-/// Records the losses of evicted channels, each with the place of its last unsaved message and that of its last stored one, or 0.
+/// Records the messages lost by evicted channels. Each entry is a channel name and the HLC values
+/// of its last unsaved and last stored message, or 0.
 ///
-/// A channel that still has its row has lost only the unsaved messages. The watermark covers those too, in case the row goes later.
+/// A channel that still has a row has lost only its unsaved messages. The shared watermark covers
+/// those too, in case the row is deleted later.
 pub fn record_evicted_channels(sql: &mut dyn Sql, channels: &[(&str, u64, u64)]) -> Result<(), Error> {
     if channels.is_empty() {
         return Ok(());
@@ -102,7 +112,8 @@ pub fn record_evicted_channels(sql: &mut dyn Sql, channels: &[(&str, u64, u64)])
     raise_watermark(sql, watermark)
 }
 
-/// Records that some evicted channel has lost messages up to a place. Lock no channel afterwards: that could deadlock.
+/// Raises the watermark up to which evicted channels may have lost messages. Locking a channel
+/// afterward in the same transaction could deadlock.
 pub(super) fn raise_watermark(sql: &mut dyn Sql, hlc: u64) -> Result<(), Error> {
     if hlc == 0 {
         return Ok(());
@@ -112,10 +123,11 @@ pub(super) fn raise_watermark(sql: &mut dyn Sql, hlc: u64) -> Result<(), Error> 
     sql.execute(upsert, &[&hlc]).map(drop)
 }
 
-/// Returns those of the channels and patterns that may have lost messages after a place together with a row, each with the
-/// greatest id that is possible.
+/// Returns the channels and patterns that may have lost messages newer than `after` because a
+/// channel's row was evicted. Each comes with the greatest id that could have been lost.
 ///
-/// The watermark does not name its channels. So this includes every wildcard, and every channel whose row may be younger than the place.
+/// The watermark does not identify its channels, so the result includes every wildcard and every
+/// channel whose row may be newer than `after`.
 pub fn possible_evictions<'a>(
     sql: &mut dyn Sql,
     patterns: impl Iterator<Item = &'a str>,
@@ -129,22 +141,23 @@ pub fn possible_evictions<'a>(
     let mut patterns: Vec<String> = patterns.map(str::to_owned).collect();
     let select = "SELECT name FROM channel WHERE name = ANY($1) AND ((stays OR kept) AND created_ms < $3
         OR (SELECT min(place) FROM message WHERE message.channel = channel.id) <= $2)";
-    // A read may start one place before its cursor.
+    // Add one, because a read may start just before its cursor.
     let rows = sql.query(select, &[&patterns, &(after + 1), &MessageId { hlc: after, ..id }.unix_ms()])?;
     let intact: HashSet<&str> = rows.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
     patterns.retain(|pattern| !intact.contains(pattern.as_str()));
     Ok(patterns.into_iter().map(|pattern| (pattern, id)).collect())
 }
 
-/// Returns the place up to which a channel has lost messages, or 0.
+/// Returns the HLC value up to which a channel has lost messages, or 0.
 pub fn evicted_hlc(sql: &mut dyn Sql, channel: &str) -> Result<u64, Error> {
     sql.query_opt("SELECT evicted_place FROM channel WHERE name = $1", &[&channel])?
         .map_or(Ok(0), |row| row.get(0))
 }
 
-/// Returns the channels of a query that have lost messages after its start, each with the id of the last one.
+/// Returns the matching channels that have lost messages after the query's start, each with the id
+/// of the last lost message.
 ///
-/// The server number of that id only shows whether the channel is durable.
+/// The server number in that id only indicates whether the channel is durable.
 pub fn evictions(sql: &mut dyn Sql, query: &Query<'_>) -> Result<Vec<(String, MessageId)>, Error> {
     let after = query.after.unwrap_or(u64::MAX);
     let rows = match query.names {
@@ -173,7 +186,8 @@ pub fn evictions(sql: &mut dyn Sql, query: &Query<'_>) -> Result<Vec<(String, Me
     Ok(evicted)
 }
 
-/// Returns the newest messages of a channel: at most `most` of together `bytes`, which the first one may exceed.
+/// Returns the newest messages of a channel within `range`, up to `max_messages` and `max_bytes`.
+/// The newest message is returned even if it exceeds `max_bytes`.
 pub fn newest(
     reader: &mut dyn Reader,
     channel: &str,
@@ -181,7 +195,8 @@ pub fn newest(
     max_messages: usize,
     max_bytes: usize,
 ) -> Result<Page, Error> {
-    /// Selects the channel `$1` between the places `$4` and `$5` from both tables.
+    /// Selects the rows of channel `$1` with HLC values between `$4` and `$5` from both `message`
+    /// and `staged_message`.
     macro_rules! from_both {
         ($start:expr, $end:expr) => {
             concat!(
@@ -225,17 +240,19 @@ pub fn newest(
     Ok(page)
 }
 
-/// Returns the first messages of a query, in the order of their ids. Continue at [`Page::resume_after`], even if the page is empty.
+/// Returns the first page of a query, ordered by id. Continue from [`Page::resume_after`], even if
+/// the page is empty.
 ///
-/// A page takes one scan of the channel names at most, and none if the query selects some percent of the messages.
+/// A page costs at most one scan of the channel names, and none if the query matches at least a few
+/// percent of all messages.
 pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
-    // Live delivery, which reads only durable messages, does not depend on the retention.
+    // Live delivery, which reads only durable messages, ignores retention.
     let expiry = if query.after.is_some() { reader.expiry() } else { Expiry::NEVER };
     let names: Option<HashSet<&str>> = query.names.map(|names| names.iter().copied().collect());
     let accept =
         &|name: &str| names.as_ref().map_or_else(|| (query.accept)(name), |names| names.contains(name));
     let (query, mut page) = (&Query { accept, ..*query }, Page::default());
-    // Otherwise a later statement could see a commit that an earlier one has missed.
+    // Without a snapshot, a later statement could see a commit that an earlier one missed.
     reader.snapshot(&mut |sql| {
         let mut search = Search { sql, query, keys: Vec::new(), end: None };
         search.find_durable()?;
@@ -248,7 +265,7 @@ pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
     Ok(page)
 }
 
-/// Returns how many messages of these sizes fit into a page. The first one may exceed `bytes`.
+/// Returns how many messages with these sizes fit in a page. The first may exceed `max_bytes`.
 fn count_fitting(sizes: impl Iterator<Item = usize>, max_messages: usize, max_bytes: usize) -> usize {
     let mut total = 0;
     let fits = |(index, size): &(usize, usize)| {
@@ -258,7 +275,7 @@ fn count_fitting(sizes: impl Iterator<Item = usize>, max_messages: usize, max_by
     sizes.take(max_messages).enumerate().take_while(fits).count()
 }
 
-/// The index or table in which a message is found by its place.
+/// The index or table in which a message is looked up by HLC value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Source {
     Durable,
@@ -266,7 +283,7 @@ enum Source {
     Staged,
 }
 
-/// Selects the keys of the first `$3` messages after the place `$1`, up to `$2`.
+/// Selects the keys of the first `$3` messages with HLC values in `($1, $2]`.
 macro_rules! select_keys {
     ($from_where:literal) => {
         concat!(
@@ -277,13 +294,13 @@ macro_rules! select_keys {
     };
 }
 
-/// The search for one page of [`read`].
+/// The state of the search for one page of [`read`].
 struct Search<'a> {
     sql: &'a mut dyn Sql,
     query: &'a Query<'a>,
-    /// The places and sizes of the messages found so far.
+    /// The HLC value, size and source of each message found so far.
     keys: Vec<(u64, usize, Source)>,
-    /// The last place that all scans so far cover, if one has stopped early.
+    /// The last HLC value covered by all scans so far, if any of them stopped early.
     end: Option<u64>,
 }
 
@@ -297,7 +314,7 @@ impl Search<'_> {
             return Ok(());
         };
 
-        // `server + 0` keeps the planner from choosing the index of places.
+        // `server + 0` stops the planner from choosing the HLC index.
         let select = select_keys!(
             "message WHERE channel = (SELECT id FROM channel WHERE name = $4) AND server + 0 = 0"
         );
@@ -337,7 +354,7 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Returns the ids of the query's channels that have write-behind messages after a place.
+    /// Returns the ids of the matching channels that have write-behind messages later than `after`.
     fn accepted_channels(&mut self, after: u64) -> Result<Vec<i64>, Error> {
         let select =
             "SELECT id, name FROM channel WHERE id > $1 AND write_behind_place > $2 AND name IS NOT NULL
@@ -357,10 +374,12 @@ impl Search<'_> {
         }
     }
 
-    /// Finds write-behind messages by the index of each channel.
+    /// Finds write-behind messages using the per-channel index.
     fn scan_channels(&mut self, after: u64, ids: &[i64]) -> Result<(), Error> {
-        // First bound the range, so that about one page is sorted. If k channels have their nth message up to a place, and
-        // k·n fills a page, the page ends there at the latest. Only those k can have more than n: repeat with a greater n.
+        // Narrow the range first, so that only about one page has to be sorted. If k channels each
+        // have n messages up to some HLC value, and k * n fills a page, the page ends no later than
+        // that value. Only those k channels can have more than n messages before it, so repeat for
+        // them with a greater n.
         let nth =
             "SELECT id, (SELECT place FROM message WHERE message.channel = channel.id AND server + 0 <> 0
                 AND place > $2 AND place <= write_behind_place ORDER BY place LIMIT 1 OFFSET $3)
@@ -390,7 +409,7 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Repeats [`Search::scan`] until it has found a page, but at most [`SCAN_FACTOR`] times.
+    /// Repeats [`Search::scan`] until a page is full, at most [`SCAN_FACTOR`] times.
     fn scan_all(
         &mut self,
         source: Source,
@@ -409,7 +428,8 @@ impl Search<'_> {
         Ok(Some(after))
     }
 
-    /// Runs a statement of [`select_keys`] with its further `params`. Returns the last place if there may be later messages.
+    /// Runs a [`select_keys`] statement with additional `params`. Returns the last HLC value if
+    /// there may be more messages.
     fn scan(
         &mut self,
         source: Source,
@@ -423,7 +443,7 @@ impl Search<'_> {
             if row.get::<Option<&str>>(2)?.is_some_and(self.query.accept) {
                 self.keys.push((row.get(0)?, row.get(1)?, source));
             } else if count == limit {
-                // The limit may have cut off an accepted message with the same place.
+                // The limit may have cut off a matching message with the same HLC value.
                 self.keys.push((row.get(0)?, 0, source));
             }
         }
@@ -434,7 +454,7 @@ impl Search<'_> {
         self.end = self.end.into_iter().chain(end).min();
     }
 
-    /// Reads the messages at the first places that were found.
+    /// Fetches the earliest messages found, as many as fit in a page.
     fn fetch(mut self, Expiry { now_ms, max_age_ms }: Expiry) -> Result<Page, Error> {
         let Query { accept, max_messages, max_bytes, .. } = *self.query;
         self.keys.sort_unstable();

@@ -8,25 +8,25 @@ use crate::{Error, Sql};
 use hubbub_shared::message::Message;
 use serde::{Deserialize, Serialize};
 
-/// The [`envelope`] of a direct message that waits for its recipient.
+/// The [`envelope`] of an offline direct message.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Envelope {
     /// The sender's display name.
     pub from: String,
-    /// When it was sent, in milliseconds since the Unix epoch.
+    /// The send time, in milliseconds since the Unix epoch.
     pub at_ms: i64,
 }
 
-/// The stored messages, in total and for one sender and one recipient.
+/// Inbox usage, in total and for one sender and one recipient.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Usage {
-    /// The number of all messages.
+    /// The number of messages in all inboxes.
     pub messages: usize,
-    /// The bytes of their payloads.
+    /// The payload bytes in all inboxes.
     pub bytes: usize,
     /// The number of messages from the sender.
     pub sender_messages: usize,
-    /// The bytes of their payloads.
+    /// The payload bytes from the sender.
     pub sender_bytes: usize,
     /// The number of messages to the recipient.
     pub recipient_messages: usize,
@@ -34,14 +34,15 @@ pub struct Usage {
     pub conversation_messages: usize,
 }
 
-/// Returns the queue of the account with this name and serial number, if it ever had a message.
+/// Returns the inbox of the account with this name and serial number, if it has ever received a
+/// message.
 pub fn find(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<QueueId>, Error> {
     let select = "SELECT queue FROM inbox JOIN account ON key = inbox.account WHERE key = $1 AND serial = $2";
     sql.query_opt(select, &[&account, &(serial as i64)])?.map(|row| row.get(0)).transpose()
 }
 
-/// Returns the queue of the account with this name and serial number, and creates it if necessary. `None` if there is no
-/// such account. Call [`super::lock_hub`] first.
+/// Like [`find`], but creates the inbox if necessary. Returns `None` if the account does not exist.
+/// The caller must hold [`super::lock_hub`].
 pub fn open(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<QueueId>, Error> {
     if let Some(id) = find(sql, account, serial)? {
         return Ok(Some(id));
@@ -56,7 +57,7 @@ pub fn open(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<Queu
     Ok(Some(id))
 }
 
-/// Stores a message from the tenant `sender`. It replaces one with the same key.
+/// Stores a message from the tenant `sender`, replacing any message with the same key.
 pub fn push(
     sql: &mut dyn Sql,
     inbox: QueueId,
@@ -101,7 +102,8 @@ pub fn delete(sql: &mut dyn Sql, account: &str) -> Result<(), Error> {
         .map(drop)
 }
 
-/// Not the namespace of the sender's account: its messages outlive it.
+/// Returns the job owner for a sender. It differs from the owner of the account's own jobs, because
+/// sent messages outlive the account.
 fn owner(sender: u64) -> String {
     format!("$sender/{sender}")
 }

@@ -1,4 +1,5 @@
-//! Typed access to the tables that are the same in both databases. Each module is a set of functions over [`Sql`].
+//! Typed queries on the tables common to both backends. Each module is a set of functions over
+//! [`Sql`].
 
 pub mod attachment;
 pub mod channels;
@@ -20,12 +21,13 @@ pub use feed::{Changes, FeedCursor};
 
 use crate::{Database, Error, Sql};
 
-/// Excludes other servers that call this until the transaction ends.
+/// Acquires the hub-wide lock, which is held until the transaction ends.
 pub fn lock_hub(sql: &mut dyn Sql) -> Result<(), Error> {
     sql.query_one("SELECT origin FROM hub FOR UPDATE", &[]).map(drop)
 }
 
-/// Returns whether the database ever had an account, a rule or a ban, including those that are not imported yet.
+/// Returns `true` if the database has ever contained an account, ACL rule or ban, including any
+/// that await import.
 pub fn has_acl(database: &dyn Database) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM acl_state WHERE had_acl) OR EXISTS (SELECT 1 FROM access
         WHERE (key LIKE 'account/%' OR key LIKE 'rule/%' OR key LIKE 'ban/%') AND coalesce(entry, '?') NOT IN ('', '-'))";

@@ -1,28 +1,29 @@
 //! The registry of running servers, and the secret with which they authenticate each other.
 //!
-//! A server registers the random id of its run when it starts. Others admit it only if they can read that id, so a server
-//! on a restored copy of the database cannot join, although it has the secret.
+//! Each server registers its random run ID at startup. Peers admit a server only if they find that
+//! ID in their own database, so a server on a restored copy cannot join even though it has the
+//! secret.
 
 use crate::{Error, Sql};
 use std::time::Duration;
 
 /// How long a row lasts without renewal.
 const EXPIRY_MS: i64 = 300_000;
-/// How long a new secret is only accepted before it is also used. Servers must have read it by then.
+/// How long a new secret is accepted before servers start using it. All servers must have read it
+/// by then.
 pub const ROTATION_DELAY: Duration = Duration::from_secs(5);
-/// How long the previous secret is accepted after that.
+/// How long the previous secret remains valid after [`ROTATION_DELAY`].
 pub const ROTATION_OVERLAP: Duration = Duration::from_secs(30);
 
 /// A running server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// The UUID of its run.
+    /// The run ID, a UUID.
     pub id: String,
-    /// Its name.
     pub name: String,
-    /// Its peer address, as `IP:DEFAULT_PORT`.
+    /// The address for cluster links, as `IP:DEFAULT_PORT`.
     pub address: String,
-    /// When it last renewed its row, in milliseconds since the Unix epoch. [`register`] ignores it.
+    /// The time of the last renewal, in milliseconds since the Unix epoch. Ignored by [`register`].
     pub renewed_ms: i64,
 }
 
@@ -43,7 +44,7 @@ pub fn expire(sql: &mut dyn Sql) -> Result<(), Error> {
     sql.execute("DELETE FROM peer WHERE renewed_ms < now_ms() - $1", &[&EXPIRY_MS]).map(drop)
 }
 
-/// Returns all rows.
+/// Returns all registered servers.
 pub fn list(sql: &mut dyn Sql) -> Result<Vec<Peer>, Error> {
     let rows = sql.query("SELECT id, name, address, renewed_ms FROM peer", &[])?;
     rows.iter()
@@ -53,7 +54,7 @@ pub fn list(sql: &mut dyn Sql) -> Result<Vec<Peer>, Error> {
         .collect()
 }
 
-/// Returns the secrets to accept. The first is the one to use.
+/// Returns the currently valid secrets, starting with the one to use for new links.
 pub fn secrets(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
     let select = "SELECT secret FROM cluster_secret
         WHERE active_ms >= (SELECT coalesce(max(active_ms), 0) FROM cluster_secret WHERE active_ms <= now_ms() - $1)
@@ -62,7 +63,8 @@ pub fn secrets(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
     sql.query(select, &[&overlap])?.iter().map(|row| row.get(0)).collect()
 }
 
-/// Replaces the secret, which takes [`ROTATION_DELAY`] and [`ROTATION_OVERLAP`].
+/// Starts rotating to a new secret, which completes after [`ROTATION_DELAY`] plus
+/// [`ROTATION_OVERLAP`].
 pub fn rotate_secret(sql: &mut dyn Sql, secret: &str) -> Result<(), Error> {
     let accepted = secrets(sql)?;
     sql.execute("DELETE FROM cluster_secret WHERE NOT (secret = ANY($1))", &[&accepted])?;

@@ -1,14 +1,16 @@
-//! The durable queue: jobs that any server claims with a lease.
+//! The durable job queue, from which any server can claim jobs under a lease.
 //!
-//! Claiming a job moves its due time to the end of the lease, so the job of a failed consumer becomes due again by
-//! itself. Each claim increments the job's fencing token, which invalidates all earlier leases. A timer is a job with a
-//! key and a due time. All times come from the database clock.
+//! Claiming a job moves its due time to the end of the lease, so the job of a failed consumer
+//! automatically becomes due again. Each claim increments the job's fencing token, which
+//! invalidates all earlier leases. A timer is a job with a key and a due time. All times come from
+//! the database clock.
 
 use crate::{Error, Param, Row, Sql, ToParam};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The bytes that a job is charged besides its metadata and payload. An estimate of its row and index entries.
+/// The bytes charged per job in addition to its metadata and payload, as an estimate of its row and
+/// index entries.
 pub const JOB_OVERHEAD: usize = 256;
 
 /// The id of a queue. It is never reused.
@@ -17,29 +19,28 @@ pub type QueueId = i64;
 /// A job to enqueue.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NewJob<'a> {
-    /// Identifies the job within its queue. The job replaces one with the same key.
+    /// Identifies the job within its queue. An existing job with the same key is replaced.
     pub key: Option<&'a str>,
     /// The account or tenant that the job is charged to.
     pub owner: Option<&'a str>,
-    /// The channel whose deletion deletes the job.
+    /// The associated channel. Deleting it also deletes the job.
     pub channel: Option<&'a str>,
-    /// When the job becomes due, in milliseconds since the Unix epoch. `None` is now.
+    /// The due time in milliseconds since the Unix epoch, or `None` for now.
     pub due_ms: Option<i64>,
     /// The number of attempts made so far.
     pub attempts: u32,
-    /// Text for the consumer, usually JSON.
+    /// Consumer-defined text, usually JSON.
     pub metadata: &'a str,
-    /// Bytes for the consumer.
     pub payload: &'a [u8],
 }
 
 impl NewJob<'_> {
-    /// Returns the bytes that the job counts in [`Usage`].
+    /// Returns the job's size for [`Usage`] accounting.
     pub fn bytes(&self) -> usize {
         JOB_OVERHEAD + self.metadata.len() + self.payload.len()
     }
 
-    /// Returns the parameters of the statements that insert it.
+    /// Returns the parameters for an `INSERT INTO job` statement.
     pub(super) fn params(&self, queue: QueueId) -> Vec<Param<'_>> {
         vec![
             Param::Int(queue),
@@ -55,33 +56,29 @@ impl NewJob<'_> {
     }
 }
 
-/// A stored job. The fields are those of [`NewJob`].
+/// A stored job. See [`NewJob`] for the fields that both have in common.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Job {
     /// The latest lease.
     pub lease: Lease,
-    /// The key within its queue.
     pub key: Option<String>,
-    /// The account or tenant that it is charged to.
     pub owner: Option<String>,
-    /// The channel whose deletion deletes it.
     pub channel: Option<String>,
-    /// When it was enqueued, in milliseconds since the Unix epoch.
+    /// The enqueue time, in milliseconds since the Unix epoch.
     pub created_ms: i64,
-    /// When it is due, or when its lease expires, in milliseconds since the Unix epoch.
+    /// The due time or, while leased, the end of the lease, in milliseconds since the Unix epoch.
     pub due_ms: i64,
-    /// The number of times that it was claimed, including this one.
+    /// The number of times the job has been claimed, including the current claim.
     pub attempts: u32,
-    /// Text for the consumer.
     pub metadata: String,
-    /// Bytes for the consumer.
     pub payload: Vec<u8>,
 }
 
-/// The right to complete a job. It is valid until the job is claimed again, replaced, released or deleted.
+/// A consumer's exclusive claim on a job. Valid until the job is claimed again, replaced, released
+/// or deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Lease {
-    /// The id of the job. Ids ascend in the order of enqueuing, and are never reused.
+    /// The job's id. Ids increase in enqueue order and are never reused.
     pub job: i64,
     /// The fencing token.
     pub fence: i64,
@@ -92,7 +89,7 @@ pub struct Lease {
 pub struct Claim {
     /// The maximum number of jobs.
     pub jobs: usize,
-    /// Their maximum total size in bytes. The first job may exceed it.
+    /// The maximum total size in bytes. The first job may exceed it.
     pub bytes: usize,
     /// The duration of the leases.
     pub lease: Duration,
@@ -103,7 +100,7 @@ pub struct Claim {
 pub struct Usage {
     /// The number of jobs.
     pub jobs: usize,
-    /// The sum of their [`NewJob::bytes`].
+    /// The total [`NewJob::bytes`] of the jobs.
     pub bytes: usize,
 }
 
@@ -114,7 +111,7 @@ macro_rules! columns {
     };
 }
 
-/// Returns the queue with this name, and creates it if necessary.
+/// Returns the queue with this name, creating it if necessary.
 pub fn open(sql: &mut dyn Sql, name: &str) -> Result<QueueId, Error> {
     if let Some(id) = find(sql, name)? {
         return Ok(id);
@@ -147,7 +144,7 @@ pub fn enqueue(sql: &mut dyn Sql, queue: QueueId, jobs: &[NewJob<'_>]) -> Result
     sql.execute_many(insert, &rows.collect::<Vec<_>>()).map(drop)
 }
 
-/// Leases the jobs that have been due longest, and returns them in that order.
+/// Leases the due jobs with the earliest due times, and returns them in that order.
 pub fn claim(sql: &mut dyn Sql, queue: QueueId, claim: Claim) -> Result<Vec<Job>, Error> {
     let select = "SELECT id, bytes FROM job WHERE queue = $1 AND due_ms <= now_ms()
         ORDER BY due_ms, id LIMIT $2 FOR UPDATE SKIP LOCKED";
@@ -179,8 +176,8 @@ pub fn ack(sql: &mut dyn Sql, leases: &[Lease]) -> Result<Vec<bool>, Error> {
     execute_per_lease(sql, "DELETE FROM job WHERE id = $1 AND fence = $2", leases, None)
 }
 
-/// Ends leases after a failed attempt. The jobs are due after `delay`, or regain their position if it is zero.
-/// Returns for each lease whether it was still valid.
+/// Ends leases after a failed attempt. The jobs become due after `delay`, or return to their
+/// original position if it is zero. Returns for each lease whether it was still valid.
 pub fn nack(sql: &mut dyn Sql, leases: &[Lease], delay: Duration) -> Result<Vec<bool>, Error> {
     let update = "UPDATE job SET is_leased = false, fence = fence + 1,
             due_ms = CASE WHEN CAST($3 AS BIGINT) > 0 THEN now_ms() + $3 ELSE created_ms END
@@ -206,13 +203,13 @@ pub fn extend(sql: &mut dyn Sql, leases: &[Lease], duration: Duration) -> Result
     by_fence.iter().map(|(fence, jobs)| sql.execute(update, &[jobs, fence, &millis(duration)])).sum()
 }
 
-/// Returns the job with a key.
+/// Returns the job with this key.
 pub fn get(sql: &mut dyn Sql, queue: QueueId, key: &str) -> Result<Option<Job>, Error> {
     let select = concat!("SELECT ", columns!(), " FROM job WHERE queue = $1 AND key = $2");
     sql.query_opt(select, &[&queue, &key])?.as_ref().map(decode).transpose()
 }
 
-/// Deletes the job with a key, even if it is leased. Returns whether it existed.
+/// Deletes the job with this key, even if it is leased. Returns whether it existed.
 pub fn cancel(sql: &mut dyn Sql, queue: QueueId, key: &str) -> Result<bool, Error> {
     Ok(sql.execute("DELETE FROM job WHERE queue = $1 AND key = $2", &[&queue, &key])? > 0)
 }
@@ -229,7 +226,8 @@ pub fn load(sql: &mut dyn Sql, ids: &[i64]) -> Result<Vec<Job>, Error> {
     sql.query(select, &[&ids])?.iter().map(decode).collect()
 }
 
-/// Excludes other transactions that lock this queue or add jobs to it, until the transaction ends.
+/// Blocks other transactions from locking this queue or adding jobs to it, until this transaction
+/// ends.
 pub fn lock(sql: &mut dyn Sql, queue: QueueId) -> Result<(), Error> {
     sql.query("SELECT id FROM queue WHERE id = $1 FOR UPDATE", &[&queue]).map(drop)
 }
@@ -287,7 +285,7 @@ fn execute_per_lease(
     Ok(changed.into_iter().map(|rows| rows > 0).collect())
 }
 
-/// Converts to milliseconds, low enough to be added to a timestamp.
+/// Converts to milliseconds, clamped so that adding a timestamp cannot overflow.
 fn millis(duration: Duration) -> i64 {
     duration.as_millis().min(1 << 60) as i64
 }

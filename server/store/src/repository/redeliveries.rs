@@ -1,7 +1,9 @@
-//! The queue of the messages of shared subscriptions that ended MQTT sessions have left unacknowledged.
+//! The redelivery queue for shared-subscription messages that were unacknowledged when their MQTT
+//! session ended.
 //!
-//! Its jobs count in the same quota as those of [`super::session_queue`], until they are completed with [`ack`]. The metadata of
-//! each is that of a session's job, with the session's `principal` as another field.
+//! Its jobs count toward the same quota as those in [`super::session_queue`] until they are
+//! completed with [`ack`]. Each job has the metadata of the original session job, plus a
+//! `principal` field from the session.
 
 use super::lock_hub;
 use super::queue::{self, Lease, NewJob, Usage};
@@ -15,7 +17,8 @@ pub const QUEUE: &str = "mqtt/redeliveries";
 /// The metadata prefix that marks a session's job for redelivery when the session ends.
 pub const REDELIVERABLE: &str = r#"{"group":"#;
 
-/// Adds jobs that a session had only in memory, and returns how many. `admit` gets the size of each, and returns false to drop it.
+/// Adds jobs that a session held only in memory, and returns how many were added. `admit` receives
+/// each job's size and returns `false` to drop it.
 pub fn add(
     sql: &mut dyn Sql,
     owner: &str,
@@ -47,7 +50,7 @@ pub fn add(
     Ok(admitted.len())
 }
 
-/// Deletes completed jobs whose leases are still valid, and credits their owners.
+/// Deletes completed jobs whose leases are still valid, and releases their quota.
 pub fn ack(sql: &mut dyn Sql, leases: &[Lease]) -> Result<(), Error> {
     lock_hub(sql)?;
     let mut by_fence = HashMap::<i64, Vec<i64>>::new();
@@ -67,7 +70,8 @@ pub fn ack(sql: &mut dyn Sql, leases: &[Lease]) -> Result<(), Error> {
     freed.iter().try_for_each(|(owner, bytes)| charge(sql, owner, -bytes))
 }
 
-/// Moves the [`REDELIVERABLE`] jobs of a session here, and returns their bytes. The caller leaves these charged to `owner`.
+/// Moves a session's [`REDELIVERABLE`] jobs to this queue and returns their size in bytes, which
+/// the caller must leave charged to `owner`.
 pub(super) fn move_from_session(
     sql: &mut dyn Sql,
     session: SessionId,
@@ -83,7 +87,7 @@ pub(super) fn move_from_session(
     moved.iter().map(|row| row.get::<i64>(0)).sum()
 }
 
-/// Credits the owners of the jobs that are about to be deleted with a channel.
+/// Releases the quota of the jobs that are about to be deleted with a channel.
 pub(super) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
     let select =
         "SELECT job.owner, CAST(sum(job.bytes) AS BIGINT) FROM job JOIN queue ON queue.id = job.queue
@@ -94,7 +98,7 @@ pub(super) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<
     Ok(())
 }
 
-/// Returns what replaces the opening brace of a job's metadata. `principal` is JSON.
+/// Returns the replacement for the opening brace of a job's metadata. `principal` is JSON.
 fn prefix(principal: &str) -> String {
     format!(r#"{{"principal":{principal},"#)
 }

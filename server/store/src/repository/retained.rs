@@ -1,6 +1,7 @@
-//! MQTT retained messages: at most one per channel.
+//! MQTT retained messages, at most one per channel.
 //!
-//! Servers buffer updates, so these arrive out of order. The one that was published last, by the database clock, wins.
+//! Servers buffer their updates, so updates can arrive out of order. Conflicts are resolved by
+//! last-writer-wins, using the publish time on the database clock.
 
 use super::feed::{self, Changes, FeedCursor};
 use super::lock_hub;
@@ -15,55 +16,53 @@ const FEED: &str = "retained";
 /// A retained message.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Retained {
-    /// The tenant that it is charged to.
+    /// The tenant that the message is charged to.
     pub owner: String,
-    /// When it expires, in milliseconds since the Unix epoch.
+    /// The expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: Option<i64>,
-    /// The message.
     pub message: Message<'static>,
 }
 
-/// A new state of one channel.
+/// A change to one channel's retained message.
 #[derive(Debug)]
 pub struct Update<'a> {
-    /// The channel.
     pub channel: &'a str,
-    /// Its retained message, or `None` to delete that.
+    /// The new retained message, or `None` to delete it.
     pub message: Option<Retained>,
-    /// When it was published.
+    /// The publish time.
     pub at: Instant,
-    /// The earliest time to record for it, in milliseconds since the Unix epoch. Converting `at` to the database clock is
-    /// imprecise, so this keeps it in order with the caller's earlier updates of the channel.
+    /// A lower bound on the recorded publish time, in milliseconds since the Unix epoch. Converting
+    /// `at` to the database clock is imprecise, so this orders the update after the caller's
+    /// earlier ones for the channel.
     pub not_before_ms: i64,
 }
 
 /// The result of [`save`].
 #[derive(Debug)]
 pub struct SaveOutcome {
-    /// The versions of the table before and after.
+    /// The table's versions before and after the save.
     pub versions: Range<i64>,
     /// The database clock, in milliseconds since the Unix epoch.
     pub now_ms: i64,
-    /// When each update was published by the database clock, in the order of the updates.
+    /// The publish time of each update on the database clock, in input order.
     pub published_ms: Vec<i64>,
-    /// The channels that have a later update, with their current message.
+    /// The channels that already had a later update, with their current message.
     pub superseded: Vec<(String, Option<Retained>)>,
 }
 
 /// A retained message without its content.
 #[derive(Debug)]
 pub struct Summary {
-    /// Its channel.
     pub channel: String,
-    /// The length of its payload.
+    /// The payload length.
     pub bytes: u64,
-    /// When it was published, in milliseconds since the Unix epoch.
+    /// The publish time, in milliseconds since the Unix epoch.
     pub updated_ms: i64,
-    /// When it expires, in milliseconds since the Unix epoch.
+    /// The expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: Option<i64>,
 }
 
-/// Applies updates of distinct channels. Skips those whose channel has a later one.
+/// Applies updates to distinct channels, skipping any that are superseded by a later stored update.
 pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<SaveOutcome, Error> {
     lock_hub(sql)?;
     let now = Instant::now();
@@ -108,14 +107,16 @@ pub fn import(sql: &mut dyn Sql, channel: &str, message: Option<&Retained>, at_m
     write(sql, version, &[(channel, message, at_ms)])
 }
 
-/// Deletes the retained message of a channel, and supersedes buffered updates. Returns whether there was a row.
+/// Deletes a channel's retained message, superseding any buffered updates. Returns whether it
+/// existed.
 pub fn delete(sql: &mut dyn Sql, channel: &str) -> Result<bool, Error> {
     let version = feed::advance(sql, FEED)?;
     version.log_deletions(sql, &[(channel, version.now_ms)])?;
     Ok(sql.execute("DELETE FROM mqtt_retained WHERE channel = $1", &[&channel])? > 0)
 }
 
-/// Deletes the expired messages. This is not logged, because every cache expires its own copies.
+/// Deletes expired messages. The deletions are not logged, because each cache expires its own
+/// copies.
 pub fn delete_expired(sql: &mut dyn Sql) -> Result<(), Error> {
     lock_hub(sql)?;
     sql.execute("DELETE FROM mqtt_retained WHERE expires_ms <= now_ms()", &[]).map(drop)
@@ -130,7 +131,7 @@ pub fn changes(sql: &mut dyn Reader, since: FeedCursor) -> Result<Changes<(Strin
     })
 }
 
-/// Lists at most `limit` unexpired messages in the order of their channels, after the channel `after`.
+/// Lists up to `limit` unexpired messages in channel order, starting after the channel `after`.
 pub fn list(sql: &mut dyn Sql, after: &str, limit: usize) -> Result<Vec<Summary>, Error> {
     let select = "SELECT channel, CAST(length(payload) AS BIGINT), updated_ms, expires_ms FROM mqtt_retained
         WHERE channel > $1 AND (expires_ms IS NULL OR expires_ms > now_ms()) ORDER BY channel LIMIT $2";
@@ -145,7 +146,7 @@ pub fn list(sql: &mut dyn Sql, after: &str, limit: usize) -> Result<Vec<Summary>
     sql.query(select, &[&after, &limit])?.iter().map(summary).collect()
 }
 
-/// Returns when each channel was last updated, as far as that is known.
+/// Returns the time of each channel's last update or logged deletion.
 fn last_updates(sql: &mut dyn Sql, channels: &[String]) -> Result<HashMap<String, i64>, Error> {
     let select = "SELECT key, deleted_ms FROM mqtt_deletion WHERE feed = $2 AND key = ANY($1)
         UNION ALL SELECT channel, updated_ms FROM mqtt_retained WHERE channel = ANY($1) ORDER BY 2";

@@ -1,7 +1,9 @@
-//! Deletes stored messages: expired ones, those beyond a byte limit or the disk budget, and those of deleted channels.
+//! Retention: deletes messages that have expired, exceed a byte limit or the disk budget, or belong
+//! to deleted channels.
 //!
-//! Expiry finds its channels in the indexes of `oldest_ms`. A message's place is normally within `MAX_SKEW_MS` of its
-//! timestamp, so the expired messages of a channel are its first ones. The exceptions are in the index `message_skewed`.
+//! Channels with expired messages are found through the indexes on `oldest_ms`. A message's HLC
+//! value is normally within `MAX_SKEW_MS` of its timestamp, so a channel's expired messages come
+//! first in HLC order. The partial index `message_skewed` covers the exceptions.
 
 use super::history::raise_watermark;
 use crate::key_expiry::KeyExpiry;
@@ -9,29 +11,32 @@ use crate::{ChannelState, Error, Row, Sql, Transaction};
 use hubbub_shared::message_id::MessageId;
 use std::collections::{HashMap, VecDeque};
 
-/// The constant in the condition of `message_skewed`.
+/// Must match the constant in the definition of `message_skewed`.
 const MAX_SKEW_MS: i64 = 2_000;
-/// Non-durable history expires in this many steps per retention period, hourly for 30 days. Deleting from all channels at
-/// once writes far fewer pages.
+/// The number of expiry steps per retention period for non-durable history; for 30 days, that is
+/// one per hour. Deleting from all channels together writes far fewer pages.
 const EXPIRY_STEPS: i64 = 720;
-/// How long the row of a deleted channel remains, in milliseconds: a server may be away for a month.
+/// How long a deleted channel's tombstone is retained, in milliseconds. Allows for a server that is
+/// offline for a month.
 const TOMBSTONE_TTL_MS: i64 = 30 * 86_400_000;
-/// Messages that [`trim`] deletes at a time. The rest goes with the next call.
+/// Maximum messages deleted per call to [`trim`].
 const MAX_TRIMMED: usize = 25_000;
-/// Channels in one transaction. A guess: their publishers wait for it.
+/// Maximum channels cleaned per transaction. Their publishers block until it commits.
 const MAX_CHANNELS: usize = 100;
-/// Channels that one sweep selects.
+/// Maximum channels selected per sweep.
 const MAX_SWEPT: usize = 10_000;
-/// Deleting this many bytes costs as much as deleting a short message: one page.
+/// The size of a database page. Deleting this many bytes costs as much as deleting one short
+/// message.
 const PAGE_BYTES: i64 = 4_096;
 
-/// A measure of size: the weights of a byte and of a message.
+/// A size metric, given as the weight per byte and the weight per message.
 #[derive(Clone, Copy)]
 struct SizeMetric(i64, i64);
 
 const BYTES: SizeMetric = SizeMetric(1, 0);
 const MESSAGES: SizeMetric = SizeMetric(0, 1);
-/// The disk budget also counts the other columns of a message, and its index entries. Measured.
+/// Disk usage, including a measured overhead per message for the other columns and the index
+/// entries.
 const DISK: SizeMetric = SizeMetric(1, 100);
 
 impl SizeMetric {
@@ -40,51 +45,54 @@ impl SizeMetric {
     }
 }
 
-/// Selects the columns of [`LockedChannel::decode`].
+/// Selects the columns that [`LockedChannel::decode`] expects.
 macro_rules! select_channel {
     ($condition:literal) => {
         concat!("SELECT id, name IS NULL, kept, keep_ms, keep_bytes, messages, bytes, oldest_ms FROM channel WHERE ", $condition)
     };
 }
 
-/// Decides which messages have expired.
+/// The parameters that determine which messages have expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Expiry {
-    /// The time, in milliseconds since the Unix epoch.
+    /// The current time, in milliseconds since the Unix epoch.
     pub now_ms: i64,
-    /// The retention period of non-durable channels, in milliseconds. A durable channel has its own.
+    /// The retention period of non-durable channels, in milliseconds. Durable channels have their
+    /// own.
     pub max_age_ms: i64,
 }
 
 impl Expiry {
-    /// Expires nothing.
+    /// Disables expiry.
     pub const NEVER: Expiry = Expiry { now_ms: 0, max_age_ms: i64::MAX };
 }
 
-/// The limits of all non-durable channels together.
+/// The combined limits for all non-durable channels.
 #[derive(Debug, Clone, Copy)]
 pub struct Budget {
-    /// The bytes of their messages on disk.
+    /// The maximum disk usage of messages, in bytes.
     pub bytes: u64,
-    /// The number of channels. Near it, the rows of empty ones are deleted.
+    /// The maximum number of channels. The rows of empty channels are deleted as this limit is
+    /// approached.
     pub channels: usize,
 }
 
 impl Budget {
-    /// Limits nothing.
     pub const UNLIMITED: Budget = Budget { bytes: u64::MAX, channels: usize::MAX };
 }
 
-/// Returns whether the database has the rows of more than `max` channels.
+/// Returns `true` if the database has more than `max` channel rows.
 pub fn exceeds_channels(sql: &mut dyn Sql, max: usize) -> Result<bool, Error> {
-    // Counting is slow, and ids are an upper bound.
+    // Counting is slow, so check the greatest id first, which is an upper bound.
     let select = "SELECT CASE WHEN (SELECT max(id) FROM channel) > $1 THEN (SELECT count(*) FROM channel) > $1 ELSE false END";
     sql.query_one(select, &[&max])?.get(0)
 }
 
-/// Deletes the oldest messages of a non-durable channel until it is within `limits`: a number of messages, and their bytes.
+/// Deletes the oldest messages of a non-durable channel until it is within `limits` (messages and
+/// bytes).
 ///
-/// Waits until it exceeds one by a quarter, because deleting many at once changes half as many pages.
+/// Does nothing until a limit is exceeded by 25%, because deleting in batches modifies half as many
+/// pages.
 pub fn trim(sql: &mut dyn Transaction, name: &str, limits: (u64, u64)) -> Result<(), Error> {
     if needs_trim(sql.channel_state(name)?, limits) {
         sql.flush_channel(name)?;
@@ -97,7 +105,8 @@ pub(crate) fn needs_trim(channel: ChannelState, (messages, bytes): (u64, u64)) -
     !channel.is_durable && (channel.messages > messages + messages / 4 || channel.bytes > bytes + bytes / 4)
 }
 
-/// Like [`trim`], without waiting. The transaction must have no cached copy of the channel's row.
+/// Like [`trim`], but without the 25% slack. The transaction must not have a cached copy of the
+/// channel's row.
 pub(crate) fn trim_now(sql: &mut dyn Sql, name: &str, (messages, bytes): (u64, u64)) -> Result<(), Error> {
     let select = select_channel!("name = $1 AND NOT kept AND (messages > $2 OR bytes > $3)");
     let Some(row) = sql.query_opt(select, &[&name, &messages, &bytes])? else { return Ok(()) };
@@ -107,21 +116,23 @@ pub(crate) fn trim_now(sql: &mut dyn Sql, name: &str, (messages, bytes): (u64, u
     channel.store(sql)
 }
 
-/// The deletions that one server has planned.
+/// The state of a server's incremental cleanup.
 #[derive(Debug, Default)]
 pub(crate) struct Cleaner {
     key_expiry: KeyExpiry,
     /// The budget, if a sweep is pending.
     pub sweep: Option<Budget>,
-    /// The channels that the last sweep has found too large. Non-durable ones are ordered by size, the largest first.
+    /// The ids of the channels that the last sweep found too large. Non-durable channels are
+    /// ordered largest first.
     oversized: VecDeque<i64>,
-    /// The size to which non-durable channels shrink, until `excess` bytes are freed.
+    /// The size to which non-durable channels are shrunk, until `excess` bytes have been freed.
     level: i64,
     excess: i64,
 }
 
 impl Cleaner {
-    /// Deletes about `most` idempotency keys, and as many messages or fewer large ones. Returns whether there is more to do.
+    /// Deletes about `limit` idempotency keys and about `limit` messages, or fewer if they are
+    /// large. Returns `true` if work remains.
     pub fn clean(&mut self, sql: &mut dyn Sql, expiry: Expiry, limit: usize) -> Result<bool, Error> {
         let delete = "DELETE FROM once
             WHERE at_ms <= (SELECT max(at_ms) FROM (SELECT at_ms FROM once WHERE at_ms < $1 ORDER BY at_ms LIMIT $2) AS oldest)";
@@ -135,7 +146,7 @@ impl Cleaner {
             let evicted_hlc = purge_channels(sql, expiry.now_ms, budget.channels)?;
             self.plan(sql, budget)?;
             if evicted_hlc > 0 {
-                // The rest locks channels, so it needs another transaction.
+                // The remaining work locks channels, so it needs a separate transaction.
                 return raise_watermark(sql, evicted_hlc).map(|()| true);
             }
         }
@@ -178,7 +189,7 @@ impl Cleaner {
         Ok(ids.len() == MAX_CHANNELS || self.sweep.is_some())
     }
 
-    /// Scans all channels for those that are too large.
+    /// Scans all channels and selects the oversized ones.
     fn plan(&mut self, sql: &mut dyn Sql, budget: Budget) -> Result<(), Error> {
         let durable = "SELECT id FROM channel WHERE kept AND bytes > keep_bytes LIMIT $1";
         self.oversized =
@@ -191,7 +202,8 @@ impl Cleaner {
             return Ok(());
         }
 
-        // Water-filling: lower the level from one channel's size to the next, until enough is above it.
+        // Water-filling: add channels in descending size until cutting them all down to a common
+        // level frees `excess` bytes.
         let largest = "SELECT id, bytes + $1 * messages AS size FROM channel
             WHERE NOT kept AND name IS NOT NULL AND messages > 0 ORDER BY size DESC, last_place LIMIT $2";
         let mut sum = 0;
@@ -205,12 +217,13 @@ impl Cleaner {
             sum += size;
             self.level = (sum - self.excess).max(0) / count;
         }
-        // The selected channels may not be enough.
+        // Schedule another sweep if the selected channels cannot free enough.
         self.sweep = (sum < self.excess && sum > 0).then_some(budget);
         Ok(())
     }
 
-    /// Messages before `cutoff_ms` have expired. Returns false if the work was used up before the end.
+    /// Expires the messages before `cutoff_ms` and enforces the size limits. Returns `false` if the
+    /// deleter's work budget ran out first.
     fn clean_channel(
         &mut self,
         deleter: &mut Deleter<'_>,
@@ -245,9 +258,10 @@ impl Cleaner {
     }
 }
 
-/// Deletes the empty rows of channels that were deleted long ago, and beyond three quarters of `max` those unused for longest.
+/// Deletes old tombstones and, if there are more than 75% of `max` channels, the least recently
+/// used empty ones.
 ///
-/// Returns the greatest `evicted_hlc` of these rows, or 0.
+/// Returns the greatest HLC value up to which the deleted channels had lost messages, or 0.
 fn purge_channels(sql: &mut dyn Sql, now_ms: i64, max: usize) -> Result<u64, Error> {
     let (max, mut evicted_hlc) = (max - max / 4, 0);
     if exceeds_channels(sql, max)? {
@@ -276,7 +290,7 @@ struct LockedChannel {
     messages: i64,
     bytes: i64,
     oldest_ms: Option<i64>,
-    /// The greatest place that was deleted since the row was read.
+    /// The greatest HLC value deleted since the row was read.
     evicted_hlc: i64,
 }
 
@@ -307,14 +321,16 @@ impl LockedChannel {
     }
 }
 
-/// Deletes messages until its work is used up. Its methods return false if that happened before their end.
+/// Deletes messages within a work budget. Methods return `false` if the budget ran out before they
+/// finished.
 struct Deleter<'a> {
     sql: &'a mut dyn Sql,
-    /// How many more short messages it may delete.
+    /// The remaining budget, in short messages.
     remaining: usize,
 }
 
-/// Selects the first `$4` messages of a channel that precede a place and a timestamp.
+/// Selects the oldest `$4` messages of channel `$1` with an HLC value below `$2` and a timestamp
+/// before `$3`.
 const SELECT_OLDEST: &str =
     "SELECT place, message.bytes FROM message WHERE channel = $1 AND place < $2 AND at_ms < $3 ORDER BY place LIMIT $4";
 
@@ -332,7 +348,7 @@ impl Deleter<'_> {
         Ok(self.remaining > 0)
     }
 
-    /// Deletes the first messages until the channel's size is at most `max`.
+    /// Deletes the oldest messages until the channel's size is at most `max`.
     fn shrink(&mut self, channel: &mut LockedChannel, metric: SizeMetric, max: i64) -> Result<bool, Error> {
         while channel.size(metric) > max && self.remaining > 0 {
             let mut excess = channel.size(metric) - max;
@@ -340,7 +356,7 @@ impl Deleter<'_> {
             let limit = self.remaining.min((excess / average) as usize + 1);
             let mut oldest = self.sql.query(SELECT_OLDEST, &[&channel.id, &i64::MAX, &i64::MAX, &limit])?;
             if oldest.is_empty() {
-                // Somebody has deleted rows by hand.
+                // The counters are stale because rows were deleted manually.
                 (channel.messages, channel.bytes) = (0, 0);
             }
 
@@ -355,7 +371,7 @@ impl Deleter<'_> {
         Ok(channel.size(metric) <= max)
     }
 
-    /// Deletes the messages in `rows`, which have their places and bytes, as far as the work lasts.
+    /// Deletes the messages in `rows` (HLC value and size), as far as the budget allows.
     fn delete(&mut self, channel: &mut LockedChannel, rows: &[Row], cutoff_ms: i64) -> Result<(), Error> {
         let mut hlcs: Vec<i64> = Vec::new();
         for row in rows {
@@ -368,7 +384,7 @@ impl Deleter<'_> {
             return Ok(());
         }
 
-        // Several servers may have used a place.
+        // Messages from different servers can have the same HLC value.
         let delete = "DELETE FROM message WHERE channel = $1 AND place = ANY($2) AND at_ms < $3 RETURNING message.bytes";
         for row in self.sql.query(delete, &[&channel.id, &hlcs, &cutoff_ms])? {
             channel.messages = (channel.messages - 1).max(0);
@@ -379,7 +395,8 @@ impl Deleter<'_> {
     }
 }
 
-/// Returns a lower bound of the timestamps in a channel that has none before `cutoff_ms`, or `None` if it is empty.
+/// Returns a lower bound on a channel's timestamps, given that none is before `cutoff_ms`, or
+/// `None` if the channel is empty.
 fn oldest_ms(sql: &mut dyn Sql, channel: i64, cutoff_ms: i64) -> Result<Option<i64>, Error> {
     let select =
         "SELECT (SELECT place >> 13 FROM message WHERE channel = $1 AND place >= $2 ORDER BY place LIMIT 1),

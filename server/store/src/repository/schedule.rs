@@ -1,4 +1,4 @@
-//! Scheduled messages. Each is a timer of the durable [`queue`], and this module indexes them by id and by sender.
+//! Scheduled messages, stored as timers in the durable [`queue`] and indexed by id and by sender.
 
 use super::queue::{self, Job, NewJob, QueueId};
 use crate::{Error, Row, Sql};
@@ -13,11 +13,11 @@ pub struct Summary {
     pub cursor: (i64, i64),
     /// The channel to publish to.
     pub channel: String,
-    /// Its [`NewJob::bytes`].
+    /// The job's [`NewJob::bytes`].
     pub bytes: usize,
 }
 
-/// Stores a schedule, and replaces the one whose job has the same key.
+/// Stores a schedule, replacing any whose job has the same key.
 pub fn put(sql: &mut dyn Sql, queue: QueueId, id: &str, sender: &str, job: NewJob<'_>) -> Result<(), Error> {
     queue::enqueue(sql, queue, &[job])?;
     let insert = "INSERT INTO schedule (job, id, sender, bytes)
@@ -32,7 +32,8 @@ pub fn get(sql: &mut dyn Sql, id: &str) -> Result<Option<Job>, Error> {
     Ok(queue::load(sql, &[row.get(0)?])?.pop())
 }
 
-/// Returns at most `limit` schedules after a [`Summary::cursor`], except those that a server is publishing.
+/// Returns up to `limit` schedules after a [`Summary::cursor`], excluding any that are currently
+/// being published.
 pub fn summaries(
     sql: &mut dyn Sql,
     queue: QueueId,

@@ -1,20 +1,24 @@
-//! The undelivered messages of MQTT sessions, as keyed jobs of one durable queue per session.
+//! The undelivered messages of MQTT sessions, stored as keyed jobs in one durable queue per
+//! session.
 //!
-//! A session has one consumer, which its fencing token selects, so its jobs need no leases. The consumer reads them with a
-//! cursor instead: a job's due time is its position, which is assigned in commit order.
+//! The fencing token gives a session a single consumer, so its jobs need no leases. The consumer
+//! reads with a cursor instead: a job's due time serves as its position, which is assigned in
+//! commit order.
 //!
-//! A crash or a failover of the database may undo commits that a cursor has passed. Positions therefore follow the database
-//! clock, so that those of lost jobs are not assigned again.
+//! A database crash or failover can roll back commits that a cursor has already passed. Positions
+//! are therefore derived from the database clock, so that the positions of lost jobs are never
+//! reused.
 
 use super::queue::{self, Job, NewJob, QueueId, Usage};
 use super::{lock_hub, redeliveries};
 use crate::{Error, Param, Row, Sql};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// The positions in one millisecond of the database clock. No queue gets as many jobs, so positions do not run ahead of it.
+/// Positions per millisecond of the database clock. No queue receives jobs this fast, so positions
+/// never run ahead of the clock.
 const POSITIONS_PER_MS: i64 = 1_000;
 
-/// The changes to one session's queue. They are applied in the order of the fields.
+/// The changes to one session's queue, applied in field order.
 #[derive(Debug, Default)]
 pub struct Writes<'a> {
     /// New jobs, with keys.
@@ -25,23 +29,23 @@ pub struct Writes<'a> {
     pub remove: Vec<String>,
 }
 
-/// What is stored already when a job is about to be added.
+/// The storage in use before a job is added.
 #[derive(Debug)]
 pub struct Occupancy<'a> {
     /// The tenant that the session is charged to.
     pub owner: &'a str,
     /// Whether the session has a connection.
     pub is_attached: bool,
-    /// The size of its queue.
+    /// The size of the session's queue.
     pub queue: Usage,
-    /// The bytes in all queues of its owner.
+    /// The bytes in all of the owner's queues.
     pub owner_bytes: usize,
     /// The bytes in the queues of all sessions.
     pub total_bytes: usize,
 }
 
 impl Occupancy<'_> {
-    /// Counts one more job of `bytes`.
+    /// Accounts for an additional job of the given size.
     pub(super) fn grow(&mut self, bytes: usize) {
         self.queue = Usage { jobs: self.queue.jobs + 1, bytes: self.queue.bytes + bytes };
         self.owner_bytes += bytes;
@@ -49,8 +53,10 @@ impl Occupancy<'_> {
     }
 }
 
-/// Applies the writes of several sessions, and returns the sessions that are gone, whose writes are ignored. `admit` gets each
-/// new job with its session, and returns false to drop it.
+/// Applies the writes of several sessions. `admit` is called for each new job and returns `false`
+/// to drop it.
+///
+/// Returns the sessions that no longer exist, whose writes are ignored.
 pub fn write(
     sql: &mut dyn Sql,
     writes: &BTreeMap<QueueId, Writes<'_>>,
@@ -119,7 +125,7 @@ pub fn write(
     Ok(missing)
 }
 
-/// Returns a session's jobs after a position, in order. [`Job::due_ms`] is the position of each.
+/// Returns a session's jobs after a position, in order. [`Job::due_ms`] holds each job's position.
 pub fn read(sql: &mut dyn Sql, session: QueueId, after: i64) -> Result<Vec<Job>, Error> {
     queue::list(sql, session, (after, i64::MAX), usize::MAX)
 }
@@ -129,13 +135,15 @@ pub fn read(sql: &mut dyn Sql, session: QueueId, after: i64) -> Result<Vec<Job>,
 pub struct Backlog {
     /// The key of the session.
     pub key: String,
-    /// The position of its last job.
+    /// The position of the last job.
     pub last_position: i64,
-    /// The fencing token of the last connection that has missed a message, or 0. See [`record_overflow`].
+    /// The fencing token of the last connection that missed a message, or 0. See
+    /// [`record_overflow`].
     pub overflow_token: i64,
 }
 
-/// Returns the sessions that are connected to the server run `holder`, and have jobs or have missed one.
+/// Returns the sessions connected to the server incarnation `holder` that have queued jobs or have
+/// missed one.
 pub fn backlogs(sql: &mut dyn Sql, holder: &str) -> Result<Vec<Backlog>, Error> {
     let select = "SELECT key, last_position, overflow_token FROM mqtt_session
         WHERE holder = $1 AND (queued > 0 OR overflow_token = token)";
@@ -144,7 +152,8 @@ pub fn backlogs(sql: &mut dyn Sql, holder: &str) -> Result<Vec<Backlog>, Error> 
     sql.query(select, &[&holder])?.iter().map(backlog).collect()
 }
 
-/// Records that the current connection of a session, if it has one, has missed a message for lack of room.
+/// Records that the session's current connection, if any, missed a message because the queue was
+/// full.
 pub fn record_overflow(sql: &mut dyn Sql, session: QueueId) -> Result<(), Error> {
     let update = "UPDATE mqtt_session SET overflow_token = token WHERE id = $1 AND holder IS NOT NULL";
     sql.execute(update, &[&session]).map(drop)
@@ -165,8 +174,8 @@ pub(crate) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<
     redeliveries::release_channel_usage(sql, channel)
 }
 
-/// Recounts a session's queue, and charges it to `owner`. A write that is repeated after an unconfirmed commit counts twice
-/// until then.
+/// Recomputes a session's queue usage and charges it to `owner`. This corrects the double counting
+/// of writes that were retried after an in-doubt commit.
 pub(super) fn recount(sql: &mut dyn Sql, session: QueueId, owner: &str) -> Result<(), Error> {
     let old = sql.query_one("SELECT owner, queued_bytes FROM mqtt_session WHERE id = $1", &[&session])?;
     charge(sql, old.get(0)?, -old.get::<i64>(1)?)?;
@@ -177,7 +186,7 @@ pub(super) fn recount(sql: &mut dyn Sql, session: QueueId, owner: &str) -> Resul
     charge(sql, owner, bytes)
 }
 
-/// Adds to the bytes that an owner has in all its sessions' queues.
+/// Adjusts an owner's total usage across all session queues by `bytes`, which may be negative.
 pub(super) fn charge(sql: &mut dyn Sql, owner: &str, bytes: i64) -> Result<(), Error> {
     if bytes == 0 {
         return Ok(());

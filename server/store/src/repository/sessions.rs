@@ -1,4 +1,5 @@
-//! Persistent MQTT sessions: their subscriptions, QoS 2 state and timers. [`super::session_queue`] has their messages.
+//! Persistent MQTT sessions: subscriptions, QoS 2 state and timers. Their messages are in
+//! [`super::session_queue`].
 //!
 //! Each connection gets a fencing token, which invalidates the writes of earlier connections.
 
@@ -10,33 +11,32 @@ use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
 pub(super) const FEED: &str = "sessions";
-/// Precedes the version of every subscription.
+/// A version lower than that of any subscription.
 const ALL_VERSIONS: i64 = -1;
-/// The name of the queue with the timers that end sessions. Pass its jobs to [`expire`].
+/// The queue of session expiry timers. Pass its jobs to [`expire`].
 pub const EXPIRIES: &str = "mqtt/timers";
-/// The name of the queue with the timers of delayed wills. The metadata of a job is the will.
+/// The queue of delayed will timers. Each job's metadata is the will.
 pub const WILLS: &str = "mqtt/wills";
-/// The bytes that a received packet id is charged. An estimate of its row and index entry.
+/// The bytes charged per received packet id, as an estimate of its row and index entry.
 pub const PACKET_BYTES: usize = 32;
 
 /// The id of a session and of its queue. It is never reused.
 pub type SessionId = QueueId;
 
-/// The right of one connection to change a session.
+/// A connection's exclusive write access to a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
-    /// The session.
     pub session: SessionId,
     /// The fencing token.
     pub token: i64,
 }
 
-/// Who uses a session.
+/// The client that a session belongs to, and its connection parameters.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Identity {
     /// Identifies the session: a hash of the account and the client id.
     pub key: String,
-    /// The client id. It is empty for an imported session until its client returns.
+    /// The client id. Empty for an imported session until its client reconnects.
     pub client_id: String,
     /// The client's name in the hub.
     pub name: String,
@@ -44,122 +44,124 @@ pub struct Identity {
     pub principal: String,
     /// The tenant that the session is charged to.
     pub owner: String,
-    /// The bytes that are charged for its will and its packet ids.
+    /// The bytes charged for the will and the packet ids.
     pub extra_bytes: usize,
-    /// The origin of the server run that has its connection.
+    /// The `origin` of the server that the client is connected to, if any.
     pub holder: Option<String>,
-    /// For how many seconds it outlives a connection.
+    /// The session expiry interval, in seconds.
     pub expiry_s: u32,
 }
 
 /// A stored session.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Session {
-    /// Its id and its current token.
+    /// The session's id and current fencing token.
     pub fence: Fence,
-    /// The version of its latest change.
+    /// The feed version of the latest change.
     pub version: i64,
-    /// Who uses it.
     pub identity: Identity,
-    /// When its last connection ended, in milliseconds since the Unix epoch.
+    /// The time of the last disconnect, in milliseconds since the Unix epoch.
     pub left_ms: Option<i64>,
-    /// The number of its undelivered messages.
+    /// The number of undelivered messages.
     pub queued: u64,
-    /// Its subscriptions, in the order of their numbers.
+    /// The subscriptions, ordered by number.
     pub subscriptions: Vec<Subscription>,
 }
 
-/// A session that has changed.
+/// A session's entry in the change feed.
 #[derive(Debug)]
 pub struct SessionUpdate {
-    /// Its current state.
     pub session: Session,
-    /// The numbers of its deleted subscriptions, if `session` has only the new and changed ones. Apply these deletions first.
+    /// The numbers of the deleted subscriptions, to be applied first. If this is `Some`, `session`
+    /// contains only new and changed subscriptions.
     pub unsubscribed: Option<Vec<u64>>,
 }
 
 /// A subscription of a session.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Subscription {
-    /// Identifies it within the session.
+    /// Identifies the subscription within its session.
     pub number: u64,
     /// The topic filter.
     pub filter: String,
-    /// The byte of subscription options (MQTT 5.0, section 3.8.3.1).
+    /// The subscription options byte (MQTT 5.0 §3.8.3.1).
     pub options: u16,
     /// The subscription identifier, or 0.
     pub identifier: u32,
-    /// Whether it has not had all its retained messages yet.
+    /// Whether some retained messages have yet to be sent.
     pub lacks_retained: bool,
 }
 
-/// A change of a session.
+/// A modification of a session.
 #[derive(Debug, Clone)]
 pub enum Change {
     /// Adds or replaces a subscription.
     Subscribe(Subscription),
     /// Deletes the subscription with this number.
     Unsubscribe(u64),
-    /// Records that all subscriptions have had their retained messages.
+    /// Records that the retained messages of all subscriptions have been sent.
     RetainedSent,
-    /// Records the packet id of a message with QoS 2.
+    /// Records the packet id of a received QoS 2 message.
     Receive(u16),
-    /// Forgets such a packet id.
+    /// Releases a QoS 2 packet id.
     Release(u16),
-    /// Ends the connection, and starts the timers.
+    /// Records a disconnect and starts the expiry and will timers.
     Detach {
-        /// The seconds until the session expires. With 0, it is deleted at once.
+        /// The seconds until the session expires. 0 deletes it immediately.
         expiry_s: u32,
-        /// The delay of the will in seconds, and the will as text for [`WILLS`].
+        /// The will delay in seconds, and the serialized will for [`WILLS`].
         will: Option<(u32, String)>,
     },
-    /// Reverts [`Change::Detach`], after another server has taken this holder for dead.
+    /// Reverts a [`Change::Detach`] made by a peer that wrongly considered this server dead.
+    /// Contains this server's `origin`.
     Reattach(String),
     /// Deletes the session.
     Delete,
 }
 
 impl Change {
-    /// Returns whether servers cache what it changes. They do not cache packet ids, so QoS 2 writes one small row.
+    /// Returns `true` if the change affects state that servers cache. Packet ids are not cached, so
+    /// QoS 2 writes only one small row.
     pub fn is_cached(&self) -> bool {
         !matches!(self, Change::Receive(_) | Change::Release(_) | Change::RetainedSent)
     }
 
-    /// Returns whether it deletes the session.
+    /// Returns `true` if the change deletes the session.
     pub fn is_deletion(&self) -> bool {
         matches!(self, Change::Detach { expiry_s: 0, .. } | Change::Delete)
     }
 }
 
-/// A connection's claim on a session.
+/// A connection's request to take over or create a session.
 #[derive(Debug, Clone)]
 pub struct AttachRequest {
-    /// The new connection.
+    /// The identity of the new connection.
     pub identity: Identity,
-    /// The stored session on which the caller has based its decision.
+    /// The stored session that the caller last saw, for optimistic concurrency control.
     pub expected: Option<Fence>,
-    /// Whether that session is discarded.
+    /// Whether to discard the stored session.
     pub is_clean: bool,
-    /// Whether it is also discarded if its expiry is overdue.
+    /// Whether to also discard the stored session if it is past its expiry.
     pub may_expire: bool,
 }
 
 /// The result of [`attach`].
 #[derive(Debug, Default)]
 pub struct AttachOutcome {
-    /// The new token, unless the connection needs no stored session.
+    /// The new fencing token, or `None` if the connection needs no stored session.
     pub fence: Option<Fence>,
     /// Whether an earlier session was resumed.
     pub is_resumed: bool,
-    /// Its subscriptions, in the order of their numbers.
+    /// The session's subscriptions, ordered by number.
     pub subscriptions: Vec<Subscription>,
-    /// Its unreleased packet ids.
+    /// The session's unreleased QoS 2 packet ids.
     pub received: Vec<u16>,
     /// The delayed will of a discarded session, which the caller must publish.
     pub will: Option<String>,
 }
 
-/// Creates, resumes or discards a session for a new connection. Returns `None` if the stored one is not as expected.
+/// Creates, resumes or discards a session for a new connection. Returns `None` if the stored
+/// session does not match `request.expected`.
 pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<AttachOutcome>, Error> {
     let (version, identity) = (feed::advance(sql, FEED)?, &request.identity);
     let select = "SELECT id, token, coalesce(left_ms + 1000 * expiry_s <= now_ms(), false)
@@ -218,7 +220,8 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
     Ok(Some(outcome))
 }
 
-/// Applies changes in order. Returns false, and changes nothing, if the token is stale or the session is gone.
+/// Applies changes in order. Returns `false`, without changing anything, if the token is stale or
+/// the session no longer exists.
 pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool, Error> {
     lock_hub(sql)?;
     let id = fence.session;
@@ -282,7 +285,8 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
     Ok(true)
 }
 
-/// Deletes the session of a claimed job of [`EXPIRIES`], unless its client has returned meanwhile.
+/// Deletes the session of a claimed [`EXPIRIES`] job, unless its client has reconnected in the
+/// meantime.
 pub fn expire(sql: &mut dyn Sql, job: &queue::Job) -> Result<(), Error> {
     lock_hub(sql)?;
     let session = job.key.as_deref().and_then(|key| key.strip_prefix("expiry/")?.parse().ok());
@@ -292,19 +296,19 @@ pub fn expire(sql: &mut dyn Sql, job: &queue::Job) -> Result<(), Error> {
     Ok(())
 }
 
-/// Deletes a session, whoever has it. Returns whether it existed.
+/// Deletes a session regardless of its fencing token. Returns whether it existed.
 pub fn delete(sql: &mut dyn Sql, session: SessionId) -> Result<bool, Error> {
     let version = feed::advance(sql, FEED)?;
     remove(sql, version, session)
 }
 
-/// Returns the id and the token of the session with a key, and when its client left.
+/// Returns the fence and last disconnect time of the session with this key.
 pub fn find(sql: &mut dyn Sql, key: &str) -> Result<Option<(Fence, Option<i64>)>, Error> {
     let row = sql.query_opt("SELECT id, token, left_ms FROM mqtt_session WHERE key = $1", &[&key])?;
     row.map(|row| Ok((decode_fence(&row)?, row.get(2)?))).transpose()
 }
 
-/// Moves the end of a detached session's last connection, and its timers, to an earlier time.
+/// Moves a detached session's disconnect time and timers `by_ms` milliseconds into the past.
 pub fn backdate(sql: &mut dyn Sql, session: SessionId, key: &str, by_ms: i64) -> Result<(), Error> {
     sql.execute("UPDATE mqtt_session SET left_ms = left_ms - $2 WHERE id = $1", &[&session, &by_ms])?;
     for (name, key) in [(EXPIRIES, &*expiry_key(session)), (WILLS, key)] {
@@ -317,7 +321,7 @@ pub fn backdate(sql: &mut dyn Sql, session: SessionId, key: &str, by_ms: i64) ->
     Ok(())
 }
 
-/// The columns that [`with_subscriptions`] expects.
+/// Selects the columns that [`with_subscriptions`] expects.
 macro_rules! select_sessions {
     ($rest:literal) => {
         concat!(
@@ -330,8 +334,8 @@ macro_rules! select_sessions {
 
 /// Returns the changes after a cursor. Deletions are reported by key.
 ///
-/// A session comes with all its subscriptions only if a connection has claimed it since. So the cost of a `SUBSCRIBE` does
-/// not depend on the earlier ones.
+/// A session includes all its subscriptions only if a connection has attached to it since the
+/// cursor, so the cost of a `SUBSCRIBE` does not grow with the number of existing subscriptions.
 pub fn changes(sql: &mut dyn Reader, since: FeedCursor) -> Result<Changes<SessionUpdate>, Error> {
     let mut changes = feed::changes(sql, FEED, since, |sql, after| {
         let rows = sql.query(select_sessions!("WHERE version > $1"), &[&after])?;
@@ -362,7 +366,7 @@ pub fn changed_after(sql: &mut dyn Sql, version: i64) -> Result<Vec<Session>, Er
     with_subscriptions(sql, &rows, ALL_VERSIONS)
 }
 
-/// Lists at most `limit` sessions in the order of their ids: all, or those with a client id or a name.
+/// Lists up to `limit` sessions in id order, optionally filtered by client id or name.
 pub fn list(sql: &mut dyn Sql, name: Option<&str>, limit: usize) -> Result<Vec<Session>, Error> {
     let select = select_sessions!(
         "WHERE CAST($1 AS TEXT) IS NULL OR client_id = $1 OR name = $1 ORDER BY id LIMIT $2"
@@ -394,8 +398,8 @@ fn detach(
     will.map_or(Ok(()), |(delay_s, will)| set_timer(WILLS, key, *delay_s, will))
 }
 
-/// Deletes a session with its queue. Its delayed will becomes due, and its shared messages go to other members (MQTT 5.0,
-/// sections 3.1.3.2.2 and 4.8.2).
+/// Deletes a session and its queue. Its delayed will becomes due (MQTT 5.0 §3.1.3.2.2), and its
+/// shared-subscription messages are queued for redelivery to other members (§4.8.2).
 fn remove(sql: &mut dyn Sql, version: Version, id: SessionId) -> Result<bool, Error> {
     let delete = "DELETE FROM mqtt_session WHERE id = $1 RETURNING key, owner, queued_bytes, principal";
     let Some(row) = sql.query_opt(delete, &[&id])? else { return Ok(false) };
@@ -424,7 +428,8 @@ fn with_subscriptions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec
     for row in sql.query(select, &[&ids, &after])? {
         subscriptions.entry(row.get(5)?).or_default().push(decode_subscription(&row)?);
     }
-    // `ORDER BY` could make the database prefer the primary key, and read all of them.
+    // Sort here, because `ORDER BY` could make the planner choose the primary key and read every
+    // subscription.
     subscriptions.values_mut().for_each(|all| all.sort_by_key(|subscription| subscription.number));
 
     let session = |row: &Row| {

@@ -1,4 +1,5 @@
-//! Checks a database for damage, also while a server uses it. Called by an operator's command, never by the server.
+//! The integrity check behind `hubbubd check --database`. Safe to run while a server is using the
+//! database.
 
 use super::database::check_consistency;
 use super::files::Files;
@@ -9,26 +10,24 @@ use hubbub_shared::message_id::MessageId;
 use rusqlite::Connection;
 use std::path::Path;
 
-/// What is in a database, and what is wrong with it.
+/// The statistics and problems found by [`check`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CheckReport {
-    /// Channels that exist.
     pub channels: u64,
-    /// Their messages.
     pub messages: u64,
-    /// The bytes of these, as [`crate::Record::bytes`] counts them.
+    /// The total [`crate::Record::bytes`] of all messages.
     pub bytes: u64,
-    /// The time of the oldest message, in milliseconds since 1970.
+    /// The time of the oldest message, in milliseconds since the Unix epoch.
     pub oldest_ms: Option<i64>,
-    /// The time of the newest message.
+    /// The time of the newest message, in milliseconds since the Unix epoch.
     pub newest_ms: Option<i64>,
-    /// The reasons why the server would refuse to start, one sentence each. SQLite reports at most a hundred.
+    /// Problems that would prevent a server from starting. SQLite reports at most 100.
     pub corruption: Vec<String>,
-    /// What does not fit together, such as after changes by hand. The server works with it.
+    /// Mismatches that a server tolerates, such as those caused by manual edits.
     pub inconsistencies: Vec<String>,
 }
 
-/// Statements that each return sentences about what does not fit together.
+/// Queries that return one description per inconsistency.
 const CONSISTENCY_CHECKS: &[&str] = &[
     "SELECT format('%s has %d messages of %d bytes, but counts %d of %d', name,
         ifnull(found, 0), ifnull(size, 0), messages, bytes)
@@ -40,7 +39,7 @@ const CONSISTENCY_CHECKS: &[&str] = &[
      WHERE channel NOT IN (SELECT id FROM channel)",
 ];
 
-/// Reads the whole database of a folder, and reports what is in it and what is damaged.
+/// Scans the whole database in `dir` and reports its contents and any problems.
 pub fn check(dir: &Path) -> Result<CheckReport, Error> {
     let mut report = CheckReport::default();
     let result = SqliteReader::open(dir).and_then(|reader| {
@@ -60,7 +59,7 @@ pub fn check(dir: &Path) -> Result<CheckReport, Error> {
 fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<()> {
     report.corruption = query_strings(connection, "PRAGMA integrity_check")?;
     report.corruption.retain(|line| line != "ok");
-    // The file may be of an earlier version.
+    // The file may be from an earlier version.
     let has_bytes = connection.column_exists(None, "message", "payload_bytes")?;
     let size = if has_bytes { MESSAGE_BYTES_SQL.to_owned() } else { MESSAGE_BYTES_SQL.replace("payload_bytes", "NULL") };
     connection.execute_batch(&format!(
@@ -99,7 +98,7 @@ fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<(
     Ok(())
 }
 
-/// The first hundred rows of a statement.
+/// Returns the first column of up to 100 rows.
 fn query_strings(connection: &Connection, select: &str) -> rusqlite::Result<Vec<String>> {
     connection.prepare(select)?.query_map([], |row| row.get(0))?.take(100).collect()
 }

@@ -1,36 +1,38 @@
-//! What the writer remembers of channels between transactions, so that adding a message reads nothing. Rows that
-//! changed are written once, at the end of a transaction. Used only by [`crate::Transaction`].
+//! A write-back cache of channel rows, so that inserting a message requires no reads. Modified rows
+//! are written once, at commit.
 
 use crate::ChannelState;
 use rusqlite::{params, params_from_iter, Connection, OptionalExtension, Result};
 use std::collections::HashMap;
 
-/// The cache is cleared when it has more channels. It takes up to 3 MB, which a server that is short of memory cannot reclaim.
+/// The cache is cleared when it exceeds this many channels. That is up to 3 MB, which cannot be
+/// reclaimed under memory pressure.
 const MAX_CHANNELS: usize = 12_000;
 
-/// The counts of one channel.
+/// The cached columns of a channel's row.
 #[derive(Debug, Clone, Default)]
 pub struct CachedChannel {
     pub id: i64,
     pub last_seq: u64,
-    /// The last number that all servers have assigned together, or 0.
+    /// The last sequence number assigned to a durable message, or 0.
     pub durable_seq: u64,
     /// Whether the channel is stored as durable.
     pub is_durable: bool,
-    /// The metadata version of its last deletion, or 0.
+    /// The metadata version of the last deletion, or 0.
     pub deleted_version: i64,
     pub published: u64,
-    /// Messages in the database, and their bytes.
+    /// The number of stored messages. `bytes` is their total size.
     pub messages: u64,
     pub bytes: u64,
     pub last_hlc: u64,
-    /// The place of the last message whose server number is not 0.
+    /// The HLC value of the last write-behind message, that is, one whose server number is not 0.
     pub write_behind_hlc: u64,
-    /// A lower bound of the timestamps of its messages, if it has any. It is written at once.
+    /// A lower bound on the message timestamps, or `None` if there are no messages. Written through
+    /// immediately.
     pub oldest_ms: Option<i64>,
-    /// The numbers as they are in the database.
+    /// The counters as last read from or written to the database.
     stored_counters: [u64; 7],
-    /// Whether the numbers may have changed.
+    /// Whether the counters may have changed.
     is_dirty: bool,
 }
 
@@ -53,7 +55,7 @@ impl CachedChannel {
     }
 }
 
-/// The remembered channels.
+/// The channel rows cached by the writer.
 #[derive(Debug, Default)]
 pub struct ChannelCache {
     by_name: HashMap<Box<str>, usize>,
@@ -62,19 +64,19 @@ pub struct ChannelCache {
 }
 
 impl ChannelCache {
-    /// Forgets everything: after a rollback or the commit of another process, or to free the memory.
+    /// Discards all entries, including unwritten changes.
     pub fn clear(&mut self) {
         *self = ChannelCache::default();
     }
 
-    /// Frees memory if it is much. Only between transactions.
+    /// Clears the cache if it exceeds [`MAX_CHANNELS`]. Must only be called between transactions.
     pub fn clear_if_full(&mut self) {
         if self.entries.len() > MAX_CHANNELS {
             self.clear();
         }
     }
 
-    /// Forgets one channel, because it is deleted or gets another row.
+    /// Discards the entry of a channel whose row is being deleted or replaced.
     pub fn remove(&mut self, name: &str) {
         if let Some(index) = self.by_name.remove(name) {
             self.entries[index] = CachedChannel::default();
@@ -82,7 +84,8 @@ impl ChannelCache {
         }
     }
 
-    /// The counts of a channel, if it exists. The caller may change them.
+    /// Returns a channel's entry for modification, loading it if necessary, or `None` if the
+    /// channel does not exist.
     pub fn find(&mut self, connection: &Connection, name: &str) -> Result<Option<&mut CachedChannel>> {
         let index = match self.by_name.get(name) {
             Some(index) => *index,
@@ -94,7 +97,7 @@ impl ChannelCache {
         Ok(Some(self.entry_mut(index)))
     }
 
-    /// The same, and creates the channel if it does not exist.
+    /// Like [`ChannelCache::find`], but creates the channel if it does not exist.
     pub fn find_or_create(&mut self, connection: &Connection, name: &str, now_ms: i64) -> Result<&mut CachedChannel> {
         let index = match self.by_name.get(name) {
             Some(index) => *index,
@@ -128,7 +131,7 @@ impl ChannelCache {
         channel
     }
 
-    /// Writes what has changed.
+    /// Writes all modified entries to the database.
     pub fn flush(&mut self, connection: &Connection) -> Result<()> {
         let mut update = connection.prepare_cached(
             "UPDATE channel SET last_seq = ?2, published = ?3, messages = ?4, bytes = ?5, last_place = ?6,

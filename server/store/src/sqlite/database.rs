@@ -1,4 +1,4 @@
-//! The one writer of the database: opens the file, begins transactions, and deletes what is too old.
+//! The SQLite writer: opening, integrity checks, transactions and cleanup.
 
 use super::dialect::CACHED_STATEMENTS;
 use super::files::Files;
@@ -14,11 +14,13 @@ use rusqlite::{Connection, OpenFlags, OptionalExtension};
 use std::path::Path;
 use std::time::Duration;
 
-/// Files up to this size are read whole when they are opened, to find damage. A guess: 50 ms.
+/// Files up to this size get a full integrity check on open, which takes an estimated 50 ms.
 const MAX_CHECKED_BYTES: u64 = 32 << 20;
-/// What the writer tells SQLite. The sizes are measured with `cargo bench -p hubbub-store`, between speed, memory and how
-/// long a commit takes that copies the log: pages of the log before it is copied (16 MB), KiB of cache. A log that was
-/// longer, after large messages, shrinks to 64 MiB.
+/// Pragmas for the write connection: checkpoint after 4,000 pages (16 MB) of write-ahead log, cache
+/// 16,000 KiB, and shrink an oversized log to 64 MiB.
+///
+/// The sizes were tuned with `cargo bench -p hubbub-store` to balance throughput, memory and the
+/// latency of a commit that checkpoints.
 const SETTINGS: &str = "
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = FULL;
@@ -28,10 +30,12 @@ PRAGMA wal_autocheckpoint = 4000;
 PRAGMA cache_size = -16000;
 PRAGMA journal_size_limit = 67108864;
 ";
-/// How long to wait for another writer. A guess: a transaction takes milliseconds, unless its process is suspended.
+/// How long to wait for another writer. Transactions normally take milliseconds, unless their
+/// process is suspended.
 pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One process's write connection to the database. Any number of processes on a machine may open the same file.
+/// A process's write connection to an SQLite database. Several processes on one machine can open
+/// the same file.
 #[derive(Debug)]
 pub struct Sqlite {
     pub(super) connection: Connection,
@@ -39,28 +43,30 @@ pub struct Sqlite {
     cleaner: Cleaner,
     origin: String,
     durability: Durability,
-    /// `None` for a database in memory.
+    /// `None` for an in-memory database.
     locks: Option<(WriteLock, Slot)>,
 }
 
 impl Sqlite {
-    /// Opens or creates `hubbub.db` in a folder. A new file is readable only by its owner.
+    /// Opens or creates `hubbub.db` in `dir`. A new file is accessible only to its owner.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Corrupt`] if the integrity check fails, which leaves the file unchanged. The check covers the whole file if
-    /// it is small or damage was reported before, and otherwise the access records.
+    /// [`ErrorKind::Corrupt`] if the integrity check fails, in which case the file is left
+    /// unchanged. The check covers the whole file if it is small or was previously reported as
+    /// corrupt, and otherwise only the access control tables.
     pub fn open(dir: &Path) -> Result<Sqlite, Error> {
         Sqlite::open_with(dir, true)
     }
 
-    /// Like [`Sqlite::open`], but fails with [`ErrorKind::Corrupt`] if the database is missing or empty.
+    /// Like [`Sqlite::open`], but fails with [`ErrorKind::Corrupt`] if the database is missing or
+    /// empty.
     pub fn open_existing(dir: &Path) -> Result<Sqlite, Error> {
         Sqlite::open_with(dir, false)
     }
 
-    /// Creates a database in memory, which lasts until it and its readers are dropped. Writes fail with [`ErrorKind::Full`]
-    /// once it has `max_bytes`.
+    /// Creates an in-memory database that lives until it and all its readers are dropped. Writes
+    /// fail with [`ErrorKind::Full`] once it reaches `max_bytes`.
     pub fn in_memory(max_bytes: usize) -> Result<Sqlite, Error> {
         let files = Files::in_memory();
         let connection = Connection::open(&files.database)?;
@@ -72,15 +78,18 @@ impl Sqlite {
         Sqlite::from_connection(connection, files, None)
     }
 
-    /// Returns whether the file in a directory was written by a version whose servers had one file each.
+    /// Returns `true` if the database in `dir` was written by a version that used one file per
+    /// server.
     pub fn is_legacy(dir: &Path) -> Result<bool, Error> {
         let version = SqliteReader::open(dir)?.read(schema::version)?;
         Ok(version < schema::FIRST_SHARED_VERSION)
     }
 
-    /// Keeps servers of any version from opening the file in a directory, until the result is dropped. Does not change it.
+    /// Prevents servers of any version from opening the database in `dir` until the returned guard
+    /// is dropped. Does not modify the database.
     ///
     /// # Errors
+    ///
     /// [`ErrorKind::InUse`] if a server has it open.
     pub fn lock_exclusive(dir: &Path) -> Result<impl Sized, Error> {
         let files = Files::new(dir);
@@ -94,7 +103,8 @@ impl Sqlite {
         Ok(guard)
     }
 
-    /// Returns whether no other process has the database open. Fails with [`ErrorKind::Away`] if the write lock is not free.
+    /// Returns `true` if no other process has the database open. Fails with
+    /// [`ErrorKind::Unavailable`] if the write lock times out.
     pub fn is_alone(&mut self) -> Result<bool, Error> {
         let Some((lock, slot)) = &mut self.locks else { return Ok(true) };
         Ok(slot.is_alone(&self.writer.files, &lock.acquire(BUSY_TIMEOUT)?))
@@ -102,7 +112,8 @@ impl Sqlite {
 
     fn open_with(dir: &Path, may_create: bool) -> Result<Sqlite, Error> {
         let files = Files::new(dir);
-        // Checked first: SQLite deletes the write-ahead log of an empty file, and a lock file marks the folder as used.
+        // Check first, because SQLite deletes the write-ahead log of an empty file, and a lock file
+        // marks the directory as used.
         if !may_create && !files.database.metadata().is_ok_and(|file| file.len() > 0) {
             return Err(missing_error(&files));
         }
@@ -112,12 +123,13 @@ impl Sqlite {
         let guard = lock.acquire(BUSY_TIMEOUT)?;
         let slot = Slot::acquire(&files, &guard)?;
         if slot.is_alone(&files, &guard) {
-            // Rows of crashed servers. They only delay the start, so a full disk need not prevent it.
+            // Remove the rows of crashed servers. They only delay startup, so ignore errors such as
+            // a full disk.
             let _ = connection.execute("DELETE FROM peer WHERE true", []);
         }
         let mut database = Sqlite::from_connection(connection, files, Some((lock, slot)))?;
         drop(guard);
-        // The counts of channels are restored from their rows.
+        // Channel counters are restored from the `channel` table, which excludes staged messages.
         database.merge_staged(None);
         Ok(database)
     }
@@ -169,7 +181,8 @@ impl Sqlite {
         result.map_err(|error| files.convert_error(error))
     }
 
-    /// Merges the staged messages, or with an `expiry`, only if they are old. They stay readable if that fails, as on a full disk.
+    /// Merges staged messages; with an `expiry`, only if they are old. If the merge fails, for
+    /// example on a full disk, they remain readable.
     fn merge_staged(&mut self, expiry: Option<Expiry>) {
         if staging::needs_merge(&self.connection, expiry) == Ok(true) {
             let result = self.begin_write(Durability::Relaxed, Purpose::Messages).and_then(|mut transaction| {
@@ -182,10 +195,12 @@ impl Sqlite {
         }
     }
 
+    /// Recovers from an earlier I/O error if necessary, and applies the durability setting.
     fn prepare_write(&mut self, durability: Durability) -> rusqlite::Result<()> {
         if self.writer.needs_wal_reset {
-            // The system may have dropped parts of the log that it could not write. They are still in its cache: copy
-            // everything into the database and begin the log anew, or a power cut loses what comes after the hole.
+            // The kernel may have failed to write parts of the log, which now exist only in the
+            // page cache. Checkpoint everything and restart the log; otherwise, a power failure
+            // would lose all commits after the hole.
             let restart = "PRAGMA wal_checkpoint(TRUNCATE)";
             let is_busy: bool = self.connection.query_row(restart, [], |row| row.get(0))?;
             if is_busy && durability == Durability::Sync {
@@ -236,7 +251,7 @@ impl Database for Sqlite {
 
     fn sync(&mut self) -> Result<(), Error> {
         let mut transaction = self.begin_write(Durability::Sync, Purpose::Other)?;
-        // Without a change, SQLite would have nothing to write.
+        // SQLite does not sync an empty transaction.
         transaction.touch()?;
         Box::new(transaction).commit()
     }
@@ -262,7 +277,7 @@ impl Database for Sqlite {
 
     fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, limit: usize) -> Result<bool, Error> {
         self.merge_staged(Some(expiry));
-        // After an error, the plan is dropped.
+        // Take the cleaner so that an error discards its plan.
         let mut cleaner = std::mem::take(&mut self.cleaner);
         cleaner.sweep = budget.or(cleaner.sweep);
         let mut transaction = self.begin_write(Durability::Relaxed, Purpose::Deletion)?;
@@ -275,7 +290,7 @@ impl Database for Sqlite {
     }
 }
 
-/// Opens the file, creates or upgrades its tables, and looks for damage.
+/// Opens the file, creates or migrates the schema, and checks for corruption.
 fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connection, Error> {
     if may_create {
         files.create()?;
@@ -288,10 +303,11 @@ fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connect
         return Err(Error::new(ErrorKind::Io, message));
     }
     connection.busy_timeout(BUSY_TIMEOUT)?;
-    // A damaged file must stay unchanged for recovery.
+    // A corrupt file must be left unchanged for recovery.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     let version = check_compatibility(&connection, files)?;
-    // Other servers must not wait for an integrity check.
+    // Hold the write lock only for migrations, so that other servers do not wait for the integrity
+    // check.
     let _guard = (version < LATEST_VERSION).then_some(guard);
     let is_new = version == 0;
     if is_new && !may_create {
@@ -306,9 +322,10 @@ fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connect
     connection.execute_batch(SETTINGS)?;
     connection.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
     schema::upgrade(&connection, &schema::migrations())?;
-    // Otherwise a statement that changes many pages writes each of them to a temporary journal, too.
+    // Keep statement journals in memory, so that a statement that changes many pages does not write
+    // each of them twice.
     connection.pragma_update(None, "temp_store", "MEMORY")?;
-    // Damage to these must never let somebody in.
+    // Corruption in these tables must never grant access.
     for table in ["access", "account_name", "account", "token", "acl_rule", "ban", "acl_state"] {
         check_integrity(&connection, &format!("PRAGMA integrity_check({table})"))?;
     }
@@ -321,7 +338,8 @@ fn missing_error(files: &Files) -> Error {
     Error::new(ErrorKind::Corrupt, format!("{} is missing or empty", files.database.display()))
 }
 
-/// Fails with [`ErrorKind::Corrupt`] and a remedy if rows are missing that the server relies on, as after a salvage.
+/// Fails with [`ErrorKind::Corrupt`] and repair instructions if required rows are missing, for
+/// example after salvaging a corrupt file.
 pub(super) fn check_consistency(connection: &Connection) -> Result<(), Error> {
     if schema::version(connection)? >= schema::FIRST_SHARED_VERSION {
         for (table, row) in [
@@ -336,7 +354,7 @@ pub(super) fn check_consistency(connection: &Connection) -> Result<(), Error> {
         }
     }
 
-    // A new channel would get the id that these messages refer to, and with it their contents.
+    // A new channel would reuse the id that orphaned messages refer to, and expose their contents.
     let select = "SELECT count(*) FROM message WHERE channel > ifnull((SELECT max(id) FROM channel), 0)";
     let orphans: i64 = connection.query_row(select, [], |row| row.get(0))?;
     if orphans > 0 {
@@ -357,7 +375,8 @@ fn check_integrity(connection: &Connection, pragma: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Refuses files of other programs and of newer versions, and leaves them as they are. Returns the version.
+/// Returns the schema version. Rejects, without modifying it, a file from another application or a
+/// newer version of Hubbub.
 pub(crate) fn check_compatibility(connection: &Connection, files: &Files) -> Result<usize, Error> {
     let path = files.database.display();
     let version = schema::version(connection)?;

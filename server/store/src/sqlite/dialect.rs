@@ -6,7 +6,8 @@ use rusqlite::{CachedStatement, Connection, Result};
 use std::cell::RefCell;
 use std::collections::HashMap;
 
-/// The number of prepared statements that a connection caches: more than the crate has.
+/// The capacity of each connection's prepared statement cache. Exceeds the number of statements in
+/// this crate.
 pub(super) const CACHED_STATEMENTS: usize = 256;
 
 pub(super) fn query(connection: &Connection, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>> {
@@ -57,7 +58,7 @@ fn bind<'c>(
     Ok(statement)
 }
 
-/// Prepares a shared statement. Each thread translates it once.
+/// Prepares a shared statement, caching its translation per thread.
 fn prepare<'c>(connection: &'c Connection, sql: &'static str) -> Result<CachedStatement<'c>> {
     thread_local!(static TRANSLATED: RefCell<HashMap<*const str, String>> = RefCell::default());
     TRANSLATED
@@ -81,7 +82,7 @@ fn set_params<'a>(
     Ok(())
 }
 
-/// Translates a shared statement.
+/// Translates a shared statement to SQLite syntax.
 fn translate(sql: &str) -> String {
     let sql = sql
         .replace("FOR UPDATE SKIP LOCKED", "")
@@ -109,7 +110,7 @@ fn translate(sql: &str) -> String {
 
 /// Translates a shared migration. `AUTOINCREMENT` keeps ids from being reused, as a sequence does.
 pub(super) fn translate_migration(sql: &str) -> String {
-    // The history tables are `STRICT`, and know no `BIGINT`.
+    // The history tables are `STRICT`, which does not allow `BIGINT`.
     let translate_column = |line: &str| {
         if line.starts_with("ALTER TABLE") {
             line.replace("BIGINT", "INTEGER")

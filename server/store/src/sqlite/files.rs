@@ -1,5 +1,7 @@
-//! The files of a database: their names and permissions. Never opens an existing database file: if this process
-//! closed it, the locks of SQLite on it would be gone.
+//! Paths and permissions of the database file and its companion files.
+//!
+//! This module must never open an existing database file, because closing the descriptor would
+//! release SQLite's POSIX locks on it.
 
 use crate::{Error, ErrorKind};
 use std::ffi::OsString;
@@ -9,10 +11,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Where the files of one database are.
+/// The location of a database's files.
 #[derive(Debug, Clone)]
 pub struct Files {
-    /// `hubbub.db`.
+    /// The path of `hubbub.db`.
     pub database: PathBuf,
 }
 
@@ -21,18 +23,19 @@ impl Files {
         Files { database: dir.join("hubbub.db") }
     }
 
-    /// Names a new database in memory. All connections of this process can open it.
+    /// Returns a unique URI for an in-memory database that all connections in this process can
+    /// open.
     pub fn in_memory() -> Files {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         Files { database: format!("file:/hubbub-{}?vfs=memdb", NEXT.fetch_add(1, Ordering::Relaxed)).into() }
     }
 
-    /// Returns the path of a companion file.
+    /// Returns the database path with `suffix` appended.
     pub fn companion(&self, suffix: &str) -> PathBuf {
         with_suffix(&self.database, suffix)
     }
 
-    /// Turns an error of SQLite into one for the caller. If the file is damaged, the next start is told to check it.
+    /// Converts an SQLite error. If it indicates corruption, also calls [`Files::mark_suspect`].
     pub fn convert_error(&self, error: rusqlite::Error) -> Error {
         let error = Error::from(error);
         if error.kind == ErrorKind::Corrupt {
@@ -41,7 +44,7 @@ impl Files {
         error
     }
 
-    /// Tells the next start to read the whole file.
+    /// Creates a marker file that triggers a full integrity check at the next startup.
     pub fn mark_suspect(&self, reason: &str) {
         if let Err(error) = private_file_options()
             .truncate(true)
@@ -52,14 +55,14 @@ impl Files {
         }
     }
 
-    /// Whether somebody found damage.
+    /// Returns `true` if corruption was reported since the last successful integrity check.
     pub fn is_suspect(&self) -> bool {
         self.companion(".suspect").exists()
     }
 
-    /// The file is good, or gone.
+    /// Removes the marker file created by [`Files::mark_suspect`].
     pub fn clear_suspect(&self) {
-        // It is rarely there.
+        // The marker usually does not exist.
         let _ = fs::remove_file(self.companion(".suspect"));
     }
 
@@ -73,7 +76,7 @@ impl Files {
     }
 }
 
-/// Options that open a file for writing, and create it with access for its owner only.
+/// Returns options that open a file for writing, creating it with mode 0600 if necessary.
 pub fn private_file_options() -> OpenOptions {
     let mut options = File::options();
     options.write(true).create(true).truncate(false).mode(0o600);

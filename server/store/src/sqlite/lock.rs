@@ -1,7 +1,8 @@
-//! The file locks by which processes share one database: the write lock, and one slot per process.
+//! File locks that let several processes share one database: a write lock, and one slot per
+//! process.
 //!
-//! SQLite's own busy handler polls, which starves a writer for up to a second. Writers therefore queue in the kernel, on
-//! `flock` of a separate file.
+//! SQLite's own busy handler polls, which can starve a writer for up to a second. Writers therefore
+//! queue in the kernel, using `flock` on a separate file.
 
 use super::files::{private_file_options, Files};
 use crate::{Error, ErrorKind};
@@ -12,7 +13,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-/// The maximum number of processes on one file. A guess, far above the number of cores.
+/// The maximum number of processes per database. Arbitrary, but far above the number of cores.
 const MAX_SLOTS: u16 = 1_024;
 
 /// The lock that a process holds during each write transaction.
@@ -29,12 +30,12 @@ struct Shared {
     acquired: Condvar,
 }
 
-/// The state of the thread that blocks in `flock`, which has no timeout of its own.
+/// The state of the helper thread that blocks in `flock`, which does not support timeouts.
 #[derive(Debug)]
 enum Waiter {
     Idle,
     Waiting,
-    /// The caller has timed out. The thread releases the lock as soon as it gets it.
+    /// The caller timed out, so the thread releases the lock as soon as it acquires it.
     Abandoned,
     Done(io::Result<()>),
 }
@@ -57,7 +58,8 @@ impl WriteLock {
         Ok(WriteLock { path, shared })
     }
 
-    /// Waits for the lock. Fails with [`ErrorKind::Unavailable`] and the holder's pid after `timeout`.
+    /// Acquires the lock. After `timeout`, fails with [`ErrorKind::Unavailable`] and an error that
+    /// names the holder's pid.
     pub(super) fn acquire(&mut self, timeout: Duration) -> Result<WriteGuard, Error> {
         let mut waiter = self.shared.waiter.lock().unwrap_or_else(PoisonError::into_inner);
         if matches!(*waiter, Waiter::Idle) {
@@ -92,7 +94,8 @@ impl WriteLock {
         Err(Error::new(ErrorKind::Unavailable, message))
     }
 
-    /// Looks up the holder's pid. A line is `1: FLOCK ADVISORY WRITE PID MAJOR:MINOR:INODE 0 EOF`; see proc_locks(5).
+    /// Looks up the holder's pid in `/proc/locks`, whose lines have the form `1: FLOCK ADVISORY
+    /// WRITE PID MAJOR:MINOR:INODE 0 EOF` (see proc_locks(5)).
     fn holder(&self) -> Option<u32> {
         let inode = format!(":{}", self.shared.file.metadata().ok()?.ino());
         fs::read_to_string("/proc/locks").ok()?.lines().find_map(|line| {
@@ -124,7 +127,8 @@ impl Shared {
     }
 }
 
-/// A small number that no other running process has. The kernel frees it when the process ends.
+/// A small index that is unique among running processes. The kernel releases it when the process
+/// exits.
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) index: u16,
@@ -132,13 +136,14 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    /// Takes the lowest free slot.
+    /// Acquires the lowest free slot.
     pub(super) fn acquire(files: &Files, _: &WriteGuard) -> Result<Slot, Error> {
         let free = (0..MAX_SLOTS).find_map(|index| Slot::try_acquire(files, index).transpose());
         free.unwrap_or_else(|| Err(Error::new(ErrorKind::InUse, format!("{MAX_SLOTS} servers use this database"))))
     }
 
-    /// Returns whether all other slots are free. The guard keeps the probing from displacing a starting process.
+    /// Returns `true` if all other slots are free. Requires the write lock, because probing briefly
+    /// occupies slots that a starting process might need.
     pub(super) fn is_alone(&self, files: &Files, _: &WriteGuard) -> bool {
         let used = (0..MAX_SLOTS).take_while(|index| slot_path(files, *index).exists());
         used.filter(|index| *index != self.index)
@@ -158,7 +163,8 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        // Closing is not enough: a child that another thread has forked shares the lock until its `exec`.
+        // Closing is not enough: a child forked by another thread shares the lock until it calls
+        // `exec`.
         let _ = self.file.unlock();
     }
 }

@@ -1,4 +1,4 @@
-//! Merges the file of a server of an earlier version into the shared one, for `hubbubd migrate`.
+//! Merges a per-server database from an earlier version into the shared one, for `hubbubd migrate`.
 
 use super::space::Purpose;
 use super::transaction::MESSAGE_BYTES_SQL;
@@ -8,17 +8,20 @@ use crate::{Durability, Error, ErrorKind, Sql, Transaction};
 use std::fs;
 use std::path::Path;
 
-/// The tables in which a server creates rows without any client.
+/// Tables that a server populates even if no client ever connects.
 const ALWAYS_USED: &[&str] = &["queue", "mqtt_feed"];
 
 impl Sqlite {
-    /// Adds the history of the file in `source` to this database, and its other data to the staging tables. Ids are kept,
-    /// and deletions win. The source is not changed.
+    /// Merges the history of the database in `source` into this one, and copies its other data into
+    /// the tables that await import. Ids are preserved, deletions take precedence, and the source
+    /// is not modified.
     ///
-    /// The merge is one transaction. Returns false if the file was merged before.
+    /// Runs as a single transaction. Returns `false` if the source was already merged.
     ///
     /// # Errors
-    /// [`ErrorKind::Other`] if the source was already upgraded and has more than history, or is a copy of a merged file.
+    ///
+    /// [`ErrorKind::Other`] if the source was already upgraded and contains more than history, or
+    /// is a copy of a merged database.
     pub fn merge(&mut self, source: &Path) -> Result<bool, Error> {
         // The schema migrations run on a copy.
         let scratch = self.writer.files.companion(".merging");

@@ -1,4 +1,4 @@
-//! The database that the servers of one machine share: an SQLite file, `hubbub.db`.
+//! The SQLite backend: a single file, `hubbub.db`, shared by the servers on one machine.
 
 mod check;
 mod counts;

@@ -1,4 +1,4 @@
-//! Reads beside the writer, from any thread. Each call sees one moment of the database and ends quickly.
+//! Read-only SQLite connections.
 
 use super::database::{check_compatibility, BUSY_TIMEOUT};
 use super::dialect::{self, CACHED_STATEMENTS};
@@ -14,13 +14,13 @@ use std::path::Path;
 pub struct SqliteReader {
     connection: Connection,
     files: Files,
-    /// The number of the server that reads, if it is one.
+    /// This server's number, or `None` if the reader does not belong to a server.
     server: Option<u16>,
     expiry: Expiry,
 }
 
 impl SqliteReader {
-    /// Opens the database of a folder for reading, also while another process writes.
+    /// Opens the database in `dir` for reading. Other processes may be writing to it.
     pub fn open(dir: &Path) -> Result<SqliteReader, Error> {
         let reader = SqliteReader::connect(Files::new(dir), None)?;
         if check_compatibility(&reader.connection, &reader.files)? == 0 {
@@ -42,20 +42,22 @@ impl SqliteReader {
         Ok(SqliteReader { connection, files, server, expiry: Expiry::NEVER })
     }
 
-    /// Does something with one moment of the database.
+    /// Runs `work` on a consistent snapshot.
     pub(crate) fn read<T>(&self, work: impl FnOnce(&Connection) -> SqliteResult<T>) -> Result<T, Error> {
         let work = || {
-            // Only read, so it makes no difference how it ends.
+            // The transaction is read-only, so rolling it back on drop is harmless.
             let transaction = self.connection.unchecked_transaction()?;
             work(&transaction)
         };
         work().map_err(|error| self.files.convert_error(error))
     }
 
-    /// Writes a consistent copy to a new file while the writer goes on. Refuses a path that exists.
+    /// Writes a consistent copy to a new file without blocking the writer. Fails if `target`
+    /// already exists.
     pub fn backup(&self, target: &Path) -> Result<(), Error> {
         let write_error = |error| Error::io(format!("cannot write {}", target.display()), error);
-        // SQLite fills an empty file. Only the owner may read it, as in the data folder.
+        // Create the file first to make it private to its owner. `VACUUM INTO` accepts an empty
+        // file.
         File::options().write(true).create_new(true).mode(0o600).open(target).map_err(write_error)?;
         let result = (|| {
             let path = target.to_str().ok_or_else(|| Error::new(ErrorKind::Other, "the path is not UTF-8"))?;
@@ -63,7 +65,7 @@ impl SqliteReader {
             File::open(target).and_then(|file| file.sync_all()).map_err(write_error)
         })();
         if result.is_err() {
-            // It is not complete.
+            // Remove the incomplete copy.
             let _ = std::fs::remove_file(target);
         }
         result

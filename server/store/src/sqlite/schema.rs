@@ -1,14 +1,14 @@
-//! The tables, and how files of older versions get them. Called when the writer opens a file.
+//! SQLite schema creation and migration.
 
 use super::dialect::{self, translate_migration};
 use crate::migrations::{needs_name_conversion, shared, SHARED};
 use crate::{respell, Error, Row, Sql, ToParam};
 use rusqlite::{Connection, Result};
 
-/// In the file's header, so that the file is recognised: `Hubb`.
+/// Identifies a Hubbub database in the file header: `Hubb` in ASCII.
 pub const APPLICATION_ID: i32 = 0x4875_6262;
 
-/// The migrations that precede [`SHARED`].
+/// The SQLite-specific migrations, which run before [`SHARED`].
 const SQLITE_MIGRATIONS: &[&str] = &[
     include_str!("../../migrations/sqlite/v1.sql"),
     include_str!("../../migrations/sqlite/v2.sql"),
@@ -17,10 +17,10 @@ const SQLITE_MIGRATIONS: &[&str] = &[
     include_str!("../../migrations/sqlite/v5.sql"),
 ];
 
-/// The first version that several servers can share.
+/// The first schema version that several servers can share.
 pub const FIRST_SHARED_VERSION: usize = 5;
 
-/// The version of a file with all migrations.
+/// The schema version after all migrations.
 pub const LATEST_VERSION: usize = SQLITE_MIGRATIONS.len() + SHARED.len();
 
 /// Returns all migrations, in order.
@@ -31,14 +31,14 @@ pub fn migrations() -> Vec<String> {
         .collect()
 }
 
-/// The version of a file; 0 if it is new.
+/// Returns the schema version, which is 0 for a new file.
 pub fn version(connection: &Connection) -> Result<usize> {
     connection
         .query_row("PRAGMA user_version", [], |row| row.get::<_, u32>(0))
         .map(|version| version as usize)
 }
 
-/// Brings a file to the last version, each step as one transaction.
+/// Applies the pending migrations in `steps`, each in its own transaction.
 pub fn upgrade(connection: &Connection, steps: &[String]) -> Result<(), Error> {
     for (version, step) in steps.iter().enumerate().skip(version(connection)?) {
         let transaction = connection.unchecked_transaction()?;
@@ -53,7 +53,7 @@ pub fn upgrade(connection: &Connection, steps: &[String]) -> Result<(), Error> {
     Ok(())
 }
 
-/// A connection inside the transaction of a migration.
+/// Adapts a connection to [`Sql`] during a migration.
 struct MigrationSql<'a>(&'a Connection);
 
 impl Sql for MigrationSql<'_> {
@@ -71,7 +71,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    /// What the next version may do.
+    /// A hypothetical future migration.
     const FUTURE_MIGRATION: &str = "
         ALTER TABLE channel ADD COLUMN colour TEXT;
         DROP VIEW history;

@@ -1,6 +1,7 @@
-//! Stops the file from growing before the disk is full, so that data can still be deleted.
+//! Caps the database size before the disk fills up, so that data can still be deleted.
 //!
-//! A deletion needs space too: it is appended to the write-ahead log, and the log is reused only after a checkpoint.
+//! Deletions need space too, because they are appended to the write-ahead log, which is only reused
+//! after a checkpoint.
 
 use super::files::Files;
 use rusqlite::{Connection, Result};
@@ -8,18 +9,20 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 const PAGE_BYTES: u64 = 4_096;
-/// The space that is left to the log: twice its length at a checkpoint, or a quarter of a small disk.
+/// The space reserved for the log: twice its size at a checkpoint. On a small disk, a quarter of
+/// the disk is reserved instead.
 const MAX_RESERVE: u64 = 2 * MAX_LOG_PAGES * PAGE_BYTES;
 const MAX_LOG_PAGES: u64 = 4_000;
-/// This much space cannot be used up within [`RECHECK_INTERVAL`].
+/// Free space above which no limit applies. It cannot be used up within [`RECHECK_INTERVAL`].
 const AMPLE_FREE_BYTES: u64 = 4 << 30;
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// SQLite's largest `max_page_count`.
 const UNLIMITED: u64 = 0xffff_fffe;
-/// A full database has room again once this many pages are available, so that its state does not flap.
+/// The database counts as full until this many pages are available, so that its state does not
+/// flap.
 const MIN_FREE_PAGES: u64 = 128;
 
-/// What a transaction is for. Later variants may use more of the reserve.
+/// The purpose of a transaction. Later variants may use more of the reserve.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Purpose {
     Messages = 0,
@@ -30,14 +33,14 @@ pub(super) enum Purpose {
 /// The size limit of one connection.
 #[derive(Debug, Default)]
 pub(super) struct SpaceLimit {
-    /// The pages that the file may have for [`Purpose::Messages`], and the reserve in pages. `None` is unlimited.
+    /// The page limit for [`Purpose::Messages`] and the reserve in pages, or `None` if unlimited.
     pages: Option<(u64, u64)>,
     applied: Option<u64>,
     measured_at: Option<Instant>,
 }
 
 impl SpaceLimit {
-    /// Measures the disk. A database in memory has none.
+    /// Recomputes the limit from the free disk space. In-memory databases are unlimited.
     pub(super) fn measure(&mut self, files: &Files) {
         if self.pages.is_none() && self.measured_at.is_some_and(|at| at.elapsed() < RECHECK_INTERVAL) {
             return;
@@ -57,7 +60,8 @@ impl SpaceLimit {
         });
     }
 
-    /// Limits the file for the following statements. Growing beyond the limit fails with `SQLITE_FULL`.
+    /// Applies the limit to subsequent statements, which fail with `SQLITE_FULL` if they would
+    /// exceed it.
     pub(super) fn apply(&mut self, connection: &Connection, purpose: Purpose) -> Result<()> {
         let mut limit = None;
         if let Some((pages, reserve)) = self.pages {
@@ -75,7 +79,7 @@ impl SpaceLimit {
         Ok(())
     }
 
-    /// Returns whether messages have next to no room.
+    /// Returns `true` if almost no space is left for messages.
     pub(super) fn is_reached(&self, connection: &Connection) -> Result<bool> {
         let Some((pages, _)) = self.pages else { return Ok(false) };
         let unused = pages.saturating_sub(page_count(connection, "PRAGMA page_count")?);

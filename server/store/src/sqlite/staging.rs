@@ -1,9 +1,10 @@
-//! A staging table for a trickle of write-behind messages, like the first level of a log-structured merge tree.
+//! A staging table for low-rate write-behind messages, similar to the first level of an LSM tree.
 //!
-//! Adding a message to the table `message` writes a page of its channel's index, its channel's row, and later the pages from which
-//! it is trimmed: about 9 kB, unless many messages of the channel share them. `staged_message` has no index, so a commit appends to
-//! one page. Its rows are merged into `message` by the thousands. Until then readers scan them, and the row of a channel does not
-//! count them.
+//! Inserting into `message` writes an index page, the channel's row and, later, the pages touched
+//! by trimming: about 9 kB per message, unless many messages of one channel share those pages.
+//! `staged_message` has no index, so a commit appends to a single page. Its rows are merged into
+//! `message` thousands at a time. Until then, readers scan them, and the channel's counters exclude
+//! them.
 
 use super::transaction::MESSAGE_BYTES_SQL;
 use super::SqliteTransaction;
@@ -12,14 +13,18 @@ use crate::repository::retention::{needs_trim, trim_now};
 use crate::{Error, Expiry, Record, Sql};
 use rusqlite::{params, Connection, OptionalExtension, Result};
 
-/// Rows at which the table is merged. Measured: with 200 channels, a merge then writes about 1 kB per row.
+/// The row count that triggers a merge. With 200 channels, a merge of this size was measured to
+/// write about 1 kB per row.
 const MAX_ROWS: i64 = 24_000;
-/// The bytes of a channel's new messages up to which they are staged. More would not be worth writing twice.
+/// The maximum size in bytes of a channel's new messages for staging. Larger batches are not worth
+/// writing twice.
 const MAX_BYTES: u64 = 1_024;
-/// How long rows stay staged at most, in milliseconds. They can expire only after their merge.
+/// The maximum time that a row stays staged, in milliseconds. Rows can only expire after they are
+/// merged.
 const MAX_AGE_MS: i64 = 86_400_000;
 
-/// Returns whether the table has a row, and with an `expiry`, whether that has been staged for too long.
+/// Returns `true` if any rows are staged. With an `expiry`, the oldest row must also have been
+/// staged for too long.
 pub(super) fn needs_merge(connection: &Connection, expiry: Option<Expiry>) -> Result<bool> {
     let mut select = connection.prepare_cached("SELECT at_ms FROM staged_message ORDER BY id LIMIT 1")?;
     let Some(at_ms) = select.query_row([], |row| row.get::<_, i64>(0)).optional()? else { return Ok(false) };
@@ -42,20 +47,21 @@ impl SqliteTransaction<'_> {
         let cached = self.run(|this| Ok(this.writer.channels.find(this.connection, channel)?.cloned()))?;
         let Some(cached) = cached else { return Ok(false) };
 
-        // The row must go on showing that the channel has messages, so one of these must outlive the merge.
+        // The channel's row must keep showing that it has messages, so a stored message must
+        // outlive the next merge.
         let is_current =
             cached.messages > 0 && last.hlc.saturating_sub(cached.last_hlc) >> 13 < MAX_AGE_MS as u64;
         if cached.is_durable || !is_current || needs_trim(cached.state(), limits) {
             return Ok(false);
         }
 
-        // Staged messages are not trimmed, so they get a quarter of the limits.
+        // Staged messages are not trimmed, so cap them at a quarter of the limits.
         let capacity = max_messages.min(max_bytes / last.bytes().max(1)) / 4;
         let is_channel_full = last.seq.saturating_sub(cached.last_seq) > capacity;
         if is_channel_full
             || self.query_one("SELECT count(*) FROM staged_message", &[])?.get::<i64>(0)? >= MAX_ROWS
         {
-            // All channels at once, because they share the pages of the index of places.
+            // Merge all channels together, because they share the pages of the HLC index.
             for name in self.run(|this| this.merge_staged(None))? {
                 trim_now(self, &name, limits)?;
             }
@@ -99,7 +105,8 @@ impl SqliteTransaction<'_> {
         Ok(())
     }
 
-    /// Moves the staged messages of one channel, or of all, to the table `message`. Returns the channels that had any.
+    /// Moves the staged messages of `channel`, or of all channels, into `message`. Returns the
+    /// affected channels.
     pub(super) fn merge_staged(&mut self, channel: Option<&str>) -> Result<Vec<String>> {
         if !needs_merge(self.connection, None)? {
             return Ok(Vec::new());

@@ -1,4 +1,4 @@
-//! Everything that can be written, in one transaction.
+//! SQLite write transactions, and the state that the writer caches between them.
 
 use super::counts::{ChannelCache, CachedChannel};
 use super::dialect;
@@ -11,7 +11,7 @@ use hubbub_shared::message_id::MessageId;
 use rusqlite::{params, CachedStatement, Connection, OptionalExtension, Result as SqliteResult};
 use std::ops::Range;
 
-/// What the writer remembers between transactions.
+/// The writer's state that outlives a transaction.
 #[derive(Debug)]
 pub(crate) struct WriterState {
     pub files: Files,
@@ -19,16 +19,19 @@ pub(crate) struct WriterState {
     pub(super) space: SpaceLimit,
     /// The number of this process in message ids.
     pub server: u16,
-    /// Whether this process stores its message counts. Lists add up those of the running servers, so only one does.
+    /// Whether this process stores its message counts. Channel lists sum the counts of all running
+    /// servers, so only one server may store and restore them.
     pub(super) stores_counts: bool,
     /// `PRAGMA data_version` at the last transaction. It changes when another connection commits.
     data_version: i64,
-    /// `None` until they are read, and after a statement or another connection may have changed them.
+    /// `None` until first read, and whenever a statement or another connection may have changed the
+    /// values.
     pub(super) versions: Option<Versions>,
-    /// The origin that was used last.
+    /// The name and id of the most recently used origin.
     last_origin: Option<(Box<str>, i64)>,
     pub last_hlc: u64,
-    /// Whether the disk has failed: see `Database::prepare`.
+    /// Whether an I/O error requires the write-ahead log to be restarted before the next
+    /// transaction.
     pub needs_wal_reset: bool,
 }
 
@@ -56,7 +59,7 @@ impl WriterState {
         }
     }
 
-    /// Returns the id of an origin, and adds the origin if it is new.
+    /// Returns the id of an origin, inserting it if necessary.
     pub(super) fn origin_id(&mut self, connection: &Connection, name: &str) -> SqliteResult<i64> {
         if let Some((_, id)) = self.last_origin.as_ref().filter(|(last, _)| **last == *name) {
             return Ok(*id);
@@ -71,7 +74,7 @@ impl WriterState {
     }
 }
 
-/// A transaction. It is rolled back if it is dropped, or if any part of it fails.
+/// An SQLite write transaction. Rolled back if it is dropped or any operation fails.
 pub struct SqliteTransaction<'a> {
     pub(crate) connection: &'a Connection,
     pub(crate) writer: &'a mut WriterState,
@@ -85,7 +88,8 @@ pub struct SqliteTransaction<'a> {
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum State {
     Open,
-    /// A part of it failed. SQLite may have ended it already: nothing more may be written.
+    /// An operation failed. SQLite may already have rolled back, so further writes must be
+    /// rejected.
     Failed,
     Committed,
 }
@@ -115,7 +119,7 @@ impl<'a> SqliteTransaction<'a> {
         Ok(transaction)
     }
 
-    /// Does a part of the transaction, unless one has failed.
+    /// Runs `work` unless the transaction has failed, and marks the transaction as failed on error.
     pub(crate) fn run<T>(&mut self, work: impl FnOnce(&mut Self) -> SqliteResult<T>) -> Result<T, Error> {
         if self.state == State::Failed {
             return Err(Error::new(ErrorKind::Other, "the transaction has failed: begin another"));
@@ -128,7 +132,8 @@ impl<'a> SqliteTransaction<'a> {
         })
     }
 
-    /// Adds a message with the number that `number` gives it, unless it is there. Returns its number.
+    /// Inserts a message with the sequence number returned by `assign_seq`, unless it already
+    /// exists. Returns its sequence number.
     fn insert_message(
         &mut self,
         channel: &str,
@@ -178,8 +183,8 @@ impl<'a> SqliteTransaction<'a> {
         })
     }
 
-    /// Takes the name from a channel, so that nobody finds its messages. They may be many: `clean` deletes them.
-    /// Returns the last sequence number, and the last common one.
+    /// Unlinks a channel from its name, which hides its messages until `clean` deletes them.
+    /// Returns the last sequence number and the last durable sequence number.
     fn unlink_channel(&mut self, name: &str) -> SqliteResult<(u64, u64)> {
         let Some(cached) = self.writer.channels.find(self.connection, name)? else { return Ok((0, 0)) };
         let CachedChannel { id, last_seq, durable_seq, messages, last_hlc, .. } = *cached;
@@ -205,7 +210,7 @@ impl<'a> SqliteTransaction<'a> {
         Ok(*self.writer.versions.insert(versions))
     }
 
-    /// Changes something, so that the commit writes to the disk.
+    /// Performs a no-op update so that the commit syncs to disk.
     pub(crate) fn touch(&mut self) -> Result<(), Error> {
         self.run(|this| {
             this.connection.prepare_cached("UPDATE server SET last_place = last_place")?.execute([])?;
@@ -236,7 +241,7 @@ impl Transaction for SqliteTransaction<'_> {
         let stores_counts = self.writer.stores_counts;
         self.insert_message(channel, record, |cached| {
             cached.published += u64::from(stores_counts);
-            // A channel that becomes durable continues its numbers.
+            // A channel that becomes durable continues its sequence numbers.
             let last = if cached.durable_seq == 0 { cached.last_seq } else { cached.durable_seq };
             cached.durable_seq = last.max(floor) + 1;
             cached.durable_seq
@@ -322,7 +327,7 @@ impl Transaction for SqliteTransaction<'_> {
     }
 
     fn evict_channel(&mut self, name: &str) -> Result<u64, Error> {
-        // All at once, because channels are evicted by the thousands.
+        // Merge all channels, because evictions come in the thousands.
         self.run(|this| this.merge_staged(None))?;
         let is_used = "SELECT 1 FROM channel WHERE name = $1 AND (stays OR kept OR deleted_ms IS NOT NULL
             OR EXISTS (SELECT * FROM message WHERE channel = channel.id AND server <> $2))";
@@ -404,7 +409,7 @@ impl Drop for SqliteTransaction<'_> {
         self.writer.channels.clear();
         self.writer.versions = None;
         self.writer.last_origin = None;
-        // After some errors, SQLite has rolled back already.
+        // Some errors make SQLite roll back automatically.
         if !self.connection.is_autocommit() {
             if let Err(error) = self.connection.execute_batch("ROLLBACK") {
                 log::warn!("cannot roll back: {error}");
@@ -413,7 +418,8 @@ impl Drop for SqliteTransaction<'_> {
     }
 }
 
-/// The number of the message with this place, if it is there. Costs nothing for a new message.
+/// Returns the sequence number of the stored message with this id, if any. Skips the query for a
+/// new message.
 fn find_seq(connection: &Connection, cached: &CachedChannel, hlc: u64, server: u16) -> SqliteResult<Option<u64>> {
     if hlc > cached.last_hlc {
         return Ok(None);
@@ -425,7 +431,7 @@ fn find_seq(connection: &Connection, cached: &CachedChannel, hlc: u64, server: u
     Ok(seq.optional()?.map(|seq| seq as u64))
 }
 
-/// [`Record::bytes`] in SQL. Does not read the texts.
+/// An SQL expression for [`Record::bytes`]. `octet_length` avoids loading the values.
 pub(crate) const MESSAGE_BYTES_SQL: &str =
     "octet_length(payload) + ifnull(octet_length(payload_bytes), 0) + octet_length(sender) + ifnull(octet_length(headers), 0)
     + ifnull(octet_length(reply), 0)";

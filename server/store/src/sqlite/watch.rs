@@ -1,4 +1,4 @@
-//! The [`Watch`] of an SQLite file.
+//! The [`Watch`] implementation for SQLite.
 
 use super::SqliteReader;
 use crate::{Error, Replication, Watch};
