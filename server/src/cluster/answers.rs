@@ -1,6 +1,7 @@
-//! Answers to the questions of other servers. Lists are made in parts, and wait until the link has room: an answer
-//! must never displace a message. [`super::peers`] passes the questions on, [`super::link`] goes on with what takes
-//! longer.
+//! Sends the responses to requests from peers.
+//!
+//! Large responses are built incrementally and wait while the link is congested, so that they never
+//! crowd out messages.
 
 use super::frame;
 use super::peer::Peer;
@@ -14,33 +15,32 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Lists wait while more than this is queued to the other server. A guess: the longest answers together with it are a
-/// small part of the queue's limit.
+/// The number of queued bytes above which large responses wait. Together with the largest response,
+/// it stays well below the link's queue limit.
 const CONGESTION_THRESHOLD: usize = 4 << 20;
 
-/// The lists that a server waits for.
+/// The large responses that are pending for one peer.
 #[derive(Default)]
 pub struct ResponseQueue {
     pending: VecDeque<PendingResponse>,
-    /// Whether a task goes on with them.
+    /// Whether a backlog task is running for the peer.
     pub has_task: bool,
 }
 
 struct PendingResponse {
     id: u64,
-    /// When the other server stops waiting.
+    /// When the requester times out.
     deadline: Instant,
     builder: ResponseBuilder,
 }
 
 impl ResponseQueue {
-    /// Whether there are any.
     pub fn has_pending(&self) -> bool {
         !self.pending.is_empty()
     }
 }
 
-/// Answers another server's question, or begins to.
+/// Handles a peer's request. Small responses are sent immediately; large ones are queued.
 pub fn handle_request(
     hub: &Hub,
     services: &Services,
@@ -68,7 +68,8 @@ pub fn handle_request(
     }
 }
 
-/// Goes on with the lists, until the batch is long or the link is full. Returns whether there is more to do.
+/// Sends pending responses until the turn should yield or the link is congested. Returns `true` if
+/// work remains.
 pub fn send_pending(hub: &Hub, services: &Services, peer: &Arc<Peer>, turn: &mut TurnContext) -> bool {
     let mut responses = peer.responses.lock();
     while let Some(next) = responses.pending.front_mut() {
@@ -84,13 +85,14 @@ pub fn send_pending(hub: &Hub, services: &Services, peer: &Arc<Peer>, turn: &mut
     false
 }
 
-/// Whether lists have to wait for the link.
+/// Returns `true` if too many bytes are queued for the peer to add a large response.
 pub fn is_congested(peer: &Peer) -> bool {
     peer.outbox.queued() > CONGESTION_THRESHOLD
 }
 
 fn send(peer: &Arc<Peer>, id: u64, response: Result<&str, &ProtocolError>, turn: &mut TurnContext) {
-    // As text: it may contain payloads as deep as any may be, and is one level more for each list around them.
+    // Sent as text rather than JSON, because wrapping a maximally nested payload in a list would
+    // exceed the depth limit.
     let remote: Arc<dyn Remote> = peer.clone();
     turn.write_to_peer(&remote, |out| frame::encode_response(id, response.map(Payload::Text), out));
 }

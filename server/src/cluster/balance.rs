@@ -1,12 +1,11 @@
-//! Load balancing: decides whether a new client stays here or is redirected, and where the clients of a
-//! stopping server go. The `hello` command and the drain call it. Pure: it sees only the loads that servers
-//! report and remembers only its own recent decisions. It never moves a connected client; the load evens out
-//! as clients come and go.
+//! Load balancing by redirecting new clients, and the clients of a draining server.
 //!
-//! A server knows its own load exactly, but the others' only from their last report. When clients arrive
-//! faster than reports, every server thinks that it has more than the others and redirects some clients
-//! needlessly, once each. So a server should report early when its client count has changed by more than a
-//! few percent.
+//! Connected clients are otherwise never moved, so load evens out only through churn. The balancer
+//! performs no I/O: its inputs are the gossiped load reports and its own recent decisions.
+//!
+//! A server's own load is exact, but its peers' loads are stale. When clients arrive faster than
+//! reports, every server overestimates its share and redirects some clients needlessly, at most
+//! once each.
 
 use super::member::Load;
 use std::cmp::Ordering;
@@ -14,66 +13,67 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use uuid::Uuid;
 
-/// Addresses given to one redirected client. If the best server is gone, there are two more; after that the
-/// client's own knowledge of the cluster is as good.
+/// The maximum number of addresses in a redirect: the best server and two fallbacks.
 pub const MAX_TARGETS: usize = 3;
 
-/// A server redirects clients while it is above its fair share by this many per mille. A guess: less would
-/// bounce clients for differences that reports a few seconds old cannot show; more would leave one server
-/// with a quarter more work than the others.
+/// How far a server must exceed its fair share before it redirects clients, in thousandths.
+///
+/// A smaller margin would react to differences that stale reports cannot resolve; a larger one
+/// would tolerate a noticeable imbalance.
 const MARGIN_PER_MILLE: f64 = 200.0;
-/// The margin is at least this many clients. A guess: below it, one person's few terminals would be spread
-/// over the cluster for no benefit.
+/// The minimum margin, in clients. Spreading only a handful of clients has no benefit.
 const MIN_MARGIN: f64 = 8.0;
-/// How much a fully busy core weighs, as a share of the mean number of clients. At one half, two servers
-/// differ by more than the margin when one uses 40 % of a core more than the other. Processes that do the
-/// same work differ by less from second to second.
+/// The weight of one saturated core, as a fraction of the mean client count.
+///
+/// At 0.5, a difference of 40% of a core equals the margin. Servers under equal load fluctuate by
+/// less.
 const CPU_WEIGHT: f64 = 0.5;
-/// How much full queues weigh: half as much as the core. Queued bytes are often the fault of a slow receiver,
-/// which would be as slow elsewhere, but they take memory, and new clients wait behind them.
+/// The weight of full outboxes, as a fraction of the mean client count.
+///
+/// Lower than [`CPU_WEIGHT`], because a backlog is often due to a slow consumer that would be as
+/// slow on any server.
 const QUEUE_WEIGHT: f64 = 0.25;
-/// Queued bytes that count as full queues: eight clients about to be closed as slow consumers, each with the
-/// default 8 MiB.
+/// The queued bytes at which [`QUEUE_WEIGHT`] applies in full: eight outboxes at the default limit
+/// of 8 MiB.
 const FULL_QUEUE_BYTES: f64 = (64 << 20) as f64;
 
-/// Another server, as of its last report.
+/// A peer's client address and latest load report.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct PeerLoad {
-    /// Its run id.
+    /// The run ID.
     pub id: Uuid,
-    /// Where clients reach it.
+    /// The address that clients connect to.
     pub addr: SocketAddr,
-    /// Its last report.
     pub load: Load,
 }
 
-/// What to do with a new client.
+/// The balancer's decision for a new client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Placement {
-    /// Keep it here.
+    /// Serve the client on this server.
     Local,
-    /// Redirect it to one of these addresses, best first.
+    /// Redirect the client to one of these addresses, best first.
     Redirect(Vec<String>),
 }
 
-/// This server's recent decisions.
+/// Chooses the server for a client, accounting for redirects that load reports do not reflect yet.
 #[derive(Debug)]
 pub struct Balancer {
     own_id: Uuid,
-    /// Whether clients are being redirected. That starts above the fair share plus the margin and stops below
-    /// the fair share plus half the margin, so that it does not flap.
+    /// Whether clients are being redirected. For hysteresis, this is set above the fair share plus
+    /// the margin and cleared below the fair share plus half the margin.
     is_redirecting: bool,
     redirects: HashMap<Uuid, RedirectCount>,
 }
 
-/// Clients redirected to a server since its report number `at`.
+/// The number of clients redirected to a server since its load report `report_seq`.
 #[derive(Debug, Clone, Copy)]
 struct RedirectCount {
     report_seq: u32,
     clients: u32,
 }
 
-/// A server that could take a client.
+/// A server that can accept a client.
 #[derive(Debug, Clone, Copy)]
 struct Candidate {
     id: Uuid,
@@ -83,18 +83,20 @@ struct Candidate {
 }
 
 impl Balancer {
-    /// Starts with no decisions. `own_id` is this server's run id.
+    /// Creates a balancer for the server with the run ID `own_id`.
     pub fn new(own_id: Uuid) -> Self {
         Balancer { own_id, is_redirecting: false, redirects: HashMap::new() }
     }
 
-    /// Decides for one new client that can follow a redirect, and remembers the decision. `own` is this
-    /// server's current load, with or without the new client. `others` are the servers believed to be alive.
+    /// Places one new client that supports redirects, and records the decision.
+    ///
+    /// `own` is this server's current load, with or without the new client. `peers` are the live
+    /// servers.
     pub fn place(&mut self, own: &Load, peers: &[PeerLoad]) -> Placement {
         self.prune_redirects(peers);
         let scores = self.score_servers(own, peers);
         let targets = if own.draining || is_full(own, own.clients) {
-            // A client that stayed would be refused, so any other server is better.
+            // The client would be rejected here, so any other server is better.
             scores.candidates
         } else {
             self.is_redirecting = match self.is_redirecting {
@@ -116,26 +118,25 @@ impl Balancer {
         }
     }
 
-    /// Where one client of a stopping server should go, least loaded first. If no server is known to have
-    /// room, names servers that have not reported yet; the list is empty if there are none of those either.
-    /// Call it for each client: it counts the client towards the first server named, so equal servers take
-    /// turns, and one with few clients comes first until it has caught up.
+    /// Returns the redirect targets for one client of a draining server, least loaded first.
+    ///
+    /// Servers that have not reported their load come last. Each call counts one client toward the
+    /// first target, so repeated calls fill the emptiest server and then rotate among equal ones.
     pub fn drain_targets(&mut self, peers: &[PeerLoad]) -> Vec<String> {
         self.prune_redirects(peers);
         let draining = Load { draining: true, ..Load::default() };
         let scores = self.score_servers(&draining, peers);
         let mut targets = self.choose(scores.candidates);
-        // A server that has just started or has just been discovered has not reported yet. It more likely has room than
-        // not, and this server is stopping anyway.
+        // A server without a report is new and probably has capacity, so it beats having no target.
         let unreported = peers.iter().filter(|candidate| is_unreported(&candidate.load) && is_reachable(candidate));
         targets.extend(unreported.map(|candidate| candidate.addr.to_string()));
         targets.truncate(MAX_TARGETS);
         targets
     }
 
-    /// Picks the best candidates and counts the client towards the first.
+    /// Returns the addresses of the best candidates, and counts one client toward the first.
     fn choose(&mut self, mut candidates: Vec<Candidate>) -> Vec<String> {
-        // Each server breaks ties in its own order, so they do not all choose the same target.
+        // Break ties differently on each server, so that they do not all choose the same target.
         let own = self.own_id.as_u128();
         candidates.sort_by(|a, b| {
             let by_score = a.score.partial_cmp(&b.score).unwrap_or(Ordering::Equal);
@@ -151,15 +152,15 @@ impl Balancer {
         candidates.iter().take(MAX_TARGETS).map(|candidate| candidate.addr.to_string()).collect()
     }
 
-    /// Scores every server. A score is in clients: the connected ones, plus as many as the server's work is
-    /// worth.
+    /// Scores this server and all eligible peers. A score is the client count plus a penalty for
+    /// CPU usage and queued bytes.
     fn score_servers(&self, own: &Load, peers: &[PeerLoad]) -> Scores {
         let eligible: Vec<(&PeerLoad, u32)> = peers
             .iter()
             .map(|candidate| (candidate, self.estimated_clients(candidate)))
             .filter(|(candidate, clients)| is_target(candidate, *clients))
             .collect();
-        // A server that accepts no clients does not count towards the fair share.
+        // A draining server does not count toward the fair share.
         let own_counts = u32::from(!own.draining);
         let servers = f64::from(own_counts) + eligible.len() as f64;
         let clients: f64 = eligible.iter().map(|(_, clients)| f64::from(*clients)).sum();
@@ -182,13 +183,13 @@ impl Balancer {
         Scores { own_score, mean, fair_share: mean.min(lowest + margin), margin, candidates }
     }
 
-    /// Clients that a server should have by now: those in its report plus those redirected there since.
+    /// Returns a peer's reported client count plus the clients redirected to it since that report.
     fn estimated_clients(&self, candidate: &PeerLoad) -> u32 {
         let redirects = self.redirects.get(&candidate.id).filter(|redirects| redirects.report_seq == candidate.load.seq);
         candidate.load.clients.saturating_add(redirects.map_or(0, |redirects| redirects.clients))
     }
 
-    /// Bounds the memory of redirects to one more entry than there are servers.
+    /// Drops the redirect counts of departed servers once there are more entries than peers.
     fn prune_redirects(&mut self, peers: &[PeerLoad]) {
         if self.redirects.len() > peers.len() {
             self.redirects.retain(|id, _| peers.iter().any(|candidate| candidate.id == *id));
@@ -196,18 +197,19 @@ impl Balancer {
     }
 }
 
-/// The servers that could take a client, and their averages.
+/// The scores of this server and of the peers that can accept a client.
 struct Scores {
     own_score: f64,
     mean: f64,
-    /// The fair share: the mean, but at most the margin above the lowest score. Without that cap, a server
-    /// that has just started could stay empty beside many that are just above the mean.
+    /// The mean score, capped at the lowest score plus the margin. Without the cap, a new server
+    /// could stay empty next to many that are just above the mean.
     fair_share: f64,
     margin: f64,
     candidates: Vec<Candidate>,
 }
 
-/// A server's work as a share of the mean number of clients: 0 to 0.75.
+/// Returns the score penalty for CPU usage and queued bytes, as a fraction of the mean client count
+/// (0 to 0.75).
 fn utilization_penalty(load: &Load) -> f64 {
     // Capped at one core: one saturated thread is already too much.
     let cpu = f64::from(load.cpu.min(1000)) / 1000.0;
@@ -219,12 +221,13 @@ fn is_full(load: &Load, clients: u32) -> bool {
     clients >= load.max_clients
 }
 
-/// Whether the server has not reported yet.
+/// Returns `true` if `load` is the placeholder for a server that has not reported yet.
 fn is_unreported(load: &Load) -> bool {
     load.seq == 0 && load.max_clients == 0 && !load.draining
 }
 
-/// Whether clients may be redirected there. A server that has not reported yet has no known room.
+/// Returns `true` if clients may be redirected to `candidate`. A server without a report counts as
+/// full.
 fn is_target(candidate: &PeerLoad, clients: u32) -> bool {
     is_reachable(candidate) && !candidate.load.draining && !is_full(&candidate.load, clients)
 }

@@ -1,6 +1,7 @@
-//! The clients of the other servers, as those report them. Kept across lost links: a server that is
-//! unreachable for a moment still has its clients. When the server is gone, each client is closed once. Pure;
-//! [`super::peers`] calls it.
+//! The directory of clients connected to other servers.
+//!
+//! Entries outlive a lost link, since a briefly unreachable server still has its clients. They are
+//! removed when the server leaves or is declared dead.
 
 use super::tables::{ClientRow, Table};
 use hubbub_hub::Owner;
@@ -9,16 +10,16 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// A change to a known client.
+/// A change to a remote client that triggers a system event.
 #[derive(Debug, PartialEq)]
 pub enum Change {
-    /// It connected.
+    /// The client connected.
     Opened(ClientRow),
-    /// It changed its name. Holds the old one.
+    /// The client changed its name. The string is the previous name.
     Renamed(String, ClientRow),
 }
 
-/// The clients of all other servers.
+/// The clients of all other servers, indexed by server and by name.
 #[derive(Default)]
 pub struct ClientDirectory {
     servers: BTreeMap<Uuid, ServerClients>,
@@ -27,7 +28,7 @@ pub struct ClientDirectory {
 
 type NameIndex = HashMap<Arc<str>, Vec<NameEntry>, foldhash::fast::RandomState>;
 
-/// Somebody's connections of one name on one server.
+/// The connections that one owner has under one name on one server.
 struct NameEntry {
     server: Uuid,
     owner: Owner,
@@ -37,12 +38,12 @@ struct NameEntry {
 struct ServerClients {
     name: Arc<str>,
     clients: Table<ClientRow>,
-    /// The clients listed so far, while a snapshot arrives.
+    /// The client IDs received so far in the current snapshot, if one is in progress.
     snapshot: Option<HashSet<String>>,
 }
 
 impl ClientDirectory {
-    /// Records one of a server's clients. `None` if nothing changed.
+    /// Inserts or updates a client. Returns `None` unless it is new or renamed.
     pub fn set(&mut self, server: Uuid, server_name: &Arc<str>, id: &str, row: ClientRow) -> Option<Change> {
         let table = self.servers.entry(server).or_insert_with(|| ServerClients {
             name: server_name.clone(),
@@ -71,21 +72,21 @@ impl ClientDirectory {
         }
     }
 
-    /// Removes a client that disconnected. `None` if it was not known.
+    /// Removes a client and returns its row, if it was present.
     pub fn remove_client(&mut self, server: Uuid, id: &str) -> Option<ClientRow> {
         let row = self.servers.get_mut(&server)?.clients.set(id, None).1?;
         unindex(&mut self.by_name, server, &row);
         Some(row)
     }
 
-    /// A server is about to list all its clients.
+    /// Starts recording which clients the snapshot from `server` contains.
     pub fn begin_snapshot(&mut self, server: Uuid) {
         if let Some(table) = self.servers.get_mut(&server) {
             table.snapshot = Some(HashSet::new());
         }
     }
 
-    /// The list is complete. Removes and returns the clients that were not in it.
+    /// Completes a snapshot, removing and returning the clients that it did not contain.
     pub fn end_snapshot(&mut self, server: Uuid) -> Vec<(String, ClientRow)> {
         let Some(table) = self.servers.get_mut(&server) else { return Vec::new() };
         let Some(received) = table.snapshot.take() else { return Vec::new() };
@@ -94,7 +95,7 @@ impl ClientDirectory {
         stale.into_iter().filter_map(|id| self.remove_client(server, &id).map(|row| (id, row))).collect()
     }
 
-    /// Removes a server with all its clients, and returns them.
+    /// Removes a server and returns its clients.
     pub fn remove_server(&mut self, server: Uuid) -> Vec<(String, ClientRow)> {
         let Some(table) = self.servers.get(&server) else { return Vec::new() };
         let mut ids: Vec<String> = table.clients.keys().cloned().collect();
@@ -104,8 +105,11 @@ impl ClientDirectory {
         removed
     }
 
-    /// The servers that have a client of this name, with the servers' names, and whose the name is there: of several, it is
-    /// whoever came last, as in [`hubbub_hub::ClientManager::find`].
+    /// Returns the run ID and name of each server that has a client named `name`, along with the
+    /// name's owner there.
+    ///
+    /// If several owners share the name on one server, the most recent wins, as in
+    /// [`hubbub_hub::ClientManager::find`].
     pub fn servers_of(&self, name: &str) -> Vec<(Uuid, Arc<str>, Owner)> {
         let entries = self.by_name.get(&*fold_case(name)).map(Vec::as_slice).unwrap_or_default();
         let owners: BTreeMap<Uuid, &Owner> =
@@ -118,7 +122,7 @@ impl ClientDirectory {
         servers
     }
 
-    /// The digest of a server's clients.
+    /// Returns the digest of a server's client table.
     pub fn digest(&self, server: Uuid) -> u64 {
         self.servers.get(&server).map_or(0, |table| table.clients.digest())
     }

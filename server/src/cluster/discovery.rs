@@ -1,9 +1,10 @@
-//! The run folder: how one user's servers on one machine find each other without configuration. Each server
-//! has a file there with its addresses ([`RunFile`]) and holds a lock (`flock`) on it, which the kernel
-//! releases with the process. A file without a lock is left from a crash; the next server to start removes
-//! it. Never decides which servers to connect to.
+//! Zero-configuration discovery of one user's servers on the same host.
 //!
-//! Blocking code: called before a server serves, when it ends, and by `status` and `shutdown`.
+//! Each server writes a [`RunFile`] with its addresses to the runtime directory and holds an
+//! `flock` on it. The kernel releases the lock when the process exits, so an unlocked file is
+//! stale; the next server to start removes it.
+//!
+//! All functions in this module block.
 
 use crate::files;
 use hubbub_shared::run::{RunFile, MAX_RUN_FILE_BYTES, MAX_RUN_FILES, RUN_FILE_SUFFIX};
@@ -15,25 +16,26 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
-/// Locked while a server chooses its name, ports and data folder. Never removed.
+/// The file that is locked while a server chooses its name, ports and data directory. Never
+/// removed.
 const LOCK_FILE: &str = "lock";
-/// How long to wait for [`LOCK_FILE`]. A start takes milliseconds, and at most a dozen servers queue up. A
-/// guess, with room for a busy machine and a slow disk.
+/// How long to wait for [`LOCK_FILE`]. Each holder needs only milliseconds; the margin allows for a
+/// busy host or a slow disk.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
-/// Pause between attempts.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The run folder.
+/// A runtime directory whose owner and permissions have been checked.
 #[derive(Debug, Clone)]
 pub struct RuntimeDir(PathBuf);
 
-/// The lock on the run folder. While one server holds it, no other chooses its name or ports.
+/// The exclusive lock on the runtime directory, which serializes the choice of names and ports.
+/// Released on drop.
 #[derive(Debug)]
 pub struct DirLock {
     _file: File,
 }
 
-/// This server's run file. Dropping it removes the file.
+/// This server's locked run file. The file is removed on drop.
 #[derive(Debug)]
 pub struct Registration {
     path: PathBuf,
@@ -41,8 +43,10 @@ pub struct Registration {
 }
 
 impl RuntimeDir {
-    /// Opens the folder and creates it if it is missing. Refuses a folder that others can write to: they
-    /// could tell this server which peers to connect to.
+    /// Opens the directory, creating it if necessary.
+    ///
+    /// Fails if other users can write to it, since they could then choose the peers that this
+    /// server connects to.
     pub fn open(path: &Path) -> io::Result<RuntimeDir> {
         let created = files::create_private_dir(path);
         match RuntimeDir::open_existing(path)? {
@@ -51,7 +55,7 @@ impl RuntimeDir {
         }
     }
 
-    /// Opens the folder for reading, if it exists.
+    /// Opens the directory like [`Self::open`], but returns `None` instead of creating it.
     pub fn open_existing(path: &Path) -> io::Result<Option<RuntimeDir>> {
         let metadata = match fs::symlink_metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -70,12 +74,11 @@ impl RuntimeDir {
         if metadata.mode() & 0o022 != 0 {
             return reject("can be written by other users");
         }
-        // Absolute, because the run file is removed through this path, whatever the working directory is
-        // then.
+        // An absolute path keeps the run file removable after the working directory changes.
         Ok(Some(RuntimeDir(std::path::absolute(path)?)))
     }
 
-    /// Waits for the lock and holds it until the guard is dropped.
+    /// Acquires the directory lock, waiting up to `LOCK_TIMEOUT`.
     pub fn lock(&self) -> io::Result<DirLock> {
         let path = self.0.join(LOCK_FILE);
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -98,22 +101,24 @@ impl RuntimeDir {
         }
     }
 
-    /// The running servers of all clusters, by name.
+    /// Returns the running servers of all clusters, sorted by name.
     pub fn running(&self) -> io::Result<Vec<RunFile>> {
         let mut running: Vec<RunFile> = self.entries()?.iter().filter_map(|entry| self.read(entry)).collect();
         running.sort_by(|a, b| (&a.ready.name, &a.id).cmp(&(&b.ready.name, &b.id)));
         Ok(running)
     }
 
-    /// The running servers of one cluster.
+    /// Returns the running servers of `cluster`, sorted by name.
     pub fn running_in_cluster(&self, cluster: &str) -> io::Result<Vec<RunFile>> {
         let mut running = self.running()?;
         running.retain(|run_file| run_file.cluster.eq_ignore_ascii_case(cluster));
         Ok(running)
     }
 
-    /// Removes the files of crashed servers. Needs the lock: a server that is registering right now has not
-    /// locked its file yet.
+    /// Removes the files of crashed servers.
+    ///
+    /// Requires the directory lock, because a server that is registering may not have locked its
+    /// file yet.
     pub fn remove_stale(&self, _guard: &DirLock) -> io::Result<()> {
         for entry in self.entries()? {
             let path = self.0.join(&entry.file);
@@ -128,7 +133,7 @@ impl RuntimeDir {
     /// Registers this server until the returned value is dropped.
     pub fn register(&self, run_file: &RunFile, _guard: &DirLock) -> io::Result<Registration> {
         let path = self.0.join(format!("{}{RUN_FILE_SUFFIX}", run_file.id));
-        // Locked before it gets its final name, so nobody sees it unlocked.
+        // Lock before the final rename, so that the file never appears stale.
         let lock = |file: &File| Ok(flock(file, FlockOperation::NonBlockingLockExclusive)?);
         let locked = files::write_atomic_with(&path, &run_file.to_json(), 0o600, lock)?;
         Ok(Registration { path, _file: locked })
@@ -139,7 +144,7 @@ impl RuntimeDir {
         Ok(names.filter_map(|entry| Entry::parse(entry.file_name().to_str()?)).collect())
     }
 
-    /// The server behind a file, if it is running.
+    /// Parses a run file. Returns `None` if it is invalid or its server is not running.
     fn read(&self, entry: &Entry) -> Option<RunFile> {
         if entry.is_temporary {
             return None;
@@ -151,7 +156,7 @@ impl RuntimeDir {
         };
         let file = match open(&path) {
             Ok(file) => file,
-            // The server ended just now.
+            // The server exited after the directory was listed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
             Err(error) => return skip(error.to_string()),
         };
@@ -177,18 +182,18 @@ impl Drop for Registration {
     }
 }
 
-/// A file in the folder that belongs to a run.
+/// A directory entry that is named like a run file.
 struct Entry {
     file: String,
     id: String,
-    /// Whether it still has its temporary name, or had it when its server crashed.
+    /// Whether the file has not been renamed to its final name.
     is_temporary: bool,
 }
 
 impl Entry {
     fn parse(file: &str) -> Option<Entry> {
         let (id, rest) = file.split_once(RUN_FILE_SUFFIX)?;
-        // Accept one spelling only, so that a run has one file.
+        // Accept only the canonical UUID format, so that each run ID maps to one file.
         let is_canonical = Uuid::parse_str(id).is_ok_and(|uuid| uuid.to_string() == id);
         let temporary = rest.ends_with(files::TEMPORARY_SUFFIX);
         (is_canonical && (rest.is_empty() || temporary)).then(|| Entry {
@@ -199,7 +204,7 @@ impl Entry {
     }
 }
 
-/// Opens a regular file of this user. Does not follow links or block on a pipe.
+/// Opens a regular file owned by this user, without following symlinks or blocking on a FIFO.
 fn open(path: &Path) -> io::Result<File> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
@@ -210,7 +215,8 @@ fn open(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Whether a live process holds the lock on a file. Concurrent checks do not disturb each other.
+/// Returns `true` if a process holds an exclusive lock on `file`. Probes with a shared lock, so
+/// concurrent checks do not interfere.
 fn is_locked(file: &File) -> io::Result<bool> {
     match flock(file, FlockOperation::NonBlockingLockShared).map_err(io::Error::from) {
         Ok(()) => Ok(false),

@@ -1,5 +1,7 @@
-//! The frames that servers exchange over a link: a 4-byte big-endian length, a kind, and a body. Messages,
-//! requests and responses are frequent, so they are binary; everything else is JSON. Pure.
+//! The wire format of link frames.
+//!
+//! A frame is a 4-byte big-endian length, a kind byte and a body. Messages, requests and responses
+//! are frequent and have binary bodies; control frames are JSON.
 
 use super::hints::Hint;
 use super::tables::{ClientRow, ClosedRow};
@@ -16,86 +18,87 @@ use smallvec::SmallVec;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// The longest frame. A guess: twice the largest message that a hub can be configured to accept (128 MiB).
+/// The maximum size of a frame, in bytes. Twice the largest configurable message size.
 const MAX_FRAME: usize = 256 << 20;
-/// The most groups in one frame. More groups take another frame.
+/// The maximum number of queue groups in one frame. Further groups go into additional frames.
 const MAX_FRAME_GROUPS: usize = 1_000;
-/// The most rows in one frame, so that a long snapshot is sent in pieces. A guess.
+/// The maximum number of rows in one [`Control::Rows`] frame.
 pub const MAX_ROWS: usize = 1_000;
 
+// Frame kinds.
 const ADOPT: u8 = 0;
 const MESSAGES: u8 = 1;
 const CONTROL: u8 = 2;
 const REQUEST: u8 = 3;
 const RESPONSE: u8 = 4;
 
+// Flags of a message batch.
 const UNGROUPED: u8 = 1;
 const HAS_KEYS: u8 = 2;
 
-/// Typical bytes of a run before its messages, and of a message before its payload.
+/// The typical size of a batch's header, used to reserve capacity.
 const BATCH_HEADER_LEN: usize = 74;
+/// The size of a message's flags and payload length.
 const ITEM_HEADER_LEN: usize = 5;
 
+// Flags of a message or payload.
 const IS_JSON: u8 = 1;
 const HAS_HEADERS: u8 = 2;
 const HAS_REPLY: u8 = 4;
 const IS_ERROR: u8 = 8;
 const IS_BYTES: u8 = 16;
 
-/// One frame.
+/// A decoded frame, borrowing from the read buffer.
 #[derive(Debug)]
 pub enum Frame<'a> {
-    /// The sender uses this link from now on.
+    /// The sender has selected this link for all further traffic.
     Adopt,
-    /// Messages for the reader's subscribers.
+    /// Messages for the receiver's subscribers.
     Messages(RemoteBatch<'a>),
-    /// A request to a service that the reader offers.
+    /// A request to a service that the receiver provides.
     Request(RemoteRequest<'a>),
     /// The response to a request.
     Response {
-        /// The id of the request.
+        /// The ID of the request.
         id: u64,
-        /// The answer, or why there is none.
         result: Result<Payload<'a>, ProtocolError>,
     },
-    /// Everything else.
     Control(Control),
 }
 
-/// Consecutive messages of one publisher to one channel, from the server that accepted them.
+/// A message batch forwarded by the server that accepted it.
 #[derive(Debug, PartialEq)]
 pub struct RemoteBatch<'a> {
-    /// Whether it goes to all subscribers that are not in a group.
+    /// Whether to deliver to the subscribers that are not in a queue group.
     pub ungrouped: bool,
-    /// The groups in which one member gets each message.
+    /// The queue groups to deliver to. One member of each receives a given message.
     pub groups: Vec<&'a str>,
-    /// The channel.
     pub channel: &'a str,
     /// The publisher's name.
     pub from: &'a str,
-    /// When they were published, in milliseconds since 1970.
+    /// The publish time, in milliseconds since the Unix epoch.
     pub at_ms: i64,
     /// The sequence number of the first message.
     pub first_seq: u64,
-    /// The id of the first message.
+    /// The ID of the first message.
     pub first_id: MessageId,
-    /// The messages.
     pub items: Items<'a>,
-    /// The keys of those that may come again.
+    /// The idempotency keys of the messages that have one.
     pub keys: Vec<IdempotencyKeys<'a>>,
-    /// For durable messages, the position of the one before them. Otherwise 0.
+    /// For durable messages, the position of the preceding durable message. Otherwise 0.
     pub previous_position: u64,
 }
 
-/// The messages of a run. With many publishers, most runs are short.
+/// The messages of a batch. Stored inline because most batches are short when there are many
+/// publishers.
 pub type Items<'a> = SmallVec<[Item<'a>; 2]>;
 
-/// A change to one of the tables that each server owns and the others copy.
+/// An update to one of the replicated tables.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Row {
-    /// The subscribers to a pattern on this server; `None` if there are none left.
+    /// The sender's interest in a pattern, or `None` if it has no subscribers left.
     Interest(String, Option<Interest>),
-    /// The providers of a service on this server; `None` if there are none left.
+    /// The sender's providers of a service, or `None` if it has none left.
     Service(String, Option<Offer>),
     /// A client connected or changed its name.
     Client(String, ClientRow),
@@ -103,56 +106,61 @@ pub enum Row {
     Closed(String, ClosedRow),
 }
 
-/// Everything but messages and requests.
+/// The body of a control frame.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Control {
-    /// Changes, in order.
+    /// Table updates, to be applied in order.
     Rows(Vec<Row>),
-    /// All rows follow. Rows sent earlier and not repeated are void after [`Control::SnapshotEnd`].
+    /// Starts a snapshot. Existing rows that it does not repeat are removed at
+    /// [`Control::SnapshotEnd`].
     SnapshotBegin,
-    /// The snapshot is complete.
+    /// Ends a snapshot.
     SnapshotEnd,
-    /// Sent every second.
+    /// A liveness signal, sent every second.
     Heartbeat {
-        /// The digests of the tables as sent so far: interest, services, clients.
+        /// The digests of the interest, service and client tables, covering all updates sent so
+        /// far.
         digests: [u64; 3],
-        /// The sender's clock in microseconds, which the reply returns.
+        /// The sender's clock, in microseconds. Echoed in the acknowledgement.
         sent_us: u64,
-        /// The place of the sender's latest id. The receiver advances its own id clock to it.
+        /// The sender's message ID clock. The receiver advances its own clock to at least this
+        /// value.
         id_clock: u64,
     },
-    /// The reply to a heartbeat. The sender has read everything that came before it.
+    /// Acknowledges a heartbeat, and thereby all frames that preceded it.
     HeartbeatAck {
-        /// The heartbeat's clock, unchanged.
+        /// The `sent_us` of the acknowledged heartbeat.
         sent_us: u64,
-        /// Whether the sender has had no clients yet, so that none of their messages can be missing.
+        /// Whether the sender has never had a client, in which case no messages from it can have
+        /// been missed.
         #[serde(default)]
         is_new: bool,
     },
-    /// The digests differ: the reader should send a snapshot.
+    /// Requests a new snapshot after a digest mismatch.
     Resync,
-    /// The sender has changed something in the database.
+    /// Invalidation hints for changes that the sender made to the database.
     Changed(Vec<Hint>),
-    /// Where clients reach the sender with NATS.
+    /// The address of the sender's NATS listener.
     NatsAddr(SocketAddr),
-    /// A message between the adapters of a client protocol: its topic, and its body as JSON.
+    /// A message between the adapters of a client protocol, as a topic and a JSON body.
     Protocol(String, String),
-    /// The sender is about to stop. It closes the link when everything sent has been read.
+    /// The sender is shutting down and will close the link once its queued frames are delivered.
     Leaving,
 }
 
-/// Why a frame is unreadable. The link ends.
+/// A frame that cannot be decoded. Fatal for the link.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum FrameError {
-    /// The frame claims to be too long.
+    /// The length prefix exceeds the limit.
     #[error("a frame of {0} bytes is over the limit of {MAX_FRAME}")]
     TooLong(usize),
-    /// The body does not match the kind.
+    /// The body is invalid for the frame kind.
     #[error("invalid frame of kind {0}: {1}")]
     Malformed(u8, String),
 }
 
-/// Decodes the first frame and returns it with its length in bytes; `None` if it is incomplete.
+/// Decodes the first frame in `bytes` and returns it with its encoded size, or `None` if it is
+/// incomplete.
 pub fn decode(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
     let Some((length, rest)) = bytes.split_first_chunk::<4>() else { return Ok(None) };
     let length = u32::from_be_bytes(*length) as usize;
@@ -225,16 +233,17 @@ fn kind_flag(payload: Payload<'_>) -> u8 {
     }
 }
 
-/// Appends a run: one frame, unless it is for more than [`MAX_FRAME_GROUPS`] groups.
+/// Appends a message batch, split into several frames if it targets more than `MAX_FRAME_GROUPS`
+/// groups.
 pub fn encode_batch(batch: &hub::MessageBatch<'_>, audience: Audience<'_>, out: &mut Vec<u8>) {
     let mut groups = audience.groups.chunks(MAX_FRAME_GROUPS);
     encode_batch_frame(batch, audience.ungrouped, groups.next().unwrap_or_default(), batch.idempotency_keys, out);
-    // Without keys: the reader would take the second frame for a repetition of the first.
+    // Only the first frame carries the keys, or the receiver would drop the others as duplicates.
     groups.for_each(|groups| encode_batch_frame(batch, false, groups, &[], out));
 }
 
 fn encode_batch_frame(batch: &hub::MessageBatch<'_>, ungrouped: bool, groups: &[&str], keys: &[IdempotencyKeys<'_>], out: &mut Vec<u8>) {
-    // Reserves everything at once, because the queue may have no capacity yet.
+    // Reserve up front, because `out` may have no capacity yet.
     out.reserve(BATCH_HEADER_LEN + batch.items.iter().map(|item| ITEM_HEADER_LEN + item.payload.len()).sum::<usize>());
     encode_frame(out, MESSAGES, |out| {
         let flags = [(ungrouped, UNGROUPED), (!keys.is_empty(), HAS_KEYS)];
@@ -279,12 +288,13 @@ fn encode_frame(out: &mut Vec<u8>, kind: u8, body: impl FnOnce(&mut Vec<u8>)) {
     out[start..start + 4].copy_from_slice(&length.to_be_bytes());
 }
 
-/// Appends a name, after its length in two bytes.
+/// Appends `text` with a `u16` length prefix.
 fn encode_short_str(text: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(&u16::try_from(text.len()).expect("names are validated on input").to_be_bytes());
     out.extend_from_slice(text.as_bytes());
 }
 
+/// Appends `bytes` with a `u32` length prefix.
 fn encode_long_bytes(bytes: impl AsRef<[u8]>, out: &mut Vec<u8>) {
     let bytes = bytes.as_ref();
     out.extend_from_slice(
@@ -297,7 +307,7 @@ fn decode_batch(body: &[u8]) -> Result<RemoteBatch<'_>, &'static str> {
     let mut reader = Reader { rest: body };
     let flags = reader.byte()?;
     let groups = u16::from_be_bytes(reader.array()?);
-    // Each name takes at least one byte that is there, so a false count allocates nothing.
+    // Collecting does not preallocate, so a forged count cannot cause a large allocation.
     let groups = (0..groups).map(|_| reader.name()).collect::<Result<_, _>>()?;
     let (channel, from) = (reader.channel()?, reader.name()?);
     let at_ms = i64::from_be_bytes(reader.array()?);
@@ -351,7 +361,7 @@ fn decode_response(body: &[u8]) -> Result<Frame<'_>, &'static str> {
     Ok(Frame::Response { id, result })
 }
 
-/// Payloads marked as JSON must be valid, because they are passed on to clients as they are.
+/// Checks that `raw` is valid JSON, since it is forwarded to clients verbatim.
 fn validate_json(raw: &str) -> Result<&str, &'static str> {
     Scanner::new(raw).value().map(|()| raw).map_err(|_| "a payload is not JSON")
 }
@@ -403,12 +413,12 @@ impl<'a> Reader<'a> {
         self.text(usize::from(length))
     }
 
-    /// Clients see this name, so it must be valid.
+    /// Reads and validates a client or group name.
     fn name(&mut self) -> Result<&'a str, &'static str> {
         validate_client_name(self.short_str()?).map_err(|_| "a name is not valid")
     }
 
-    /// A channel or a service: both follow the same rules.
+    /// Reads and validates a channel or service name, which share their syntax.
     fn channel(&mut self) -> Result<&'a str, &'static str> {
         validate_channel_name(self.short_str()?).map_err(|_| "a channel's name is not valid")
     }

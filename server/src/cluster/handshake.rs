@@ -1,16 +1,15 @@
-//! The handshake that secures a link between two servers, and the encrypted records that follow it. Both ends
-//! prove that they know the cluster's secret and say who they are. Both parts are messages of the [Noise
-//! protocol](https://noiseprotocol.org/noise.html), from the `snow` crate. Bytes in, bytes out:
-//! [`super::link`] has the sockets and timeouts.
+//! The sans-I/O link handshake and record layer, built on the [Noise
+//! protocol](https://noiseprotocol.org/noise.html).
 //!
-//! 1. The dialer says who it is and which run it wants to reach.
-//! 2. The acceptor says who it is, or why it refuses.
-//! 3. The dialer sends an empty record. Only an end that has read the answer can seal it.
+//! Both ends prove knowledge of the cluster secret and exchange their identities:
 //!
-//! Each message starts with its length (u16, big-endian). The keys of a link come from the secret and from
-//! random keys that both ends discard with the link, so a secret that leaks later does not decrypt recorded
-//! traffic. An end that does not know the secret gets no answer. It can replay a recorded first message, but
-//! the answer is useless to it, since it cannot send the third.
+//! 1. The initiator sends its identity and the run ID that it expects to reach.
+//! 2. The responder sends its identity or a rejection.
+//! 3. The initiator sends an empty record, which proves that it could decrypt the response.
+//!
+//! Each message has a big-endian `u16` length prefix. Session keys are derived from the secret and from
+//! ephemeral keys, which provides forward secrecy. An initiator without the secret receives no response. It
+//! can replay a recorded first message, but can neither decrypt the response nor produce the third message.
 
 use super::sealed::KeyRing;
 use super::Member;
@@ -23,69 +22,69 @@ use std::io;
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// Ephemeral keys on both ends plus a pre-shared key. SHA256, because gossip needs it anyway.
+/// Ephemeral keys on both ends plus a pre-shared key. Uses SHA-256 because gossip already depends
+/// on it.
 const NOISE_PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_SHA256";
 /// Separates the handshake's key from other keys derived from the secret.
 const KEY_LABEL: &[u8] = b"hubbub link";
-/// The oldest and the newest version of the link protocol that this server speaks.
+/// The minimum and maximum supported versions of the link protocol.
 const PROTOCOL_VERSIONS: [u16; 2] = [3, 3];
-/// The longest handshake message. Real ones have 300 to 500 bytes.
+/// The maximum size of a handshake message, in bytes. Typical messages have 300 to 500.
 const MAX_MESSAGE: usize = 4 * 1024;
-/// The longest version string: room for `10.20.30-nightly.20260501+abcdef`.
+/// The maximum length of a version string. Enough for `10.20.30-nightly.20260501+abcdef`.
 const MAX_VERSION: usize = 32;
-/// The length in front of each message.
+/// The size of the length prefix.
 const PREFIX_LEN: usize = 2;
-/// What sealing adds to a message.
+/// The size of the authentication tag.
 const TAG_LEN: usize = 16;
-/// The most plaintext in a record: Noise messages have at most 65,535 bytes.
+/// The maximum plaintext per record, given Noise's message limit of 65,535 bytes.
 const MAX_PLAINTEXT: usize = u16::MAX as usize - TAG_LEN;
 
-/// This end of a handshake.
+/// The local parameters of a handshake.
 #[derive(Clone, Copy)]
 pub struct HandshakeConfig<'a> {
-    /// The cluster's keys.
     pub keys: &'a KeyRing,
-    /// This server.
+    /// This server's identity.
     pub me: &'a Member,
-    /// Whether both addresses of the connection are loopback. If both ends agree, the link stays on this
-    /// machine and is not sealed.
+    /// Whether both addresses of the connection are loopback. The link is unencrypted if both ends
+    /// report this.
     pub is_local: bool,
-    /// The fingerprint of the certificate that clients see here.
+    /// The fingerprint of this server's TLS certificate.
     pub tls: Option<Fingerprint>,
 }
 
-/// Why a server that knows the secret is refused.
+/// The reason for rejecting an authenticated peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RejectCode {
     /// Another server in the cluster has this name.
     NameTaken,
-    /// The two servers share no version of the link protocol.
+    /// The servers have no link protocol version in common.
     #[serde(rename = "other-version")] VersionMismatch,
-    /// The dialer was looking for another run.
+    /// The responder does not have the run ID that the initiator expected.
     #[serde(rename = "not-me")] WrongRunId,
-    /// The server is about to stop.
+    /// The server is shutting down.
     Draining,
-    /// The name or the version is not valid.
+    /// The peer's name or version string is invalid.
     BadMember,
-    /// A reason that this version does not know.
+    /// A code introduced by a later version.
     #[serde(other)]
     Unknown,
 }
 
-/// Why a handshake or a link failed.
+/// An error in the handshake or the record layer.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
-    /// Longer than any handshake message.
+    /// The length prefix exceeds the limit for handshake messages.
     #[error("a handshake message of {0} bytes is over the limit of {MAX_MESSAGE}")]
     TooLong(usize),
-    /// No key decrypts it.
+    /// No key decrypts the message.
     #[error("the other end has another secret, cluster name or protocol, or its message was altered")]
     Unauthenticated,
-    /// It decrypts, but its content is wrong.
+    /// The message decrypts but cannot be parsed.
     #[error("unexpected message: {0}")]
     Malformed(#[from] serde_json::Error),
-    /// One end refused the other.
+    /// One end rejected the other.
     #[error("{1}")]
     Rejected(RejectCode, String),
     /// A record was altered, dropped, repeated or reordered.
@@ -96,22 +95,20 @@ pub enum HandshakeError {
     Io(#[from] io::Error),
 }
 
-/// The result of a handshake: the peer and the keys of the link.
+/// The result of a completed handshake.
 #[derive(Debug)]
 pub struct Session {
-    /// The other server, as it describes itself.
+    /// The peer's self-reported identity.
     pub peer: Member,
-    /// The fingerprint of the certificate that clients see there.
+    /// The fingerprint of the peer's TLS certificate.
     pub tls: Option<Fingerprint>,
-    /// Whether the link stays on this machine and needs no encryption.
+    /// Whether both ends are on the same host, so that frames are sent unencrypted.
     pub is_plaintext: bool,
-    /// Encrypts what is sent.
     pub encryptor: Encryptor,
-    /// Decrypts what is received.
     pub decryptor: Decryptor,
 }
 
-/// What each end says about itself.
+/// The identity and link parameters that each end sends.
 #[derive(Serialize, Deserialize)]
 struct Hello {
     from: Member,
@@ -137,7 +134,7 @@ impl Hello {
         if self.to != me.id {
             return Err((RejectCode::WrongRunId, format!("this is {}, run {}", me.name, me.id)));
         }
-        // Both are shown to people and included in messages.
+        // The name and version are displayed to users and embedded in messages.
         ClientName::parse(&self.from.name).map_err(|error| (RejectCode::BadMember, error.to_string()))?;
         let version = self.from.version.as_bytes();
         if version.is_empty() || version.len() > MAX_VERSION || !version.iter().all(u8::is_ascii_graphic) {
@@ -155,7 +152,7 @@ impl Hello {
     }
 }
 
-/// The dialing end, waiting for the answer.
+/// The dialing end of a handshake, waiting for the response.
 pub struct Initiator<'a> {
     config: HandshakeConfig<'a>,
     to: Uuid,
@@ -163,7 +160,7 @@ pub struct Initiator<'a> {
 }
 
 impl<'a> Initiator<'a> {
-    /// Starts a handshake with the run `to`. Returns the first message to send.
+    /// Starts a handshake with the server whose run ID is `to`. Also returns the first message.
     pub fn new(config: HandshakeConfig<'a>, to: Uuid) -> Result<(Self, Vec<u8>), HandshakeError> {
         let key = config.keys.derive(KEY_LABEL).next().expect("a key ring is never empty");
         let mut noise = builder(&key).build_initiator().expect("the pattern needs this key only");
@@ -171,7 +168,8 @@ impl<'a> Initiator<'a> {
         Ok((Initiator { config, to, noise }, hello))
     }
 
-    /// Reads the answer. Returns the bytes to send before anything else.
+    /// Processes the response. Also returns the third message, which must be sent before any other
+    /// data.
     pub fn finish(mut self, response: &[u8]) -> Result<(Session, Vec<u8>), HandshakeError> {
         let response: Result<Hello, (RejectCode, String)> = read(&mut self.noise, response)?;
         let hello = response.and_then(|hello| hello.validate(self.config.me).map(|()| hello));
@@ -185,20 +183,22 @@ impl<'a> Initiator<'a> {
     }
 }
 
-/// The accepting end, waiting for proof that the dialer is live and not a recording.
+/// The accepting end of a handshake, waiting for proof that the first message was not a replay.
 pub struct Responder(Session);
 
 impl Responder {
-    /// Reads the first message. `admit` is the caller's check on the peer. Always send what is in `answer`
-    /// afterwards: it tells a refused server why.
+    /// Processes the first message, calling `admit` to authorize the peer.
+    ///
+    /// The caller must send `response` even if this fails, because it may carry the reason for a
+    /// rejection.
     pub fn new(
         config: HandshakeConfig,
         hello: &[u8],
         admit: impl FnOnce(&Member) -> Result<(), (RejectCode, String)>,
         response: &mut Vec<u8>,
     ) -> Result<Self, HandshakeError> {
-        // A stranger costs a few hashes for each configured secret. The expensive key exchange happens in the
-        // answer.
+        // An unauthenticated client costs only a few hashes per secret. The expensive key exchange
+        // happens when the response is written.
         let mut attempts = config.keys.derive(KEY_LABEL).map(|key| {
             let mut noise = builder(&key).build_responder().expect("the pattern needs this key only");
             read::<Hello>(&mut noise, hello).map(|hello| (noise, hello))
@@ -211,7 +211,7 @@ impl Responder {
         Ok(Responder(hello.into_session(config, noise)))
     }
 
-    /// Reads the third message.
+    /// Verifies the third message and completes the handshake.
     pub fn finish(mut self, proof: &[u8]) -> Result<Session, HandshakeError> {
         self.0.decryptor.decrypt_record(proof, &mut Vec::new()).map_err(|_| HandshakeError::Unauthenticated)?;
         Ok(self.0)
@@ -225,7 +225,7 @@ fn builder(key: &[u8; 32]) -> Builder<'_> {
 
 fn write(noise: &mut HandshakeState, body: &impl Serialize) -> Result<Vec<u8>, HandshakeError> {
     let (body, mut message) = (serde_json::to_vec(body)?, vec![0; PREFIX_LEN + MAX_MESSAGE]);
-    // Fails only if the system has no random bytes.
+    // Fails only if the OS cannot supply random bytes.
     let length = noise.write_message(&body, &mut message[PREFIX_LEN..]).map_err(io::Error::other)?;
     message.truncate(PREFIX_LEN + length);
     put_length(&mut message);
@@ -238,13 +238,13 @@ fn read<T: DeserializeOwned>(noise: &mut HandshakeState, message: &[u8]) -> Resu
     Ok(serde_json::from_slice(&body[..length])?)
 }
 
-/// Writes the length of a message into the space in front of it.
+/// Fills in the length prefix at the start of `message`.
 fn put_length(message: &mut [u8]) {
     let length = u16::try_from(message.len() - PREFIX_LEN).expect("Noise messages fit in a u16");
     message[..PREFIX_LEN].copy_from_slice(&length.to_be_bytes());
 }
 
-/// The length of the first message in `bytes`.
+/// Returns the length prefix at the start of `bytes`, if it is complete.
 fn peek_length(bytes: &[u8]) -> Option<usize> {
     bytes.first_chunk().map(|length| u16::from_be_bytes(*length).into())
 }
@@ -260,7 +260,7 @@ pub fn take_message(received: &mut Vec<u8>) -> Result<Option<Vec<u8>>, Handshake
     }
 }
 
-/// Encrypts what is sent. The record number is the nonce; a link would have to send 2^64 records to run out.
+/// The sending half of the record layer. The record number serves as the nonce.
 #[derive(Debug)]
 pub struct Encryptor {
     keys: Arc<StatelessTransportState>,
@@ -270,7 +270,8 @@ pub struct Encryptor {
 }
 
 impl Encryptor {
-    /// Appends all of `plain` to `out`, in as few records as possible.
+    /// Encrypts the concatenation of `plaintext` into as few records as possible, and appends them
+    /// to `out`.
     pub fn encrypt(&mut self, plaintext: &[&[u8]], out: &mut Vec<u8>) {
         for mut piece in plaintext.iter().copied() {
             while !piece.is_empty() {
@@ -298,7 +299,7 @@ impl Encryptor {
     }
 }
 
-/// Decrypts what is received.
+/// The receiving half of the record layer.
 #[derive(Debug)]
 pub struct Decryptor {
     keys: Arc<StatelessTransportState>,
@@ -306,8 +307,8 @@ pub struct Decryptor {
 }
 
 impl Decryptor {
-    /// Removes all complete records from `received` and appends their plaintext to `out`. After an error the
-    /// link has to end.
+    /// Removes all complete records from `received` and appends their plaintext to `out`. Any error
+    /// is fatal for the link.
     pub fn decrypt(&mut self, received: &mut Vec<u8>, out: &mut Vec<u8>) -> Result<(), HandshakeError> {
         let mut consumed = 0;
         while let Some(length) = peek_length(&received[consumed..]) {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
-/// What has changed.
+/// The part of the database that has changed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Hint {
     /// The queue of a consumer group has new or released jobs.
@@ -20,13 +20,13 @@ pub enum Hint {
     Inbox(String),
     /// A consumer group was created or deleted, or has a new owner.
     Groups,
-    /// MQTT retained messages.
+    /// MQTT retained messages have changed.
     Retained,
-    /// Persistent MQTT sessions, or their queues.
+    /// Persistent MQTT sessions or their queues have changed.
     Sessions,
 }
 
-/// Distributes hints to the subscribers on this server and on linked ones.
+/// Distributes hints to subscribers on this server and its peers.
 #[derive(Default)]
 pub struct Hints {
     subscribers: Mutex<Vec<(Weak<Inbox>, Filter)>>,
@@ -50,7 +50,7 @@ impl Inbox {
 }
 
 impl Hints {
-    /// Sends a hint to all servers, including this one. Call it after the commit.
+    /// Sends a hint to all servers, including this one. Call it after the change is committed.
     pub fn announce(&self, hint: Hint) {
         self.notify_local(&hint);
         self.outgoing.push(hint);
@@ -76,17 +76,17 @@ impl Hints {
         HintSubscription(inbox)
     }
 
-    /// Returns the hints that were announced here, for the task that forwards them to other servers.
+    /// Returns a subscription to locally announced hints, for the task that forwards them to peers.
     pub fn outgoing(&self) -> HintSubscription {
         HintSubscription(self.outgoing.clone())
     }
 }
 
-/// Receives hints. Equal hints are coalesced until they are taken.
+/// A receiver of hints. Equal hints are coalesced until they are received.
 pub struct HintSubscription(Arc<Inbox>);
 
 impl HintSubscription {
-    /// Waits until there are hints, and takes them. Cancelling the future loses none.
+    /// Waits for hints and returns all that are pending. Cancel-safe.
     pub async fn next(&self) -> BTreeSet<Hint> {
         loop {
             let changed = self.0.changed.listen();

@@ -1,6 +1,6 @@
-//! Finds other servers to connect to: those in the run folder, those given with `--join`, and those whose
-//! multicast beacons it hears. Started once by the application, which then waits until they are [`linked`].
-//! Never connects itself, but passes addresses to [`Driver`].
+//! Peer discovery through the runtime directory, `--join` addresses and multicast beacons.
+//!
+//! Discovered addresses are passed to the [`Driver`] as gossip seeds.
 
 use super::discovery::RuntimeDir;
 use super::lan::{self, beacon};
@@ -15,23 +15,24 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The longest sealed beacon: a version, a nonce and a tag are added to it.
+/// The maximum size of an encrypted beacon, including the version byte, nonce and tag.
 const MAX_SEALED_BEACON: usize = beacon::MAX_BEACON + 41;
 
-/// How often to read the run folder again, for servers that were unreachable when both sides first looked. A
-/// guess; the folder has few files.
+/// The interval between scans of the runtime directory. Rescanning finds servers that were
+/// unreachable at startup.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a new server waits for its links before it serves clients. A guess: many times what linking takes,
-/// and not too long for a restart while another server is unreachable.
+/// How long a starting server waits for its links before serving clients.
+///
+/// Linking normally takes far less, and an unreachable peer must not delay a restart for long.
 const STARTUP_LINK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The purpose of the key that seals beacons.
+/// The associated data that separates beacons from other encrypted messages.
 const BEACON_AAD: &[u8] = b"hubbub beacon 1";
 
-/// Starts the searches, which never end: on this machine, at the configured addresses, and on the local
-/// network if that is enabled.
-/// `runtime_dir` is `None` if the servers find each other through the database.
+/// Spawns a task for each enabled discovery method. The tasks run until the process exits.
+///
+/// `runtime_dir` is `None` if servers discover each other through the database.
 pub fn start(driver: &Arc<Driver>, runtime_dir: Option<&RuntimeDir>, config: &ClusterConfig) -> io::Result<()> {
     config.join.iter().for_each(|addr| driver.join(addr.to_string()));
     if let Some(runtime_dir) = runtime_dir {
@@ -46,9 +47,11 @@ pub fn start(driver: &Arc<Driver>, runtime_dir: Option<&RuntimeDir>, config: &Cl
     Ok(())
 }
 
-/// Waits until this server is linked with all others that it can find, so that messages of its first clients reach
-/// everybody. If that takes too long, subscribers get a notice once the missing links are there.
-/// `expected` are the run ids of the servers that are known to be running.
+/// Waits until all discoverable servers are linked, so that the first published messages reach the
+/// whole cluster.
+///
+/// `expected` holds the run IDs of servers that are known to be running. Gives up after
+/// `STARTUP_LINK_TIMEOUT`; subscribers then receive a gap notice when the missing links come up.
 pub async fn wait_for_links(driver: &Driver, expected: &[String], config: &ClusterConfig) {
     let deadline = Instant::now() + STARTUP_LINK_TIMEOUT;
     let expects_remote_peers = !config.join.is_empty() || config.lan;
@@ -69,7 +72,7 @@ pub async fn wait_for_links(driver: &Driver, expected: &[String], config: &Clust
     }
 }
 
-/// Sends beacons with this server's address to the local network.
+/// Multicasts this server's peer address periodically.
 async fn send_beacons(driver: Arc<Driver>, socket: Arc<DatagramSocket>, peer_addr: SocketAddr) {
     let beacon = beacon::encode(&driver.cluster, driver.servers.id, peer_addr);
     for sent in 0.. {
@@ -85,7 +88,8 @@ async fn send_beacons(driver: Arc<Driver>, socket: Arc<DatagramSocket>, peer_add
     }
 }
 
-/// Tries the addresses in the beacons of this cluster. A beacon that does not decrypt belongs to another one.
+/// Adds the senders of this cluster's beacons as seeds. Beacons of other clusters fail to decrypt
+/// and are ignored.
 async fn receive_beacons(driver: Arc<Driver>, socket: Arc<DatagramSocket>) {
     let mut sealed = vec![0; MAX_SEALED_BEACON + 1];
     loop {
@@ -110,7 +114,8 @@ async fn watch_runtime_dir(driver: Arc<Driver>, runtime_dir: RuntimeDir) {
     }
 }
 
-/// Returns the other servers in the run directory that belong to the cluster and have no shared database.
+/// Returns the other servers in the runtime directory that belong to this cluster and have no
+/// shared database.
 pub async fn local_peers(driver: &Driver, runtime_dir: &RuntimeDir) -> Vec<RunFile> {
     let (dir, cluster) = (runtime_dir.clone(), driver.cluster.clone());
     let mut peers = rt::unblock(move || dir.running_in_cluster(&cluster)).await.unwrap_or_else(|e| {

@@ -1,22 +1,24 @@
-//! Discovery by multicast on the local network: the format of a beacon, its schedule, and the socket.
-//! [`super::joining`] seals, sends and opens beacons. Never trusts a beacon: it is only an address to try.
+//! Multicast discovery on the local network: the beacon format, send schedule and socket.
+//!
+//! A beacon grants no trust. It only supplies an address to contact.
 
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::time::Duration;
 
-/// The multicast group, from the organization-local range (RFC 2365, section 6.1). Protocol.
+/// The multicast group, in the IPv4 local scope (RFC 2365 §6.1).
 pub const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 74, 11), 7410);
-/// Beacons stay on the local network: no router forwards them. Protocol.
+/// Keeps routers from forwarding beacons.
 const TTL: u32 = 1;
-/// Beacons that are sent in quick succession at the start, so that a lost one costs a second. A guess.
+/// The number of beacons sent at [`FAST_INTERVAL`] after startup, so that a lost one delays
+/// discovery only briefly.
 const FAST_BEACONS: u32 = 5;
 const FAST_INTERVAL: Duration = Duration::from_secs(1);
-/// Between later beacons, for servers that start or come back while others run. A guess.
+/// The steady-state interval between beacons.
 const SLOW_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The pause before the next beacon after `sent` beacons. The first goes out at once.
+/// Returns the delay before the next beacon, given how many have been sent.
 pub fn beacon_delay(sent: u32) -> Duration {
     match sent {
         0 => Duration::ZERO,
@@ -25,9 +27,10 @@ pub fn beacon_delay(sent: u32) -> Duration {
     }
 }
 
-/// Opens the non-blocking socket for beacons. Servers on one machine share the port, and each receives all
-/// beacons, including its own. `interface` is the address of the network interface to use; if it is
-/// unspecified, the system chooses.
+/// Opens the non-blocking beacon socket on the interface with the address `interface`.
+///
+/// If that address is unspecified, the OS chooses the interface. Servers on one host share the
+/// port, and each receives all beacons, including its own.
 pub fn open(interface: Ipv4Addr) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_reuse_address(true)?;
@@ -41,8 +44,8 @@ pub fn open(interface: Ipv4Addr) -> io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
-/// The interface for the beacons of a server that listens for peers on `peer_addr`: the same address if it is
-/// IPv4.
+/// Returns the multicast interface address for `peer_addr`: its IP address for IPv4, and
+/// unspecified for IPv6.
 pub fn interface_of(peer_addr: SocketAddr) -> Ipv4Addr {
     match peer_addr {
         SocketAddr::V4(addr) => *addr.ip(),
@@ -50,34 +53,34 @@ pub fn interface_of(peer_addr: SocketAddr) -> Ipv4Addr {
     }
 }
 
-/// The format of a beacon.
+/// The wire format of a beacon.
 pub mod beacon {
     use hubbub_shared::limits::MAX_NAME_BYTES;
     use hubbub_shared::names::ClientName;
     use std::net::{IpAddr, SocketAddr};
     use uuid::Uuid;
 
-    /// Every beacon starts with this. The last byte is the version of the rest. Protocol.
+    /// The prefix of every beacon. Its last byte is the format version.
     const MAGIC: &[u8; 7] = b"hubbub\x01";
     const V4: u8 = 4;
     const V6: u8 = 6;
-    /// The longest beacon: head, uuid, address family, address, port, and the cluster's name.
+    /// The maximum size of a beacon: magic, run ID, address family, address, port and cluster name.
     pub const MAX_BEACON: usize = MAGIC.len() + 16 + 1 + 16 + 2 + MAX_NAME_BYTES;
 
-    /// The address that a server announces.
+    /// A server's announcement of its peer address.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Beacon {
-        /// The server's cluster.
+        /// The cluster name.
         pub cluster: String,
-        /// The server's run id.
+        /// The sender's run ID.
         pub id: Uuid,
-        /// Where the server listens for peers, as bound.
+        /// The bound address of the sender's peer port. The IP address may be unspecified.
         pub peer_addr: SocketAddr,
     }
 
     impl Beacon {
-        /// Where to reach the server whose beacon came from `source`. A server that listens on all addresses
-        /// is reached at `source`.
+        /// Returns the address to contact the sender at, substituting the datagram's `source` for
+        /// an unspecified IP address.
         pub fn seed_addr(&self, source: IpAddr) -> SocketAddr {
             if self.peer_addr.ip().is_unspecified() {
                 SocketAddr::new(source.to_canonical(), self.peer_addr.port())
@@ -87,7 +90,7 @@ pub mod beacon {
         }
     }
 
-    /// Encodes a beacon for sealing. The cluster's name must be valid.
+    /// Encodes the plaintext of a beacon. `cluster` must be a valid name.
     pub fn encode(cluster: &str, id: Uuid, peer_addr: SocketAddr) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(MAX_BEACON);
         bytes.extend_from_slice(MAGIC);
@@ -107,7 +110,8 @@ pub mod beacon {
         bytes
     }
 
-    /// Decodes the bytes of an opened beacon. `None` if they are not a beacon of this version.
+    /// Decodes the plaintext of a beacon. Returns `None` if it is malformed or has a different
+    /// version.
     pub fn parse(bytes: &[u8]) -> Option<Beacon> {
         let rest = bytes.strip_prefix(MAGIC)?;
         let (id, rest) = rest.split_first_chunk::<16>()?;

@@ -1,5 +1,6 @@
-//! One TCP link to another server: dialing, accepting, the handshake, and the task that reads it.
-//! [`super::shell`] starts it. Writing is in [`crate::net::writer`], as for clients.
+//! TCP links between servers: dialing, accepting and the per-link read task.
+//!
+//! Writes go through [`crate::net::writer`], as they do for clients.
 
 use super::answers;
 use super::frame::{self, Frame};
@@ -20,20 +21,22 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
-/// Timeout for the connection, and again for the handshake. A guess: several round trips on a bad line.
+/// Allows for several round trips on a slow network.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Buffer for one read. Reading the messages of many publishers at once means fewer writes to each
+/// The buffer space for one read. Large reads batch many publishers' messages into fewer writes per
 /// subscriber.
 const READ_SIZE: usize = 256 << 10;
-/// Buffer size while a long frame arrives.
+/// The buffer space for one read while a large frame is arriving.
 const LARGE_READ_SIZE: usize = 1 << 20;
-/// How long lists wait before they look again whether the link has room. A guess.
+/// How long the backlog task sleeps while the link is congested.
 const CONGESTION_BACKOFF: Duration = Duration::from_millis(5);
-/// Bytes of frames handled in one batch. A guess at a few milliseconds of work.
+/// The maximum number of frame bytes processed in one turn, which is roughly a few milliseconds of
+/// work.
 const MAX_BYTES_PER_TURN: usize = 4 << 20;
 
-/// Connects to a server, performs the handshake, and reads until the link ends.
+/// Connects to the server with run ID `to`, performs the handshake and runs the link until it
+/// closes.
 pub async fn dial(driver: Arc<Driver>, to: Uuid, addr: SocketAddr) {
     let report_failure = |error| driver.on_dial_failed(to, error);
     let socket = match rt::timeout_at(Instant::now() + CONNECT_TIMEOUT, rt::connect(addr)).await {
@@ -65,7 +68,10 @@ pub async fn dial(driver: Arc<Driver>, to: Uuid, addr: SocketAddr) {
     }
 }
 
-/// Performs the handshake on an accepted connection. `None` if the other end is not a server of this cluster.
+/// Performs the handshake on an inbound connection.
+///
+/// Returns the session, the socket and any bytes received after the handshake, or `None` if the
+/// handshake fails.
 pub async fn accept(driver: &Arc<Driver>, socket: Socket, addr: SocketAddr) -> Option<(Session, Socket, Vec<u8>)> {
     let (me, is_local) = (driver.me(), is_local(&socket));
     if !is_local && !driver.keys.has_secret() {
@@ -96,13 +102,13 @@ pub async fn accept(driver: &Arc<Driver>, socket: Socket, addr: SocketAddr) -> O
     }
 }
 
-/// Whether both ends of the connection are on this machine.
+/// Returns `true` if both ends of the connection have loopback addresses.
 fn is_local(socket: &Socket) -> bool {
     let addrs = (socket.get_ref().local_addr(), socket.get_ref().peer_addr());
     matches!(addrs, (Ok(local), Ok(remote)) if local.ip().to_canonical().is_loopback() && remote.ip().to_canonical().is_loopback())
 }
 
-/// The byte stream of a link: TCP, sealed if it leaves this machine.
+/// The byte stream of a link, encrypted unless both ends are on the same host.
 struct LinkStream {
     tcp: Tcp,
     hub: Arc<Hub>,
@@ -111,21 +117,21 @@ struct LinkStream {
 
 struct WriteState {
     encryptor: Encryptor,
-    /// How many sealed bytes were sent so far.
+    /// The total number of ciphertext bytes sent.
     total_sent: u64,
-    /// Sealed bytes; those from `sent` on still have to be sent.
+    /// Buffered ciphertext, of which the first `sent` bytes have been written.
     out: Vec<u8>,
     sent: usize,
 }
 
 struct ReadState {
     decryptor: Decryptor,
-    /// Received bytes that are not opened yet. Between two reads, less than one record.
+    /// Ciphertext that has not been decrypted yet. Less than one record between reads.
     received: Vec<u8>,
 }
 
 impl LinkStream {
-    /// Sends sealed bytes.
+    /// Writes the buffered ciphertext to the socket.
     fn flush(&self, write_state: &mut WriteState) -> io::Result<()> {
         while write_state.sent < write_state.out.len() {
             let sent = self.tcp.try_write(&[IoSlice::new(&write_state.out[write_state.sent..])])?;
@@ -194,7 +200,7 @@ impl Stream for LinkStream {
     }
 }
 
-/// Runs a link from the handshake to its end.
+/// Runs an established link until it closes.
 pub async fn run(driver: Arc<Driver>, socket: Socket, session: Session, mut early_data: Vec<u8>, outbound: bool) {
     let Session { peer: member, tls, is_plaintext, encryptor, mut decryptor } = session;
     let _ = socket.get_ref().set_nodelay(true);
@@ -226,12 +232,12 @@ pub async fn run(driver: Arc<Driver>, socket: Socket, session: Session, mut earl
 struct LinkReader {
     driver: Arc<Driver>,
     peer: Arc<Peer>,
-    /// Bytes read but not handled yet.
+    /// Received bytes that have not been processed yet.
     bytes: Vec<u8>,
 }
 
 impl LinkReader {
-    /// Reads until the link ends, and returns why.
+    /// Reads and processes frames until the link closes, and returns the reason.
     async fn run(&mut self) -> String {
         let peer = self.peer.clone();
         loop {
@@ -261,7 +267,7 @@ impl LinkReader {
         }
     }
 
-    /// Handles the complete frames read so far.
+    /// Processes all complete frames in the buffer.
     async fn process_frames(&mut self) -> Result<(), String> {
         let (hub, peers) = (&self.driver.hub, &self.driver.servers.peers);
         let mut consumed = 0;
@@ -298,7 +304,8 @@ impl LinkReader {
     }
 }
 
-/// Starts a task for what a server could not be told at once, unless there is one.
+/// Spawns a task to send the rest of the peer's snapshot and responses, unless there are none or a
+/// task is already running.
 pub fn spawn_backlog_task(driver: &Arc<Driver>, peer: &Arc<Peer>) {
     let has_snapshot = peer.snapshot.lock().is_some();
     let responses = &mut *peer.responses.lock();
@@ -313,7 +320,7 @@ async fn send_backlog(driver: Arc<Driver>, peer: Arc<Peer>) {
         let has_more = driver.servers.peers.send_backlog(&driver.hub, &peer, &mut turn);
         driver.writer.finish_turn(turn).await;
         if !has_more {
-            // What came in the meantime has a task of its own.
+            // Work that was queued in the meantime needs a new task.
             peer.responses.lock().has_task = false;
             return spawn_backlog_task(&driver, &peer);
         }
@@ -337,7 +344,7 @@ async fn write_all(socket: &Socket, mut bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads one handshake message; the bytes after it stay in `received`.
+/// Reads one handshake message, leaving any bytes that follow it in `received`.
 async fn read_message(socket: &Socket, received: &mut Vec<u8>) -> Result<Vec<u8>, handshake::HandshakeError> {
     let mut buffer = [0; 1024];
     loop {

@@ -1,6 +1,7 @@
-//! Lists of clients, channels, services and messages: this server's part, and merging the parts of several
-//! servers. Called for a client ([`crate::operations`]) or for another server ([`super::responses`]). Never
-//! sends anything.
+//! Lists of clients, channels, services and messages.
+//!
+//! Each server builds its own portion as a [`Listing`], and the server that received the command
+//! combines the portions with [`Merge`].
 
 use crate::access::Visibility;
 use crate::retention;
@@ -23,31 +24,34 @@ use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// The cost of one list entry, in the batch's unit of work.
+/// The budget cost of visiting one list entry.
 pub const ENTRY_COST: usize = 64;
 
-/// The cost of one service, in the same unit: quantiles walk through histograms.
+/// The budget cost of one service row, which includes computing quantiles from histograms.
 const SERVICE_COST: usize = 1 << 10;
 
-/// Channels that are taken from the hub at a time. A guess.
+/// The number of channels or services fetched at a time.
 const SCAN_CHUNK: usize = 64;
 
-/// The messages of one channel in a page from memory. A guess at a millisecond.
+/// The maximum number of messages per channel in a page read from memory, roughly a millisecond of
+/// work.
 pub const PAGE_MESSAGES: usize = 1_000;
 
-/// Bytes of messages in such a page, roughly. A guess: pages of some servers come at a time.
+/// The approximate maximum size of a page, in bytes. The requester holds one page per server.
 const PAGE_BYTES: usize = 2 << 20;
 
-/// Up to this many subscriptions to one channel are compared, so that a client with several counts once in the list
-/// of channels. A guess.
+/// The maximum number of subscriptions to a channel for which subscriber counts are deduplicated by
+/// client.
 const MAX_DEDUPLICATED: usize = 1_000;
 
-/// A list that may take long to make. Each call makes a part of it, until the batch is long, so that other clients
-/// get their turn. It returns the list when it is complete; `None` inside means that the channel does not exist.
+/// A list that is built incrementally.
+///
+/// Each call works until the turn should yield, and returns `None` until the list is complete.
+/// `Some(None)` means that the requested channel does not exist.
 pub type Listing<T> = Box<dyn FnMut(&Hub, &Services, &mut TurnContext) -> Option<Option<T>> + Send + Sync>;
 
-/// The rows of a list, up to a limit on their number and their bytes. The byte limit leaves room in the
-/// client's queue, so a client that reads everything is not closed.
+/// Rows limited in number and total size. The size limit keeps a reply from overflowing the
+/// client's outbox.
 pub(super) struct BoundedRows<T> {
     pub rows: Vec<T>,
     max_rows: usize,
@@ -60,7 +64,7 @@ impl<T> BoundedRows<T> {
         BoundedRows { rows: Vec::new(), max_rows, bytes: 0, truncated: false }
     }
 
-    /// Adds a row if it fits. If not, the list is truncated.
+    /// Adds a row if it fits, and otherwise marks the list as truncated.
     pub fn push(&mut self, row: T, bytes: usize, limits: &Limits, turn: &mut TurnContext) {
         turn.consume_budget(ENTRY_COST + bytes);
         if self.rows.len() >= self.max_rows || self.bytes + bytes > limits.max_queue / 4 {
@@ -73,7 +77,8 @@ impl<T> BoundedRows<T> {
 }
 
 impl BoundedRows<ClientInfo> {
-    /// Adds clients while they last and fit. Returns whether that is done: not if the batch became long.
+    /// Adds clients until they run out or the list is full. Returns `false` if the turn must yield
+    /// first.
     fn fill<C>(
         &mut self,
         clients: &mut impl Iterator<Item = C>,
@@ -103,7 +108,7 @@ impl BoundedRows<ClientInfo> {
     }
 }
 
-/// The clients of this server: `open` ones, `closed` ones, or `all`.
+/// Lists the local clients in the given `state`: `open`, `closed` or `all`.
 pub fn clients(state: &str, matching: Option<String>, limit: usize, visibility: Visibility) -> Listing<ClientsReply> {
     let (include_open, include_closed) = (state != "closed", state != "open");
     let mut rows = BoundedRows::new(limit.min(MAX_LIST_ROWS));
@@ -129,7 +134,7 @@ pub fn clients(state: &str, matching: Option<String>, limit: usize, visibility: 
     })
 }
 
-/// The clients of this server that receive a channel's messages.
+/// Lists the local clients that receive a channel's messages.
 pub fn who(channel: String, visibility: Visibility) -> Listing<ClientsReply> {
     let mut rows = BoundedRows::new(MAX_LIST_ROWS);
     let mut sources = None;
@@ -156,12 +161,14 @@ pub fn who(channel: String, visibility: Visibility) -> Listing<ClientsReply> {
     })
 }
 
-/// Returns the text before a pattern's first wildcard. The channels that it covers begin with it, and so are adjacent.
+/// Returns the text before a pattern's first wildcard. All matching channels share this prefix, so
+/// they sort adjacently.
 pub fn literal_prefix(pattern: &Pattern) -> &str {
     pattern.as_str().split(['*', '>']).next().unwrap_or_default()
 }
 
-/// Returns the name after which a list of channels starts. Without a prefix, it skips the hub's own, which begin with `$`.
+/// Returns the exclusive lower bound of a channel scan. Without a prefix, it skips the system
+/// channels, which begin with `$`.
 pub fn list_start(prefix: &str) -> &'static str {
     if prefix.is_empty() {
         "%"
@@ -170,7 +177,8 @@ pub fn list_start(prefix: &str) -> &'static str {
     }
 }
 
-/// The channels of this server, in alphabetical order. Without a pattern, those of the hub are left out.
+/// Lists the local channels in alphabetical order. System channels are omitted unless `pattern` has
+/// a prefix that selects them.
 pub fn channels(pattern: Option<Pattern>, visibility: Visibility) -> Listing<ChannelsReply> {
     let prefix = pattern.as_ref().map_or("", literal_prefix).to_owned();
     let mut rows = BoundedRows::new(MAX_LIST_ROWS);
@@ -220,8 +228,8 @@ pub fn channels(pattern: Option<Pattern>, visibility: Visibility) -> Listing<Cha
     })
 }
 
-/// How many clients here receive a channel's messages. Where there are many subscriptions, a client counts once for
-/// each of its own.
+/// Counts the local clients that receive a channel's messages. Above [`MAX_DEDUPLICATED`]
+/// subscriptions, counts subscriptions instead.
 fn subscriber_count(hub: &Hub, channel: &str, turn: &mut TurnContext) -> u64 {
     let mut sources = hub.channels.subscriber_sets(channel).unwrap_or_default();
     turn.consume_budget(ENTRY_COST * sources.len());
@@ -236,8 +244,10 @@ fn subscriber_count(hub: &Hub, channel: &str, turn: &mut TurnContext) -> u64 {
     clients.map(|client| client.key).collect::<HashSet<u64>>().len() as u64
 }
 
-/// Returns the last messages of a channel that this server accepted and has in memory, or `None` if it does not know the
-/// channel. Also returns the query for the rest, if there is a database.
+/// Returns the latest cached messages that this server accepted on a channel, or `None` if the
+/// channel is not in memory.
+///
+/// If there is a database, also returns the query for the remaining messages.
 pub fn history(
     hub: &Hub,
     name: &str,
@@ -262,7 +272,8 @@ pub fn history(
     (Some(HistoryReply { messages, ..HistoryReply::default() }), db_query)
 }
 
-/// Converts the first `most` records that have not expired. Also returns the place of the last one that it has skipped.
+/// Converts up to `limit` unexpired records. Also returns the HLC timestamp of the last expired
+/// record that was skipped.
 fn to_messages<'a>(
     hub: &Hub,
     channel: &Channel,
@@ -299,7 +310,8 @@ fn to_messages<'a>(
     (messages, expired)
 }
 
-/// The messages after a place that this server accepted and has in memory, of all channels that the patterns cover.
+/// Lists the cached messages that this server accepted after the timestamp `hlc`, on all channels
+/// that match `patterns`.
 pub fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> {
     let mut remaining = patterns.into_iter();
     let (mut pattern, mut page, mut bytes) = (None, Page::default(), 0);
@@ -350,7 +362,7 @@ pub fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> {
             }
             if is_exhausted {
                 last = "".into();
-                // Last, to include the channels that were evicted before their turn.
+                // Checked last, to include channels that were evicted during the scan.
                 let evicted = hub.channels.history.unsaved_evictions(&next, prefix).filter(|evicted| *evicted > hlc);
                 page.evicted.extend(evicted.map(|evicted| (next.to_string(), hub.channels.history.id(evicted))));
             }
@@ -360,13 +372,14 @@ pub fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> {
     })
 }
 
-/// The place after which this server's messages follow an id.
+/// Returns the HLC timestamp after which this server's messages sort later than `id`.
 pub fn resume_hlc(id: MessageId, hub: &Hub) -> u64 {
-    // Of two with the same place, that of the server with the higher number comes later.
+    // IDs with equal timestamps are ordered by server number.
     id.hlc.saturating_sub(u64::from(hub.channels.history.id(0).server > id.server))
 }
 
-/// Joins the messages in memory with those that others have found. Also returns whether a disk could not be read.
+/// Merges the local page with those from peers and the database. The flag is `true` if a page could
+/// not be read.
 pub fn merge_pages(local: Page, responses: GatheredResponses<'_>) -> (Page, bool) {
     let mut has_failed = false;
     let mut pages = vec![local];
@@ -375,19 +388,19 @@ pub fn merge_pages(local: Page, responses: GatheredResponses<'_>) -> (Page, bool
             Ok(response) => match serde_json::from_str(&response) {
                 Ok(page) => pages.push(page),
                 Err(error) => {
-                    // Omitting it would move a cursor past its messages.
+                    // Silently skipping the page would advance the cursor past its messages.
                     log::warn!("cannot decode a page of messages: {error}");
                     has_failed = true;
                 }
             },
-            // A server of another version does not know the question.
+            // Ignore other errors: a server of a different version may not support the request.
             Err(error) => has_failed |= error.code == Code::Storage,
         }
     }
     (Page::merge(pages), has_failed)
 }
 
-/// The same, or a refusal if the database could not be read.
+/// Like [`merge_pages`], but fails if a page could not be read.
 pub fn try_merge_pages(local: Page, responses: GatheredResponses<'_>) -> Result<Page, ProtocolError> {
     match merge_pages(local, responses) {
         (_, true) => Err(database_read_error()),
@@ -395,7 +408,7 @@ pub fn try_merge_pages(local: Page, responses: GatheredResponses<'_>) -> Result<
     }
 }
 
-/// Merges another server's list, or that of the disk, into this one. Fails if it cannot be decoded.
+/// Decodes a list from a peer or the database and merges it into `list`.
 pub fn merge<L: Merge>(list: &mut Option<L>, other: &str) -> serde_json::Result<()> {
     match (list, serde_json::from_str::<Option<L>>(other)?) {
         (_, None) => {}
@@ -405,7 +418,7 @@ pub fn merge<L: Merge>(list: &mut Option<L>, other: &str) -> serde_json::Result<
     Ok(())
 }
 
-/// The services offered on this server, in alphabetical order.
+/// Lists the services provided on this server, in alphabetical order.
 pub fn services(visibility: Visibility) -> Listing<ServicesReply> {
     let mut rows = BoundedRows::new(MAX_LIST_ROWS);
     let mut last: Arc<str> = "".into();
@@ -430,7 +443,7 @@ pub fn services(visibility: Visibility) -> Listing<ServicesReply> {
     })
 }
 
-/// The approximate size of a client's row in a reply.
+/// Returns the approximate encoded size of a client's row.
 pub fn client_bytes(info: &ClientInfo) -> usize {
     let channels: usize = info.channels.iter().map(|c| c.len() + 3).sum();
     400 + channels
@@ -452,7 +465,8 @@ fn glob(pattern: &str, name: &str) -> bool {
     rest.ends_with(last)
 }
 
-/// Truncates the list to the limits. Returns whether anything was cut.
+/// Truncates `rows` to at most `limit` rows and `max_bytes` bytes. Returns `true` if any row was
+/// removed.
 pub(super) fn truncate_rows<T>(rows: &mut Vec<T>, limit: usize, max_bytes: usize, bytes: impl Fn(&T) -> usize) -> bool {
     let mut total = 0;
     let fits = rows.iter().take(limit).take_while(|row| {
@@ -465,30 +479,30 @@ pub(super) fn truncate_rows<T>(rows: &mut Vec<T>, limit: usize, max_bytes: usize
     is_truncated
 }
 
-/// The approximate size of a channel's row in a reply.
+/// Returns the approximate encoded size of a channel's row.
 pub fn channel_bytes(channel: &ChannelInfo) -> usize {
     200 + channel.name.len() + 2 * channel.topic.len()
 }
 
-/// The approximate size of a service's row in a reply.
+/// Returns the approximate encoded size of a service's row.
 fn service_bytes(service: &ServiceInfo) -> usize {
     150 + service.name.len() + 2 * service.about.len()
 }
 
-/// Whether the caller may read something.
+/// A predicate that returns `true` if the caller may see the named channel, client or service.
 pub type VisibilityFilter<'a> = dyn Fn(SubjectKind, &str) -> bool + 'a;
 
-/// Lists that can be merged.
+/// A list reply that is assembled from the responses of several servers.
 pub trait Merge: DeserializeOwned + Send + 'static {
-    /// Adds another server's answer.
+    /// Adds the rows from another server.
     fn merge(&mut self, other: Self);
-    /// Leaves out what the caller may not read.
+    /// Removes the rows that the caller may not see.
     fn retain(&mut self, is_visible: &VisibilityFilter<'_>);
-    /// Returns the bytes of a row that is worth sending even if it alone exceeds the byte limit of a list.
+    /// Returns the size of a row that should be sent even if it alone exceeds the byte limit.
     fn min_bytes(&self) -> usize {
         0
     }
-    /// Sorts the rows and cuts them to the limits on number and bytes.
+    /// Sorts and truncates the rows, and records the servers that did not respond.
     fn finish(&mut self, limit: usize, max_bytes: usize, missing: Vec<String>);
     /// Converts the list to a reply.
     fn reply(self) -> Reply;
@@ -505,7 +519,8 @@ impl Merge for ClientsReply {
         self.clients.iter_mut().for_each(|client| client.channels.retain(|name| is_visible(SubjectKind::Channel, name)));
     }
 
-    /// Open clients first, longest connected first; then closed ones, latest first.
+    /// Sorts open clients first, oldest connection first, and then closed clients, most recently
+    /// closed first.
     fn finish(&mut self, limit: usize, max_bytes: usize, missing: Vec<String>) {
         self.clients.sort_by(|a, b| match (&a.closed_at, &b.closed_at) {
             (None, None) => a.connected_at.cmp(&b.connected_at),
@@ -557,7 +572,7 @@ impl Merge for ChannelsReply {
     }
 }
 
-/// Orders messages by id, and those without one by time.
+/// Orders messages by ID, or by time if they have none.
 fn chronological(a: &Message, b: &Message) -> Ordering {
     (a.id, &a.at, &a.origin, a.seq).cmp(&(b.id, &b.at, &b.origin, b.seq))
 }
@@ -568,7 +583,7 @@ impl Merge for HistoryReply {
         self.messages.extend(other.messages);
     }
 
-    /// Whoever may read the channel may read all of it.
+    /// Does nothing, because read permission covers all messages of a channel.
     fn retain(&mut self, _: &VisibilityFilter<'_>) {}
 
     /// Returns the size of the newest message.
@@ -578,7 +593,7 @@ impl Merge for HistoryReply {
 
     fn finish(&mut self, limit: usize, max_bytes: usize, missing: Vec<String>) {
         self.messages.sort_by(|a, b| chronological(b, a));
-        // A message may be in memory and on disk.
+        // A message can be both in the cache and in the database.
         self.messages.dedup_by(|a, b| (&a.origin, a.seq) == (&b.origin, b.seq));
         let expected = self.messages.len().min(limit);
         truncate_rows(&mut self.messages, limit, max_bytes, message_bytes);
@@ -593,7 +608,7 @@ impl Merge for HistoryReply {
 }
 
 impl Merge for ServicesReply {
-    /// Counts are added. For latencies, the longest counts.
+    /// Sums the counters and takes the maximum of the latencies.
     fn merge(&mut self, other: Self) {
         self.truncated |= other.truncated;
         let mut by_name: BTreeMap<String, ServiceInfo> =

@@ -1,60 +1,60 @@
-//! What servers know about each other: identity ([`Member`]), which never changes during a run, and load
-//! ([`Load`]), which changes all the time. Plain data, used all over the cluster.
+//! The identity ([`Member`]) and load report ([`Load`]) that each server gossips.
 
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use uuid::Uuid;
 
-/// One run of a server. A restart is a new run.
+/// The identity of a server process. A restarted server is a new member.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Member {
-    /// The run id (uuid v7: later runs have greater ids).
+    /// The run ID. It is a UUIDv7, so later processes have greater IDs.
     pub id: Uuid,
-    /// How often this run rejoined after the others had declared it dead.
+    /// How many times this process has rejoined after being declared dead.
     pub generation: u16,
-    /// The server's name, unique in its cluster. Case is ignored.
+    /// The server name, unique within the cluster ignoring case.
     pub name: String,
-    /// Its process id.
     pub pid: u32,
-    /// Where clients reach it.
+    /// The address that clients connect to.
     pub client_addr: SocketAddr,
-    /// Where other servers reach it: gossip over UDP, links over TCP.
+    /// The address for gossip (UDP) and links (TCP).
     pub peer_addr: SocketAddr,
-    /// Its version, such as `0.1.0`.
+    /// The software version, such as `0.1.0`.
     pub version: String,
 }
 
 impl Member {
-    /// Identifies the run in messages: the name and the last six hex digits of the uuid. (The first digits of
-    /// a v7 uuid are a timestamp, so servers that start together share them.)
+    /// Returns the `origin` of this member's messages: its name and the last six hex digits of its
+    /// run ID.
+    ///
+    /// The leading digits of a UUIDv7 are a timestamp, which servers that start together would
+    /// share.
     pub fn origin(&self) -> String {
         origin(&self.name, self.id)
     }
 }
 
-/// See [`Member::origin`].
+/// Formats an origin as described in [`Member::origin`].
 pub fn origin(name: &str, id: Uuid) -> String {
     let digits = id.simple().to_string();
     format!("{name}-{}", &digits[digits.len() - 6..])
 }
 
-/// A server's load report. Gossiped every few seconds; the one with the highest `at` counts.
+/// A server's load report, gossiped every few seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Load {
-    /// The number of the report within the run.
+    /// The sequence number of the report. A higher one supersedes a lower one.
     pub seq: u32,
-    /// Connected clients.
+    /// The number of connected clients.
     pub clients: u32,
-    /// The most clients that it accepts.
+    /// The server's connection limit.
     pub max_clients: u32,
-    /// Existing channels.
+    /// The number of channels.
     pub channels: u32,
-    /// Bytes queued for its clients.
+    /// The bytes queued in client outboxes.
     pub queued: u64,
-    /// Recent CPU use of the process, in per mille of one core.
+    /// Recent CPU usage of the process, in thousandths of one core.
     pub cpu: u16,
-    /// Seconds since it started.
     pub uptime_s: u32,
-    /// Whether it is about to stop and accepts no more clients.
+    /// Whether the server is shutting down and accepts no new clients.
     pub draining: bool,
 }

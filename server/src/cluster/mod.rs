@@ -1,6 +1,10 @@
-//! The cluster: several servers that behave as one hub. Discovery, membership, links, and the state that
-//! servers share. The logic is pure (`handle`, `poll`, `deadline`; time and randomness are arguments);
-//! sockets, files and tasks are in thin shells around it.
+//! Clustering: several servers that behave as one hub.
+//!
+//! `discovery` finds the addresses of other servers, `membership` tracks them by gossip, and `link`
+//! maintains one TCP connection to each. Over the links, `peers` replicates interest, services and
+//! clients, and `rpc` carries requests. Membership and link arbitration are sans-I/O state
+//! machines; `driver` connects them to sockets and timers. The rest of the server queries the
+//! cluster through [`ServerManager`].
 
 pub mod answers;
 pub mod balance;

@@ -1,6 +1,7 @@
-//! One server of the cluster as a state machine. Connects membership, which knows the members, with
-//! settlement, which decides on links. Pure: packets, times and the outcome of connections go in, effects
-//! come out. [`super::shell`] calls it and has the sockets.
+//! The sans-I/O state machine of one cluster node.
+//!
+//! [`Node`] combines [`Membership`] with [`LinkArbiter`]. Its inputs are packets, timeouts and
+//! connection events; its output is a queue of [`Effect`]s for the driver.
 
 use super::handshake::RejectCode;
 use super::member::{Load, Member};
@@ -13,93 +14,87 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
-/// How long a server counts as new. If its name turns out to be taken within this time, and the cluster has a
-/// secret, it stops. Later it keeps running without a link to the other server, since clients rely on it. A guess:
-/// many times what joining takes.
+/// How long after startup a name conflict shuts this server down, provided that the cluster has a
+/// secret.
+///
+/// After that, clients depend on the server, so it keeps running without a link to the conflicting
+/// peer. Joining takes a small fraction of this time.
 const FATAL_CONFLICT_WINDOW: Duration = Duration::from_secs(30);
-/// How long a server may refute news of its death while the link to it is up. Servers that return from the
-/// other side of a partition spread such news about servers that never went away. A server refutes it one
-/// round trip after hearing it, which takes a second or two. A guess, with room.
+/// How long a peer with a working link has to refute a report of its death.
+///
+/// Servers that return from a partition spread such reports about healthy members. A refutation
+/// takes a second or two.
 const REFUTATION_GRACE: Duration = Duration::from_secs(3);
 
-/// An action for the shell, in order.
+/// An action for the driver to perform. Effects must be applied in order.
 #[derive(Debug)]
 pub enum Effect {
-    /// Send a packet.
+    /// Send a gossip packet.
     Send {
-        /// The destination.
         to: SocketAddr,
-        /// The bytes.
         packet: Vec<u8>,
     },
-    /// Connect to a server and perform the handshake.
+    /// Connect to a peer and perform the handshake.
     Dial {
-        /// Its run id.
         peer: Uuid,
-        /// Its address.
         addr: SocketAddr,
     },
-    /// Send the frame that adopts a link.
+    /// Send an `Adopt` frame on a link.
     Adopt {
-        /// The link.
         link: u64,
     },
-    /// Start using a link.
+    /// Start routing traffic over a link.
     Activate {
-        /// The link.
         link: u64,
     },
     /// Close a link.
     Close {
-        /// The link.
         link: u64,
-        /// Why.
         reason: LinkCloseReason,
     },
-    /// The link in use with a server was lost.
+    /// The active link to a peer was lost.
     LinkLost {
-        /// Its run id.
         peer: Uuid,
     },
-    /// A server joined.
+    /// A server joined the cluster.
     MemberUp(Member),
-    /// A server is gone.
+    /// A server left the cluster or was declared dead.
     MemberDown {
-        /// Which server.
         member: Member,
-        /// Whether it left on purpose.
+        /// Whether the server left gracefully.
         left: bool,
     },
-    /// The others had declared this server dead, and it rejoined.
+    /// This server rejoined the cluster after being declared dead.
     Rejoined,
-    /// Another server refuses links with this one.
+    /// A peer cannot be linked until an operator intervenes, for example because of a duplicate
+    /// name.
     Conflict {
-        /// The reason, for people.
         message: String,
-        /// Whether this server has to stop.
+        /// Whether this server must shut down.
         fatal: bool,
     },
 }
 
-/// One server of the cluster.
+/// This server's membership and link state.
 pub struct Node {
     membership: Membership,
     arbiter: LinkArbiter,
-    /// Members reported dead while the link to them is up, and their deadline for refuting it.
+    /// Members that were reported dead despite a working link, with their deadlines for refuting
+    /// the report.
     awaiting_refutation: BTreeMap<Uuid, (Member, Instant)>,
     started: Instant,
-    /// Whether the others have proven that they know a secret. Without one, any user of this machine can join, and
-    /// must not be able to stop this server.
+    /// Whether peers authenticate with a secret. Without one, any local user can join, so a
+    /// conflict must never be fatal.
     has_secret: bool,
-    /// The last conflict that was reported. The other server keeps trying to link.
+    /// The last reported conflict. Suppresses duplicate reports while the peer keeps redialing.
     last_conflict: Option<String>,
-    /// Members that this server has had a link to.
+    /// Members that this server has been linked to at least once.
     ever_linked: BTreeSet<Uuid>,
     effects: VecDeque<Effect>,
 }
 
 impl Node {
-    /// A server that has just started and knows no others.
+    /// Creates a node with no known members.
     pub fn new(me: Member, settings: Settings, now: Now) -> Node {
         let (arbiter, has_secret) = (LinkArbiter::new(me.id), settings.keys.has_secret());
         let membership = Membership::new(me, settings, now);
@@ -115,22 +110,22 @@ impl Node {
         }
     }
 
-    /// This server.
+    /// Returns this server's identity.
     pub fn me(&self) -> &Member {
         self.membership.me()
     }
 
-    /// All other known members.
+    /// Returns all other known members.
     pub fn members(&self) -> impl Iterator<Item = MemberRef<'_>> {
         self.membership.members()
     }
 
-    /// Gossip counters.
+    /// Returns the gossip traffic counters.
     pub fn traffic(&self) -> Traffic {
         self.membership.traffic()
     }
 
-    /// Tries an address where a server may be.
+    /// Announces this server to `seed`, unless a live member already has that address.
     pub fn add_seed(&mut self, now: Now, seed: SocketAddr) {
         let is_known = self.members().any(|entry| entry.member.peer_addr == seed && entry.state.is_live());
         if !is_known {
@@ -139,20 +134,21 @@ impl Node {
         }
     }
 
-    /// Handles a packet.
+    /// Processes a gossip packet.
     pub fn handle_packet(&mut self, now: Now, from: SocketAddr, packet: &[u8]) -> Result<(), PacketError> {
         let result = self.membership.handle_packet(now, from, packet);
         self.drain_events(now);
         result
     }
 
-    /// Sets this server's load.
+    /// Updates the load that this server gossips.
     pub fn set_load(&mut self, now: Now, load: Load) {
         self.membership.set_load(now, load);
         self.drain_events(now);
     }
 
-    /// Whether a server that completed the handshake may have a link.
+    /// Checks whether an authenticated peer may link, which requires that its name differs from
+    /// this server's.
     pub fn admit(&mut self, now: Now, member: &Member) -> Result<(), (RejectCode, String)> {
         if !member.name.eq_ignore_ascii_case(&self.me().name) {
             return Ok(());
@@ -165,7 +161,7 @@ impl Node {
         Err((RejectCode::NameTaken, message))
     }
 
-    /// A handshake succeeded. Adds the peer as a member if gossip has not done so yet.
+    /// Handles a completed handshake, adding the peer as a member if gossip has not yet done so.
     pub fn on_handshake(&mut self, now: Now, link: u64, peer: &Member, outbound: bool) {
         self.membership.add_members(now, [peer.clone()]);
         self.drain_events(now);
@@ -173,31 +169,31 @@ impl Node {
         self.drain_events(now);
     }
 
-    /// The other end adopted a link.
+    /// Handles an `Adopt` frame received on `link`.
     pub fn on_adopted(&mut self, now: Now, link: u64) {
         self.arbiter.on_adopted(now.instant, link);
         self.drain_events(now);
     }
 
-    /// A dial failed.
+    /// Handles a failed [`Effect::Dial`].
     pub fn on_dial_failed(&mut self, now: Now, peer: Uuid, error: DialError) {
         self.arbiter.on_dial_failed(now.instant, peer, error);
         self.drain_events(now);
     }
 
-    /// A link ended.
+    /// Handles a link that broke or was closed.
     pub fn on_link_lost(&mut self, now: Now, link: u64) {
         self.arbiter.on_link_lost(now.instant, link);
         self.drain_events(now);
     }
 
-    /// When to call [`Node::handle_timeout`].
+    /// Returns when [`Node::handle_timeout`] must next be called.
     pub fn deadline(&self) -> Option<Instant> {
         let refutation_deadline = self.awaiting_refutation.values().map(|(_, until)| *until).min();
         [self.membership.deadline(), self.arbiter.deadline(), refutation_deadline].into_iter().flatten().min()
     }
 
-    /// Handles expired timers; `chance` is from 0 to 1.
+    /// Processes expired timers. `jitter` is a random number between 0 and 1.
     pub fn handle_timeout(&mut self, now: Now, jitter: f64) {
         if self.membership.deadline().is_some_and(|deadline| deadline <= now.instant) {
             self.membership.handle_timeout(now);
@@ -212,18 +208,18 @@ impl Node {
         self.drain_events(now);
     }
 
-    /// Leaves the cluster and tells the others.
+    /// Leaves the cluster gracefully.
     pub fn leave(&mut self, now: Now) {
         self.membership.leave(now);
         self.drain_events(now);
     }
 
-    /// The next effect.
+    /// Returns the next pending effect.
     pub fn poll(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
-    /// Passes events between membership and settlement until neither has any left.
+    /// Exchanges events between the membership and the arbiter until both are idle.
     fn drain_events(&mut self, now: Now) {
         loop {
             if let Some(effect) = self.membership.poll() {
@@ -242,7 +238,7 @@ impl Node {
             membership::Effect::Event(Event::Up(member)) => {
                 self.arbiter.add_peer(now.instant, &member);
                 if self.awaiting_refutation.remove(&member.id).is_some() {
-                    return; // it refuted the news, which was never passed on
+                    return; // refuted in time, so no `MemberDown` was emitted
                 }
                 Effect::MemberUp(member)
             }
@@ -253,7 +249,7 @@ impl Node {
                     return;
                 }
                 self.arbiter.remove_peer(now.instant, id);
-                // The link ends before the member goes.
+                // `LinkLost` must precede `MemberDown`.
                 while let Some(action) = self.arbiter.poll() {
                     self.handle_arbiter_action(now, action);
                 }
@@ -278,7 +274,7 @@ impl Node {
                 self.effects.push_back(Effect::LinkLost { peer });
                 return self.confirm_dead(now, peer);
             }
-            // Without an earlier link, a firewall may be refusing the connection.
+            // If no link has ever worked, the refused connection may be due to a firewall.
             Action::Dead { peer } if self.ever_linked.contains(&peer) => return self.membership.mark_dead(now, peer),
             Action::Dead { peer } => return self.membership.suspect(now, peer),
             Action::Suspect { peer } => return self.membership.suspect(now, peer),
@@ -290,7 +286,8 @@ impl Node {
         self.effects.push_back(effect);
     }
 
-    /// Removes a member that did not refute the news of its death. Does nothing for other members.
+    /// Removes a member that failed to refute a report of its death. Has no effect on other
+    /// members.
     fn confirm_dead(&mut self, now: Now, id: Uuid) {
         let Some((member, _)) = self.awaiting_refutation.remove(&id) else { return };
         self.arbiter.remove_peer(now.instant, id);
@@ -301,7 +298,7 @@ impl Node {
         self.effects.push_back(Effect::MemberDown { member, left: false });
     }
 
-    /// An earlier server has this one's name.
+    /// Reports that an older member already has this server's name.
     fn report_conflict(&mut self, now: Now, message: String) {
         if self.last_conflict.as_ref() != Some(&message) {
             self.last_conflict = Some(message.clone());

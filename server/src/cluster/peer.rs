@@ -1,5 +1,4 @@
-//! A server that this one has a link to: its outbox, and copies of its subscriptions and services. Created by
-//! [`super::link_id`]; a new link makes a new peer.
+//! The per-link state of a peer: its outbox and the replicas of its tables.
 
 use super::answers::ResponseQueue;
 use super::frame;
@@ -23,69 +22,64 @@ use std::sync::{Arc, OnceLock};
 /// Set in the key of every peer, so that keys of peers and clients never collide.
 const PEER_KEY_BIT: u64 = 1 << 63;
 
-/// A server with a link to this one.
+/// A server at the other end of a link. Each new link creates a new `Peer`.
 pub struct Peer {
-    /// Identifies the link.
+    /// The link ID with a tag bit that distinguishes it from client keys.
     pub key: u64,
-    /// The server.
     pub member: Member,
-    /// Its name.
     pub name: Arc<str>,
-    /// The `origin` of its messages.
+    /// The `origin` of the peer's messages.
     pub origin: Arc<str>,
-    /// The fingerprint of its certificate when the link began.
+    /// The fingerprint of the peer's certificate at the time of the handshake.
     pub tls: Option<Fingerprint>,
-    /// Where clients reach it with NATS.
+    /// The address of the peer's NATS listener.
     pub nats_addr: OnceLock<SocketAddr>,
-    /// Frames to send to it.
+    /// Frames queued for the peer.
     pub outbox: Outbox,
-    /// Whether it is about to stop, and everything that it had to send has arrived.
+    /// Whether the peer has sent its `Leaving` frame, which follows all of its messages.
     pub leaving_received: AtomicBool,
-    /// Wakes the link's task.
+    /// Wakes the link's read task.
     pub task: AtomicWaker,
-    /// The round-trip time in microseconds; `u32::MAX` until it is known.
+    /// The round-trip time in microseconds, or `u32::MAX` before the first measurement.
     pub rtt_us: AtomicU32,
-    /// Clients here with subscriptions that it may not know yet, by key, and when they were last sent to it, in
-    /// microseconds of this server's clock.
+    /// Local clients with subscriptions that the peer has not acknowledged, by client key.
+    ///
+    /// The timestamp is when the subscriptions were last sent, in microseconds since this server
+    /// started.
     pub unconfirmed: Mutex<BTreeMap<u64, (Arc<Client>, u64)>>,
-    /// When something last arrived from it, in milliseconds of this server's clock.
+    /// When data was last received, in milliseconds since this server started.
     pub last_received_ms: AtomicU64,
-    /// Copies of its tables.
     pub replicas: Mutex<Replicas>,
-    /// Whether the link is in use. Held while a frame from the link is handled, so that nothing is added
-    /// after the link's end has been cleaned up.
+    /// Whether this is the active link to the peer. Held while a frame is processed, so that no
+    /// state is added after teardown.
     pub is_active: Mutex<bool>,
-    /// What it must still be told after the link began.
+    /// The snapshot that is being sent to the peer, if any.
     pub snapshot: Mutex<Option<Snapshot>>,
-    /// The lists that it waits for.
+    /// Large responses that are waiting to be sent to the peer.
     pub responses: Mutex<ResponseQueue>,
     stream: Option<Box<dyn Stream>>,
 }
 
-/// The tables of another server, as received over this link.
+/// The local replicas of a peer's interest and service tables.
 #[derive(Default)]
 pub struct Replicas {
-    /// Its subscriptions.
     pub interest: Table<Interest>,
-    /// Its services.
     pub services: Table<Offer>,
-    /// The rows received so far, while a snapshot arrives.
+    /// The keys received so far in the current snapshot, if one is in progress.
     pub snapshot: Option<HashSet<(TableKind, String)>>,
-    /// Whether a complete snapshot has arrived.
+    /// Whether a full snapshot has been received and no resync is pending.
     pub is_complete: bool,
 }
 
-/// Which table a row belongs to.
+/// The table that a row belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum TableKind {
-    /// Subscriptions.
     Interest,
-    /// Services.
     Services,
 }
 
 impl Peer {
-    /// A peer after a successful handshake. Without a stream, nothing is ever written (for tests).
+    /// Creates a peer after a successful handshake. `stream` is `None` only in tests.
     pub fn new(link_id: u64, member: Member, stream: Option<Box<dyn Stream>>) -> Peer {
         Peer {
             key: PEER_KEY_BIT | link_id,
@@ -108,7 +102,7 @@ impl Peer {
         }
     }
 
-    /// Shuts the link down in both directions. Its task cleans up.
+    /// Shuts down the link in both directions. The read task performs the cleanup.
     pub fn close(&self) {
         self.outbox.fail();
         self.task.wake();
@@ -117,27 +111,28 @@ impl Peer {
         }
     }
 
-    /// It knows the subscriptions that were sent to it before this time. Returns the clients that may have missed
-    /// messages until then.
+    /// Marks the subscriptions sent up to `sent_us` as acknowledged.
+    ///
+    /// Returns their clients, which may have missed messages in the meantime.
     pub fn confirm(&self, sent_us: u64) -> Vec<Arc<Client>> {
         let mut unconfirmed = self.unconfirmed.lock();
         let acknowledged = unconfirmed.extract_if(.., |_, (_, since)| *since <= sent_us);
         acknowledged.map(|(_, (client, _))| client).collect()
     }
 
-    /// Whether both servers know each other's subscriptions. Each sends them before its first heartbeat.
+    /// Returns `true` if both servers have each other's subscriptions, which the first heartbeat
+    /// acknowledgement proves.
     pub fn is_confirmed(&self) -> bool {
         self.rtt_us() != u32::MAX
     }
 
-    /// The link's number.
     pub fn link_id(&self) -> u64 {
         self.key & !PEER_KEY_BIT
     }
 }
 
 impl Replicas {
-    /// Notes a row of the snapshot that arrives.
+    /// Records that the snapshot in progress contains `key`.
     pub fn record_snapshot_key(&mut self, kind: TableKind, key: &str) {
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.insert((kind, key.to_owned()));

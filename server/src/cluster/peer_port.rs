@@ -1,30 +1,30 @@
-//! Binds a server's ports: the peer port, one number for both TCP (links) and UDP (gossip), and the next free
-//! port if the default is taken. Also finds the address at which others reach a socket that is bound to all
-//! addresses. Called at the start; never sends or accepts anything.
+//! Port binding and address selection.
+//!
+//! The peer port uses the same number for TCP (links) and UDP (gossip). If a default port is in
+//! use, the next free one is chosen.
 
 use crate::config::MaybeDefault;
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 
-/// Links that the kernel completes before they are accepted, for when a whole cluster reconnects at once. A
-/// guess: ten times the largest expected cluster.
+/// The listen backlog, large enough for a whole cluster to reconnect simultaneously.
 const BACKLOG: i32 = 128;
-/// Ports to try when the default is taken. A guess: far more servers than a machine has cores.
+/// The number of ports to try, starting at the default.
 const MAX_PORT_ATTEMPTS: u16 = 64;
-/// Distance between default ports: clients use the odd ones, peers the even ones. Protocol.
+/// The increment between attempts. Default client ports are odd and default peer ports are even.
 const PORT_STEP: u16 = 2;
-/// Free TCP ports to try until one is free for UDP as well. Either is rarely taken.
+/// The number of ephemeral TCP ports to try in search of one that is also free for UDP.
 const MAX_EPHEMERAL_ATTEMPTS: usize = 64;
 
 /// The bound sockets of the peer port, both non-blocking.
 #[derive(Debug)]
 pub struct PeerPort {
-    /// Accepts links.
+    /// The listener for links.
     pub tcp: TcpListener,
-    /// Sends and receives gossip.
+    /// The gossip socket.
     pub udp: UdpSocket,
-    /// The address of both; the IP address may be unspecified ([`advertised`]).
+    /// The local address of both sockets. The IP address may be unspecified; see [`advertised`].
     pub addr: SocketAddr,
 }
 
@@ -59,8 +59,8 @@ fn bind(addr: SocketAddr, kind: Type, protocol: Protocol) -> io::Result<Socket> 
     Ok(socket)
 }
 
-/// Binds an explicit address exactly, and a default one there or at the next free port. Also returns the
-/// taken ports that were skipped.
+/// Binds the configured address, falling back to the next free port if it is a default. Also
+/// returns the ports that were skipped.
 pub fn bind_choice<T>(
     choice: &MaybeDefault<SocketAddr>,
     bind: impl Fn(SocketAddr) -> io::Result<T>,
@@ -82,12 +82,14 @@ pub fn bind_choice<T>(
     }
 }
 
-/// A placeholder for an unknown address on another machine: one that is reserved for documentation (RFC 5737).
-/// Nothing is sent there.
+/// A stand-in for an arbitrary remote host in route lookups. Reserved for documentation (RFC 5737),
+/// and never sent to.
 pub const ROUTE_PROBE_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
-/// The address at which others reach a bound socket. If it is bound to all addresses, this is the source
-/// address that the system would use `towards` them; without `towards` or a route there, it is loopback.
+/// Returns the address that other hosts should use to reach a socket bound to `bound`.
+///
+/// An unspecified IP address is replaced by the source address of the route to `destination`, or by
+/// loopback if there is no route.
 pub fn advertised(bound: SocketAddr, destination: Option<SocketAddr>) -> SocketAddr {
     if !bound.ip().is_unspecified() {
         return bound;
@@ -99,7 +101,7 @@ pub fn advertised(bound: SocketAddr, destination: Option<SocketAddr>) -> SocketA
     }
 }
 
-/// The address to connect to from this machine.
+/// Replaces an unspecified IP address with loopback, for connecting from the same host.
 pub fn on_loopback(addr: SocketAddr) -> SocketAddr {
     let ip = match addr.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
@@ -109,7 +111,8 @@ pub fn on_loopback(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, addr.port())
 }
 
-/// Connecting a UDP socket picks its source address without sending anything.
+/// Returns the source address of the route to `destination`. Connecting a UDP socket selects it
+/// without sending a packet.
 fn source_ip_for(unspecified: IpAddr, destination: SocketAddr) -> io::Result<IpAddr> {
     // A socket on all IPv6 addresses also accepts IPv4.
     let unspecified = match destination {

@@ -1,6 +1,8 @@
-//! The linked servers, and the state exchanged with them. Subscriptions, services and clients are sent as
-//! they change, all of them over a new link, and again if the digests differ. [`super::shell`] and
-//! [`super::link`] call this. Synchronous, without I/O.
+//! The set of linked peers, and the replication of interest, services and clients between them.
+//!
+//! Each server sends a snapshot of its tables over a new link, followed by incremental updates.
+//! Heartbeats carry table digests, and a mismatch triggers a new snapshot. This module only queues
+//! frames and performs no I/O.
 
 use super::answers;
 use super::directory::{Change, ClientDirectory};
@@ -31,40 +33,43 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use uuid::Uuid;
 
-/// The most clients that get a notice about a possible gap. A guess: any others have to notice it by the
+/// The maximum number of clients that are notified of a possible gap. The rest must detect it from
 /// sequence numbers.
 const MAX_GAP_NOTICES: usize = 10_000;
 
-/// The work of telling or hearing one row, in the batch's unit. A guess at two microseconds.
+/// The budget cost of sending or applying one row, roughly two microseconds.
 const ROW_COST: usize = 512;
 
-/// The linked servers.
+/// The peers that have an active link.
 pub struct Peers {
     services: Arc<Services>,
     access: Arc<AccessControl>,
     started: Now,
-    /// Changes only while `told` is locked.
+    /// Only written while `local_tables` is locked.
     has_links: AtomicBool,
     list: RwLock<Vec<Arc<Peer>>>,
-    /// This server's tables as sent. Locked while sending, so that all peers get the same changes in the same
-    /// order.
+    /// This server's tables as last sent. Held while sending, so that all peers receive the same
+    /// updates in the same order.
     local_tables: Mutex<LocalTables>,
     directory: Mutex<ClientDirectory>,
-    /// Servers whose link was lost. They come back or are declared gone.
+    /// Servers whose link was lost without a `Leaving` frame, and that have not reconnected or left
+    /// since.
     interrupted: Mutex<HashSet<Uuid>>,
-    /// Notified when a server has been linked, and when others have come or gone.
+    /// Notified when a link is confirmed or lost, and when the member list is updated.
     pub changed: Event,
-    /// The hints of this server and of linked ones.
+    /// Invalidation hints from this server and its peers.
     pub hints: Arc<Hints>,
-    /// Where clients reach this server with NATS. Set it before the first link.
+    /// The address of this server's NATS listener. Must be set before the first link is
+    /// established.
     pub nats_addr: OnceLock<SocketAddr>,
     protocol_handlers: RwLock<HashMap<&'static str, ProtocolHandler>>,
 }
 
-/// Receives a [`Control::Protocol`]: the origin of its sender, and its body.
+/// A handler for [`Control::Protocol`], called with the sender's origin and the JSON body.
 type ProtocolHandler = Box<dyn Fn(&Arc<str>, &str, &mut TurnContext) + Send + Sync>;
 
-/// This server's tables as the others know them. Kept from the first link until the last one ends.
+/// This server's tables as replicated to its peers. Maintained only while at least one link is
+/// active.
 #[derive(Default)]
 struct LocalTables {
     interest: Table<Interest>,
@@ -73,7 +78,6 @@ struct LocalTables {
 }
 
 impl Peers {
-    /// Starts without any links.
     pub fn new(services: Arc<Services>, access: Arc<AccessControl>, started: Now) -> Peers {
         Peers {
             services,
@@ -91,38 +95,39 @@ impl Peers {
         }
     }
 
-    /// Microseconds since the start: the clock in heartbeats.
+    /// Returns the microseconds elapsed since this server started, as sent in heartbeats.
     pub fn clock_us(&self, now: Now) -> u64 {
         now.since(self.started).as_micros() as u64
     }
 
-    /// Whether any server is linked.
+    /// Returns `true` if at least one peer is linked.
     #[inline]
     pub fn has_links(&self) -> bool {
         self.has_links.load(Ordering::Acquire)
     }
 
-    /// All linked servers.
+    /// Returns all linked peers.
     pub fn all(&self) -> Vec<Arc<Peer>> {
         self.list.read().clone()
     }
 
-    /// The peer for a server, if it is linked.
+    /// Returns the linked peer with the run ID `server`.
     pub fn get(&self, server: Uuid) -> Option<Arc<Peer>> {
         self.list.read().iter().find(|peer| peer.member.id == server).cloned()
     }
 
-    /// Returns the origins of all linked servers.
+    /// Returns the origins of all linked peers.
     pub fn origins(&self) -> Vec<Arc<str>> {
         self.list.read().iter().map(|peer| peer.origin.clone()).collect()
     }
 
-    /// Returns whether the server with this origin is linked.
+    /// Returns `true` if the server with this origin is linked.
     pub fn is_linked(&self, origin: &str) -> bool {
         self.has_links() && self.list.read().iter().any(|peer| *peer.origin == *origin)
     }
 
-    /// Registers the handler of a topic's messages. It gets the sender's origin, and must not block.
+    /// Registers the handler for a topic. The handler receives the sender's origin and must not
+    /// block.
     pub fn on_protocol_message<T: DeserializeOwned>(
         &self,
         topic: &'static str,
@@ -136,20 +141,21 @@ impl Peers {
         self.protocol_handlers.write().insert(topic, handler);
     }
 
-    /// Sends a message to a topic's handler on the server with the origin `to`. Does nothing unless that is linked.
+    /// Sends a message to the handler for `topic` on the server with origin `to`. Drops it if that
+    /// server is not linked.
     pub fn send_protocol_message(&self, to: &str, topic: &str, message: &impl Serialize, turn: &mut TurnContext) {
         let Some(peer) = self.all().into_iter().find(|peer| *peer.origin == *to) else { return };
         let body = serde_json::to_string(message).expect("protocol messages serialize to JSON");
         send(&peer, &Control::Protocol(topic.to_owned(), body), turn);
     }
 
-    /// The directory of clients on other servers.
+    /// Locks the directory of remote clients.
     pub fn directory(&self) -> parking_lot::MutexGuard<'_, ClientDirectory> {
         self.directory.lock()
     }
 
-    /// Starts using a link: begins to send its server a snapshot. Until it has that, the subscribers here may miss
-    /// messages.
+    /// Activates a link and starts sending a snapshot. Local subscribers may miss messages until
+    /// the peer has received it.
     pub fn activate(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
         *peer.is_active.lock() = true;
         self.interrupted.lock().remove(&peer.member.id);
@@ -163,7 +169,8 @@ impl Peers {
             self.list.write().push(peer.clone());
         }
         let now_us = self.clock_us(turn.now);
-        // Those who subscribe from now on wait for the new server.
+        // Later subscriptions wait for the new peer's confirmation, so only existing ones are at
+        // risk.
         *peer.unconfirmed.lock() = local_subscribers(hub).map(|client| (client.key, (client, now_us))).collect();
         if let Some(addr) = self.nats_addr.get() {
             send(peer, &Control::NatsAddr(*addr), turn);
@@ -177,7 +184,7 @@ impl Peers {
         self.send_backlog(hub, peer, turn);
     }
 
-    /// Goes on with the snapshot and the lists that a server waits for. Returns whether there is more to do.
+    /// Continues sending the snapshot and any pending responses. Returns `true` if work remains.
     pub fn send_backlog(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) -> bool {
         while peer.snapshot.lock().is_some() {
             if turn.should_yield() || answers::is_congested(peer) {
@@ -198,7 +205,7 @@ impl Peers {
             return heartbeat.into_iter().for_each(|sent_us| acknowledge(hub, peer, sent_us, turn));
         };
         turn.consume_budget(ROW_COST * rows.len().max(1));
-        // Nobody knows the new ones yet.
+        // Rows that have not been replicated yet must go to all peers.
         let (new, existing): (Vec<Row>, Vec<Row>) = rows.into_iter().partition(|row| tables.apply(row));
         self.broadcast_rows(&new, turn);
         if !existing.is_empty() {
@@ -206,14 +213,16 @@ impl Peers {
         }
     }
 
-    /// These servers did not confirm a new subscription in time. The client gets a notice when they know it.
+    /// Records that `servers` did not confirm a subscription in time. The client receives a gap
+    /// notice once they do.
     pub fn mark_unconfirmed(&self, servers: &[String], client: &Arc<Client>, now: Now) {
         for peer in self.list.read().iter().filter(|peer| servers.iter().any(|name| **name == *peer.name)) {
             peer.unconfirmed.lock().insert(client.key, (client.clone(), self.clock_us(now)));
         }
     }
 
-    /// Stops using a link: sends nothing more over it, and fails the requests that wait for its answers.
+    /// Deactivates a link, removing the peer's interest and services and failing the requests in
+    /// flight to it.
     pub fn deactivate(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
         *peer.is_active.lock() = false;
         if !peer.leaving_received.load(Ordering::Relaxed) {
@@ -225,10 +234,10 @@ impl Peers {
             list.retain(|p| p.key != peer.key);
             self.has_links.store(!list.is_empty(), Ordering::Release);
             if list.is_empty() {
-                // Nobody would drain these logs from now on.
+                // Without peers, the change logs would grow without being drained.
                 hub.channels.interest.disable();
                 self.services.stop_change_tracking();
-                // There may be a million rows.
+                // Dropping a million rows here would stall the executor.
                 rt::drop_in_background(std::mem::take(&mut *tables));
             }
         }
@@ -238,13 +247,14 @@ impl Peers {
         self.changed.notify(usize::MAX);
     }
 
-    /// Whether a server that has stopped may have had something left to send.
+    /// Returns `true` if a departed server's link ended without a `Leaving` frame, so that messages
+    /// may have been lost. Clears that record.
     pub fn take_interrupted(&self, id: Uuid) -> bool {
         let left_cleanly = |peer: Arc<Peer>| peer.leaving_received.load(Ordering::Relaxed);
         self.interrupted.lock().remove(&id) || self.get(id).is_some_and(|peer| !left_cleanly(peer))
     }
 
-    /// Closes the clients of a server that is gone, once each.
+    /// Removes a departed server's clients from the directory and publishes a close event for each.
     pub fn remove_server(&self, hub: &Hub, id: Uuid, name: &str, reason: &str, turn: &mut TurnContext) {
         let removed = self.directory.lock().remove_server(id);
         for (client_id, row) in removed {
@@ -252,7 +262,7 @@ impl Peers {
         }
     }
 
-    /// Sends what has changed since the last call. Called at the end of every batch.
+    /// Sends the interest and service changes since the last call. Called at the end of every turn.
     pub fn replicate_changes(&self, hub: &Hub, turn: &mut TurnContext) {
         let mut tables = self.local_tables.lock();
         if !self.has_links() {
@@ -274,19 +284,19 @@ impl Peers {
         self.broadcast_rows(&rows, turn);
     }
 
-    /// A client connected, changed its name or logged in.
+    /// Replicates a local client after it connects, changes its name or logs in.
     pub fn replicate_client(&self, client: &Client, turn: &mut TurnContext) {
         if self.has_links() {
             let (id, row) = (client.id.to_string(), client_row(client));
             let mut tables = self.local_tables.lock();
-            // Skips a client that is gone by now: its end may already have been sent.
+            // Skip closed clients, since their `Closed` row may already have been sent.
             if !client.is_closed() && tables.clients.set(&id, Some(row.clone())).0 {
                 self.broadcast_rows(&[Row::Client(id, row)], turn);
             }
         }
     }
 
-    /// A client disconnected.
+    /// Replicates the disconnection of a local client.
     pub fn replicate_client_close(&self, info: &ClientInfo, reason: &str, turn: &mut TurnContext) {
         if self.has_links() {
             let mut tables = self.local_tables.lock();
@@ -301,7 +311,8 @@ impl Peers {
         }
     }
 
-    /// Sends a durable run to all peers, even those without subscribers: each needs all runs to know that it has missed none.
+    /// Sends a durable batch to all peers, including those without subscribers, which need every
+    /// batch to detect gaps.
     pub fn send_committed(&self, batch: &MessageBatch<'_>, turn: &mut TurnContext) {
         if self.has_links() {
             let mut bytes = Vec::new();
@@ -318,7 +329,7 @@ impl Peers {
         }
     }
 
-    /// Announces to all peers that the links are about to end.
+    /// Notifies all peers that this server is about to close its links.
     pub fn send_leaving(&self, turn: &mut TurnContext) {
         self.broadcast(&Control::Leaving, turn);
     }
@@ -327,7 +338,7 @@ impl Peers {
     pub fn send_heartbeat(&self, hub: &Hub, sent_us: u64, turn: &mut TurnContext) {
         let heartbeat = encode(&self.local_tables.lock().heartbeat(hub, sent_us, turn.now));
         let peers = self.all();
-        // The tables are not complete while a snapshot is under way.
+        // The digests are meaningless to a peer that is still receiving a snapshot.
         let synced = peers.iter().filter(|peer| peer.snapshot.lock().is_none());
         synced.for_each(|peer| enqueue(peer, &heartbeat, turn));
     }
@@ -343,8 +354,10 @@ impl Peers {
         self.list.read().iter().for_each(|peer| enqueue(peer, &block, turn));
     }
 
-    /// Handles a frame from a linked server. Ignores frames that are read after the link ended: by then the
-    /// server may be gone with its clients closed, or another link may be in use.
+    /// Processes a frame from a peer.
+    ///
+    /// Frames from an inactive link are ignored, because the peer's state may already have been
+    /// removed or taken over by another link.
     pub fn handle_frame(&self, hub: &Hub, peer: &Arc<Peer>, frame: Frame<'_>, turn: &mut TurnContext) {
         let is_active = peer.is_active.lock();
         if !*is_active {
@@ -396,7 +409,7 @@ impl Peers {
                     self.directory.lock().digest(peer.member.id),
                 ];
                 if replicas.is_complete && replicas.snapshot.is_none() && replica_digests != digests {
-                    // Ask once; `is_complete` is set again when the next snapshot has arrived.
+                    // Request only one resync. The next snapshot sets `is_complete` again.
                     replicas.is_complete = false;
                     drop(replicas);
                     log::warn!(server = &*peer.name; "the copies of its tables differ; requested a snapshot");
@@ -485,7 +498,7 @@ impl Peers {
         }
     }
 
-    /// Removes subscriptions and services that a server no longer has.
+    /// Removes a peer's interest in `patterns` and its offers of `services`.
     fn withdraw<'a>(
         &self,
         hub: &Hub,
@@ -507,7 +520,7 @@ impl LocalTables {
         Control::Heartbeat { digests, sent_us, id_clock: hub.channels.history.next_id(now.unix_ms, 1).hlc }
     }
 
-    /// Notes a row that is about to be told. Returns whether it is new.
+    /// Applies a row that is about to be sent. Returns `true` if it changed the table.
     fn apply(&mut self, row: &Row) -> bool {
         match row {
             Row::Interest(pattern, interest) => self.interest.set(pattern, interest.clone()).0,
@@ -518,19 +531,19 @@ impl LocalTables {
     }
 }
 
-/// Tells a server that everything sent before its heartbeat has arrived.
+/// Acknowledges the heartbeat with the timestamp `sent_us`.
 fn acknowledge(hub: &Hub, peer: &Arc<Peer>, sent_us: u64, turn: &mut TurnContext) {
     let is_new = hub.counters.clients_total.get() == 0;
     send(peer, &Control::HeartbeatAck { sent_us, is_new }, turn);
 }
 
-/// The clients here that have subscriptions.
+/// Returns the local clients that have subscriptions, up to the limit on gap notices.
 pub fn local_subscribers(hub: &Hub) -> impl Iterator<Item = Arc<Client>> {
     let subscribed = hub.clients.all().into_iter().filter(|client| client.subscription_count() > 0);
     subscribed.take(MAX_GAP_NOTICES)
 }
 
-/// Notifies clients that messages from a server may be missing, and why.
+/// Notifies `clients` that messages from `server` may be missing.
 pub fn notify_gap(
     hub: &Hub,
     server: &str,
@@ -544,12 +557,12 @@ pub fn notify_gap(
     }
 }
 
-/// Queues a control frame for one server.
+/// Queues a control frame for one peer.
 fn send(peer: &Arc<Peer>, control: &Control, turn: &mut TurnContext) {
     enqueue(peer, &encode(control), turn);
 }
 
-/// Queues a frame for one server.
+/// Queues an encoded frame for one peer.
 pub fn enqueue(peer: &Arc<Peer>, frame: &EncodedBlock, turn: &mut TurnContext) {
     let remote: Arc<dyn Remote> = peer.clone();
     turn.send_to_peer(&remote, frame);
@@ -565,13 +578,13 @@ fn local_interest(hub: &Hub, pattern: &Pattern) -> Option<Interest> {
     Some(hub.channels.interest(pattern)).filter(|interest| !interest.is_empty())
 }
 
-/// Drops invalid group names: no client can be in such a group.
+/// Drops groups that are empty or have an invalid name.
 fn retain_valid_groups(mut interest: Interest) -> Interest {
     interest.groups.retain(|name, members| validate_client_name(name).is_ok() && *members > 0);
     interest
 }
 
-/// The row of a client here.
+/// Builds the replicated row of a local client.
 pub fn client_row(client: &Client) -> ClientRow {
     ClientRow {
         name: client.name().to_string(),
@@ -582,8 +595,10 @@ pub fn client_row(client: &Client) -> ClientRow {
     }
 }
 
-/// Delivers messages that another server accepted to the subscribers here. Never forwards them. Those with a key that
-/// is known are left out: their publisher has repeated them at another server, because it had no answer.
+/// Delivers a peer's batch to local subscribers, without forwarding it further.
+///
+/// Skips messages with a known idempotency key, which occur when a publisher retries on a different
+/// server.
 fn deliver(hub: &Hub, peer: &Arc<Peer>, batch: &frame::RemoteBatch<'_>, turn: &mut TurnContext) {
     if batch.keys.is_empty() {
         deliver_range(hub, peer, batch, 0..batch.items.len(), turn);
@@ -605,7 +620,7 @@ fn deliver(hub: &Hub, peer: &Arc<Peer>, batch: &frame::RemoteBatch<'_>, turn: &m
     }
 }
 
-/// Delivers a part of a run. Returns to how many clients.
+/// Delivers a range of a batch and returns the number of receivers.
 fn deliver_range(
     hub: &Hub,
     peer: &Arc<Peer>,

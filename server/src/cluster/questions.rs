@@ -1,6 +1,8 @@
-//! The questions that servers ask each other, so that lists and names cover the whole cluster. A question
-//! travels as a request to the service [`PEER_QUERY_SERVICE`](crate::services::PEER_QUERY_SERVICE), as JSON, and so does the
-//! answer. [`crate::operations`] asks, [`super::answers`] answers.
+//! Requests between servers, which extend lists, name lookups and direct messages to the whole
+//! cluster.
+//!
+//! A [`PeerRequest`] is sent as JSON to the internal service
+//! [`PEER_QUERY_SERVICE`](crate::services::PEER_QUERY_SERVICE), and the response is JSON as well.
 
 use super::lists::{self, Listing};
 use crate::access::{AccessControl, Visibility};
@@ -19,121 +21,119 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A question to another server.
+/// A request to another server.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum PeerRequest {
-    /// Clients of the server.
+    /// Lists the server's clients.
     Clients {
         /// `open`, `closed` or `all`.
         state: String,
-        /// A pattern for names.
+        /// A glob pattern for client names.
         matching: Option<String>,
-        /// The most rows.
+        /// The maximum number of rows.
         limit: usize,
     },
-    /// Channels of the server.
+    /// Lists the server's channels.
     Channels {
-        /// A pattern for names.
+        /// A pattern for channel names.
         matching: Option<String>,
     },
-    /// The server's clients that receive a channel's messages; null if it has no such channel.
+    /// Lists the server's subscribers to a channel. The response is null if the channel does not
+    /// exist there.
     Who {
-        /// The channel.
         channel: String,
     },
-    /// Whoever has a name on the server.
+    /// Looks up a client by name.
     Whois {
-        /// The name.
         name: String,
     },
-    /// The messages of a channel that the server accepted; null if it has no such channel.
+    /// Returns the latest messages that the server accepted on a channel. The response is null if
+    /// the channel does not exist there.
     History {
-        /// The channel.
         channel: String,
-        /// The most messages, latest first.
+        /// The maximum number of messages.
         limit: usize,
-        /// The earliest message.
+        /// The lower bound of the messages to return.
         since: Since,
     },
-    /// The first messages after an id that the server accepted, in all channels that the patterns cover: a [`Page`](crate::services::Page).
+    /// Returns a [`Page`](crate::services::Page) of the messages that the server accepted after
+    /// `id`, on all channels that match `patterns`.
     After {
-        /// The channels and patterns.
         patterns: Vec<String>,
-        /// The id.
         id: MessageId,
     },
-    /// A direct message to whoever has a name on the server. The answer is [`DirectReceipt`].
+    /// Delivers a direct message to a client of the server. The response is a [`DirectReceipt`].
     Direct(ForwardedDirect),
-    /// Services offered on the server.
+    /// Lists the services provided on the server.
     Services,
-    /// The id and the number of members of each consumer group that has members on the server.
+    /// Returns the ID and member count of each consumer group that has members on the server.
     GroupMembers,
-    /// Adds committed consumer groups to the server's cache. Answered once its publishes match them.
+    /// Adds committed consumer groups to the server's cache. The response confirms that its
+    /// publishes now reach them.
     AddGroups(Vec<GroupDefinition>),
-    /// What the server knows of messages with keys: a list of [`RemoteReceipt`].
+    /// Looks up idempotency keys in the server's deduplication cache. The response is a list of
+    /// [`RemoteReceipt`]s.
     #[serde(rename = "Once")] Receipts {
-        /// The channel.
         channel: String,
-        /// What the keys have in common.
+        /// The common prefix of the keys.
         stem: String,
-        /// The number of the first key.
+        /// The numeric suffix of the first key.
         number: u64,
     },
-    /// Answered when everything sent before has arrived.
+    /// A barrier. The response confirms that all earlier frames were processed.
     Sync,
-    /// A list, restricted to the rows that a caller may see.
+    /// A list request whose rows are filtered by a principal's ACLs.
     Filtered(Principal, Box<PeerRequest>),
 }
 
-/// Messages with keys that a server knows.
+/// The publish receipt for a range of idempotency keys in a peer's deduplication cache.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RemoteReceipt {
-    /// The number of the first key.
+    /// The numeric suffix of the first key.
     pub number: u64,
-    /// How many.
+    /// The number of consecutive keys.
     pub count: u64,
-    /// Whether this server took them.
+    /// Whether the responding server accepted the messages itself.
     pub is_own: bool,
-    /// The server run that took them.
+    /// The origin of the server that accepted the messages.
     pub origin: String,
     /// The `seq` of the first message.
     pub seq: u64,
-    /// The id of the first message.
+    /// The ID of the first message.
     pub id: MessageId,
-    /// How many clients each was queued to.
+    /// The number of clients that each message was queued for.
     pub subscribers: u64,
 }
 
-/// A direct message from a client of another server.
+/// A direct message forwarded by the sender's server.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ForwardedDirect {
     /// The recipient's name.
     pub to: String,
     /// The sender's name.
     pub from: String,
-    /// The sender's id, which decides whether the two have met.
+    /// The sender's client ID, used to send the recipient's welcome only once.
     pub from_id: String,
-    /// When it was sent, in milliseconds since 1970.
+    /// The send time, in milliseconds since the Unix epoch.
     pub at_ms: i64,
-    /// The payload.
     pub payload: PayloadBuf<'static>,
-    /// Its key, if it may come again.
     #[serde(rename = "once")] pub idempotency_key: Option<String>,
 }
 
-/// The answer to a direct message that was queued for somebody's connections on one server.
+/// The result of delivering a direct message on one server.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct DirectReceipt {
-    /// Their ids.
+    /// The IDs of the connections that the message was queued for.
     pub delivered_to: Vec<String>,
-    /// The name, in its own spelling.
+    /// The recipient's name, with its original capitalization.
     pub name: String,
-    /// The welcome, if the sender has not seen it yet.
+    /// The recipient's welcome text, unless the sender has already seen it.
     pub welcome: Option<String>,
 }
 
 impl PeerRequest {
-    /// Adds the caller's ACL filter if the other server truncates this list.
+    /// Wraps the request in the caller's ACL filter, so that the peer filters the list before
+    /// truncating it.
     pub fn filtered(self, visibility: &Visibility) -> PeerRequest {
         match (&self, visibility.viewer()) {
             (PeerRequest::History { .. }, _) | (_, None) => self,
@@ -141,12 +141,13 @@ impl PeerRequest {
         }
     }
 
-    /// Whether the answer may be long. Such answers wait until the link has room for them.
+    /// Returns `true` if the response may be large, in which case it waits while the link is
+    /// congested.
     pub fn has_large_response(&self) -> bool {
         !matches!(self, PeerRequest::Direct(_) | PeerRequest::Receipts { .. } | PeerRequest::AddGroups(_) | PeerRequest::Sync)
     }
 
-    /// The most rows of the list.
+    /// Returns the maximum number of rows in the response.
     pub fn limit(&self) -> usize {
         match self {
             PeerRequest::Clients { limit, .. } | PeerRequest::History { limit, .. } => *limit,
@@ -154,7 +155,7 @@ impl PeerRequest {
         }
     }
 
-    /// The channel of a list about one channel.
+    /// Returns the channel of a request that lists a single channel.
     pub fn channel(&self) -> Option<&str> {
         match self {
             PeerRequest::Who { channel } | PeerRequest::History { channel, .. } => Some(channel),
@@ -162,7 +163,7 @@ impl PeerRequest {
         }
     }
 
-    /// Returns how long the other servers have to answer, given this server's `--peer-timeout`.
+    /// Returns the timeout for this request, given this server's `--peer-timeout`.
     pub fn timeout(&self, peer_timeout: Duration) -> Duration {
         match self {
             // A late confirmation is followed by a gap notice, so a subscription need not wait as long as a list.
@@ -173,10 +174,11 @@ impl PeerRequest {
     }
 }
 
-/// The answer to a question, as JSON. Each call makes a part of it, as for a [`Listing`].
+/// Builds a JSON response incrementally, like a [`Listing`]. Returns `None` until the response is
+/// complete.
 pub type ResponseBuilder = Box<dyn FnMut(&Hub, &Services, &mut TurnContext) -> Option<Result<String, ProtocolError>> + Send>;
 
-/// How to answer another server's question with this server's data.
+/// Returns the builder for the response to a request from the server `origin`.
 pub fn dispatch(request: PeerRequest, origin: &Arc<str>, access: &Arc<AccessControl>) -> Result<ResponseBuilder, ProtocolError> {
     let (request, visibility) = match request {
         PeerRequest::Filtered(viewer, request) => (*request, Visibility::remote(access, viewer)),
@@ -190,7 +192,7 @@ pub fn dispatch(request: PeerRequest, origin: &Arc<str>, access: &Arc<AccessCont
         }
         PeerRequest::Who { channel } => from_listing(lists::who(channel, visibility)),
         PeerRequest::History { channel, limit, since } => Box::new(move |hub, _, turn| {
-            // The server that asks reads the database itself.
+            // The requester reads the database itself.
             Some(to_json(&lists::history(hub, &channel, limit, since, turn).0))
         }),
         PeerRequest::After { patterns, id } => {
@@ -244,7 +246,8 @@ fn from_listing<L: Serialize + 'static>(mut list: Listing<L>) -> ResponseBuilder
     Box::new(move |hub, services, turn| list(hub, services, turn).map(|list| to_json(&list)))
 }
 
-/// The row of whoever has a name on this server: that of the latest connection, and how many there are.
+/// Returns the `whois` row for the connections that share a name: the newest connection's details
+/// and the total count.
 pub fn whois(clients: &[Arc<Client>], hub: &Hub, turn: &mut TurnContext) -> Option<ClientInfo> {
     let mut info = clients.first()?.info(&hub.name, turn.now);
     info.connections = Some(clients.len() as u64);
@@ -252,8 +255,9 @@ pub fn whois(clients: &[Arc<Client>], hub: &Hub, turn: &mut TurnContext) -> Opti
     Some(info)
 }
 
-/// Queues a direct message for somebody's connections on this server. `meets` is whether the sender has not seen the
-/// welcome of a connection yet.
+/// Queues a direct message for the recipient's local connections.
+///
+/// `is_first_contact` returns whether the sender has yet to see a connection's welcome text.
 pub fn deliver_direct(
     to: &[Arc<Client>],
     direct: DirectRef<'_>,

@@ -1,6 +1,6 @@
-//! The cluster's keys and sealed packets: outsiders can neither read nor forge nor replay them. The membership
-//! seals and opens its packets here, and links derive their handshake keys from the same ring. Never touches a
-//! socket or a clock.
+//! The cluster key ring, authenticated encryption of gossip packets, and replay protection.
+//!
+//! The pre-shared keys for link handshakes are derived from the same ring.
 
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
@@ -12,59 +12,52 @@ use std::fmt;
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// The first byte of every sealed message.
+/// The format version, which is the first byte of every encrypted message.
 pub const VERSION: u8 = 1;
-/// What sealing adds: version, nonce and tag.
+/// The bytes that encryption adds: version, nonce and tag.
 pub const SEAL_OVERHEAD: usize = 1 + 24 + 16;
-/// What precedes the data in a packet: run id, seconds and sequence number.
+/// The encoded size of a [`PacketHeader`].
 pub const PACKET_HEADER_LEN: usize = 16 + 4 + 8;
-/// Separates gossip packets from other messages that the same key seals.
+/// The associated data that separates gossip packets from other messages under the same key.
 const PACKET_AAD: &[u8] = b"hubbub gossip packet";
-/// How far the clock of an unknown run may differ from ours: what NTP and a slow network leave between two
-/// machines, with room.
+/// The maximum clock skew accepted in the first packet from a sender, in milliseconds.
 pub const MAX_CLOCK_SKEW_MS: i64 = 60_000;
-/// The most runs whose packets are remembered: four times the largest cluster that gossip is tuned for.
+/// The maximum number of replay windows. Four times the cluster size that gossip is tuned for.
 pub const MAX_SENDERS: usize = 4096;
-/// How far out of order a packet may arrive: a minute of the busiest gossip.
+/// The size of a replay window, in packets. Covers about a minute of peak gossip.
 const WINDOW_SIZE: u64 = 1024;
 
-/// Why a packet was refused.
+/// The reason for rejecting a gossip packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PacketError {
-    /// Shorter than any valid packet.
     #[error("the packet is too short")]
     TooShort,
-    /// Longer than any valid packet.
     #[error("the packet is too long")]
     TooLong,
-    /// From another version of the protocol.
     #[error("the packet uses another version of the protocol: upgrade the older server")]
     VersionMismatch,
-    /// None of our keys opens it.
+    /// No key in the ring decrypts the packet.
     #[error("the packet has another secret or cluster name, or was altered on the way")]
     Unauthenticated,
-    /// Its sender is not registered in the database of this server.
+    /// The sender is not registered in this server's database.
     #[error("the sender is not registered in this database")]
     Unregistered,
-    /// A replay, or older than everything remembered of its run.
+    /// The packet is a duplicate or precedes the sender's replay window.
     #[error("the packet is a duplicate or too old")]
     Replayed,
-    /// The first packet of a run, with a time too far from ours.
+    /// The timestamp in the sender's first packet is too far from the local clock.
     #[error("the packet's time is too far from ours: compare the clocks of the two servers")]
     ClockSkew,
-    /// From another machine, although this server has no secret.
     #[error("the packet is from another machine, which requires a cluster secret")]
     NotLoopback,
-    /// Sealed with our key, but not a valid message.
+    /// The packet decrypts but cannot be decoded.
     #[error("the packet's content is invalid")]
     Malformed,
-    /// One of our own packets.
     #[error("the packet is one of our own")]
     FromSelf,
-    /// It names new members, and there is no room for them.
+    /// The packet introduces new members, but the member limit has been reached.
     #[error("the cluster has too many members")]
     TooManyMembers,
-    /// We have left the cluster.
     #[error("this server has left the cluster")]
     Left,
 }
@@ -83,12 +76,14 @@ impl Key {
     }
 }
 
-/// The cluster's keys. The first one seals; any of them opens. Clones share their updates.
+/// The keys derived from the cluster secrets.
+///
+/// The first key encrypts and any key decrypts, which allows rotation. Clones share their state.
 #[derive(Clone)]
 pub struct KeyRing {
     cluster: String,
     keys: Arc<RwLock<Vec<Key>>>,
-    /// The run ids whose packets are accepted. `None` accepts all.
+    /// The run IDs whose packets are accepted, or `None` to accept all.
     admitted: Arc<RwLock<Option<HashSet<Uuid>>>>,
     has_secret: bool,
 }
@@ -101,7 +96,7 @@ impl fmt::Debug for KeyRing {
 }
 
 impl KeyRing {
-    /// Derives one key from each secret. Without secrets, uses one key that everybody knows.
+    /// Derives one key from each non-empty secret. If there is none, uses a publicly known key.
     pub fn new(cluster: &str, secrets: &[String]) -> KeyRing {
         let has_secret = secrets.iter().any(|s| !s.is_empty());
         let mut effective: Vec<&str> = secrets.iter().map(String::as_str).filter(|s| !s.is_empty()).collect();
@@ -112,7 +107,7 @@ impl KeyRing {
         KeyRing { cluster: cluster.to_owned(), keys, admitted: Arc::default(), has_secret }
     }
 
-    /// Replaces the secrets, unless there are no new ones, and the set of run ids that are admitted.
+    /// Replaces the set of admitted run IDs and, unless `secrets` is empty, the keys.
     pub fn update(&self, secrets: &[String], admitted: HashSet<Uuid>) {
         if !secrets.is_empty() {
             *self.keys.write() = secrets.iter().map(|secret| Key::new(&self.cluster, secret)).collect();
@@ -120,23 +115,24 @@ impl KeyRing {
         *self.admitted.write() = Some(admitted);
     }
 
-    /// Returns whether a run may be a member of the cluster.
+    /// Returns `true` if the server with this run ID may join the cluster.
     pub fn admits(&self, run_id: Uuid) -> bool {
         self.admitted.read().as_ref().is_none_or(|admitted| admitted.contains(&run_id))
     }
 
-    /// Whether the keys come from a secret, so that outsiders do not have them.
+    /// Returns `true` if the keys are derived from a secret rather than publicly known.
     pub fn has_secret(&self) -> bool {
         self.has_secret
     }
 
-    /// Derives another key from each secret, for one purpose. Use the first one to initiate.
+    /// Derives a key for `purpose` from each secret. Initiators use the first.
     pub fn derive<'a>(&'a self, purpose: &'a [u8]) -> impl Iterator<Item = [u8; 32]> + 'a {
         let derive = |key: &Key| expand(&key.hkdf, &[purpose, b"\0", self.cluster.as_bytes()]);
         self.keys.read().iter().map(derive).collect::<Vec<_>>().into_iter()
     }
 
-    /// Seals a message with the first key. Never reuse a nonce. `aad` names the purpose.
+    /// Encrypts a message with the first key. `nonce` must be unique, and `aad` identifies the kind
+    /// of message.
     pub fn seal_message(&self, nonce: [u8; 24], aad: &[u8], plaintext: &[u8]) -> Vec<u8> {
         let sealed = self.keys.read()[0].cipher.encrypt(&XNonce::from(nonce), Payload { msg: plaintext, aad });
         let sealed = sealed.expect("a message is shorter than 256 GiB");
@@ -147,7 +143,7 @@ impl KeyRing {
         out
     }
 
-    /// Opens a message with whichever key sealed it.
+    /// Decrypts a message, trying each key in turn.
     pub fn open_message(&self, aad: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let (&version, rest) = sealed.split_first()?;
         let (nonce, msg) = rest.split_first_chunk::<24>()?;
@@ -158,7 +154,7 @@ impl KeyRing {
         self.keys.read().iter().find_map(|key| key.cipher.decrypt(&nonce, Payload { msg, aad }).ok())
     }
 
-    /// Seals a gossip packet.
+    /// Encrypts a gossip packet.
     pub fn seal_packet(&self, nonce: [u8; 24], header: PacketHeader, data: &[u8]) -> Vec<u8> {
         let mut plaintext = Vec::with_capacity(PACKET_HEADER_LEN + data.len());
         plaintext.extend_from_slice(header.run_id.as_bytes());
@@ -168,7 +164,8 @@ impl KeyRing {
         self.seal_message(nonce, PACKET_AAD, &plaintext)
     }
 
-    /// Opens a gossip packet. [`ReplayFilter`] detects duplicates.
+    /// Decrypts a gossip packet and checks that its sender is admitted. Use [`ReplayFilter`] to
+    /// detect duplicates.
     pub fn open_packet(&self, packet: &[u8]) -> Result<(PacketHeader, Vec<u8>), PacketError> {
         if packet.first().is_some_and(|version| *version != VERSION) {
             return Err(PacketError::VersionMismatch);
@@ -195,11 +192,10 @@ fn expand(hkdf: &Hkdf<Sha256>, info: &[&[u8]]) -> [u8; 32] {
 /// Identifies a gossip packet and its sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PacketHeader {
-    /// The sender's run id.
     pub run_id: Uuid,
-    /// The sender's wall clock, in seconds since the timestamp in its run id.
+    /// The sender's wall clock, in seconds since the timestamp in its run ID.
     pub seconds: u32,
-    /// The packet's number within the run.
+    /// A counter that the sender increments for each packet.
     pub sequence: u64,
 }
 
@@ -213,19 +209,23 @@ impl PacketHeader {
     }
 }
 
-/// The start of a run in milliseconds since 1970, from its uuid; `None` unless it is a v7 uuid.
+/// Returns the timestamp of a run ID in milliseconds since the Unix epoch, or `None` if it is not a
+/// UUIDv7.
 pub fn started_ms(run_id: Uuid) -> Option<i64> {
     let timestamp = (run_id.as_u128() >> 80) as i64; // 48 bits
     (run_id.get_version_num() == 7).then_some(timestamp)
 }
 
+/// A sliding bitmap of the sequence numbers received from one sender.
 struct ReplayWindow {
     highest: u64,
     seen: [u64; WINDOW_SIZE as usize / 64],
+    /// The value of [`ReplayFilter::clock`] at the sender's latest packet.
     last_used: u64,
 }
 
 impl ReplayWindow {
+    /// Sets or clears the bit for `sequence` and returns its previous value.
     fn set(&mut self, sequence: u64, value: bool) -> bool {
         let bit = sequence % WINDOW_SIZE;
         let (word, mask) = (&mut self.seen[bit as usize / 64], 1 << (bit % 64));
@@ -251,16 +251,19 @@ impl ReplayWindow {
     }
 }
 
-/// The packets seen from each run, to refuse duplicates. The clock of an unknown run must be close to ours;
-/// afterwards only the sequence number counts, so a clock that jumps does no harm.
+/// Rejects replayed packets, using one sliding window per sender.
+///
+/// Only a sender's first packet must have a current timestamp. Later packets are checked by
+/// sequence number, so clock jumps are harmless.
 #[derive(Default)]
 pub struct ReplayFilter {
     windows: BTreeMap<Uuid, ReplayWindow>,
+    /// A logical clock for LRU eviction, incremented for each packet.
     clock: u64,
 }
 
 impl ReplayFilter {
-    /// Accepts a packet once.
+    /// Records a packet, or fails if it is a replay or its sender's clock is skewed.
     pub fn admit(&mut self, header: PacketHeader, unix_ms: i64) -> Result<(), PacketError> {
         self.clock += 1;
         if let Some(window) = self.windows.get_mut(&header.run_id) {
@@ -350,7 +353,7 @@ mod tests {
         let mut filter = ReplayFilter::default();
         assert_eq!(filter.admit(header(1), NOW + 3_000 + MAX_CLOCK_SKEW_MS + 1), Err(PacketError::ClockSkew));
         assert_eq!(filter.admit(header(1), NOW + 3_000 - MAX_CLOCK_SKEW_MS), Ok(()));
-        // From here on the clocks may jump.
+        // Clock jumps no longer matter once the sender is known.
         assert_eq!(filter.admit(header(2), NOW + 86_400_000), Ok(()));
         assert_eq!(filter.admit(PacketHeader { run_id: Uuid::nil(), ..header(1) }, 0), Err(PacketError::ClockSkew));
     }

@@ -1,5 +1,4 @@
-//! This server's view of the cluster: itself, the members known from gossip, and the linked peers. Operations
-//! ask here; [`super::shell`] keeps it up to date. Never sends anything itself.
+//! This server's view of the cluster: its own identity, the gossiped members and the linked peers.
 
 use super::balance::{Balancer, PeerLoad, Placement};
 use super::member::{origin, Load, Member};
@@ -20,39 +19,38 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use uuid::Uuid;
 
-/// How long after a start without all links there may be servers that gossip does not know yet. A guess.
+/// How long undiscovered servers are assumed to exist after a startup that timed out waiting for
+/// links.
 const DISCOVERY_GRACE: Duration = Duration::from_secs(60);
 
-/// What gossip says about another server.
+/// The gossiped state and load of another server.
 #[derive(Debug, Clone)]
 pub struct MemberStatus {
-    /// The server.
     pub member: Member,
-    /// Whether it is alive.
     pub state: State,
-    /// Its load.
     pub load: Load,
-    /// When it was reported.
+    /// When this entry was copied from the membership.
     pub updated: Now,
 }
 
-/// This server and the others that it knows.
+/// Tracks the servers of the cluster, selects the targets of requests and balances clients across
+/// servers.
+///
+/// The driver keeps it up to date.
 pub struct ServerManager {
     /// This server's name.
     pub name: String,
-    /// The uuid of this run.
+    /// This server's run ID.
     pub id: Uuid,
-    /// Identifies this run in messages: the name and six hex digits of the uuid.
+    /// The `origin` of this server's messages; see [`Member::origin`].
     pub origin: String,
-    /// When it started.
     pub started: Now,
-    /// Who may do what. All servers share it.
+    /// Accounts and ACLs, which are the same on all servers.
     pub access: Arc<AccessControl>,
-    /// The linked servers.
     pub peers: Peers,
-    /// How long a command waits for the answers of other servers (`--peer-timeout`).
+    /// How long a command waits for responses from peers (`--peer-timeout`).
     pub peer_timeout: Duration,
-    /// How clients connect to this server over TLS, if they may.
+    /// The TLS configuration for client connections. Unset if TLS is disabled.
     pub tls: OnceLock<Arc<TlsAcceptor>>,
     addrs: Mutex<Addrs>,
     members: Mutex<Vec<MemberStatus>>,
@@ -61,9 +59,9 @@ pub struct ServerManager {
     load: Mutex<Load>,
     /// Gossip bytes received and sent.
     gossip: [AtomicU64; 2],
-    /// Whether this server is about to stop and accepts no more clients.
+    /// Whether this server is shutting down and accepts no new clients.
     is_leaving: AtomicBool,
-    /// Whether this server began to serve before it was linked with all that it expected.
+    /// Whether this server began serving clients before all expected links were established.
     pub(super) started_without_all_links: AtomicBool,
 }
 
@@ -74,7 +72,7 @@ struct Addrs {
 }
 
 impl ServerManager {
-    /// A server that does not listen yet.
+    /// Creates a manager with no addresses and no known members.
     pub fn new(name: &str, id: Uuid, started: Now, services: Arc<Services>, access: Arc<AccessControl>) -> Self {
         ServerManager {
             name: name.to_owned(),
@@ -100,36 +98,39 @@ impl ServerManager {
         *self.addrs.lock() = Addrs { client: Some(client), peer };
     }
 
-    /// Where clients reach it.
+    /// Returns the address that clients connect to.
     pub fn client_addr(&self) -> Option<SocketAddr> {
         self.addrs.lock().client
     }
 
-    /// Replaces what gossip says about the other servers.
+    /// Replaces the member list.
     pub fn set_members(&self, members: Vec<MemberStatus>) {
         *self.members.lock() = members;
         self.peers.changed.notify(usize::MAX);
     }
 
-    /// Sets the gossip counters.
+    /// Updates the gossip byte counters.
     pub fn set_gossip_traffic(&self, traffic: Traffic) {
         let [received, sent] = &self.gossip;
         received.store(traffic.bytes_in, Ordering::Relaxed);
         sent.store(traffic.bytes_out, Ordering::Relaxed);
     }
 
-    /// Gossip bytes received and sent.
+    /// Returns the gossip bytes received and sent.
     pub fn gossip_bytes(&self) -> (u64, u64) {
         let [received, sent] = &self.gossip;
         (received.load(Ordering::Relaxed), sent.load(Ordering::Relaxed))
     }
 
-    /// Sets this server's load.
+    /// Records this server's latest load.
     pub fn set_load(&self, load: Load) {
         *self.load.lock() = load;
     }
 
-    /// Where to redirect a new client that can follow; `None` to keep it here.
+    /// Returns the addresses to redirect a new client to, best first, or `None` to serve it
+    /// locally.
+    ///
+    /// `clients` is the current number of local clients.
     pub fn redirect_targets(&self, clients: usize) -> Option<Vec<String>> {
         let others = self.reachable_servers();
         if others.is_empty() {
@@ -142,11 +143,12 @@ impl ServerManager {
         }
     }
 
-    /// Where to redirect one client of this server when it stops.
+    /// Returns the addresses to redirect one client to while this server drains, best first.
     pub fn drain_targets(&self) -> Vec<String> {
         self.balancer.lock().drain_targets(&self.reachable_servers())
     }
 
+    /// Returns the live servers that this server's clients can connect to.
     fn reachable_servers(&self) -> Vec<PeerLoad> {
         let members = self.members.lock();
         let own_addr = self.addrs.lock().peer;
@@ -154,38 +156,41 @@ impl ServerManager {
         alive.map(|s| PeerLoad { id: s.member.id, addr: s.member.client_addr, load: s.load }).collect()
     }
 
-    /// Marks this server as about to stop.
+    /// Marks this server as shutting down.
     pub fn set_leaving(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the server is about to stop.
+    /// Returns `true` if this server is shutting down.
     pub fn is_leaving(&self) -> bool {
         self.is_leaving.load(Ordering::Relaxed)
     }
 
-    /// Microseconds since the start: the clock in heartbeats.
+    /// Returns the microseconds elapsed since this server started, as sent in heartbeats.
     pub fn clock_us(&self, now: Now) -> u64 {
         self.peers.clock_us(now)
     }
 
-    /// The client addresses of all servers in the cluster, this one's first.
+    /// Returns the client addresses of this server and of all reachable peers that are not
+    /// draining, in that order.
     pub fn client_addrs(&self) -> Vec<String> {
         let others = self.reachable_servers().into_iter().filter(|s| !s.load.draining).map(|s| s.addr);
         self.client_addr().into_iter().chain(others).map(|addr| addr.to_string()).collect()
     }
 
-    /// The fingerprint of this server's certificate.
+    /// Returns the fingerprint of this server's certificate.
     pub fn fingerprint(&self) -> Option<Fingerprint> {
         self.tls.get().map(|tls| tls.fingerprint())
     }
 
-    /// The fingerprints of the linked servers' certificates. One that was changed since then is not among them.
+    /// Returns the certificate fingerprints that the linked peers presented when their links were
+    /// established.
     pub fn peer_fingerprints(&self) -> Vec<Fingerprint> {
         self.peers.all().iter().filter_map(|peer| peer.tls).collect()
     }
 
-    /// All linked servers, and the names of live members without a link. For questions to the whole cluster.
+    /// Returns the targets of a cluster-wide request: all linked peers, with unlinked live members
+    /// listed as missing.
     pub fn all_targets(&self) -> GatherTargets {
         let peers = self.peers.all();
         let members = self.members.lock();
@@ -198,7 +203,9 @@ impl ServerManager {
         }
     }
 
-    /// Returns whether a server may be running whose subscriptions are unknown here. One that is down may only be cut off.
+    /// Returns `true` if a server may be running whose subscriptions this server has not received.
+    ///
+    /// A server that is marked down counts, because it may only be partitioned.
     pub fn may_have_unknown_interest(&self, now: Now) -> bool {
         let peers = self.peers.all();
         let is_synced = |id| peers.iter().any(|peer| peer.member.id == id && peer.is_confirmed());
@@ -206,7 +213,7 @@ impl ServerManager {
             || self.members.lock().iter().any(|status| status.state != State::Left && !is_synced(status.member.id))
     }
 
-    /// The names of the linked servers that are not about to stop.
+    /// Returns the names of the linked peers that are not draining.
     pub fn serving_peer_names(&self) -> Vec<Arc<str>> {
         let peers = self.peers.all();
         let members = self.members.lock();
@@ -215,14 +222,15 @@ impl ServerManager {
         peers.iter().filter(|peer| !is_draining(peer)).map(|peer| peer.name.clone()).collect()
     }
 
-    /// The linked server with this name.
+    /// Returns the linked peer named `name` as the target of a request.
     pub fn target_by_name(&self, name: &str) -> Option<GatherTargets> {
         let mut peers = self.peers.all();
         peers.retain(|peer| peer.name.eq_ignore_ascii_case(name));
         (!peers.is_empty()).then_some(GatherTargets { servers: into_remote_servers(peers), ..GatherTargets::default() })
     }
 
-    /// Where else in the cluster a name is in use, and by whom. Servers without a link are left out if others have one.
+    /// Returns the other servers that have a client named `name`. Unlinked servers are included
+    /// only if no linked one matches.
     pub fn locate_client(&self, name: &str) -> Vec<ClientLocation> {
         let locations = self.peers.directory().servers_of(name);
         let mut locations: Vec<_> = locations
@@ -242,7 +250,8 @@ impl ServerManager {
         locations
     }
 
-    /// Whose a client of this server is, to be compared with those [`locate_client`](Self::locate_client).
+    /// Returns the owner of a local client, in a form that is comparable with
+    /// [`ClientLocation::owner`].
     pub fn owner(&self, client: &Client) -> Owner {
         let owner = client.owner();
         match self.addrs.lock().peer {
@@ -251,12 +260,12 @@ impl ServerManager {
         }
     }
 
-    /// Seconds since the start.
+    /// Returns the seconds elapsed since this server started.
     pub fn uptime_s(&self, now: Now) -> f64 {
         seconds(now.since(self.started))
     }
 
-    /// The rows of the `servers` command, this server first.
+    /// Returns the rows of the `servers` command, with this server first.
     pub fn list(&self, hub: &Hub, now: Now) -> Vec<ServerInfo> {
         let clients = hub.clients.count() as u64;
         let addrs = *self.addrs.lock();
@@ -292,7 +301,7 @@ impl ServerManager {
         };
         let mut rows = vec![me];
         let members = self.members.lock();
-        // A server that was started again is one row.
+        // Hide the previous incarnation of a restarted server.
         let is_replaced = |old: &MemberStatus| {
             let is_newer = |new: &MemberStatus| {
                 new.member.name.eq_ignore_ascii_case(&old.member.name) && new.member.id > old.member.id
@@ -326,30 +335,30 @@ impl Observer for ServerManager {
     }
 }
 
-/// Another server on which a name is in use.
+/// Another server on which a client name is in use.
 pub struct ClientLocation {
-    /// The server's name.
+    /// The server name.
     pub server: Arc<str>,
-    /// Who uses the name there.
+    /// The owner of the client name on that server.
     pub owner: Owner,
-    /// The link, if there is one.
+    /// `None` while the server is not linked.
     pub peer: Option<Arc<Peer>>,
 }
 
-/// Linked servers as those to ask.
+/// Converts peers to the trait objects that requests are sent through.
 pub fn into_remote_servers(peers: Vec<Arc<Peer>>) -> Vec<Arc<dyn RemoteServer>> {
     peers.into_iter().map(|peer| peer as Arc<dyn RemoteServer>).collect()
 }
 
-/// Whether clients of this server can reach another one at its address: a loopback address works only on the
-/// same machine.
+/// Returns `true` if this server's clients can connect to `member`. A loopback client address only
+/// works on the same host.
 fn is_reachable(member: &Member, own_addr: Option<SocketAddr>) -> bool {
     let is_same_host =
         member.peer_addr.ip().is_loopback() || own_addr.is_some_and(|own| own.ip() == member.peer_addr.ip());
     is_same_host || !member.client_addr.ip().to_canonical().is_loopback()
 }
 
-/// Clients as a fraction of the server's limit, to four decimal places.
+/// Returns `clients / max_clients`, rounded to four decimal places.
 fn load_ratio(clients: u64, max_clients: u64) -> f64 {
     (clients as f64 / max_clients.max(1) as f64 * 1e4).round() / 1e4
 }

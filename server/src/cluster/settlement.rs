@@ -1,17 +1,16 @@
-//! Decides which links to keep: servers dial each other, and one link per pair carries traffic. Pure:
-//! [`super::node`] reports what happened and when, and carries out what [`LinkArbiter::poll`] returns. Owns
-//! neither sockets nor members; the membership says which peers to link with ([`LinkArbiter::add_peer`]).
+//! Link arbitration: a sans-I/O state machine that selects one active link per pair of servers.
 //!
-//! Of two servers, **the one with the lower run id decides**. It dials at once and adopts a link as soon as
-//! the handshake is done, with the first frame that it sends on the link. The other server uses a link only
-//! after it has read that frame, and then closes any others. It also dials, once it has had no link for
-//! [`FALLBACK_DIAL_DELAY`], because its network may reach where the other's does not, and [`REDIAL_DELAY`] after losing a
-//! link, because a dial shows whether the peer's process is alive.
+//! Either server may dial, but **the one with the lower run ID decides**. It dials immediately, and adopts a
+//! link by sending an `Adopt` frame right after the handshake. The other server activates a link only when it
+//! receives that frame, and then closes any others. It also dials after [`FALLBACK_DIAL_DELAY`] without a link,
+//! in case connections work in only one direction, and [`REDIAL_DELAY`] after losing a link, to find out
+//! whether the peer's process is still alive.
 //!
-//! What the caller must do: end each [`Action::Dial`] with `handshaken` or `on_dial_failed` within a few
-//! seconds; report a link as `lost` at both ends when the peer misses a few heartbeats; and add an unknown
-//! peer to the membership before `handshaken`, so that it is wanted. A link closed by [`Action::Close`] needs
-//! no `lost`.
+//! The caller must:
+//!
+//! - complete each [`Action::Dial`] with `on_handshake` or `on_dial_failed` within a few seconds;
+//! - call `on_link_lost` when a link breaks or misses heartbeats, unless an [`Action::Close`] closed it;
+//! - call `add_peer` for an unknown peer before `on_handshake`.
 
 use super::handshake::RejectCode;
 use super::Member;
@@ -20,105 +19,96 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
-/// How long the higher id waits for the lower one's link before it dials itself: several round trips around
-/// the world, and less than people are willing to wait.
+/// How long the server with the higher ID waits to be dialed before it dials. Allows for several
+/// intercontinental round trips.
 pub const FALLBACK_DIAL_DELAY: Duration = Duration::from_secs(3);
-/// How long the higher id waits after losing a link. A live peer dials at once; if its process is dead, a
-/// dial shows it. A few round trips.
+/// How long the server with the higher ID waits before redialing after a lost link. A live peer
+/// redials first.
 pub const REDIAL_DELAY: Duration = Duration::from_millis(500);
-/// If the peer dials, a link adopted more recently than this stays: both dialed at the same time. Less than
-/// [`FALLBACK_DIAL_DELAY`], after which the peer dials because it has lost the link.
+/// An inbound link within this time of an adoption is treated as a simultaneous dial and closed.
+///
+/// Must be shorter than [`FALLBACK_DIAL_DELAY`], after which an inbound link means that the peer
+/// has no working link.
 pub const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_secs(2);
-/// How long a link may wait for adoption. The frame follows the handshake, so it takes one round trip.
+/// How long a link may wait for the `Adopt` frame, which normally takes one round trip.
 pub const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// After a link that lasted this long, the peer counts as healthy and is dialed again at once.
+/// The age at which a link counts as stable. Losing a stable link resets the backoff.
 pub const STABLE_LINK_AGE: Duration = Duration::from_secs(10);
-/// The pause after the first failure. It doubles with each further one.
+/// The backoff after the first failure. It doubles with each further failure.
 pub const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
-/// The longest pause, and the pause after a refusal that people have to resolve.
+/// The maximum backoff, which is also the retry interval after a rejection that requires an
+/// operator.
 pub const MAX_BACKOFF: Duration = Duration::from_secs(5);
-/// The most links with one peer that may wait for adoption. A peer opens one at a time, and the next only
-/// after losing it; one more closes the oldest.
+/// The maximum number of links per peer that await adoption. Beyond that, the oldest is closed.
 pub const MAX_PENDING_LINKS: usize = 4;
 
-/// Why a dial failed.
+/// The reason that a dial failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DialError {
-    /// Nothing listens there (ECONNREFUSED).
+    /// No process listens at the address (`ECONNREFUSED`).
     ConnectionRefused,
-    /// The peer completed the handshake and refused the link.
+    /// The peer authenticated but rejected the link.
     Rejected(RejectCode, String),
-    /// Anything else: no route, a timeout, a failed handshake.
+    /// Any other failure, such as a missing route, a timeout or a failed handshake.
     Unreachable,
 }
 
-/// Why a link is closed.
+/// The reason that the arbiter closes a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkCloseReason {
     /// The peer is not a member.
     NotMember,
-    /// Another link is already in use.
+    /// Another link is already active.
     Redundant,
-    /// A newer link replaced it.
+    /// A newer link replaced this one.
     Replaced,
-    /// The peer did not adopt it in time.
+    /// The peer did not adopt the link in time.
     NotAdopted,
-    /// The peer adopted a link, but the decision is ours.
+    /// The peer sent an `Adopt` frame although it has the higher run ID.
     UnexpectedAdopt,
 }
 
-/// What the caller has to do, in order.
+/// An action for the caller to perform. Actions must be applied in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Connect to a peer and perform the handshake.
     Dial {
-        /// Its run id.
         peer: Uuid,
-        /// Where it accepts links.
         addr: SocketAddr,
     },
-    /// Send the frame that adopts a link. [`Action::Activate`] follows.
+    /// Send an `Adopt` frame. Always followed by [`Action::Activate`].
     Adopt {
-        /// The link.
         link: u64,
     },
-    /// Start using a link. No other link with the peer is in use at this point.
+    /// Start routing traffic over a link. No other link to the peer is active at this point.
     Activate {
-        /// The link.
         link: u64,
-        /// Its run id.
         peer: Uuid,
     },
     /// Close a link.
     Close {
-        /// The link.
         link: u64,
-        /// Why.
         reason: LinkCloseReason,
     },
-    /// The link in use with a peer was lost. Also precedes the use of a replacement, because messages in
-    /// transit on the old link may be lost.
+    /// The active link to a peer was lost. Also emitted before a replacement is activated, because
+    /// messages in flight may be lost.
     Lost {
-        /// The peer's run id.
         peer: Uuid,
     },
-    /// The peer's process is dead: nothing, or another run, answers at its address. Sent once per loss.
+    /// The peer's process is dead: its address refuses connections or belongs to another process.
+    /// Emitted once per outage.
     Dead {
-        /// The peer's run id.
         peer: Uuid,
     },
-    /// The peer may be dead. Sent once per loss.
+    /// The peer may be dead. Emitted once per outage.
     Suspect {
-        /// The peer's run id.
         peer: Uuid,
     },
-    /// The peer refuses us, and people have to resolve it. Sent once, and again if its answer changes.
+    /// The peer rejects this server for a reason that requires an operator. Emitted again only if
+    /// the reason changes.
     Conflict {
-        /// The peer's run id.
         peer: Uuid,
-        /// The reason.
         code: RejectCode,
-        /// The reason, for people.
         message: String,
     },
 }
@@ -127,7 +117,7 @@ pub enum Action {
 #[derive(Debug, Clone, Copy)]
 enum NextDial {
     At(Instant),
-    /// After a partly random pause that is still to be drawn, but not before `floor`.
+    /// After `backoff` with jitter that has yet to be applied, and not before `earliest`.
     Backoff {
         since: Instant,
         backoff: Duration,
@@ -138,45 +128,45 @@ enum NextDial {
 #[derive(Debug)]
 struct PeerState {
     addr: SocketAddr,
-    /// False if the entry is kept only until a dial in progress ends.
+    /// `false` if the entry only remains to track a dial in progress.
     is_member: bool,
     is_dialing: bool,
-    /// The link in use, and its start.
+    /// The active link and when it was activated.
     active: Option<(u64, Instant)>,
-    /// Links that the peer has to adopt, and their start. Oldest first.
+    /// The links that await adoption and when they were established, oldest first.
     pending: Vec<(u64, Instant)>,
-    /// The earliest time at which the higher id dials.
+    /// The earliest time to dial if this server has the higher ID.
     dial_not_before: Instant,
     next_dial: NextDial,
-    /// Failures since the last lasting link.
+    /// The number of failures since the last stable link.
     failures: u32,
     reported_dead: bool,
     reported_suspect: bool,
     reported_conflict: Option<(RejectCode, String)>,
 }
 
-/// The state of all links. See the module's documentation.
+/// Decides when to dial each peer and which link to use.
 #[derive(Debug)]
 pub struct LinkArbiter {
     me: Uuid,
     peers: BTreeMap<Uuid, PeerState>,
-    /// Open links and their peers.
+    /// The peer of each open link, by link ID.
     links: BTreeMap<u64, Uuid>,
     actions: VecDeque<Action>,
 }
 
 impl LinkArbiter {
-    /// Starts without links.
+    /// Creates an arbiter for the server with the run ID `me`.
     pub fn new(me: Uuid) -> Self {
         LinkArbiter { me, peers: BTreeMap::new(), links: BTreeMap::new(), actions: VecDeque::new() }
     }
 
-    /// Whether we adopt the links with `peer`.
+    /// Returns `true` if this server selects the link to `peer`.
     fn is_decider(&self, peer: Uuid) -> bool {
         self.me < peer
     }
 
-    /// A member joined or changed its address.
+    /// Starts maintaining a link to `member`, or updates its address.
     pub fn add_peer(&mut self, now: Instant, member: &Member) {
         let id = member.id;
         if id == self.me {
@@ -205,7 +195,7 @@ impl LinkArbiter {
         self.dial_if_due(now, id);
     }
 
-    /// A member is gone. Closes its links and stops dialing it.
+    /// Closes all links to a peer and stops dialing it.
     pub fn remove_peer(&mut self, _now: Instant, id: Uuid) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         peer.is_member = false;
@@ -222,7 +212,7 @@ impl LinkArbiter {
         }
     }
 
-    /// A handshake succeeded. `link` is a number that no other link of this run has.
+    /// Handles a completed handshake. `link` must be unique within this process.
     pub fn on_handshake(&mut self, now: Instant, link: u64, id: Uuid, outbound: bool) {
         if self.links.contains_key(&link) {
             return;
@@ -238,9 +228,9 @@ impl LinkArbiter {
         peer.is_dialing &= !outbound;
         if is_decider {
             match peer.active {
-                // We dial only without a link, so the one in use came later, from a peer that missed our
-                // dial. If the peer dialed, it has lost the old link, unless that is so young that the two
-                // dials crossed.
+                // This server only dials while it has no link, so an outbound link that finds one
+                // active lost a race. An inbound link means that the peer lost the active one,
+                // unless both sides dialed simultaneously.
                 Some((_, since)) if outbound || now.saturating_duration_since(since) < SIMULTANEOUS_DIAL_WINDOW => {
                     self.actions.push_back(Action::Close { link, reason: LinkCloseReason::Redundant });
                 }
@@ -260,7 +250,7 @@ impl LinkArbiter {
         }
     }
 
-    /// The peer adopted a link.
+    /// Handles an `Adopt` frame received on `link`.
     pub fn on_adopted(&mut self, now: Instant, link: u64) {
         let Some(&id) = self.links.get(&link) else { return };
         if self.is_decider(id) {
@@ -271,7 +261,7 @@ impl LinkArbiter {
         }
     }
 
-    /// Uses a link with a peer and closes the others.
+    /// Activates `link` and closes all other links to the peer.
     fn activate(&mut self, now: Instant, link: u64, id: Uuid) {
         let is_decider = self.is_decider(id);
         let Some(peer) = self.peers.get_mut(&id) else { return };
@@ -291,7 +281,7 @@ impl LinkArbiter {
         self.actions.push_back(Action::Activate { link, peer: id });
     }
 
-    /// A dial failed.
+    /// Handles a failed [`Action::Dial`].
     pub fn on_dial_failed(&mut self, now: Instant, id: Uuid, error: DialError) {
         let earliest = self.earliest_dial(now, id);
         let Some(peer) = self.peers.get_mut(&id) else { return };
@@ -322,7 +312,7 @@ impl LinkArbiter {
         }
     }
 
-    /// A link broke, or the peer closed it.
+    /// Handles a link that broke or was closed by the peer.
     pub fn on_link_lost(&mut self, now: Instant, link: u64) {
         let Some(id) = self.links.remove(&link) else { return };
         let delay = if self.is_decider(id) { Duration::ZERO } else { REDIAL_DELAY };
@@ -348,7 +338,7 @@ impl LinkArbiter {
         self.dial_if_due(now, id);
     }
 
-    /// The earliest time at which we may dial the peer.
+    /// Returns the earliest time at which this server may dial the peer.
     fn earliest_dial(&self, now: Instant, id: Uuid) -> Instant {
         match self.peers.get(&id) {
             Some(peer) if !self.is_decider(id) => peer.dial_not_before,
@@ -364,18 +354,19 @@ impl LinkArbiter {
         }
     }
 
-    /// Whether a link with the peer is in use.
+    /// Returns `true` if there is an active link to the peer.
     pub fn is_linked(&self, id: Uuid) -> bool {
         self.peers.get(&id).is_some_and(|peer| peer.active.is_some())
     }
 
-    /// When to call [`LinkArbiter::handle_timeout`]. May be in the past: then call it at once.
+    /// Returns when [`LinkArbiter::handle_timeout`] must next be called. The time may be in the
+    /// past.
     pub fn deadline(&self) -> Option<Instant> {
         self.peers.values().filter_map(PeerState::deadline).min()
     }
 
-    /// Handles expired timers. `chance` (0 to 1) spreads the pauses, so that servers that failed together do
-    /// not retry together.
+    /// Processes expired timers. `jitter` is a random number between 0 and 1 that desynchronizes
+    /// retries.
     pub fn handle_timeout(&mut self, now: Instant, jitter: f64) {
         let due: Vec<Uuid> = self
             .peers
@@ -399,7 +390,6 @@ impl LinkArbiter {
         }
     }
 
-    /// Dials a peer if it is due.
     fn dial_if_due(&mut self, now: Instant, id: Uuid) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         if peer.needs_dial() && matches!(peer.next_dial, NextDial::At(at) if at <= now) {
@@ -408,7 +398,7 @@ impl LinkArbiter {
         }
     }
 
-    /// The next action.
+    /// Returns the next pending action.
     pub fn poll(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
@@ -419,15 +409,15 @@ impl PeerState {
         self.is_member && !self.is_dialing && self.active.is_none() && self.pending.is_empty()
     }
 
-    /// Counts a failure and pauses before the next dial.
+    /// Records a failure and schedules the next dial with exponential backoff.
     fn back_off(&mut self, now: Instant, earliest: Instant) {
         let backoff = INITIAL_BACKOFF.saturating_mul(1 << self.failures.min(16)).min(MAX_BACKOFF);
         self.failures = self.failures.saturating_add(1);
         self.next_dial = NextDial::Backoff { since: now, backoff, earliest };
     }
 
-    /// Half of the pause is fixed and half is random. Mixes in the peer's id, so that peers that failed
-    /// together get different pauses.
+    /// Picks a delay between half and all of the backoff. Mixing in the peer's ID spreads out peers
+    /// that failed together.
     fn apply_jitter(&mut self, id: Uuid, jitter: f64) {
         if let NextDial::Backoff { since, backoff, earliest } = self.next_dial {
             let offset = (id.as_u128() % 1009) as f64 / 1009.0;

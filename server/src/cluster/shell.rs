@@ -1,6 +1,7 @@
-//! The shell around [`Node`]: passes events to it and carries out its effects in order, but decides nothing.
-//! [`tasks`] reads the peer port's sockets and the clock, [`health`] sends heartbeats. The application starts
-//! it.
+//! The I/O driver for [`Node`].
+//!
+//! The driver feeds packets, timeouts and link events to the state machine and applies the
+//! resulting effects in order.
 
 mod health;
 mod tasks;
@@ -32,46 +33,42 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
-/// The longest packet: fits into the MTU of any network in use.
+/// The maximum size of a gossip packet, in bytes. Fits within common MTUs.
 const MAX_PACKET: usize = 1_400;
-/// The longest pause between attempts to reach a server that is down. A guess: the longest that an operator
-/// waits after restarting it.
+/// The maximum delay between attempts to contact a `--join` address.
 const MAX_JOIN_BACKOFF: Duration = Duration::from_secs(10);
 const INITIAL_JOIN_BACKOFF: Duration = Duration::from_millis(250);
-/// Attempts at an address to join before the log warns that nobody answers: about two seconds.
+/// The number of unsuccessful join attempts before a warning is logged.
 const JOIN_ATTEMPTS_BEFORE_WARNING: u32 = 4;
-/// Pause between warnings about packets that cannot be opened, so that no sender can fill the log.
+/// The minimum interval between warnings about rejected packets, so that a sender cannot flood the
+/// log.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What a server needs to join a cluster.
+/// The identity, keys and sockets that a [`Driver`] starts with.
 pub struct DriverConfig {
-    /// This server.
+    /// This server's identity.
     pub me: Member,
-    /// The cluster's name.
+    /// The cluster name.
     pub cluster: String,
-    /// The cluster's keys.
     pub keys: KeyRing,
-    /// The peer port for links.
+    /// The listener for incoming links.
     pub tcp: TcpListener,
-    /// The peer port for gossip.
+    /// The gossip socket.
     pub udp: UdpSocket,
 }
 
-/// This server's connection to the cluster.
+/// Runs a [`Node`] on the peer port's sockets.
 pub struct Driver {
-    /// The hub that links serve.
     pub hub: Arc<Hub>,
-    /// What this server knows about the others.
     pub servers: Arc<ServerManager>,
-    /// Writes to the links.
     pub writer: Arc<Writer>,
-    /// The cluster's keys.
     pub keys: KeyRing,
-    /// The cluster's name.
+    /// The cluster name.
     pub cluster: String,
-    /// Notified when a server with the secret is not admitted. It may have registered since the last poll.
+    /// Notified when a peer has the secret but is not admitted. It may have registered since the
+    /// registry was last read.
     pub(crate) unregistered_peer: Event,
-    /// Notified after the admitted servers were read from the database.
+    /// Notified after the set of admitted servers has been reloaded from the database.
     pub(crate) registry_refreshed: Event,
     node: Mutex<Node>,
     udp: DatagramSocket,
@@ -79,17 +76,16 @@ pub struct Driver {
     last_link_id: AtomicU64,
     leaving: AtomicBool,
     last_warning: Mutex<Option<Instant>>,
-    /// Notified when the node's deadline may have moved forward.
+    /// Notified when the node's deadline moves earlier.
     deadline_changed: Event,
-    /// Notified when a link has ended.
     link_closed: Event,
     fatal_conflict: Mutex<Option<String>>,
-    /// Notified when this server has to stop because its name is taken.
+    /// Notified when `fatal_conflict` is set.
     conflict_detected: Event,
 }
 
 impl Driver {
-    /// Joins the cluster.
+    /// Creates the driver and spawns its accept, gossip, timer and heartbeat tasks.
     pub fn start(
         writer: &Arc<Writer>,
         servers: &Arc<ServerManager>,
@@ -117,8 +113,8 @@ impl Driver {
             fatal_conflict: Mutex::default(),
             conflict_detected: Event::new(),
         });
-        // Report the load at once: a server with unknown load gets no clients, and one that does not know its
-        // own limit would redirect all of them.
+        // Publish the load immediately. Peers redirect no clients to a server with unknown load,
+        // and without its own limit this server would consider itself full.
         let load = health::measure_load(&driver, 0, now);
         servers.set_load(load);
         driver.with_node(|node, now| node.set_load(now, load));
@@ -129,7 +125,8 @@ impl Driver {
         Ok(driver)
     }
 
-    /// Keeps looking for a server at a host and port. Resolves the name again each time.
+    /// Spawns a task that contacts `host_and_port` indefinitely with exponential backoff, resolving
+    /// it on each attempt.
     pub fn join(self: &Arc<Self>, host_and_port: String) {
         let driver = self.clone();
         rt::spawn(async move {
@@ -155,7 +152,7 @@ impl Driver {
         });
     }
 
-    /// Tries an address where a server may be.
+    /// Announces this server to an address where a peer may be listening.
     pub fn add_seed(self: &Arc<Self>, addr: SocketAddr) {
         self.with_node(|node, now| node.add_seed(now, addr));
     }
@@ -166,22 +163,22 @@ impl Driver {
         is_alone
     }
 
-    /// This server as the others see it.
+    /// Returns this server's current identity.
     pub fn me(&self) -> Member {
         self.node.lock().me().clone()
     }
 
-    /// Milliseconds since the start.
+    /// Returns the milliseconds elapsed since this server started.
     pub fn clock_ms(&self) -> u64 {
         self.servers.clock_us(Now::read()) / 1000
     }
 
-    /// A new link number.
+    /// Allocates a link ID.
     pub fn next_link_id(&self) -> u64 {
         self.last_link_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Whether a server that completed the handshake may have a link.
+    /// Checks whether an authenticated peer may link.
     pub fn admit(self: &Arc<Self>, member: &Member) -> Result<(), (RejectCode, String)> {
         if self.leaving.load(Ordering::Acquire) {
             return Err((RejectCode::Draining, format!("{} is about to stop", self.hub.name)));
@@ -191,7 +188,10 @@ impl Driver {
         admitted
     }
 
-    /// Waits until a server is admitted. It is not if it uses another database, such as a restored copy of this one.
+    /// Waits until `run_id` appears in the registry.
+    ///
+    /// Never completes for a server that uses a different database, such as a restored copy of this
+    /// one.
     pub async fn wait_until_admitted(&self, run_id: Uuid) {
         loop {
             let refreshed = self.registry_refreshed.listen();
@@ -203,12 +203,12 @@ impl Driver {
         }
     }
 
-    /// A dial failed.
+    /// Reports a failed dial to the node.
     pub fn on_dial_failed(self: &Arc<Self>, peer: Uuid, error: DialError) {
         self.with_node(|node, now| node.on_dial_failed(now, peer, error));
     }
 
-    /// A handshake succeeded.
+    /// Registers a link whose handshake has completed.
     pub async fn on_handshake(self: &Arc<Self>, peer: &Arc<Peer>, outbound: bool) {
         self.links.lock().insert(peer.link_id(), peer.clone());
         if self.leaving.load(Ordering::Acquire) {
@@ -219,19 +219,20 @@ impl Driver {
         writes.wait(&self.writer).await;
     }
 
-    /// The other end adopted a link.
+    /// Reports that the peer adopted this link.
     pub async fn on_adopted(self: &Arc<Self>, peer: &Arc<Peer>) {
         self.drive_node(|node, now| node.on_adopted(now, peer.link_id())).wait(&self.writer).await;
     }
 
-    /// A link has ended.
+    /// Unregisters a closed link.
     pub async fn on_link_lost(self: &Arc<Self>, peer: &Arc<Peer>) {
         self.links.lock().remove(&peer.link_id());
         self.drive_node(|node, now| node.on_link_lost(now, peer.link_id())).wait(&self.writer).await;
         self.link_closed.notify(usize::MAX);
     }
 
-    /// Waits until this server has to stop because its name is taken, and returns the message.
+    /// Waits for a name conflict that requires this server to shut down, and returns its
+    /// description.
     pub async fn wait_for_conflict(&self) -> String {
         loop {
             let detected = self.conflict_detected.listen();
@@ -242,14 +243,13 @@ impl Driver {
         }
     }
 
-    /// Announces to the others that this server is about to stop, so that they redirect no more clients to
-    /// it.
+    /// Gossips that this server is draining, so that peers stop redirecting clients to it.
     pub fn drain(self: &Arc<Self>) {
         let load = Load { draining: true, ..health::measure_load(self, 0, Now::read()) };
         self.with_node(|node, now| node.set_load(now, load));
     }
 
-    /// Leaves the cluster after everything queued on the links has been sent and read.
+    /// Flushes and closes all links, waiting until `deadline` at most, and then leaves the cluster.
     pub async fn leave(self: &Arc<Self>, deadline: Instant) {
         self.leaving.store(true, Ordering::Release);
         let mut turn = TurnContext::new(Now::read());
@@ -275,13 +275,14 @@ impl Driver {
         self.with_node(|node, now| node.leave(now));
     }
 
-    /// Calls the node and carries out its effects.
+    /// Runs `f` on the node and applies the resulting effects.
     fn with_node(self: &Arc<Self>, f: impl FnOnce(&mut Node, Now)) {
-        // Nobody waits for the writes.
+        // The frames are written in the background.
         let _ = self.drive_node(f);
     }
 
-    /// Like [`Self::with_node`], for callers that wait until the resulting frames are written.
+    /// Like [`Self::with_node`], but returns a handle to wait for the resulting frames to be
+    /// written.
     fn drive_node(self: &Arc<Self>, f: impl FnOnce(&mut Node, Now)) -> PendingFlush {
         let now = Now::read();
         let mut turn = TurnContext::new(now);
@@ -304,7 +305,8 @@ impl Driver {
         self.writer.submit(turn)
     }
 
-    /// Logs a refused packet. Most are noise from outside; warns only if a server may be misconfigured.
+    /// Logs a rejected packet. Most are noise, so only signs of a misconfigured server are logged
+    /// as warnings.
     fn log_rejected_packet(&self, from: SocketAddr, error: &PacketError, now: Now) {
         let warning = match error {
             PacketError::ClockSkew => "refused a server: its clock and this one differ by more than a minute",
@@ -327,17 +329,18 @@ impl Driver {
         }
     }
 
-    /// Carries out one effect. The node stays locked, so that effects happen in order.
+    /// Applies one effect. The caller holds the node lock, which keeps effects in order.
     fn apply(self: &Arc<Self>, effect: Effect, turn: &mut TurnContext) {
         let (hub, peers) = (&self.hub, &self.servers.peers);
         match effect {
             Effect::Send { to, packet } => {
-                // If the socket is full, the packet is lost, as it could be in the network.
+                // A full socket buffer drops the packet, which gossip tolerates like any other
+                // loss.
                 if let Err(e) = self.udp.get_ref().send_to(&packet, to) {
                     log::debug!(to:% = to, error:% = e; "cannot send a packet");
                 }
             }
-            // A stopping server makes no new links.
+            // Open no new links during shutdown.
             Effect::Dial { .. } if self.leaving.load(Ordering::Acquire) => {}
             Effect::Dial { peer, addr } => rt::spawn(link::dial(self.clone(), peer, addr)),
             Effect::Adopt { link } => {

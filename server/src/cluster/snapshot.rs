@@ -1,6 +1,7 @@
-//! Everything that a server tells another one over a new link: its subscriptions, services and clients.
-//! There may be a million, so they are collected in parts. What changes meanwhile is told as always.
-//! [`super::peers`] sends the parts.
+//! Incremental snapshots of this server's interest, services and clients.
+//!
+//! The tables can hold a million rows, so a snapshot is produced in chunks. Concurrent changes are
+//! replicated as usual.
 
 use super::frame::Row;
 use super::peers::client_row;
@@ -10,25 +11,26 @@ use hubbub_shared::names::Pattern;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Rows of a part. A guess at half a millisecond.
+/// The number of entries scanned per chunk, roughly half a millisecond of work.
 const CHUNK_ROWS: usize = 250;
 
-/// Up to this many patterns are sorted: simulations must be able to repeat a run. More would take long.
+/// The maximum number of patterns that are sorted. Sorting keeps simulations deterministic, but is
+/// too slow for large sets.
 const MAX_SORTED: usize = 1_000;
 
-/// What is left to tell.
+/// The progress of a snapshot that is being sent to one peer.
 pub struct Snapshot {
     stage: Stage,
-    /// The last heartbeat of the other server. It is acknowledged at the end: only then does that server know the
-    /// subscriptions here.
+    /// The timestamp of the peer's latest heartbeat. Its acknowledgement is deferred until the
+    /// snapshot ends, because it implies that the peer has all local subscriptions.
     pub pending_heartbeat: Option<u64>,
 }
 
 enum Stage {
-    /// Channels after this one.
+    /// Scanning channels, starting after the given name.
     Channels(Arc<str>),
     Patterns(std::vec::IntoIter<Pattern>),
-    /// Services after this one.
+    /// Scanning services, starting after the given name.
     Services(Arc<str>),
     Clients(std::vec::IntoIter<Arc<Client>>),
 }
@@ -40,7 +42,7 @@ impl Default for Snapshot {
 }
 
 impl Snapshot {
-    /// The next part; `None` at the end. A part may be empty.
+    /// Returns the next chunk, which may be empty, or `None` once the snapshot is complete.
     pub fn next_chunk(&mut self, hub: &Hub, services: &Services) -> Option<Vec<Row>> {
         let mut rows = Vec::new();
         let next_stage = match &mut self.stage {
@@ -87,7 +89,7 @@ impl Snapshot {
                 if chunk.is_empty() {
                     return None;
                 }
-                // The end of one that has gone may already have been told.
+                // Skip closed clients, since their `Closed` row may already have been sent.
                 let connected = chunk.iter().filter(|client| !client.is_closed());
                 rows.extend(connected.map(|client| Row::Client(client.id.to_string(), client_row(client))));
                 return Some(rows);

@@ -1,51 +1,48 @@
-//! The tables that each server owns and all others copy: subscriptions, services and clients. Every second,
-//! the copies are compared with their owner's table by digest. [`super::peers`] sends and applies the
-//! changes. Pure.
+//! The replicated tables of interest, services and clients.
+//!
+//! Each server owns its tables, and its peers hold replicas. An order-independent digest lets every
+//! heartbeat verify a replica.
 
 use crate::services::Offer;
 use hubbub_hub::{Owner, Interest};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
-/// A connected client.
+/// The replicated attributes of a connected client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientRow {
-    /// Its name.
     pub name: String,
-    /// Its IP address.
     pub ip: std::net::IpAddr,
-    /// Its port.
     pub port: u16,
-    /// When it connected, in milliseconds since 1970.
+    /// The connection time, in milliseconds since the Unix epoch.
     pub since_ms: i64,
-    /// The account that has logged in on it.
+    /// The authenticated account, or `None` for an anonymous client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
 }
 
 impl ClientRow {
-    /// Whose connection it is.
+    /// Returns the owner of the connection: its account, or its IP address if it is anonymous.
     pub fn owner(&self) -> Owner {
         Owner::new(self.account.as_deref().map(Into::into), self.ip)
     }
 }
 
-/// How a client's connection ended.
+/// The final statistics of a closed client connection.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ClosedRow {
-    /// The reason.
     pub reason: String,
-    /// How long it was connected.
     pub duration_s: f64,
-    /// Messages that it published or sent directly.
+    /// The number of messages that the client published or sent directly.
     pub messages_in: u64,
-    /// Messages that it received.
+    /// The number of messages that the client received.
     pub messages_out: u64,
 }
 
-/// A row of a table.
+/// A value that can be stored in a [`Table`].
 pub trait TableRow: PartialEq {
-    /// Hashes the fields that owner and copy must agree on. Must not differ between servers or releases.
+    /// Hashes the fields that a replica must match. The result must be stable across servers and
+    /// releases.
     fn digest(&self, hasher: &mut Fnv);
 }
 
@@ -74,8 +71,9 @@ impl TableRow for ClientRow {
     }
 }
 
-/// The FNV-1a hash. Its specification is fixed, so all servers compute the same. Not for keys that an
-/// attacker can choose to collide; here a collision only delays a repair.
+/// A 64-bit FNV-1a hasher, chosen because its output is the same on all servers.
+///
+/// It is not collision resistant, but a collision here only delays a resync.
 pub struct Fnv(u64);
 
 impl Fnv {
@@ -106,7 +104,7 @@ fn digest_of(key: &str, row: &impl TableRow) -> u64 {
     hash.0
 }
 
-/// Rows by key, with a digest of all of them that is updated with each change.
+/// A map of rows with an incrementally maintained digest.
 #[derive(Debug)]
 pub struct Table<R> {
     rows: HashMap<String, R, foldhash::fast::RandomState>,
@@ -120,7 +118,8 @@ impl<R> Default for Table<R> {
 }
 
 impl<R: TableRow> Table<R> {
-    /// Sets or removes a row. Returns whether that changed anything, and the previous row.
+    /// Sets a row, or removes it if `row` is `None`. Returns whether the table changed and, if so,
+    /// the previous row.
     pub fn set(&mut self, key: &str, row: Option<R>) -> (bool, Option<R>) {
         if self.rows.get(key) == row.as_ref() {
             return (false, None);
@@ -138,19 +137,18 @@ impl<R: TableRow> Table<R> {
         (true, old)
     }
 
-    /// All rows, sorted by key.
+    /// Returns all rows, sorted by key.
     pub fn sorted(&self) -> Vec<(&String, &R)> {
         let mut rows: Vec<_> = self.rows.iter().collect();
         rows.sort_unstable_by_key(|(key, _)| *key);
         rows
     }
 
-    /// The keys.
     pub fn keys(&self) -> impl Iterator<Item = &String> {
         self.rows.keys()
     }
 
-    /// A digest of all rows; 0 for an empty table.
+    /// Returns the digest of all rows, which is 0 for an empty table.
     pub fn digest(&self) -> u64 {
         self.digest
     }

@@ -1,4 +1,4 @@
-//! Redirects in small hand-made clusters and in random ones.
+//! Example-based and property tests for the balancer.
 
 #![allow(clippy::unwrap_used)]
 
@@ -11,7 +11,7 @@ fn load(clients: u32) -> Load {
     Load { seq: 1, clients, max_clients: 10_000, ..Load::default() }
 }
 
-/// Candidate number `n`, at `10.0.0.N:7411`.
+/// Returns server `n`, with the address `10.0.0.n:7411`.
 fn candidate(n: u8, load: Load) -> PeerLoad {
     PeerLoad {
         id: Uuid::from_u128(u128::from(n) << 8),
@@ -24,7 +24,7 @@ fn peers_with(clients: &[u32]) -> Vec<PeerLoad> {
     (1..).zip(clients).map(|(n, clients)| candidate(n, load(*clients))).collect()
 }
 
-/// The last numbers of the addresses.
+/// Maps target addresses back to server numbers.
 fn server_numbers(targets: &[String]) -> Vec<usize> {
     targets.iter().map(|addr| addr.parse::<SocketAddr>().unwrap()).map(server_number).collect()
 }
@@ -41,7 +41,7 @@ fn place(balancer: &mut Balancer, own: &Load, peers: &[PeerLoad]) -> Vec<usize> 
     }
 }
 
-/// The decision for one client by a server with no earlier decisions.
+/// Places one client with a new balancer. An empty result means that the client stays.
 fn place_once(own: Load, peers: &[PeerLoad]) -> Vec<usize> {
     place(&mut Balancer::new(OWN), &own, peers)
 }
@@ -139,7 +139,7 @@ fn new_report_replaces_estimate() {
 fn redirects_have_hysteresis() {
     let peers = peers_with(&[100, 100, 100]);
     let mut balancer = Balancer::new(OWN);
-    // With n clients here the mean is 75 + n / 4, and the margin a fifth of it, or of what it counts for.
+    // With n local clients, the mean is about 75 + n / 4 and the margin is a fifth of the mean.
     let mut redirects_at = |n| balancer.place(&load(n), &peers) != Placement::Local;
     assert!(!redirects_at(120));
     assert!(redirects_at(140));
@@ -185,7 +185,7 @@ fn two_servers_break_ties_differently() {
     assert!(chosen.len() > 1, "{chosen:?}");
 }
 
-/// A cluster whose servers decide independently, from reports that are some arrivals old.
+/// A simulated cluster whose servers place clients independently, based on stale reports.
 struct Cluster {
     loads: Vec<Load>,
     reported: Vec<PeerLoad>,
@@ -245,7 +245,7 @@ fn any_load() -> impl Strategy<Value = Load> {
 }
 
 proptest! {
-    /// For any loads and any earlier decisions.
+    /// Holds for arbitrary loads and earlier decisions.
     #[test]
     fn redirects_avoid_full_draining_and_busier_servers(
         rounds in prop::collection::vec((any_load(), prop::collection::vec(any_load(), 0..6)), 1..20),
@@ -297,7 +297,7 @@ proptest! {
     // Each case makes thousands of decisions.
     #![proptest_config(ProptestConfig::with_cases(40))]
 
-    /// A thousand clients that all know the same one of three servers.
+    /// A thousand clients all connect to the same one of three servers.
     #[test]
     fn clients_of_single_entry_point_are_spread(report_interval in 1usize..200) {
         let mut cluster = Cluster::new(3);
@@ -307,11 +307,11 @@ proptest! {
             }
             cluster.connect(0);
         }
-        // A third is 333, and the margin a fifth of that; reports are as old as our own knowledge.
+        // The fair share is 333 and the margin a fifth of that, plus slack for stale reports.
         prop_assert!(cluster.spread() <= 110, "{:?}", cluster.loads.iter().map(|l| l.clients).collect::<Vec<_>>());
     }
 
-    /// Clients that connect anywhere, but prefer some servers.
+    /// Clients connect to random servers, with a bias toward lower numbers.
     #[test]
     fn spread_is_bounded_by_margin_and_report_delay(
         servers in 2u8..6, report_interval in 1usize..50, picks in prop::collection::vec((0usize..6, 0usize..6), 1500),
@@ -330,7 +330,7 @@ proptest! {
             cluster.loads.iter().map(|l| l.clients).collect::<Vec<_>>());
     }
 
-    /// Clients that connect to all servers in turn.
+    /// Clients connect round-robin.
     #[test]
     fn balanced_clusters_cause_no_redirects(servers in 1u8..6, report_interval in 1usize..8) {
         let mut cluster = Cluster::new(servers);
@@ -343,7 +343,7 @@ proptest! {
         prop_assert_eq!(cluster.redirected, 0);
     }
 
-    /// One client more or less, many times over, starts redirects at most once.
+    /// A load that oscillates by one client toggles redirecting at most once.
     #[test]
     fn redirecting_does_not_flap(own in 0u32..2_000, peers in prop::collection::vec(0u32..2_000, 1..5)) {
         let peers: Vec<PeerLoad> = (1..).zip(peers).map(|(n, clients)| candidate(n, load(clients))).collect();

@@ -1,4 +1,4 @@
-//! Two ends of a link, and what an attacker between them can do.
+//! Tests of the handshake and record layer, including tampering by an on-path attacker.
 
 use super::*;
 use proptest::collection::vec;
@@ -33,7 +33,7 @@ impl Server {
         Initiator::new(self.config(), to.me.id).expect("the system has random bytes")
     }
 
-    /// Its answer to a first message, unless it refuses.
+    /// Processes a first message and returns the responder with its response.
     fn respond(&self, hello: Vec<u8>) -> Result<(Responder, Vec<u8>), HandshakeError> {
         let mut response = Vec::new();
         let responder = Responder::new(self.config(), &unframe(hello)?, |_| Ok(()), &mut response);
@@ -46,12 +46,13 @@ fn pair() -> (Server, Server) {
     (Server::new("a", 1, "dev", &["secret"]), Server::new("b", 2, "dev", &["secret"]))
 }
 
-/// The only handshake message in `bytes`. If it is incomplete, the shell would wait until the timeout.
+/// Strips the length prefix from a handshake message. An incomplete message is reported as a
+/// timeout, as on a real link.
 fn unframe(mut bytes: Vec<u8>) -> Result<Vec<u8>, HandshakeError> {
     take_message(&mut bytes)?.ok_or_else(|| io::Error::from(io::ErrorKind::TimedOut).into())
 }
 
-/// A whole handshake. `touch` sees each message on the way.
+/// Runs a full handshake, passing each message and its number to `tamper`.
 fn handshake(a: &Server, b: &Server, mut tamper: impl FnMut(u8, &mut Vec<u8>)) -> Result<(Session, Session), HandshakeError> {
     let (initiator, mut hello) = a.initiate(b);
     tamper(1, &mut hello);
@@ -62,14 +63,14 @@ fn handshake(a: &Server, b: &Server, mut tamper: impl FnMut(u8, &mut Vec<u8>)) -
     Ok((session_a, responder.finish(&unframe(proof)?)?))
 }
 
-/// The sealing half of one end and the opening half of the other.
+/// Returns the encryptor of one end and the matching decryptor of the other.
 fn record_pair() -> (Encryptor, Decryptor) {
     let (a, b) = pair();
     let (session_a, session_b) = handshake(&a, &b, |_, _| ()).expect("they meet");
     (session_a.encryptor, session_b.decryptor)
 }
 
-/// Sends a word each way.
+/// Asserts that a message decrypts in each direction.
 fn assert_round_trip(mut a: Session, mut b: Session) {
     for (encryptor, decryptor) in [(&mut a.encryptor, &mut b.decryptor), (&mut b.encryptor, &mut a.decryptor)] {
         let (mut wire, mut plaintext) = (Vec::new(), Vec::new());
@@ -233,7 +234,7 @@ fn pieces_are_packed_into_few_records() {
     assert_eq!(wire.len(), PREFIX_LEN + MAX_PLAINTEXT + TAG_LEN, "no plaintext makes no record");
 }
 
-/// Each message in its own record, and the end that opens them.
+/// Encrypts each message into its own record. Also returns the matching decryptor.
 fn encrypt_each(messages: &[Vec<u8>]) -> (Vec<Vec<u8>>, Decryptor) {
     let (mut encryptor, decryptor) = record_pair();
     let record = |message: &Vec<u8>| {
@@ -279,7 +280,7 @@ proptest! {
     #[test]
     fn bit_flip_fails_handshake(target in 1u8..=3, at in any::<prop::sample::Index>(), bit in 0u8..8) {
         let (mut a, mut b) = pair();
-        // The link would be plain, but outsiders can neither force that nor join it.
+        // The handshake is authenticated even if the link itself would be unencrypted.
         (a.is_local, b.is_local) = (true, true);
         let result = handshake(&a, &b, |message, bytes| {
             if message == target {
@@ -287,7 +288,7 @@ proptest! {
                 bytes[at] ^= 1 << bit;
             }
         });
-        // A greater length waits for bytes that never arrive.
+        // A corrupted length prefix can make the receiver wait for bytes that never arrive.
         prop_assert!(matches!(result, Err(HandshakeError::Unauthenticated | HandshakeError::TooLong(_) | HandshakeError::Io(_))), "{result:?}");
     }
 
@@ -310,7 +311,7 @@ proptest! {
         let (mut wire, mut plaintext) = (records.concat(), Vec::new());
         let at = at.index(wire.len());
         wire[at] ^= 1 << bit;
-        // Either an error, or a greater length that waits for bytes that never arrive.
+        // Either decryption fails, or a corrupted length prefix leaves the record incomplete.
         prop_assert!(decryptor.decrypt(&mut wire, &mut plaintext).is_err() || !wire.is_empty());
         prop_assert!(messages.concat().starts_with(&plaintext) && plaintext.len() < messages.concat().len());
     }
@@ -322,7 +323,7 @@ proptest! {
         attack in 0..3,
     ) {
         let (mut records, mut decryptor) = encrypt_each(&messages);
-        let at = at.index(records.len() - 1); // not the last: a link that ends early is not a forgery
+        let at = at.index(records.len() - 1); // not the last record: truncation is not a forgery
         match attack {
             0 => drop(records.remove(at)),
             1 => records.insert(at, records[at].clone()),

@@ -1,10 +1,10 @@
-//! The glue between the membership and foca: carries out foca's requests and adds what foca lacks. Called by
-//! the entry points in the parent module. Has no state of its own.
+//! The integration with foca: applies its output and implements the extensions listed in the parent
+//! module.
 
 use super::*;
 
 impl Membership {
-    /// Calls foca and carries out its requests.
+    /// Calls foca, then processes the packets, timers and notifications that the call produced.
     pub(super) fn with_foca<R>(
         &mut self,
         now: Now,
@@ -46,11 +46,12 @@ impl Membership {
         }
         self.retune();
         if has_new_member && self.load.seq > 0 {
-            self.schedule_load_broadcast(now); // new members do not know it yet
+            self.schedule_load_broadcast(now); // new members have not received it yet
         }
         result
     }
 
+    /// Records a live member. Returns `true` if it is new.
     fn on_member_up(&mut self, now: Now, id: &Identity) -> bool {
         self.loads.lock().add_member(id.member.id);
         let event = self.roster.mark_up(id, now.instant);
@@ -67,7 +68,8 @@ impl Membership {
         evicted.into_iter().for_each(|run_id| self.prune_load(run_id));
     }
 
-    /// Another identity uses an address: a new run, or the same one in a new generation.
+    /// Handles a new identity at a known address: a new process, or a new generation of the same
+    /// one. Returns `true` if it is a new member.
     fn on_member_renamed(&mut self, now: Now, new: &Identity) -> bool {
         if self.roster.live_at(new.addr).is_some_and(|entry| entry.member.id != new.member.id) {
             self.on_member_down(now, new.addr, false);
@@ -81,6 +83,7 @@ impl Membership {
         }
     }
 
+    /// Adjusts foca's configuration to the current cluster size.
     fn retune(&mut self) {
         let members = self.foca.num_members();
         if members == self.tuned_member_count || self.has_left {
@@ -88,11 +91,12 @@ impl Membership {
         }
         self.tuned_member_count = members;
         tune(&mut self.config, members);
-        // Fails only if a period changes, and none does.
+        // This fails only if a period changes, and `tune` changes none.
         let _ = self.foca.set_config(self.config.clone());
     }
 
-    /// Whether we may exchange packets with an address. Without a secret, only loopback is allowed.
+    /// Returns `true` if packets may be exchanged with `addr`. Without a secret, only loopback
+    /// addresses are allowed.
     pub(super) fn is_allowed_addr(&self, addr: SocketAddr) -> bool {
         self.keys.has_secret() || addr.ip().to_canonical().is_loopback()
     }
@@ -101,10 +105,10 @@ impl Membership {
         if to == self.me.peer_addr || !self.is_allowed_addr(to) {
             return;
         }
-        // Without random bytes for the nonce, skip this packet. The system may have some for the next one.
+        // Drop the packet if the OS cannot supply a nonce; the next attempt may succeed.
         let Some(nonce) = self.nonce() else { return };
         self.sequence += 1;
-        // Uses the wall clock, so that a machine that was asleep does not appear to have a wrong clock.
+        // Use the wall clock, since the monotonic clock stops while the host is suspended.
         let seconds = now.unix_ms.saturating_sub(self.started_ms) / 1000;
         let seconds = u32::try_from(seconds.max(0)).unwrap_or(u32::MAX);
         let header = PacketHeader { run_id: self.me.id, seconds, sequence: self.sequence };
@@ -123,8 +127,8 @@ impl Membership {
         Some(nonce)
     }
 
-    /// Starts to suspect a member and notifies it. It goes down after a timeout, which is longer if we are
-    /// unhealthy.
+    /// Starts the suspicion timeout for a member and begins pinging it. Poor local health extends
+    /// the timeout.
     pub(super) fn begin_suspicion(
         &mut self,
         now: Now,
@@ -140,7 +144,8 @@ impl Membership {
         }
     }
 
-    /// Notifies a suspected member and asks for an answer, until it refutes the suspicion or is down.
+    /// Sends a suspect a ping that carries the suspicion, and repeats until it is refuted or the
+    /// member is down.
     pub(super) fn ping_suspect(&mut self, now: Now, addr: SocketAddr) {
         let is_suspect =
             |m: &&foca::Member<Identity>| m.id().addr == addr && m.state() == foca::State::Suspect;
@@ -165,7 +170,10 @@ impl Membership {
         self.timers.add(now.instant + SUSPECT_PING_PERIOD, TimerKind::PingSuspect(addr));
     }
 
-    /// Searches for servers: while alone, any that we know of; otherwise, now and then, a missing seed.
+    /// Announces this server to seeds that are not members, and prunes expired state.
+    ///
+    /// An isolated server contacts seeds and former members on every call. Otherwise one seed is
+    /// contacted every [`SEED_RETRY_ROUNDS`] calls.
     pub(super) fn contact_seeds(&mut self, now: Now) {
         while let Some(run_id) = self.roster.pop_expired(now.instant) {
             self.prune_load(run_id);
@@ -203,7 +211,8 @@ impl Membership {
         }
     }
 
-    /// Asks a random member for its member list. While alone, searches instead.
+    /// Requests the member list from a random member, or contacts the seeds if there are no
+    /// members.
     pub(super) fn request_members(&mut self, now: Now) {
         self.member_request_scheduled = false;
         let members = self.foca.num_members();
@@ -215,7 +224,7 @@ impl Membership {
         let _ = self.with_foca(now, |foca, runtime| foca.announce(member, runtime));
     }
 
-    /// Drops the timers that would remove an identity that has already been replaced at its address.
+    /// Drops the `RemoveDown` timers of identities that have since been replaced at their address.
     fn drop_obsolete_timers(&mut self) {
         let key = |id: &Identity| (id.addr, id.member.id, id.member.generation);
         let down = self.foca.iter_membership_state().filter(|m| m.state() == foca::State::Down);

@@ -1,8 +1,8 @@
-//! The compact binary encoding of members in gossip packets. foca calls it. Checks names, addresses and
-//! lengths once, on input; rejects an invalid packet as a whole.
+//! The binary encoding of gossip headers and members, as a [`foca::Codec`].
 //!
-//! Recipients and the third parties of indirect probes are encoded as a short key (run, generation, address).
-//! Only the sender and the members in the news are encoded in full.
+//! Senders and membership updates are encoded in full. Recipients and the third parties of indirect
+//! probes are encoded as a short key of run ID, generation and address. Names, addresses and
+//! lengths are validated during decoding.
 
 use crate::cluster::Member;
 use bytes::{Buf, BufMut};
@@ -14,16 +14,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// The longest version string: room for `10.20.30-release.4+build`.
+/// The maximum length of a version string. Enough for `10.20.30-release.4+build`.
 pub(super) const MAX_VERSION_BYTES: usize = 32;
 
-/// A member as foca sees it. Run, generation and address identify it; the rest is only information.
+/// A member's identity in foca. Equality considers only the run ID, generation and address.
 #[derive(Debug, Clone)]
 pub(super) struct Identity {
     pub(super) member: Arc<Member>,
-    /// The member's `peer_addr`, copied because foca compares addresses all the time.
+    /// A copy of `member.peer_addr`, which foca compares frequently.
     pub(super) addr: SocketAddr,
-    /// With the state down: whether the member left on purpose.
+    /// Whether the member left gracefully. Meaningful only in the `Down` state.
     pub(super) left: bool,
 }
 
@@ -34,7 +34,7 @@ impl Identity {
         Identity { addr: member.peer_addr, member: Arc::new(member), left: false }
     }
 
-    /// An unknown member at an address, to ask it something.
+    /// Returns an identity for contacting an address whose member is not yet known.
     pub(super) fn placeholder(addr: SocketAddr) -> Identity {
         Self::from_key(Uuid::nil(), 0, canonical_addr(addr))
     }
@@ -50,7 +50,7 @@ impl Identity {
     }
 }
 
-/// Removes the parts of an address that are valid on one machine only.
+/// Strips the IPv6 scope ID and flow label, and converts IPv4-mapped addresses to IPv4.
 fn canonical_addr(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(addr.ip().to_canonical(), addr.port())
 }
@@ -80,20 +80,22 @@ impl foca::Identity for Identity {
     }
 }
 
-/// Why a packet is invalid, or why a member does not fit into one.
+/// A malformed packet, or a member that does not fit into the packet.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct CodecError(&'static str);
 
-/// Encodes and decodes. See the module's documentation.
+/// The encoder and decoder for foca's packets.
 pub(super) struct Codec {
-    /// Our own address. Packets for an unknown member here are for us.
+    /// This server's peer address, which is the implied recipient of packets addressed to a
+    /// placeholder.
     pub(super) local_addr: SocketAddr,
-    /// Our own run.
+    /// This server's run ID.
     pub(super) run_id: Uuid,
-    /// Whether to reject members on other machines.
+    /// Whether to reject members on other hosts.
     pub(super) loopback_only: bool,
-    /// Whether we are leaving, so that news of our end says that we left.
+    /// Set while this server is leaving, so that its own `Down` update is encoded as a graceful
+    /// leave.
     pub(super) leaving: Arc<AtomicBool>,
 }
 
@@ -144,8 +146,9 @@ fn get_text(buf: &mut impl Buf, max_length: usize) -> Result<String, CodecError>
 }
 
 impl Codec {
-    /// The longest full member without its strings, and the longest key.
+    /// The maximum encoded size of a full member, excluding the contents of its strings.
     const MAX_FULL_LEN: usize = 1 + 16 + 2 + 4 + 2 * 18 + 2;
+    /// The maximum encoded size of a short key.
     const MAX_KEY_LEN: usize = 1 + 16 + 2 + 18;
 
     fn put_full(&self, id: &Identity, buf: &mut impl BufMut) -> Result<(), CodecError> {

@@ -1,5 +1,4 @@
-//! The latest load report of each run. foca broadcasts the reports and asks here which ones are new. Bounded
-//! by the number of known members.
+//! The latest load report of each member, disseminated as a custom foca broadcast.
 
 use crate::cluster::Load;
 use bytes::{Buf, BufMut};
@@ -9,16 +8,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// The most loads kept for unknown runs: a load may arrive before the news of its member.
+/// How many reports from unknown servers are buffered, in addition to one per known member.
 const MAX_PENDING: usize = 64;
 const ENCODED_LEN: usize = 16 + 4 * 4 + 8 + 2 + 4 + 1;
-/// The longest encoded load. Later versions may append fields, which this one ignores.
+/// The maximum accepted size of a report. Later versions may append fields, which are ignored.
 const MAX_ENCODED_LEN: usize = 128;
 
 #[derive(Default)]
 pub(super) struct LoadTable {
     members: BTreeMap<Uuid, Load>,
-    /// Those whose run is not a known member.
+    /// Reports that arrived before their sender became a known member.
     pending: BTreeMap<Uuid, Load>,
 }
 
@@ -27,17 +26,17 @@ impl LoadTable {
         self.members.get(&run_id).copied().unwrap_or_default()
     }
 
-    /// A run became a member.
+    /// Starts tracking a member, taking over its pending report if there is one.
     pub(super) fn add_member(&mut self, run_id: Uuid) {
         let load = self.pending.remove(&run_id).unwrap_or_default();
         self.members.entry(run_id).or_insert(load);
     }
 
-    /// A run is no longer remembered.
     pub(super) fn remove_member(&mut self, run_id: Uuid) {
         self.members.remove(&run_id);
     }
 
+    /// Stores `load` unless it is outdated. Returns `true` if it was stored.
     fn update(&mut self, run_id: Uuid, load: Load) -> bool {
         let capacity = self.members.len() + MAX_PENDING;
         let current = self.members.get_mut(&run_id);
@@ -56,7 +55,7 @@ impl LoadTable {
     }
 }
 
-/// The key of a broadcast: a newer load of the run replaces the older one.
+/// The broadcast key of a report. A newer report invalidates older ones from the same server.
 pub(super) struct LoadKey(Uuid);
 
 impl Invalidates for LoadKey {
@@ -69,7 +68,8 @@ impl Invalidates for LoadKey {
 #[error("invalid load")]
 pub(super) struct InvalidLoad;
 
-/// foca's handle to the loads. Shared, because foca gives no access to its handler.
+/// The broadcast handler for load reports. The table is shared because foca does not expose its
+/// handler.
 pub(super) struct LoadHandler(pub(super) Arc<Mutex<LoadTable>>);
 
 impl<T> BroadcastHandler<T> for LoadHandler {

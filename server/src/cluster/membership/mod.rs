@@ -1,15 +1,16 @@
-//! Cluster membership: the SWIM protocol (from foca) as a state machine without clock, randomness or sockets.
-//! Owns what we know about the other servers, and the packets between us; never sends or waits itself.
-//! [`super::node`] calls it: [`Membership::handle_packet`] for each packet, [`Membership::handle_timeout`] at
-//! [`Membership::deadline`], and after each call [`Membership::poll`] until it returns `None`.
+//! Cluster membership: a sans-I/O state machine around foca's implementation of SWIM.
 //!
-//! After the process was suspended, read the socket before calling `handle_timeout`. In any case, the first call
-//! notices the pause and moves all timers (see `timers`).
+//! Call [`Membership::handle_packet`] for each packet and [`Membership::handle_timeout`] at
+//! [`Membership::deadline`]. After each call, drain [`Membership::poll`]. If the process was
+//! suspended, the next call detects that and postpones all timers, so that queued packets are
+//! processed before any member is declared dead.
 //!
-//! Four things are added to foca. We tell a suspected server at once and every half second, with a `Ping`
-//! that carries the suspicion, so that its `Ack` refutes it. Suspicion lasts longer while we are unhealthy
-//! ourselves. We search for servers that no remaining member knows. And a server that leaves says so in the
-//! news that it is down.
+//! This module extends foca in four ways:
+//!
+//! - A suspect is pinged immediately and then every 500 ms. The ping carries the suspicion, so the ack refutes it.
+//! - The suspicion timeout grows while local health is poor.
+//! - Seeds and former members are contacted periodically, which heals partitions.
+//! - A server that leaves gracefully marks its `Down` update, which distinguishes it from a failure.
 
 mod around;
 mod codec;
@@ -40,35 +41,36 @@ use uuid::Uuid;
 
 pub use types::{Effect, Event, MemberRef, Settings, State, Traffic};
 
-/// The most members kept, including those that have gone: four times what gossip is tuned for.
+/// The maximum number of members, including dead ones. Four times the cluster size that gossip is
+/// tuned for.
 pub const MAX_MEMBERS: usize = 4096;
-/// The most seed addresses kept: more than anybody configures.
+/// The maximum number of seed addresses that are retried.
 const MAX_SEEDS: usize = 64;
-/// Seeds asked at a time.
+/// The number of seeds that an isolated server contacts in each round.
 const MAX_SEEDS_PER_ROUND: usize = 4;
-/// The smallest allowed packet limit: every IPv4 host accepts packets of this size.
+/// The lower bound for [`Settings::max_packet`]. Every IPv4 host accepts datagrams of this size.
 const MIN_PACKET_LIMIT: usize = 576;
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
 const PROBE_RTT: Duration = Duration::from_millis(400);
 const SEED_PERIOD: Duration = Duration::from_secs(2);
-/// While we have members, only every fifth search asks a missing seed.
+/// A server that has members retries a missing seed only once in this many rounds.
 const SEED_RETRY_ROUNDS: u32 = 5;
 const SUSPECT_PING_PERIOD: Duration = Duration::from_millis(500);
-/// If a member list contained news, ask for more after this pause.
+/// The delay before requesting another member list, after one that contained new members.
 const MEMBER_REQUEST_DELAY: Duration = Duration::from_millis(100);
-/// The shortest time between reports of our own load, per member. It grows with the cluster, so that all
-/// loads together cost each server the same few packets a second.
+/// The minimum interval between load reports, per member. Scaling it with the cluster size keeps
+/// each server's load traffic constant.
 const LOAD_PERIOD_PER_MEMBER: Duration = Duration::from_millis(100);
 const MIN_LOAD_PERIOD: Duration = Duration::from_secs(1);
-/// Members that we tell directly that we leave. They tell the others.
+/// The number of members that are notified directly of a graceful leave. Gossip reaches the rest.
 const LEAVE_FANOUT: u8 = 64;
 
 type Swim = Foca<Identity, Codec, StdRng, LoadHandler>;
 
-/// One server's view of the membership. See the module's documentation.
+/// One server's view of the cluster membership.
 pub struct Membership {
     foca: Swim,
-    /// A codec like foca's, for the packets that we write and check ourselves.
+    /// A second instance of foca's codec, for packets that are built or inspected outside foca.
     codec: Codec,
     runtime: BufferedRuntime,
     config: Config,
@@ -79,7 +81,6 @@ pub struct Membership {
     loads: Arc<Mutex<LoadTable>>,
     leaving: Arc<AtomicBool>,
     has_left: bool,
-    /// Whether a request for more members is scheduled.
     member_request_scheduled: bool,
     me: Arc<Member>,
     started_ms: i64,
@@ -88,7 +89,7 @@ pub struct Membership {
     load_broadcast_scheduled: bool,
     seeds: VecDeque<SocketAddr>,
     seed_rounds: u32,
-    /// Suspected members that we keep notifying.
+    /// The suspects that have a ping timer running.
     pinged_suspects: BTreeSet<SocketAddr>,
     probe_failed: bool,
     rng: StdRng,
@@ -119,7 +120,8 @@ fn foca_config(max_data: usize) -> Config {
     }
 }
 
-/// Adapts to the size of the cluster: the rounds that news takes to reach everyone grow with its logarithm.
+/// Scales retransmissions and the suspicion timeout to the cluster. Dissemination time grows with
+/// the logarithm of its size.
 fn tune(config: &mut Config, members: usize) {
     let log_size = ((members + 1) as f64).log10();
     let transmissions = 2 + 4 * log_size.ceil() as u8; // 6 for 5 members, 14 for 100, 18 for 4,096
@@ -128,7 +130,9 @@ fn tune(config: &mut Config, members: usize) {
 }
 
 impl Membership {
-    /// Starts alone. `me` must have addresses that others can reach, and a name that is valid for a client.
+    /// Creates a membership with no other members.
+    ///
+    /// `me` must have addresses that peers can reach and a name that is a valid client name.
     pub fn new(me: Member, settings: Settings, now: Now) -> Self {
         let Settings { seed, keys, max_packet } = settings;
         let identity = Identity::new(me);
@@ -136,7 +140,7 @@ impl Membership {
         let max_packet = max_packet.clamp(MIN_PACKET_LIMIT, 65_507);
         let mut config = foca_config(max_packet - SEAL_OVERHEAD - PACKET_HEADER_LEN);
         tune(&mut config, 1);
-        // Half of the run's uuid is random.
+        // Half of the run ID is random.
         let entropy = seed.unwrap_or_else(|| (me.id.as_u128() ^ (me.id.as_u128() >> 64)) as u64);
         let mut rng = StdRng::seed_from_u64(entropy);
         let loads = Arc::new(Mutex::new(LoadTable::default()));
@@ -186,7 +190,7 @@ impl Membership {
         }
     }
 
-    /// Asks a possible server for its members, and repeats that until the server is known.
+    /// Announces this server to `seed`, and retries periodically while no member has that address.
     pub fn announce(&mut self, now: Now, seed: SocketAddr) {
         let seed = Identity::placeholder(seed);
         if self.has_left || seed.addr == self.me.peer_addr {
@@ -199,13 +203,13 @@ impl Membership {
         let _ = self.with_foca(now, |foca, runtime| foca.announce(seed, runtime));
     }
 
-    /// Adds members from a source that already knew them, without sending anything.
+    /// Adds members that were discovered outside gossip, without broadcasting them.
     pub fn add_members(&mut self, now: Now, members: impl IntoIterator<Item = Member>) {
         let members = members.into_iter().map(|member| foca::Member::alive(Identity::new(member)));
         let _ = self.with_foca(now, |foca, runtime| foca.apply_many(members.take(MAX_MEMBERS), false, runtime));
     }
 
-    /// Handles a packet.
+    /// Processes a gossip packet and updates the traffic counters.
     pub fn handle_packet(&mut self, now: Now, from: SocketAddr, packet: &[u8]) -> Result<(), PacketError> {
         self.traffic.packets_in += 1;
         self.traffic.bytes_in += packet.len() as u64;
@@ -240,7 +244,8 @@ impl Membership {
         }
     }
 
-    /// Whether a packet names members that we do not know. False for an invalid packet.
+    /// Returns `true` if a packet is from or about a member that is not yet known. Returns `false`
+    /// if its header is malformed.
     fn mentions_unknown_members(&mut self, mut data: &[u8]) -> bool {
         let known: BTreeSet<_> = self.foca.iter_membership_state().map(|m| m.id().addr).collect();
         let Ok(header) = self.codec.decode_header(&mut data) else { return false };
@@ -251,7 +256,7 @@ impl Membership {
         is_unknown(&header.src) || updates.iter().any(|member| is_unknown(member.id()))
     }
 
-    /// Handles expired timers.
+    /// Processes expired timers.
     pub fn handle_timeout(&mut self, now: Now) {
         self.timers.compensate_for_lag(now.instant);
         while let Some(kind) = self.timers.pop(now.instant) {
@@ -269,7 +274,8 @@ impl Membership {
     }
 
     fn handle_foca_timer(&mut self, now: Now, timer: Timer<Identity>) {
-        // foca would tell a member that has refuted the suspicion that it is down.
+        // Drop the timer if the suspicion was refuted. Otherwise foca would notify the member that
+        // it is down.
         if let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = &timer {
             let is_unrefuted = |m: &foca::Member<_>| m.id() == member_id && m.incarnation() == *incarnation;
             if !self.foca.iter_members().any(is_unrefuted) {
@@ -278,19 +284,21 @@ impl Membership {
         }
         let is_probe = matches!(&timer, Timer::ProbeRandomMember(token) if *token == self.timer_token);
         self.probe_failed = false;
-        // foca reports timers that came too late as errors and recovers by itself.
+        // foca returns an error for late timers, but recovers automatically.
         let _ = self.with_foca(now, |foca, runtime| foca.handle_timer(timer, runtime));
         if is_probe && !self.probe_failed {
             self.timers.health.improve();
         }
     }
 
-    /// When to call [`Membership::handle_timeout`].
+    /// Returns when [`Membership::handle_timeout`] must next be called.
     pub fn deadline(&self) -> Option<Instant> {
         self.timers.next_deadline()
     }
 
-    /// Sets our own load. Gossips it now, or soon if that just happened. Numbers the report (`at`).
+    /// Updates this server's load and schedules a broadcast. `load.seq` is ignored.
+    ///
+    /// Broadcasts are rate limited, except for the first report that the server is draining.
     pub fn set_load(&mut self, now: Now, load: Load) {
         if self.has_left {
             return;
@@ -323,15 +331,18 @@ impl Membership {
         let bytes = loads::encode(self.me.id, &self.load);
         if self.foca.num_members() == 0 {
             let _ = LoadHandler(self.loads.clone()).receive_item(&bytes, None::<&Identity>);
-            // Nobody received it, so the first member that joins gets it at once.
+            // There was no recipient, so do not rate limit the report to the first member that
+            // joins.
             self.last_load_broadcast = None;
         } else {
             let _ = self.foca.add_broadcast(&bytes);
         }
     }
 
-    /// The link to a run is broken: starts to suspect the run, which can refute it. While we stop, we close the links
-    /// ourselves. Telling the others of such suspicions would keep them from sending clients there.
+    /// Marks a member as suspect after its link broke.
+    ///
+    /// Has no effect while this server is draining: it then closes links itself, and a suspicion
+    /// would stop peers from redirecting clients to a healthy server.
     pub fn suspect(&mut self, now: Now, id: Uuid) {
         if self.load.draining {
             return;
@@ -347,7 +358,8 @@ impl Membership {
         self.begin_suspicion(now, identity, incarnation, timeout);
     }
 
-    /// The process of a run is certainly dead: its machine refuses connections.
+    /// Declares a member dead without a suspicion phase, for example because its host refuses
+    /// connections.
     pub fn mark_dead(&mut self, now: Now, id: Uuid) {
         self.timers.compensate_for_lag(now.instant);
         let Some((identity, incarnation, _)) = self.find_live(id) else { return };
@@ -361,7 +373,7 @@ impl Membership {
         Some((member.id().clone(), member.incarnation(), member.state()))
     }
 
-    /// Tells the others that we leave. Afterwards nothing is sent or accepted.
+    /// Announces a graceful leave. No packets are sent or accepted afterwards.
     pub fn leave(&mut self, now: Now) {
         if self.has_left {
             return;
@@ -369,7 +381,8 @@ impl Membership {
         self.leaving.store(true, Ordering::Relaxed);
         self.load.draining = true;
         self.broadcast_load(now);
-        // The farewells all go out here, and the news must last until the final one.
+        // foca sends the leave to `num_indirect_probes` members in one call. The update must stay
+        // queued until the last of those packets.
         self.config.num_indirect_probes =
             NonZeroUsize::from(NonZeroU8::new(LEAVE_FANOUT).unwrap_or(NonZeroU8::MAX));
         self.config.max_transmissions = NonZeroU8::new(LEAVE_FANOUT).unwrap_or(NonZeroU8::MAX);
@@ -380,12 +393,12 @@ impl Membership {
         self.timers.clear();
     }
 
-    /// The next effect.
+    /// Returns the next pending effect.
     pub fn poll(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
-    /// The other known runs, including those that went within the last hour.
+    /// Returns all other members, including those that left or died within the last hour.
     pub fn members(&self) -> impl Iterator<Item = MemberRef<'_>> {
         let is_suspect = |m: &&foca::Member<Identity>| m.state() == foca::State::Suspect;
         let suspects: BTreeSet<_> = self.foca.iter_members().filter(is_suspect).map(|m| m.id().addr).collect();
@@ -400,17 +413,17 @@ impl Membership {
         })
     }
 
-    /// This server, in its current generation.
+    /// Returns this server's identity in its current generation.
     pub fn me(&self) -> &Member {
         &self.me
     }
 
-    /// The number of other live members, including suspected ones.
+    /// Returns the number of other live members, including suspects.
     pub fn live_count(&self) -> usize {
         self.foca.num_members()
     }
 
-    /// The packet counters.
+    /// Returns the traffic counters.
     pub fn traffic(&self) -> Traffic {
         self.traffic
     }

@@ -1,5 +1,7 @@
-//! The runs that joined and left, as shown to the outside. Decides which of foca's notices become events;
-//! foca knows only addresses and generations. Called by the membership.
+//! The current and former members, as exposed outside the membership module.
+//!
+//! foca tracks addresses and generations. The roster translates its notifications into one event
+//! per process that joins or departs.
 
 use super::codec::Identity;
 use super::{Event, State};
@@ -10,9 +12,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
-/// How long runs that have gone stay listed.
+/// How long members stay listed after they die or leave.
 pub(super) const DEPARTED_RETENTION: Duration = Duration::from_secs(3600);
-/// The most of them: enough for a large site that restarts completely.
+/// The maximum number of departed members listed. Enough for a full restart of a large cluster.
 const MAX_DEPARTED: usize = 256;
 
 pub(super) struct Entry {
@@ -21,7 +23,7 @@ pub(super) struct Entry {
     pub(super) since: Instant,
 }
 
-/// Live members by address, as in foca, and past ones.
+/// The live members by address, and the departed members from oldest to newest.
 #[derive(Default)]
 pub(super) struct Roster {
     live: BTreeMap<SocketAddr, Entry>,
@@ -29,7 +31,8 @@ pub(super) struct Roster {
 }
 
 impl Roster {
-    /// A member is alive. Returns an event unless only its generation is new.
+    /// Records a live member. Returns `None` if the process is already listed, even with a
+    /// different generation.
     pub(super) fn mark_up(&mut self, id: &Identity, now: Instant) -> Option<Event> {
         if let Some(entry) = self.live.get_mut(&id.addr) {
             if entry.member.id == id.member.id {
@@ -43,7 +46,8 @@ impl Roster {
         Some(Event::Up((*id.member).clone()))
     }
 
-    /// The member at an address is gone. The second result is a run to forget.
+    /// Records the departure of the member at `addr`. Also returns the run ID of the entry that
+    /// this evicted, if any.
     pub(super) fn mark_down(
         &mut self,
         addr: SocketAddr,
@@ -59,7 +63,7 @@ impl Roster {
         (Some(Event::Down { member, left }), evicted.map(|entry| entry.member.id))
     }
 
-    /// Removes one run that went long ago.
+    /// Removes the oldest departed member if its retention has expired, and returns its run ID.
     pub(super) fn pop_expired(&mut self, now: Instant) -> Option<Uuid> {
         let is_expired = self.departed.front().is_some_and(|entry| now >= entry.since + DEPARTED_RETENTION);
         if is_expired { self.departed.pop_front() } else { None }.map(|entry| entry.member.id)

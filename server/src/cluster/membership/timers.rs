@@ -1,5 +1,4 @@
-//! Timers, and what foca requests during a call. Owns the order of timers, their shift after a pause, and the
-//! score of our own health. Called by the membership; knows nothing about members beyond their identity.
+//! The timer queue, the local health score and the [`foca::Runtime`] implementation.
 
 use super::codec::Identity;
 use foca::{Incarnation, Message, Notification, Timer, TimerToken};
@@ -8,29 +7,30 @@ use std::collections::BinaryHeap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// A call this late shows that our machine is overloaded.
+/// Timer lag that indicates an overloaded host.
 const OVERLOAD_LAG: Duration = Duration::from_millis(100);
-/// A call this late shows that our process was suspended while the others ran.
+/// Timer lag that indicates a suspended process.
 const SUSPEND_LAG: Duration = Duration::from_millis(500);
-/// After a pause: time to read the packets that arrived meanwhile before judging anybody.
+/// The extra time after a suspension for reading queued packets before any timer fires.
 const RESUME_GRACE: Duration = Duration::from_millis(250);
-/// Lateness lowers our health at most once in this time.
+/// The minimum interval between health penalties for lag.
 const MIN_PENALTY_INTERVAL: Duration = Duration::from_secs(1);
-/// The shortest time between two shifts, so that a process that is always late still reaches conclusions.
+/// The minimum interval between timer shifts, so that timers still fire in a process that always
+/// lags.
 const MIN_SHIFT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What to do when a timer expires.
+/// The action to perform when a timer expires.
 #[derive(Debug)]
 pub(super) enum TimerKind {
-    /// Pass it to foca.
+    /// Pass the timer back to foca.
     Foca(Timer<Identity>),
-    /// Notify a suspected member, so that it can refute the suspicion.
+    /// Ping a suspect so that it can refute the suspicion.
     PingSuspect(SocketAddr),
-    /// Ask a member for more members.
+    /// Request the member list from a random member.
     RequestMembers,
-    /// Search for servers that are unknown or lost.
+    /// Contact seeds and former members.
     ContactSeeds,
-    /// Gossip our own load.
+    /// Gossip this server's load.
     BroadcastLoad,
 }
 
@@ -41,7 +41,8 @@ struct TimerEntry {
 }
 
 impl Ord for TimerEntry {
-    /// foca relies on its own order for timers that expire together; all others are first in, first out.
+    /// Orders by deadline. Ties put foca's timers first, in the order that foca requires, and the
+    /// rest in FIFO order.
     fn cmp(&self, other: &Self) -> Ordering {
         let by_kind = match (&self.kind, &other.kind) {
             (TimerKind::Foca(a), TimerKind::Foca(b)) => a.cmp(b),
@@ -67,7 +68,7 @@ impl PartialEq for TimerEntry {
 
 impl Eq for TimerEntry {}
 
-/// The timers and our own health.
+/// A priority queue of timers that also monitors how late they fire.
 #[derive(Default)]
 pub(super) struct Timers {
     heap: BinaryHeap<Reverse<TimerEntry>>,
@@ -104,9 +105,11 @@ impl Timers {
         self.heap.retain(|Reverse(entry)| predicate(&entry.kind));
     }
 
-    /// Call this first, with the current time. If the call is far too late, moves all timers by the pause
-    /// plus a grace period: for us no time has passed, and packets that arrived meanwhile have to be read
-    /// before the others are judged.
+    /// Lowers the health score if timers are overdue, and postpones them all if the process was
+    /// suspended.
+    ///
+    /// Call this before handling any input. Postponing lets the packets that were queued during the
+    /// suspension refute suspicions before they time out.
     pub(super) fn compensate_for_lag(&mut self, now: Instant) {
         let lag = self.next_deadline().map(|at| now.saturating_duration_since(at)).unwrap_or_default();
         let has_elapsed = |at: Option<Instant>, interval| at.is_none_or(|at| now >= at + interval);
@@ -123,7 +126,8 @@ impl Timers {
     }
 }
 
-/// Our own health, from 0 (healthy) to 8. The worse it is, the longer we wait before we declare others dead.
+/// The local health score, from 0 (healthy) to 8. A higher score lengthens the suspicion timeout,
+/// as in Lifeguard.
 #[derive(Default)]
 pub(super) struct LocalHealth(u8);
 
@@ -138,30 +142,31 @@ impl LocalHealth {
         self.0 = self.0.saturating_sub(1);
     }
 
-    /// Makes a wait up to five times as long.
+    /// Scales `timeout` by a factor between 1 (healthy) and 5.
     pub(super) fn scale(&self, timeout: Duration) -> Duration {
         timeout + timeout * u32::from(self.0) / 2
     }
 }
 
-/// foca's notifications, in order.
+/// An owned copy of a foca notification.
 pub(super) enum Notice {
     Up(Identity),
     Down(Identity),
     Renamed(Identity),
     Rejoined(Identity),
     ProbeFailed,
-    /// A member list arrived.
+    /// A member list was received.
     FeedReceived,
 }
 
-/// Collects foca's requests during one call.
+/// A [`foca::Runtime`] that buffers the output of one call.
 #[derive(Default)]
 pub(super) struct BufferedRuntime {
     pub(super) packets: Vec<(SocketAddr, Vec<u8>)>,
     pub(super) timers: Vec<(Timer<Identity>, Duration)>,
     pub(super) notices: Vec<Notice>,
-    /// Our own incarnation, from the last message; foca has no getter for it.
+    /// This server's SWIM incarnation number, taken from the last packet sent because foca has no
+    /// getter for it.
     pub(super) incarnation: Incarnation,
 }
 
@@ -191,7 +196,8 @@ impl foca::Runtime<Identity> for BufferedRuntime {
     }
 }
 
-/// The token of a timer, if it has one. The last one issued is foca's current token.
+/// Returns the token of `timer`, if it has one. The most recently issued token is foca's current
+/// one.
 pub(super) fn token(timer: &Timer<Identity>) -> Option<TimerToken> {
     match timer {
         Timer::ProbeRandomMember(token)

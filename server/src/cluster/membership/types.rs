@@ -1,70 +1,66 @@
-//! The membership's inputs and outputs: settings, events, effects, and members as others see them. Plain data
-//! without logic, used by [`crate::cluster::node`].
+//! The settings, events and effects of the membership state machine.
 
 use crate::cluster::sealed::KeyRing;
 use crate::cluster::{Load, Member};
 use std::net::SocketAddr;
 
-/// The configuration of a membership.
+/// The configuration of a [`Membership`](super::Membership).
 pub struct Settings {
-    /// For simulations: derives all randomness from this number, nonces included. `None` uses the system's.
+    /// A seed for all randomness, including nonces. Only for simulations; `None` takes nonces from
+    /// the OS.
     pub seed: Option<u64>,
-    /// The cluster's keys.
     pub keys: KeyRing,
-    /// The longest packet to send or accept: 1400 fits any network.
+    /// The maximum size of a packet, in bytes.
     pub max_packet: usize,
 }
 
 /// A change in the membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// A server joined.
+    /// A server joined the cluster.
     Up(Member),
-    /// A server is gone.
+    /// A server left the cluster or was declared dead.
     Down {
-        /// The run.
         member: Member,
-        /// Whether it left on purpose.
+        /// Whether the server left gracefully.
         left: bool,
     },
-    /// The others had declared us dead, and we rejoined with this identity.
+    /// This server rejoined under a new identity after being declared dead.
     Rejoined(Member),
 }
 
-/// An action for the caller.
+/// An action for the caller to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Send a packet.
+    /// Send an encrypted gossip packet.
     Send {
-        /// The destination.
         to: SocketAddr,
-        /// The sealed packet.
         packet: Vec<u8>,
     },
-    /// Report a change.
+    /// Report a membership change.
     Event(Event),
 }
 
-/// The state of a member, as far as we know.
+/// The state of a member according to the failure detector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
-    /// It answers.
+    /// The member responds to probes.
     Alive,
-    /// It did not answer somebody; it has a few seconds to refute the suspicion.
+    /// The member failed a probe and has a few seconds to refute the suspicion.
     Suspect,
-    /// It is dead or unreachable.
+    /// The member is dead or unreachable.
     Down,
-    /// It left on purpose.
+    /// The member left gracefully.
     Left,
 }
 
 impl State {
-    /// Whether it counts as alive. A suspect does.
+    /// Returns `true` if the member is alive or only suspected.
     pub fn is_live(self) -> bool {
         matches!(self, State::Alive | State::Suspect)
     }
 
-    /// The word that `servers` shows.
+    /// Returns the state as shown by the `servers` command.
     pub fn as_str(self) -> &'static str {
         match self {
             State::Alive => "alive",
@@ -75,28 +71,24 @@ impl State {
     }
 }
 
-/// A known member.
+/// A borrowed view of a member with its state and load.
 #[derive(Debug, Clone, Copy)]
 pub struct MemberRef<'a> {
-    /// The member.
     pub member: &'a Member,
-    /// Its state.
     pub state: State,
-    /// Its last load report; zeros if there is none yet.
+    /// The latest load report, or all zeros if none has been received.
     pub load: Load,
 }
 
-/// Counters since the start.
+/// Gossip traffic counters since startup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Packets received, including refused ones.
+    /// Packets received, including rejected ones.
     pub packets_in: u64,
-    /// Packets sent.
     pub packets_out: u64,
-    /// Bytes received, without UDP and IP headers.
+    /// Bytes received, excluding UDP and IP headers.
     pub bytes_in: u64,
-    /// Bytes sent, without UDP and IP headers.
+    /// Bytes sent, excluding UDP and IP headers.
     pub bytes_out: u64,
-    /// Packets refused.
     pub packets_rejected: u64,
 }

@@ -1,17 +1,20 @@
-//! Several servers, each with its [`LinkArbiter`], on a simulated network that delays, resets, partitions, and
-//! sometimes connects one way only, while servers restart. Each seed replays the same history. After the
-//! trouble ends, every pair of servers must agree on one link.
+//! A deterministic simulation of several [`LinkArbiter`]s.
+//!
+//! The network injects delays, resets, partitions and one-way connectivity while servers restart.
+//! Once the faults stop, every pair of servers must converge on one link.
 
 use super::*;
 use fastrand::Rng;
 use std::collections::BTreeSet;
 
-/// How long the trouble lasts, when the servers must have settled, and how long they must stay so, in ms.
+/// Faults are injected until this time. The links must then converge and remain stable until
+/// [`END_MS`].
 const FAULTS_END_MS: u64 = 20_000;
 const CONVERGED_BY_MS: u64 = FAULTS_END_MS + 10_000;
 const END_MS: u64 = CONVERGED_BY_MS + 10_000;
-/// The longest dial, and the longest time until an end notices a dead link.
+/// The maximum duration of a dial.
 const DIAL_MS: u64 = 3_000;
+/// The maximum time for an end to detect a broken link.
 const HEARTBEAT_MS: u64 = 2_000;
 
 #[derive(Debug, Clone)]
@@ -26,12 +29,12 @@ enum Event {
     InjectFault,
 }
 
-/// A TCP connection: the dialer is end 0.
+/// A TCP connection. End 0 is the dialer.
 struct Link {
     ends: [(usize, Uuid); 2],
     is_open: [bool; 2],
     is_broken: bool,
-    /// When the last bytes arrive at each end, to keep them in order.
+    /// The time of the latest scheduled delivery at each end, which keeps deliveries in order.
     last_arrival: [u64; 2],
 }
 
@@ -53,8 +56,9 @@ struct World {
     servers: Vec<Server>,
     server_by_run_id: BTreeMap<Uuid, usize>,
     links: Vec<Link>,
-    /// Pairs that are partitioned now, and pairs of which one can never dial the other.
+    /// The pairs of servers that are currently partitioned.
     partitions: BTreeSet<(usize, usize)>,
+    /// The pairs in which the first server can never dial the second.
     one_way: BTreeSet<(usize, usize)>,
     trace: Vec<(u64, usize, Action)>,
 }
@@ -104,7 +108,8 @@ impl World {
         }
     }
 
-    /// A new server and the running ones learn of each other.
+    /// Schedules the membership events that make a new server and the running ones known to each
+    /// other.
     fn introduce(&mut self, server: usize) {
         let run_id = self.servers[server].member.id;
         for other in (0..self.servers.len()).filter(|other| *other != server) {
@@ -124,7 +129,7 @@ impl World {
         self.schedule_at(time, event);
     }
 
-    /// Sends an event over a link. It arrives after those sent before.
+    /// Schedules an event at one end of a link, after all events sent there earlier.
     fn send(&mut self, link: usize, end: usize, event: Event) {
         let time = (self.now + self.rng.u64(1..=100)).max(self.links[link].last_arrival[end] + 1);
         self.links[link].last_arrival[end] = time;
@@ -143,7 +148,7 @@ impl World {
         self.servers[server].member.id == run_id
     }
 
-    /// Breaks the connection. Each end notices at its own time.
+    /// Breaks a connection. Each end detects this after a random delay.
     fn break_link(&mut self, link: usize) {
         self.links[link].is_broken = true;
         for end in 0..2 {
@@ -299,7 +304,7 @@ impl World {
         self.apply_actions(server);
     }
 
-    /// Carries out a settlement's actions and checks that they are consistent.
+    /// Applies a server's pending actions and checks that they are consistent.
     fn apply_actions(&mut self, server: usize) {
         let run_id = self.servers[server].member.id;
         while let Some(action) = self.servers[server].arbiter.poll() {
@@ -356,7 +361,7 @@ impl World {
         }
     }
 
-    /// The link of each pair of servers. Panics if a pair has none.
+    /// Returns the active link of each pair of servers. Panics unless both ends agree on one.
     fn active_links(&self) -> Vec<u64> {
         let mut links = Vec::new();
         for a in &self.servers {
@@ -386,7 +391,7 @@ impl Server {
     }
 }
 
-/// Prints the failed history's seed on a panic.
+/// Prints the seed and server count if the simulation panics.
 struct SeedGuard(u64, usize);
 
 impl Drop for SeedGuard {

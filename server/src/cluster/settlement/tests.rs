@@ -1,4 +1,5 @@
-//! The decisions of one server as transcripts: server 2, between server 1, which decides, and server 3.
+//! Scripted tests of the arbiter of server 2. Server 1 has a lower run ID and server 3 a higher
+//! one.
 
 use super::*;
 
@@ -52,20 +53,21 @@ impl Fixture {
         Fixture { start: Instant::now(), arbiter: LinkArbiter::new(id(2)) }
     }
 
-    /// The actions after an event, `ms` after the start.
+    /// Applies `event` at `ms` milliseconds after the start, and returns the resulting actions.
     fn at(&mut self, ms: u64, event: impl FnOnce(&mut LinkArbiter, Instant)) -> Vec<Action> {
         event(&mut self.arbiter, self.start + Duration::from_millis(ms));
         std::iter::from_fn(|| self.arbiter.poll()).collect()
     }
 
-    /// Draws the pauses, and returns when the next timer is due.
+    /// Applies jitter to pending backoffs and returns the next deadline, in milliseconds after the
+    /// start.
     fn next_deadline(&mut self, ms: u64) -> Option<u64> {
         assert_eq!(self.at(ms, |s, now| s.handle_timeout(now, 0.5)), []);
         let deadline = self.arbiter.deadline()?;
         Some(deadline.saturating_duration_since(self.start).as_millis() as u64)
     }
 
-    /// Dials server 3 at 0 ms and adopts link 1 to it at once.
+    /// Returns a fixture that has dialed server 3 and adopted link 1 at 0 ms.
     fn linked_with_three() -> Self {
         let mut fixture = Fixture::new();
         assert_eq!(fixture.at(0, |s, now| s.add_peer(now, &member(3))), [dial(3)]);

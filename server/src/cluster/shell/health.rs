@@ -1,5 +1,4 @@
-//! Heartbeats: once a second, sends one to all linked servers, reports this server's load, and closes dead
-//! links. Started by [`Driver`].
+//! The heartbeat task, which also detects dead links and measures this server's load.
 
 use super::{member_statuses, Driver};
 use crate::cluster::Load;
@@ -9,14 +8,16 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often to send heartbeats and report the load.
+/// The interval between heartbeats and load measurements.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// A link that has been silent for this long counts as dead. Five heartbeats.
+/// How long a link may receive nothing before it is closed.
 const LINK_TIMEOUT: Duration = Duration::from_secs(5);
-/// If a heartbeat is this late, our own process was suspended and the peers were not silent.
+/// A longer gap between ticks means that this process was suspended, so idle links must not time
+/// out.
 const SUSPEND_THRESHOLD: Duration = Duration::from_millis(2_500);
 
-/// Runs for ever.
+/// Sends heartbeats, closes dead links and updates the load once per [`HEARTBEAT_INTERVAL`]. Never
+/// returns.
 pub(super) async fn send_heartbeats(driver: Arc<Driver>) {
     let (mut last_tick, mut last_cpu) = (Instant::now(), cpu_time());
     loop {
@@ -48,7 +49,8 @@ pub(super) async fn send_heartbeats(driver: Arc<Driver>) {
     }
 }
 
-/// CPU time of this process so far, from the kernel's 10 ms ticks (proc(5), fields 14 and 15).
+/// Returns the CPU time used by this process: `utime` plus `stime` of proc(5), which count 10 ms
+/// ticks.
 fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The process name, in parentheses, may contain anything.
@@ -61,7 +63,7 @@ pub(super) fn measure_load(driver: &Driver, cpu: u16, now: Now) -> Load {
     let (hub, servers) = (&driver.hub, &driver.servers);
     let clients = hub.clients.all();
     Load {
-        seq: 0, // set when it is gossiped
+        seq: 0, // assigned when the report is gossiped
         clients: clients.len() as u32,
         max_clients: u32::try_from(hub.limits.max_clients).unwrap_or(u32::MAX),
         channels: hub.channels.count() as u32,

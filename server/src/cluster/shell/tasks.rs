@@ -1,5 +1,4 @@
-//! The background tasks of the cluster: accepting links, receiving packets, and timers. Started by [`Driver`],
-//! and decides nothing.
+//! The driver's accept, gossip and timer loops.
 
 use super::{Driver, MAX_PACKET};
 use crate::cluster::link;
@@ -13,18 +12,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Packets handled in one turn before other tasks run. A guess.
+/// The number of packets processed before yielding to other tasks.
 const PACKETS_PER_TURN: usize = 64;
-/// The most handshakes in progress on accepted connections: fewer than the file descriptors reserved from
-/// clients, more than a cluster has servers that start at once. A guess. Beyond it, the oldest makes room: a server
-/// of the cluster needs only two round trips, and strangers who keep connections open must not keep it out.
+/// The maximum number of concurrent inbound handshakes.
+///
+/// Stays below the number of file descriptors that are withheld from clients. At the limit the
+/// oldest handshake is aborted: a real peer finishes in two round trips, so idle connections cannot
+/// lock it out.
 const MAX_HANDSHAKES: usize = 48;
 
 pub(super) async fn accept_links(driver: Arc<Driver>, acceptor: Acceptor) {
-    // Dropping one ends its handshake.
+    // Dropping a sender aborts its handshake.
     let mut handshakes: VecDeque<oneshot::Sender<()>> = VecDeque::new();
     loop {
-        // Accepting gives nobody a turn while connections wait.
+        // `accept` does not yield while connections are pending.
         rt::yield_now().await;
         match acceptor.accept().await {
             Ok((socket, addr)) => {
@@ -59,7 +60,8 @@ pub(super) async fn receive_gossip(driver: Arc<Driver>) {
     loop {
         let received = driver.udp.recv_from(&mut packet).await;
         handle_datagram(&driver, &packet, received);
-        // Waiting for a packet gives nobody a turn while there are some.
+        // `recv_from` does not yield while packets are pending, so read a bounded number and yield
+        // explicitly.
         for _ in 0..PACKETS_PER_TURN {
             match driver.udp.get_ref().recv_from(&mut packet) {
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => break,
@@ -80,7 +82,7 @@ fn handle_datagram(driver: &Arc<Driver>, packet: &[u8], received: io::Result<(us
                 }
             });
         }
-        // The kernel reports here that an earlier packet reached a closed port.
+        // ICMP errors for earlier packets, such as a closed port, surface here.
         Err(e) => log::debug!(error:% = e; "a packet was rejected"),
     }
 }
