@@ -1,5 +1,7 @@
-//! The protocols that clients may use, one module each, and which are available on which port. A protocol
-//! translates between its bytes and operations. It never imports another protocol.
+//! Client protocols, and the ports that serve them.
+//!
+//! Each protocol translates between its wire format and operations. Protocols never import each
+//! other.
 
 pub mod http;
 pub mod legacy;
@@ -22,7 +24,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What the connections of each protocol share.
+/// The server-wide state of all protocols.
 pub struct Protocols {
     server: Arc<Server>,
     data_dir: PathBuf,
@@ -33,10 +35,10 @@ pub struct Protocols {
 }
 
 impl Protocols {
-    /// The protocols of a server. Their files go to the data folder.
+    /// Creates the protocol state. Protocols that store files put them in `data_dir`.
     pub fn new(server: &Arc<Server>, web: &WebConfig, data_dir: &Path) -> Protocols {
         let attachments = server.engine().ok().map(|engine| {
-            // A database in memory must keep room for everything else.
+            // Attachments must not fill an in-memory database.
             let limit = if engine.store.is_in_memory { server.hub.limits.max_memory / 8 } else { usize::MAX };
             Arc::new(Attachments::new(engine, web.max_attachment_bytes.min(limit)))
         });
@@ -63,10 +65,12 @@ impl Protocols {
         }
     }
 
-    /// Loads their state and starts their tasks. `addr_of` says where clients reach the port of a protocol.
+    /// Loads stored protocol state and starts the background tasks.
+    ///
+    /// `addr_of` maps a protocol name to the address at which clients reach its port.
     ///
     /// # Errors
-    /// `storage` if the database cannot be read.
+    /// Returns a `storage` error if the database cannot be read.
     pub async fn start(
         &self,
         writer: &Arc<Writer>,
@@ -79,12 +83,13 @@ impl Protocols {
         self.mqtt.start(writer).await
     }
 
-    /// Catches up with the cluster. Call it once this server is linked, before it accepts clients.
+    /// Catches up with the cluster. Call this after linking to the peers and before accepting
+    /// clients.
     pub async fn on_linked(&self) {
         self.mqtt.on_linked().await;
     }
 
-    /// Saves what they write behind. Call it when all clients are closed.
+    /// Flushes the write-behind buffers. Call this after all clients are closed.
     pub async fn flush(&self) {
         self.mqtt.flush().await;
     }
@@ -95,14 +100,15 @@ impl Protocols {
         Box::pin(async move { nats.lame_duck(&writer).await })
     }
 
-    /// The server is about to send its clients away.
+    /// Notifies NATS clients that the server is draining.
     pub async fn drain(&self, writer: &Writer) {
         let mut turn = TurnContext::new(Now::read());
         self.nats.broadcast_info(&mut turn);
         writer.finish_turn(turn).await;
     }
 
-    /// The client port: the native protocol, unless the first bytes show another one.
+    /// Returns the main client port, which serves the native protocol unless the first bytes
+    /// identify another one.
     pub fn client_port(&self) -> Port {
         let (server, site) = (self.server.clone(), self.site.clone());
         Port {
@@ -116,7 +122,7 @@ impl Protocols {
         }
     }
 
-    /// The port of one protocol, or of an older system, by its name.
+    /// Returns the dedicated port for the protocol called `name`, or `None` if the name is unknown.
     pub fn port(&self, name: &str) -> Option<Port> {
         let site = self.site.clone();
         let (format, factory): (&'static Format, ProtocolFactory) = match name {
@@ -134,7 +140,7 @@ fn native_factory(server: &Arc<Server>) -> ProtocolFactory {
     Box::new(move |client, turn| Box::new(native::Session::new(&server, client, turn.now)))
 }
 
-/// The port of an older system, by its name. Its files go to the data folder.
+/// Returns the port for the legacy protocol called `name`, or `None` if the name is unknown.
 fn legacy_port(name: &str, server: &Arc<Server>, data_dir: &Path) -> Option<Port> {
     let (shared_server, data_dir) = (server.clone(), data_dir.to_owned());
     let (format, factory): (&'static Format, ProtocolFactory) = match name {
@@ -147,12 +153,12 @@ fn legacy_port(name: &str, server: &Arc<Server>, data_dir: &Path) -> Option<Port
         _ => return None,
     };
     let detector_server = server.clone();
-    // A web page can send HTTP requests to any port.
+    // Reject HTTP explicitly, because a web page can send requests to any port.
     let detectors: Vec<ProtocolDetector> = vec![Box::new(move |client, bytes| http::detect_and_reject(&detector_server, client, bytes))];
     Some(Port { format, detectors, default_protocol: with_admission(server, factory) })
 }
 
-/// Looks at each client before its protocol starts.
+/// Wraps `factory` so that admission control runs before the protocol starts.
 fn with_admission(server: &Arc<Server>, factory: ProtocolFactory) -> ProtocolFactory {
     let server = server.clone();
     Box::new(move |client, turn| {

@@ -1,5 +1,7 @@
-//! The native protocol: text lines, JSON lines and frames. A [`Session`] parses one client's commands, collects its
-//! publishes into runs, and handles what concerns only the connection: greeting, idle timeout, heartbeat.
+//! The native protocol, in its text, JSON and framed encodings.
+//!
+//! A [`Session`] parses one client's commands and batches its publishes. It also handles the
+//! greeting, the idle timeout and heartbeats.
 
 mod once;
 
@@ -25,32 +27,33 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// One client's connection.
+/// The protocol state of one native connection.
 pub struct Session {
     server: Arc<Server>,
     client: Arc<Client>,
     caller: Caller,
     decoder: Decoder,
-    /// The channel of publishes that start with the remembered head, if known.
+    /// The grant for the channel named in `prefix`, if known.
     last_grant: Option<PublishGrant>,
+    /// The leading bytes of the previous publish, for the fast path.
     prefix: PublishPrefix,
-    /// Whether it receives its own publishes.
+    /// Whether the client receives its own messages.
     echo: bool,
-    /// Whether to leave out the `ok` lines for publishes. Text only.
+    /// Whether to omit the `ok` replies to publishes. Applies only to the text encoding.
     quiet: bool,
     received_line: bool,
     is_greeted: bool,
     received_hello: bool,
-    /// Whether a complete command has arrived. After that, the client may be silent forever.
+    /// Whether a complete command has arrived, which disables the idle timeout.
     received_command: bool,
-    /// Why it ends, once it does.
+    /// Set once the connection is to be closed.
     close_reason: Option<Box<CloseReason>>,
-    /// Set by its first publish with a key.
+    /// Allocated on the first publish that has an idempotency key.
     idempotency: Option<Box<IdempotencyState>>,
     command_slot: CommandSlot,
-    /// Whether the last unit was long enough for keeping parts of it by reference.
+    /// Whether the last unit was large enough to be forwarded without copying.
     sends_large_frames: bool,
-    /// The client asked for a ping after this much silence.
+    /// The idle time after which the server pings the client, if requested in `hello`.
     heartbeat: Option<Duration>,
     missed_heartbeats: u8,
     failed_logins: u8,
@@ -58,16 +61,15 @@ pub struct Session {
     last_activity: Instant,
 }
 
-/// Consecutive publishes to one channel. They are counted, encoded and queued together.
+/// Consecutive publishes to one channel, which are sequenced, encoded and queued together.
 #[derive(Default)]
 struct PendingBatch<'b> {
     grant: Option<PublishGrant>,
     items: Vec<Item<'b>>,
-    /// How many messages it may have.
+    /// The number of messages at which the batch is flushed.
     max_len: usize,
-    /// The ids of commands that have one, with the indexes of their messages.
+    /// `(message index, command ID)` for each publish that has an ID.
     ids: Vec<(usize, &'b str)>,
-    /// The keys of messages that may come again.
     idempotency_keys: Vec<IdempotencyKeys<'b>>,
     receive_buffer: Option<&'b ReceiveBuffer>,
 }
@@ -80,16 +82,16 @@ impl PendingBatch<'_> {
     }
 }
 
-/// What to do after a command about the session.
+/// The effect of a command on the connection.
 enum Action {
     Continue(Outcome),
-    /// Reply and close.
+    /// Send the reply, then close the connection.
     Close(Reply),
-    /// Refuse, and send the client to other servers.
+    /// Reject the command and redirect the client to these servers.
     Redirect(ProtocolError, Vec<String>),
 }
 
-/// Indexes of the arguments of `publish` in the table of commands.
+// Argument positions in the `CommandSpec` of `publish`.
 const CHANNEL: usize = 0;
 const DATA: usize = 1;
 const HEADERS: usize = 2;
@@ -98,7 +100,7 @@ const ONCE: usize = 4;
 const RESUME: usize = 6;
 
 impl Session {
-    /// A new connection.
+    /// Creates the session for a newly accepted client.
     pub fn new(server: &Arc<Server>, client: &Arc<Client>, now: Now) -> Self {
         Session {
             server: server.clone(),
@@ -128,8 +130,9 @@ impl Session {
         self.decoder.encoding().unwrap_or(Encoding::Text)
     }
 
-    /// Whether a text client must still be greeted. The greeting follows the reply to its first line, because a
-    /// script may read only that line.
+    /// Returns `true` if a text client has yet to be greeted.
+    ///
+    /// The greeting follows the first reply, because a script may read only one line.
     fn needs_greeting(&self) -> bool {
         self.received_line
             && !self.is_greeted
@@ -157,7 +160,8 @@ impl Session {
         }
     }
 
-    /// Ends the connection after this batch: removing a client with many subscriptions takes a while.
+    /// Defers closing to the end of the turn, because removing a client with many subscriptions is
+    /// slow.
     fn close_after_turn(&mut self, reason: CloseReason) {
         self.close_reason.get_or_insert_with(|| Box::new(reason));
     }
@@ -204,7 +208,8 @@ impl Session {
         }
     }
 
-    /// Sets the client's name and options. Checks all arguments before it changes anything.
+    /// Applies the client's name, credentials and options. All arguments are parsed before any
+    /// takes effect.
     fn handle_hello(&mut self, command: &Command<'_>, server: &Server, turn: &mut TurnContext) -> Result<Action, ProtocolError> {
         let (hub, cluster) = (&server.hub, &server.cluster);
         let name = command.text("name")?.map(|n| ClientName::parse(&n)).transpose()?;
@@ -235,7 +240,7 @@ impl Session {
             (None, Some(password), Some(name)) => Some((Some(name.as_str()), password)),
             _ => return Err(ProtocolError::bad_argument("hello takes a token, or a name and a password")),
         };
-        // Whoever logs in may be given messages at once.
+        // Set before logging in, which may deliver offline messages immediately.
         direct.into_iter().for_each(|direct| self.client.set_accepts_direct(direct));
         let pending_login = match secret {
             Some((name, secret)) => server.log_in(&self.client, name, &secret, turn)?,
@@ -255,13 +260,13 @@ impl Session {
         let client = self.client.clone();
         let Some(mut pending_login) = pending_login else {
             let reply = server.hello(&client, name, turn);
-            // The login has taken effect even if the name was refused.
+            // The login has taken effect even if the name was rejected.
             self.caller.refresh();
             return Ok(Action::Continue(Outcome::Reply(reply?)));
         };
         Ok(Action::Continue(Outcome::Suspended(Box::new(move |RequestContext { server, turn, .. }| {
             let result = pending_login.poll(server, &client, turn)?;
-            // It has the account's name already.
+            // Logging in has already renamed the client to its account name.
             let reply = result.and_then(|()| server.hello(&client, None, turn));
             Some(reply.map(Outcome::Reply))
         }))))
@@ -272,8 +277,9 @@ impl Session {
         reply_done(if self.quiet { "quiet on" } else { "quiet off" }).map(Action::Continue)
     }
 
-    /// Adds a publish to the run. A run is published when the channel changes. Returns false if the command must wait
-    /// for the replies to that run.
+    /// Adds a publish to `batch`, flushing the batch first if the channel differs.
+    ///
+    /// Returns `false` if the command must be retried after the replies to the flushed batch.
     fn publish<'b>(
         &mut self,
         command: &Command<'b>,
@@ -299,7 +305,7 @@ impl Session {
             None | Some(Value::Json("null")) => None,
             Some(Value::Text(raw) | Value::Json(raw)) => Headers::parse(raw).map(|_| Some(raw))?,
         };
-        // Checked early, so that an oversized message does not fail the rest of its run.
+        // Checked early, so that an oversized message does not fail the rest of its batch.
         check_size(payload, headers, &server.hub.limits)?;
         let reply = if command.values[REPLY].is_some() { command.text("reply")? } else { None };
         if let Some(reply) = &reply {
@@ -327,7 +333,7 @@ impl Session {
         Ok(true)
     }
 
-    /// Adds a message to the run, which is published when it is long enough.
+    /// Appends a message to `batch`, and flushes the batch if it is full.
     #[inline]
     fn push_message<'b>(&mut self, item: Item<'b>, batch: &mut PendingBatch<'b>, server: &Server, turn: &mut TurnContext) {
         batch.items.push(item);
@@ -336,8 +342,10 @@ impl Session {
         }
     }
 
-    /// Fast path for a publish that looks like the last one, possibly to another channel. Returns whether it
-    /// applied.
+    /// Handles a publish without parsing it, if it matches the previous one apart from its payload
+    /// and channel.
+    ///
+    /// Returns `false` if the unit must take the slow path.
     #[inline]
     fn try_fast_publish<'b>(
         &mut self,
@@ -360,7 +368,7 @@ impl Session {
             let Some((payload, grant)) = self.prefix.match_any_name(encoding, unit, find) else {
                 return self.try_fast_publish_with_key(unit, batch, server, turn);
             };
-            // A channel is remembered from its second publish on.
+            // Cache the channel on the second consecutive publish to it.
             if let (None, Some(grant)) = (&grant, &batch.grant) {
                 self.prefix.set_name(grant.name());
                 self.last_grant = Some(grant.clone());
@@ -380,15 +388,17 @@ impl Session {
         true
     }
 
-    /// Publishes the run, and returns whether the next command may run. Text replies have no ids, so that command must
-    /// wait if the run is answered after a commit.
+    /// Flushes `batch` and returns `true` if the next command may run.
+    ///
+    /// Text replies have no IDs, so a text client's next command must wait for a batch that is
+    /// acknowledged on commit.
     #[inline]
     fn flush_in_order(&mut self, batch: &mut PendingBatch<'_>, server: &Server, turn: &mut TurnContext) -> bool {
         self.flush_batch(batch, server, turn);
         self.encoding() != Encoding::Text || !self.is_blocked()
     }
 
-    /// Publishes the run, and replies to those of its commands that want a reply.
+    /// Publishes `batch` and replies to the commands that expect a reply.
     fn flush_batch(&mut self, batch: &mut PendingBatch<'_>, server: &Server, turn: &mut TurnContext) {
         let Some(grant) = batch.grant.take() else { return };
         if batch.items.is_empty() {
@@ -399,7 +409,7 @@ impl Session {
             let [from, to] = [range.start, range.end].map(|at| ids.partition_point(|(n, _)| *n < at));
             &ids[from..to]
         };
-        // For text, every message has one.
+        // Text clients get a reply to every publish, with or without an ID.
         let ack_all = self.encoding() == Encoding::Text && !self.quiet;
         let acks = |range: &Range<usize>| -> Vec<PublishAck> {
             match ack_all {
@@ -430,7 +440,7 @@ impl Session {
         batch.idempotency_keys.clear();
     }
 
-    /// Replies to the publishes of a part of a run.
+    /// Replies to the publishes in `range` of a batch.
     fn send_receipts(
         &self,
         grant: &PublishGrant,
@@ -470,7 +480,8 @@ impl Session {
         }
     }
 
-    /// Handles one complete unit. Returns false if it must be handled again once the pending replies are sent.
+    /// Handles one complete line or frame. Returns `false` if it must be retried after the pending
+    /// replies are sent.
     fn handle_unit<'b>(&mut self, unit: &'b [u8], batch: &mut PendingBatch<'b>, server: &Server, turn: &mut TurnContext) -> bool {
         match self.encoding().parse(unit) {
             None => {}
@@ -505,7 +516,7 @@ impl Session {
 }
 
 impl Protocol for Session {
-    /// Stops early if the batch has become long, or if the client does not read its replies.
+    /// Stops early if the turn's budget is exhausted or the client is not reading its replies.
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         let (unread, server) = (input.unread(), self.server.clone());
         if self.received_command {
@@ -536,7 +547,7 @@ impl Protocol for Session {
                     {
                         continue;
                     }
-                    // Clients that do not read their replies get no more.
+                    // The outbox closes if the client does not read its replies.
                     if !self.client.outbox.is_open() {
                         break;
                     }
@@ -574,8 +585,8 @@ impl Protocol for Session {
         }
     }
 
-    /// Text clients wait for pending replies before their next command runs, because text has no ids and replies
-    /// must come in order. Other clients may have a few pending at once.
+    /// A text client blocks on any pending reply, because its replies have no IDs and must be sent
+    /// in order. Other clients may have up to `MAX_PENDING_COMMANDS` in flight.
     fn is_blocked(&self) -> bool {
         if !self.command_slot.is_empty() {
             return self.command_slot.is_blocked(&self.client);
@@ -617,7 +628,7 @@ impl Protocol for Session {
         self.close_after_turn(CloseReason::Error(ProtocolError::new(Code::Timeout, message)));
     }
 
-    /// An incomplete unit is never run: the missing part could change its meaning.
+    /// Rejects a trailing incomplete unit, since the missing bytes could change its meaning.
     fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
         if !unread.trim_ascii().is_empty() {
             let message = "the last line has no line feed, so it was not run";

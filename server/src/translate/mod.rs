@@ -1,5 +1,8 @@
-//! Carries what MQTT and NATS allow and the hub does not: any characters in names, and headers that
-//! come twice. What a client publishes reaches clients of its own protocol unchanged. Pure; those protocols call it.
+//! Lossless translation of MQTT and NATS names and headers.
+//!
+//! Both protocols allow things that the hub does not: arbitrary characters in names, and repeated
+//! header names. These are escaped so that a message reaches subscribers of its own protocol
+//! unchanged.
 
 mod names;
 
@@ -9,31 +12,33 @@ use hubbub_shared::limits::MAX_HEADERS;
 use hubbub_shared::message::{Headers, BASE64};
 use hubbub_shared::refusal::{Code, ProtocolError};
 
-/// The headers of a message that has only [`BASE64`].
+/// The serialized headers of a message whose only header is [`BASE64`].
 pub const ONLY_BASE64: &str = r#"{"encoding":"base64"}"#;
 
-/// Collects headers whose names may repeat.
+/// Builds [`Headers`] from a list in which names may repeat.
 #[derive(Default)]
 pub struct HeadersBuilder<'a> {
-    /// The result.
     pub headers: Headers<'static>,
     names: Vec<&'a str>,
 }
 
 impl<'a> HeadersBuilder<'a> {
-    /// Sets a header that the protocol itself needs.
+    /// Appends a protocol-defined header, without escaping its name.
     pub fn set(&mut self, name: &str, value: &str) {
         self.headers.append(name, value);
     }
 
-    /// Keeps a name for [`HeadersBuilder::set`].
+    /// Reserves `name` for [`HeadersBuilder::set`], so that a user header with that name is
+    /// escaped.
     pub fn reserve(&mut self, name: &'a str) {
         self.names.push(name);
     }
 
-    /// Adds a header of the publisher. If its name is taken, it gets a number: `tag#2`.
+    /// Appends a user header. A repeated or reserved name gets a numeric suffix, as in `tag#2`.
+    ///
+    /// Fails with `too-many` if the header limit is reached.
     pub fn add(&mut self, name: &'a str, value: &str) -> Result<(), ProtocolError> {
-        /// The protocols need up to so many.
+        /// The number of header slots set aside for protocol-defined headers.
         const RESERVED_HEADERS: usize = 8;
         if self.names.len() + RESERVED_HEADERS >= MAX_HEADERS {
             let message = format!("a message may have at most {} headers", MAX_HEADERS - RESERVED_HEADERS);
@@ -49,7 +54,7 @@ impl<'a> HeadersBuilder<'a> {
     }
 }
 
-/// The name that the publisher gave to a header. `None` for those of the protocols themselves.
+/// Reverses the escaping of [`HeadersBuilder::add`]. Returns `None` for a protocol-defined header.
 pub fn original_header_name(name: &str) -> Option<&str> {
     match name.rsplit_once('#') {
         Some((bare, number)) if number.parse::<u8>().is_ok() => Some(bare),
@@ -57,7 +62,8 @@ pub fn original_header_name(name: &str) -> Option<&str> {
     }
 }
 
-/// Whether MQTT's libraries accept a character in a string. Some close the connection if they get another one.
+/// Returns `true` if MQTT client libraries accept `c` in a string. Some disconnect on control
+/// characters and noncharacters.
 pub fn is_printable(c: char) -> bool {
     !c.is_control() && !('\u{fdd0}'..='\u{fdef}').contains(&c) && c as u32 & 0xfffe != 0xfffe
 }

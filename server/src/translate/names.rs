@@ -1,8 +1,11 @@
-//! Maps MQTT topics and NATS subjects to channel names, and back. The mapping is a bijection, so a name reaches subscribers
-//! byte for byte, and no channel can pass for another.
+//! Maps MQTT topics and NATS subjects to channel names and back.
 //!
-//! A level stands for the same text as its [`token`]. A character that the protocol does not allow in a level is
-//! percent-encoded there. A level that merely looks like such an escape gets one more `25`: the text `%2F` is `%252F`.
+//! The mapping is a bijection, so a name reaches subscribers byte for byte and no channel can
+//! impersonate another.
+//!
+//! Each level corresponds to the [`token`] with the same text. Characters that the protocol forbids
+//! in a level are percent-encoded. Text that merely looks like such an escape has its `%` escaped:
+//! `%2F` becomes `%252F`.
 
 use super::is_printable;
 use hubbub_shared::names::{validate_channel_name, validate_client_name, token, Pattern, SYSTEM_PREFIXES};
@@ -14,7 +17,7 @@ use std::sync::Arc;
 /// The syntax of names in a protocol.
 pub struct NameSyntax {
     separator: char,
-    /// The wildcards for one level and for all that follow.
+    /// The single-level and the multi-level wildcard.
     wildcards: [&'static str; 2],
     /// The printable characters that a level cannot contain.
     reserved: &'static [char],
@@ -30,7 +33,7 @@ pub const SUBJECTS: NameSyntax =
     NameSyntax { separator: '.', wildcards: ["*", ">"], reserved: &['.', ' '], allows_empty_levels: false };
 
 impl NameSyntax {
-    /// Returns the channel of a name. It may be too long, or invalid if the name is.
+    /// Converts a topic or subject to a channel name, without validating the result.
     #[inline]
     pub fn channel<'a>(&self, name: &'a str) -> Cow<'a, str> {
         if self.separator == '.' && name.bytes().all(|byte| token::is_plain(byte) || byte == b'.') {
@@ -39,14 +42,16 @@ impl NameSyntax {
         Cow::Owned(self.encode(name, false))
     }
 
-    /// Returns the channel of a name. Fails with `bad-channel` if it is invalid or too long.
+    /// Converts a topic or subject to a channel name. Fails with `bad-channel` if it is invalid or
+    /// too long.
     pub fn valid_channel<'a>(&self, name: &'a str) -> Result<Cow<'a, str>, ProtocolError> {
         let channel = self.channel(name);
         validate_channel_name(&channel)?;
         Ok(channel)
     }
 
-    /// Returns the pattern of a name with wildcards. Fails with `bad-channel` if it is invalid or too long.
+    /// Converts a name that may contain wildcards to a pattern. Fails with `bad-channel` if it is
+    /// invalid or too long.
     pub fn pattern(&self, name: &str) -> Result<Pattern, ProtocolError> {
         Pattern::parse(&self.encode(name, true))
     }
@@ -69,7 +74,7 @@ impl NameSyntax {
         out
     }
 
-    /// Appends the name of a channel.
+    /// Appends the topic or subject for `channel` to `out`.
     #[inline]
     pub fn push(&self, channel: &str, out: &mut Vec<u8>) {
         let separator = self.separator as u8;
@@ -80,7 +85,7 @@ impl NameSyntax {
         out.extend(channel.bytes().map(|byte| if byte == b'.' { separator } else { byte }));
     }
 
-    /// Returns the name of a channel.
+    /// Converts a channel name to a topic or subject.
     pub fn name(&self, channel: &str) -> String {
         let allows_empty = self.allows_empty_levels && channel.contains('.');
         let mut out = String::with_capacity(channel.len() + 1);
@@ -92,7 +97,7 @@ impl NameSyntax {
         out
     }
 
-    /// Appends the level for a text.
+    /// Escapes `text` as one level and appends it to `out`.
     fn escape(&self, text: &str, allows_empty: bool, out: &mut String) {
         if !allows_empty && (text.is_empty() || is_escaped_empty(text)) {
             return out.extend([text, if text.is_empty() { token::EMPTY } else { "25" }]);
@@ -124,11 +129,14 @@ impl NameSyntax {
         Cow::Owned(text)
     }
 
-    /// If `text` starts with an escape, returns its character and its length. `%25` counts only in front of another one.
+    /// Decodes the escape sequence at the start of `text`, returning its character and its length
+    /// in bytes.
+    ///
+    /// `%25` is an escape only if it precedes the digits of another escape.
     fn escape_at(&self, text: &str) -> Option<(char, usize)> {
         let after_percent = text.strip_prefix('%')?;
         let digits = after_percent.trim_start_matches("25");
-        // A character has up to four bytes, of which the first has lost its `%`.
+        // A character is one to four `%XX` groups, and `digits` lacks the first `%`.
         let decoded = [2, 5, 8, 11].into_iter().find_map(|length| {
             let escaped = format!("%{}", digits.get(..length)?);
             let ch = token::decode(&escaped)?.chars().next().filter(|ch| self.is_reserved(*ch))?;
@@ -144,12 +152,13 @@ impl NameSyntax {
     }
 }
 
-/// Returns whether a text is `%`, `%25`, `%2525` and so on. These stand for the empty text where a level cannot be empty.
+/// Returns `true` for `%`, `%25`, `%2525` and so on. Where empty levels are forbidden, `%` encodes
+/// the empty text and the others escape it.
 fn is_escaped_empty(text: &str) -> bool {
     text.trim_end_matches("25") == token::EMPTY
 }
 
-/// The hub's name for a group. A name that it does not allow becomes a hash.
+/// Converts a queue group or share name to a valid group name, hashing it if necessary.
 pub fn group_name(name: &str) -> Arc<str> {
     let hash =
         |_| Sha256::digest(name)[..16].iter().map(|byte| format!("{byte:02x}")).collect::<String>().into();

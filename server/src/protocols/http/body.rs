@@ -1,4 +1,4 @@
-//! Reads the body of a request, whole or in parts, within the client's memory quota.
+//! Reads request bodies, whole or incrementally, within the client's memory quota.
 
 use super::problem::HttpError;
 use super::transport::Activity;
@@ -13,17 +13,19 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// How many frames are read before other connections get their turn. A guess at a fraction of a millisecond.
+/// The number of frames to read before yielding to other connections. Estimated to take well under
+/// a millisecond.
 const FRAMES_PER_TURN: usize = 128;
 
-/// The body of a request. The first read answers `Expect: 100-continue`.
+/// A request body. The first read triggers the response to `Expect: 100-continue`.
 ///
-/// A read fails with 400 if the body is malformed or cut off, and with 429 if there is no memory for it.
+/// Reads fail with 400 if the body is malformed or truncated, and with 429 if no memory is
+/// available for it.
 pub struct Body {
     incoming: Incoming,
     client: Arc<Client>,
     activity: Arc<Mutex<Activity>>,
-    /// What was received and not taken.
+    /// Bytes received but not yet consumed.
     buffer: Bytes,
     lease: Lease,
     is_started: bool,
@@ -32,7 +34,6 @@ pub struct Body {
 }
 
 impl Body {
-    /// Wraps the body of a client's request.
     pub fn new(incoming: Incoming, client: &Arc<Client>, activity: &Arc<Mutex<Activity>>) -> Body {
         Body {
             is_started: false,
@@ -46,38 +47,39 @@ impl Body {
         }
     }
 
-    /// Returns whether all of it has arrived, so that the connection can take another request.
+    /// Returns `true` if the entire body has arrived, so the connection can accept another request.
     pub fn is_received(&self) -> bool {
         self.is_received
     }
 
-    /// Returns how many more bytes it is known to have: all of them, unless it is chunked and still arriving.
+    /// Returns a lower bound on the remaining length, which is exact unless a chunked body is still
+    /// arriving.
     pub fn known_length(&self) -> usize {
         let declared = usize::try_from(self.incoming.size_hint().lower()).unwrap_or(usize::MAX);
         self.buffer.len().saturating_add(declared)
     }
 
-    /// Returns all of it, without taking it. Fails with 413 if it has more than `max` bytes.
+    /// Returns the entire body without consuming it. Fails with 413 if it exceeds `max` bytes.
     pub async fn peek_all(&mut self, max: usize) -> Result<Bytes, HttpError> {
         check_length(self.known_length(), max)?;
         let bytes = self.peek(max + 1).await?;
         check_length(bytes.len(), max).map(|()| bytes)
     }
 
-    /// Reads a body that nobody has begun to read, if it has at most `max` bytes.
+    /// Reads and ignores the body if reading has not started and it is at most `max` bytes long.
     pub async fn discard_if_unread(&mut self, max: usize) {
         if !self.is_started {
             let _ = self.peek_all(max).await;
         }
     }
 
-    /// Returns the next `length` bytes, or fewer at its end, without taking them.
+    /// Returns the next `length` bytes without consuming them, or fewer at the end of the body.
     pub async fn peek(&mut self, length: usize) -> Result<Bytes, HttpError> {
         self.fill(length).await?;
         Ok(self.buffer.slice(..length.min(self.buffer.len())))
     }
 
-    /// Takes the next `length` bytes, or fewer at its end.
+    /// Consumes and returns the next `length` bytes, or fewer at the end of the body.
     pub async fn read(&mut self, length: usize) -> Result<Bytes, HttpError> {
         self.fill(length).await?;
         Ok(self.buffer.split_to(length.min(self.buffer.len())))
@@ -116,7 +118,7 @@ impl Body {
         Ok(())
     }
 
-    /// Returns the data of the next frame. It is empty for trailers, and at the end.
+    /// Returns the data of the next frame, which is empty for trailers and at the end of the body.
     async fn next_frame(&mut self) -> Result<Bytes, HttpError> {
         let frame = self.incoming.frame().await.transpose();
         let frame =
@@ -134,7 +136,8 @@ pub fn check_length(length: usize, max: usize) -> Result<(), HttpError> {
     Ok(())
 }
 
-/// Charges a buffer to a client. Fails with 429 if its quota is used up, or the server is short of memory.
+/// Charges a buffer to the client's memory quota. Fails with 429 if the quota is exhausted or the
+/// server is low on memory.
 pub fn lease_buffer(client: &Client, bytes: usize) -> Result<Lease, HttpError> {
     if !memory::may_hold(bytes) {
         return Err(memory::exhausted_error().into());

@@ -1,5 +1,5 @@
-//! The hub's commands as requests: `GET /v1/history?channel=ops`, or `POST /v1/history` with their arguments as a JSON
-//! object. The table of commands says what there is.
+//! Maps HTTP requests to hub commands: `GET /v1/history?channel=ops`, or `POST /v1/history` with
+//! the arguments as a JSON object.
 
 use super::problem::HttpError;
 use super::request::Request;
@@ -8,7 +8,7 @@ use hubbub_shared::encoding::{json, lossy};
 use hubbub_shared::Op;
 use std::borrow::Cow;
 
-/// What these change or begin ends with the connection, so they need one that stays.
+/// Commands that depend on per-connection state and are therefore unavailable over plain HTTP.
 const CONNECTION_SCOPED_OPS: [Op; 14] = [
     Op::Hello,
     Op::Name,
@@ -26,7 +26,7 @@ const CONNECTION_SCOPED_OPS: [Op; 14] = [
     Op::Close,
 ];
 
-/// These change nothing, so that a request without a body may ask for them.
+/// Commands without side effects, which may be sent as `GET` requests.
 const READ_ONLY_OPS: &[Op] = &[
     Op::Help,
     Op::Ip,
@@ -49,17 +49,17 @@ const READ_ONLY_OPS: &[Op] = &[
     Op::Welcome,
 ];
 
-/// The commands that can be requested.
+/// Returns the commands that are available under `/v1`.
 pub fn supported_commands() -> impl Iterator<Item = &'static CommandSpec> {
     COMMANDS.iter().filter(|spec| spec.encodings != Encodings::TextOnly && !CONNECTION_SCOPED_OPS.contains(&spec.op))
 }
 
-/// Whether a command may be a GET request.
+/// Returns `true` if the command may be sent as a `GET` request.
 pub fn is_read_only(spec: &CommandSpec) -> bool {
     READ_ONLY_OPS.contains(&spec.op)
 }
 
-/// The command at `/v1/NAME`.
+/// Looks up the command served at `/v1/NAME`.
 pub fn find(name: &str) -> Result<&'static CommandSpec, HttpError> {
     if let Some(spec) = supported_commands().find(|spec| spec.name == name) {
         return Ok(spec);
@@ -73,17 +73,17 @@ pub fn find(name: &str) -> Result<&'static CommandSpec, HttpError> {
     })
 }
 
-/// The arguments of a request as text, for as long as the command lives.
+/// The arguments of a request, from which a [`Command`] borrows.
 #[allow(clippy::large_enum_variant)] // one lives on the stack per request; a box would cost an allocation
 pub enum Arguments<'a> {
-    /// From the query, in the order of the verb's arguments.
+    /// Values from the query string, in the order of the command's arguments.
     Query([Option<Cow<'a, str>>; MAX_ARGS]),
-    /// A whole JSON command.
+    /// A complete command in the JSON encoding.
     Json(String),
 }
 
 impl<'a> Arguments<'a> {
-    /// Reads them.
+    /// Extracts the arguments from the JSON body, or from the query string if the body is empty.
     pub fn parse(spec: &'static CommandSpec, request: &Request<'a>, body: &[u8]) -> Result<Arguments<'a>, HttpError> {
         if !matches!(request.method, "GET" | "POST" | "PUT") || request.method == "GET" && !is_read_only(spec)
         {
@@ -100,7 +100,7 @@ impl<'a> Arguments<'a> {
                 })?;
                 query_values[index] = Some(value);
             }
-            // A question with something to set would change it.
+            // With a second argument, these commands modify state.
             if request.method == "GET" && matches!(spec.op, Op::Topic | Op::Welcome) && query_values[1].is_some() {
                 return Err(HttpError::new(40500, format!("send a POST request to change the {}", spec.name)));
             }
@@ -118,7 +118,7 @@ impl<'a> Arguments<'a> {
         Ok(Arguments::Json(format!(r#"{{"op":"{}"{comma}{rest}"#, spec.name)))
     }
 
-    /// The command, without an id: the reply is the response.
+    /// Builds the command. It needs no id, because the HTTP response carries the reply.
     pub fn to_command(&self, spec: &'static CommandSpec) -> Result<Command<'_>, HttpError> {
         match self {
             Arguments::Json(text) => {

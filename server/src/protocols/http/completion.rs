@@ -1,4 +1,5 @@
-//! Responses whose body is streamed but finite: polls and downloads. The connection's next request waits for their end.
+//! Finite streamed responses: polls and downloads. The next request on the connection waits until
+//! they complete.
 
 use super::problem::HttpError;
 use super::session::Session;
@@ -8,18 +9,20 @@ use futures::future::BoxFuture;
 use hubbub_hub::{TurnContext, FlowControl, Stream};
 use std::net::Shutdown;
 
-/// The work that a handler leaves for the time in which hyper sends the body.
+/// Work that continues after a handler returns, while hyper sends the response body.
 ///
-/// It cannot be part of the body, which hyper stops polling while the client does not read.
+/// It cannot run inside the body stream, because hyper stops polling the body while the client is
+/// not reading.
 pub enum Completion {
-    /// Runs a protocol whose output is the body, and then ends the body.
+    /// Runs the protocol that produces the body, then signals the end of the body.
     Poll(Box<dyn Protocol>, oneshot::Sender<()>),
     /// Waits until the body is dropped.
     Download(oneshot::Receiver<()>),
 }
 
 impl Session {
-    /// Starts a protocol that writes the body to the pipe. The returned future is ready once all of that is sent.
+    /// Starts a protocol that writes the response body to the pipe. The returned future resolves
+    /// once all of its output is sent.
     pub async fn begin_poll(
         &mut self,
         start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
@@ -28,26 +31,27 @@ impl Session {
         self.completion = Some(Completion::Poll(self.start_protocol(FlowControl::Bounded, start).await?, sender));
         Ok(Box::pin(async {
             if sent.await.is_err() {
-                // The hub has closed the client, so the body ends with the pipe.
+                // The hub closed the client, so the body ends when the pipe closes.
                 std::future::pending::<()>().await;
             }
         }))
     }
 
-    /// Keeps the request's leases until the returned guard is dropped.
+    /// Holds the request's leases until the returned guard is dropped.
     pub fn begin_download(&mut self) -> oneshot::Sender<()> {
         let (guard, dropped) = oneshot::channel();
         self.completion = Some(Completion::Download(dropped));
         guard
     }
 
-    /// Finishes a response, and prepares the connection for the next request.
+    /// Completes a response and prepares the connection for the next request.
     pub async fn complete_response(&mut self, completion: Completion) {
         match completion {
             Completion::Poll(mut protocol, sent) => {
                 if self.run_to_end(&mut *protocol).await.is_err() {
                     if protocol.has_work() {
-                        // Without the last chunk, the client can tell that messages are missing.
+                        // Omitting the final chunk lets the client detect that the response is
+                        // truncated.
                         self.pipe.shutdown(Shutdown::Both);
                     }
                     return;
@@ -61,7 +65,7 @@ impl Session {
         self.release();
     }
 
-    /// Runs a protocol without input. Fails if the hub closes the client before its end.
+    /// Drives a protocol to completion without input. Fails if the hub closes the client first.
     async fn run_to_end(&mut self, protocol: &mut dyn Protocol) -> Result<(), HttpError> {
         while !protocol.is_finished() {
             wait_until(&self.client, || !protocol.is_blocked()).await;

@@ -1,5 +1,7 @@
-//! A protocol over a WebSocket. In the hub's own, each message is one JSON object, in both directions. Others get the bytes
-//! of all messages as one stream. It wraps the protocol of a plain connection, which is passed in.
+//! Tunnels a protocol over a WebSocket.
+//!
+//! For the native protocol, each WebSocket message carries one JSON object. Other protocols receive
+//! the concatenated message payloads as a byte stream.
 
 use super::problem::HttpError;
 use super::request::Request;
@@ -16,7 +18,8 @@ use std::sync::Arc;
 use std::time::Instant;
 use tungstenite::handshake::derive_accept_key;
 
-/// How many bytes of commands run together, as on a plain connection.
+/// The maximum number of input bytes executed in one batch, matching the read size of a plain
+/// connection.
 const MAX_BATCH_BYTES: usize = 64 << 10;
 
 macro_rules! json_format {
@@ -37,18 +40,18 @@ macro_rules! json_format {
     };
 }
 
-/// How these clients are written to.
+/// The format of native clients on a WebSocket.
 pub static JSON: Format = json_format!(false, Some(&WITH_IDS));
 static WITH_IDS: Format = json_format!(true, None);
 
-/// Without the line end: the frame shows where an object ends.
+/// Calls `write` and removes the trailing newline, since the frame already delimits the object.
 fn without_newline(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     write(out);
     out.pop_if(|last| *last == b'\n');
 }
 
-/// Returns the response to the handshake of a WebSocket (RFC 6455, section 4.2). It selects the first subprotocol that starts
-/// with `protocol`.
+/// Builds the response to a WebSocket handshake (RFC 6455 §4.2), selecting the first offered
+/// subprotocol that starts with `protocol`.
 pub fn upgrade(request: &Request<'_>, protocol: Option<&str>) -> Result<Response, HttpError> {
     let is_handshake = request.is_websocket_upgrade() && !request.is_head && !request.is_http_10;
     let key = request.header("sec-websocket-key").filter(|_| is_handshake);
@@ -68,33 +71,34 @@ pub fn upgrade(request: &Request<'_>, protocol: Option<&str>) -> Result<Response
     })
 }
 
-/// One client.
+/// An adapter that runs another [`Protocol`] inside WebSocket frames.
 pub struct WebSocketTunnel {
     server: Arc<Server>,
     client: Arc<Client>,
     caller: Caller,
     inner: Box<dyn Protocol>,
-    /// Whether that is the protocol of JSON lines.
+    /// Whether `inner` is the native protocol in its JSON lines encoding.
     is_native: bool,
     decoder: Decoder,
-    /// What was received and has not run.
+    /// Decoded input that `inner` has not consumed yet.
     pending: Vec<u8>,
-    /// Whether there may be whole commands in that.
+    /// Whether `pending` may contain complete commands.
     has_commands: bool,
-    /// The charge for `waiting` and for the fragments in `decoder`.
+    /// The memory quota held for `pending` and for the fragments in `decoder`.
     lease: Lease,
-    /// Whether the client has sent a close frame, or an invalid one. The commands before it still run.
+    /// Whether the client has sent a close frame or an invalid frame. Earlier commands are still
+    /// executed.
     is_closing: bool,
 }
 
 impl WebSocketTunnel {
-    /// A connection of the hub's own protocol, after the handshake.
+    /// Creates a tunnel for the native protocol, with one JSON object per message.
     pub fn native(server: Arc<Server>, client: &Arc<Client>, inner: Box<dyn Protocol>) -> WebSocketTunnel {
         client.begin_stream(&JSON);
         WebSocketTunnel { is_native: true, ..WebSocketTunnel::byte_stream(server, client, inner) }
     }
 
-    /// The same for another protocol.
+    /// Creates a tunnel that passes message payloads to `inner` as a byte stream.
     pub fn byte_stream(server: Arc<Server>, client: &Arc<Client>, inner: Box<dyn Protocol>) -> WebSocketTunnel {
         client.set_trailer(|error, out| error.map_or(Close::NORMAL, Close::from).push(out));
         WebSocketTunnel {
@@ -111,7 +115,7 @@ impl WebSocketTunnel {
         }
     }
 
-    /// Runs the commands that wait, as far as that is possible now.
+    /// Passes the pending input to the inner protocol, which may consume only part of it.
     fn process_pending(&mut self, turn: &mut TurnContext) {
         let consumed = self.inner.on_data(turn, Input::Borrowed(&self.pending));
         self.pending.drain(..consumed);
@@ -124,7 +128,8 @@ impl WebSocketTunnel {
         self.has_commands = has_stopped && !self.pending.is_empty();
     }
 
-    /// Charges incomplete input to the client's memory quota. Fails with `too-many` if that is used up.
+    /// Charges buffered input to the client's memory quota. Fails with `too-many` if the quota is
+    /// exhausted.
     fn charge_buffers(&mut self) -> Result<(), ProtocolError> {
         self.lease = Lease::default();
         let bytes = self.pending.len() + self.decoder.buffered();
@@ -143,7 +148,8 @@ impl WebSocketTunnel {
             return self.pending.extend_from_slice(message);
         }
         let message = message.trim_ascii_start();
-        // Clients answer heartbeats with a blank message. It is not passed on: as a first line, it would select the text encoding.
+        // Clients respond to heartbeats with a blank message. Drop it, because a blank first line
+        // would select the text encoding.
         if message.is_empty() {
             return;
         }
@@ -156,7 +162,8 @@ impl WebSocketTunnel {
         }
         let start = self.pending.len();
         self.pending.extend_from_slice(message);
-        // Between the tokens of JSON, a line end is white space.
+        // Line breaks between JSON tokens are whitespace, so they can be replaced to fit the object
+        // on one line.
         for byte in &mut self.pending[start..] {
             *byte = if matches!(byte, b'\n' | b'\r') { b' ' } else { *byte };
         }
@@ -170,21 +177,24 @@ impl Protocol for WebSocketTunnel {
         let (unread, mut used) = (input.unread(), 0);
         loop {
             self.process_pending(turn);
-            // Clients that do not read their replies get no more, and their commands wait.
+            // Stop decoding while commands are pending, for example because the client is not
+            // reading its replies.
             if self.is_closing || self.is_finished() || self.has_commands {
                 break;
             }
             self.caller.refresh();
             let (batch_start, limits) = (used, self.server.limits_for(&self.caller));
-            // A message of MQTT may hold several packets, so a small `max_packet` does not lower the limit.
+            // One WebSocket message may hold several MQTT packets, so a small `max_packet` must not
+            // lower the limit.
             let max = if self.is_native { limits.max_frame } else { limits.max_frame.max(limits.max_packet) };
-            // Messages that follow each other run together: what they publish to one channel is written once.
+            // Execute consecutive messages together, so that publishes to the same channel form one
+            // batch.
             while used - batch_start < MAX_BATCH_BYTES && !self.is_closing {
                 let Some((decoded, length)) = self.decoder.next(&unread[used..], max) else { break };
                 match decoded {
                     Decoded::Pending => {}
                     Decoded::Message(_, message) => self.push_message(&message, turn),
-                    // It is decoded again when the commands before it have run.
+                    // The ping is decoded again after the preceding commands have run.
                     Decoded::Ping(_) if self.has_commands => break,
                     Decoded::Ping(payload) => {
                         turn.write(&self.client, 0, |out| push_pong(&payload, out));

@@ -1,4 +1,5 @@
-//! Runs hyper on a client's connection, with the hub's timeouts, until it ends or changes its protocol.
+//! Drives hyper on a client connection and enforces the hub's timeouts, until the connection closes
+//! or switches protocols.
 
 use super::request::MAX_HEAD;
 use super::response::{Response, REPLIES};
@@ -20,21 +21,24 @@ use std::sync::Arc;
 use std::task::{ready, Context, Poll};
 use std::time::{Duration, Instant};
 
-/// The bytes that hyper reads at once, and that it buffers before it stops polling a response's body.
+/// The limit on hyper's read buffer, and on the output it buffers before it stops polling a
+/// response body.
 const MAX_BUFFER: usize = 2 * MAX_HEAD;
-/// One in this many pipelined requests waits until the subscribers are written to. The others share those writes.
+/// The number of pipelined requests that share one flush to subscribers. Only one request per batch
+/// waits for the flush.
 const PIPELINE_BATCH: usize = 32;
 
-/// A client that speaks HTTP. It only passes the connection to hyper.
+/// The [`Protocol`] of an HTTP client. It hands the connection over to hyper.
 pub struct HttpConnection {
     shared: Arc<HttpContext>,
     client: Arc<Client>,
-    /// `None` once hyper has the connection.
+    /// `None` once hyper has taken over the connection.
     pipe: Option<Arc<Pipe>>,
 }
 
 impl HttpConnection {
-    /// Redirects a client's output, which from now on consists of the bodies of responses.
+    /// Creates the protocol and redirects the client's output to a pipe, from which response bodies
+    /// are read.
     pub fn new(shared: &Arc<HttpContext>, client: &Arc<Client>) -> HttpConnection {
         let pipe = client.redirect();
         client.set_format(&REPLIES);
@@ -70,11 +74,12 @@ impl Protocol for HttpConnection {
         };
 
         let http = http1::Builder::new()
-            // `printf … | nc` closes its side before it reads the response.
+            // `printf … | nc` shuts down its write side before reading the response.
             .half_close(true)
-            // Some embedded clients compare the names of headers by case.
+            // Some embedded clients compare header names case-sensitively.
             .title_case_headers(true)
-            // Its timer would cost system calls for each request. See `Driver::poll_timeout`.
+            // hyper's timer would add system calls to every request. See `Driver::poll_timeout`
+            // instead.
             .header_read_timeout(None)
             .max_header_size(MAX_HEAD)
             .max_buf_size(MAX_BUFFER)
@@ -98,10 +103,11 @@ impl Protocol for HttpConnection {
 }
 
 struct Service {
-    /// Held from the start of a request to the end of its [`Completion`](super::completion::Completion).
+    /// Locked from the start of a request until its [`Completion`](super::completion::Completion)
+    /// finishes.
     session: Arc<futures::lock::Mutex<Session>>,
     activity: Arc<Mutex<Activity>>,
-    /// Passes that to the [`Driver`].
+    /// The slot through which a response's completion is handed to the [`Driver`].
     completion: Arc<Mutex<Option<BoxFuture<'static, ()>>>>,
 }
 
@@ -120,7 +126,7 @@ impl hyper::service::Service<hyper::Request<Incoming>> for Service {
         Box::pin(async move {
             let is_batched = !pipeline_index.is_multiple_of(PIPELINE_BATCH);
             if pipeline_index > 0 {
-                // One read may contain a thousand requests.
+                // A single read may contain a thousand pipelined requests.
                 rt::acquire_time_slice().await;
             }
             let mut session = session.lock_owned().await;
@@ -129,8 +135,8 @@ impl hyper::service::Service<hyper::Request<Incoming>> for Service {
             if let Some(completion) = session.completion.take() {
                 *slot.lock() = Some(Box::pin(async move { session.complete_response(completion).await }));
             } else if pipeline_index == 0 && session.count_request() {
-                // Respond after all ready connections are handled. Otherwise their next requests would interrupt that, at
-                // the cost of a context switch each.
+                // Let all other ready connections run before responding. Otherwise each client's
+                // next request would interrupt them, at the cost of a context switch.
                 rt::yield_now().await;
             }
             Ok(response)
@@ -138,26 +144,29 @@ impl hyper::service::Service<hyper::Request<Incoming>> for Service {
     }
 }
 
-/// Polls hyper's connection.
+/// Polls a hyper connection together with its timeouts and response completions.
 struct Driver {
     http: http1::Connection<Transport, Service>,
-    /// How `http` has ended, while its last responses are being sent.
+    /// The result of `http`, held until the remaining responses have been sent.
     result: Option<hyper::Result<()>>,
     socket: Arc<SharedSocket>,
     writer: Arc<Writer>,
     client: Arc<Client>,
     pipe: Arc<Pipe>,
     activity: Arc<Mutex<Activity>>,
-    /// The rest of the response that has just begun, and that of the one being sent.
+    /// The completion of the most recently started response, set by [`Service`].
     next_completion: Arc<Mutex<Option<BoxFuture<'static, ()>>>>,
+    /// The completion of the response currently being sent.
     completion: Option<BoxFuture<'static, ()>>,
     timer: rt::LazyTimer,
-    /// When the hub was found to have closed the client. Reading slowly earns it no more time after that.
+    /// The time of the last progress when the client was first seen closed. Later progress does not
+    /// extend the stall timeout.
     closed_at: Option<Instant>,
 }
 
 impl Driver {
-    /// Answers requests until the connection ends, or until a handler puts another protocol into `successor`.
+    /// Serves requests until the connection closes or a handler stores another protocol in
+    /// `successor`.
     async fn serve(mut self: Box<Self>, successor: Arc<Mutex<Option<Successor>>>) -> TakeoverOutcome {
         let outcome = poll_fn(|context| {
             self.client.waker.register(context.waker());
@@ -173,7 +182,8 @@ impl Driver {
 
         match (outcome, successor) {
             (None, Some(Successor::Body(protocol))) => {
-                // hyper reads nothing while it sends a response, so the protocol notices when the client leaves.
+                // hyper does not read while it sends a response, so the new protocol detects the
+                // disconnect.
                 rt::spawn(async move {
                     let result =
                         supervisor::isolate_task(poll_fn(|context| self.poll(context, false).map(Some)))
@@ -195,7 +205,7 @@ impl Driver {
         }
     }
 
-    /// Polls the connection to its end. The error is the reason for the list of closed clients.
+    /// Polls the connection until it ends. The error is the close reason to record for the client.
     fn poll(&mut self, context: &mut Context<'_>, enforce_idle_timeout: bool) -> Poll<Result<(), &'static str>> {
         if self.result.is_none() {
             match self.http.poll_unpin(context) {
@@ -209,13 +219,13 @@ impl Driver {
         };
         Poll::Ready(match (result, self.activity.lock().failure) {
             (_, Some(failure)) => Err(failure),
-            // hyper has sent the response to a malformed request.
+            // After a parse error, hyper has already sent an error response.
             (Err(error), _) if !error.is_parse() && !error.is_incomplete_message() => Err("connection reset"),
             _ => Ok(()),
         })
     }
 
-    /// Continues the rest of the current response, if it has one.
+    /// Polls the completion of the current response, if any.
     fn poll_completion(&mut self, context: &mut Context<'_>) {
         if self.completion.is_none() {
             self.completion = self.next_completion.lock().take();
@@ -223,7 +233,8 @@ impl Driver {
         self.completion.take_if(|completion| completion.poll_unpin(context).is_ready());
     }
 
-    /// Ready when the client has read nothing for `--stall-timeout`, or has sent no request for `--idle-timeout`.
+    /// Resolves when the client has read nothing for `--stall-timeout` or has sent no request for
+    /// `--idle-timeout`.
     fn poll_timeout(
         &mut self,
         context: &mut Context<'_>,
@@ -246,14 +257,14 @@ impl Driver {
                 return Poll::Ready(Err("connection timed out"));
             }
             if !self.client.is_waiting() && self.client.outbox.queued() == 0 {
-                // Browsers open connections that they may not need, so this is no error.
+                // Browsers open connections speculatively, so an idle timeout is not an error.
                 return Poll::Ready(Ok(()));
             }
             self.activity.lock().last_progress = Instant::now();
         }
     }
 
-    /// Shuts the socket down, and returns the reason.
+    /// Shuts down the socket and returns the close reason.
     fn close(&self, result: Result<(), &'static str>) -> &'static str {
         self.pipe.shutdown(Shutdown::Both);
         if let Some(stream) = self.client.stream() {

@@ -1,20 +1,22 @@
-//! Who sends a request: the name and password, or the token, in its headers or its address. Pure.
+//! Extracts credentials from the `Authorization` header or the `auth` query parameter.
 
 use super::request::Request;
 use base64::prelude::{Engine, BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
 
-/// What proves who somebody is.
+/// A user name and password, or a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Credentials {
-    /// The name, unless the secret is a token.
+    /// The user name, or `None` if the secret is a token.
     pub name: Option<String>,
-    /// The password or the token.
+    /// The password or token.
     pub secret: String,
 }
 
 impl Credentials {
-    /// Those of a request. Browsers cannot send headers with every request, so they may be in the address. Schemes that are
-    /// not meant for the hub count as none: application servers of UnifiedPush send theirs.
+    /// Extracts the credentials of a request.
+    ///
+    /// The query parameter exists because browsers cannot set headers on every kind of request.
+    /// Unknown schemes are ignored, since UnifiedPush application servers send their own.
     pub fn from_request(request: &Request<'_>) -> Option<Credentials> {
         let from_query = request.query_parameter(&["auth"]).and_then(|text| {
             let bytes = BASE64_URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok()?;
@@ -51,7 +53,7 @@ mod tests {
     fn credentials_are_read_from_header_or_query() {
         let ann = Some((Some("ann".to_owned()), "a:b".to_owned()));
         assert_eq!(parse("/ HTTP/1.1\r\nAuthorization: Basic YW5uOmE6Yg=="), ann);
-        // `Basic YW5uOmE6Yg==`, encoded once more.
+        // The Base64 encoding of `Basic YW5uOmE6Yg==`.
         assert_eq!(parse("/?auth=QmFzaWMgWVc1dU9tRTZZZz09 HTTP/1.1\r\nAuthorization: Bearer x"), ann);
         assert_eq!(parse("/ HTTP/1.1\r\nAuthorization: bearer tk_1"), Some((None, "tk_1".to_owned())));
         assert_eq!(parse("/ HTTP/1.1\r\nAuthorization: Basic OnRrXzE="), Some((None, "tk_1".to_owned())));

@@ -1,6 +1,8 @@
-//! Recognises HTTP requests by their first line. On the ports of older systems they are refused. They must never be parsed
-//! as commands: any web page can make a browser send a request to a hub on the same machine, and the lines of its body
-//! would run.
+//! Detects HTTP requests by their first line.
+//!
+//! HTTP must never be parsed as another protocol: any web page can make a browser send a request to
+//! a local hub, and the lines of its body would be executed as commands. Legacy protocol ports
+//! therefore reject HTTP requests.
 
 use super::{HttpConnection, HttpContext};
 use crate::net::connection::{Detection, Input, Protocol};
@@ -9,7 +11,8 @@ use hubbub_hub::{TurnContext, Client, CloseReason};
 use hubbub_shared::refusal::{Code, ProtocolError};
 use std::sync::Arc;
 
-/// A client that sent an HTTP request to a port of an older system.
+/// The protocol of a client that sent an HTTP request to a legacy protocol port. It responds with
+/// 400 and closes the connection.
 struct RejectedRequest {
     server: Arc<Server>,
     client: Arc<Client>,
@@ -20,7 +23,7 @@ pub fn detect(shared: &Arc<HttpContext>, client: &Arc<Client>, bytes: &[u8]) -> 
     detect_with(bytes, || Box::new(HttpConnection::new(shared, client)))
 }
 
-/// The same for a port where it is not answered.
+/// Like [`detect`], but rejects the request. Used on ports that do not serve HTTP.
 pub fn detect_and_reject(server: &Arc<Server>, client: &Arc<Client>, bytes: &[u8]) -> Detection {
     detect_with(bytes, || Box::new(RejectedRequest { server: server.clone(), client: client.clone() }))
 }
@@ -46,25 +49,28 @@ impl Protocol for RejectedRequest {
     }
 }
 
-/// What a connection starts with.
+/// The classification of a connection's first line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FirstLine {
     /// Possibly the beginning of an HTTP request line.
     Incomplete,
     /// An HTTP request line, with any method.
     Http,
-    /// Something else.
+    /// Not an HTTP request line.
     Other,
 }
 
-/// The methods for which the target need not be a path: those of HTTP itself.
+/// The standard HTTP methods, which are recognized even if the target is not a path.
 const METHODS: [&[u8]; 10] =
     [b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"CONNECT", b"OPTIONS", b"TRACE", b"PATCH", b"PRI"];
-/// The longest request line that is waited for. A guess: browsers send up to 2 MB, but servers accept 8 KiB.
+/// The maximum length of an incomplete request line to wait for. Browsers send up to 2 MB, but
+/// servers typically accept 8 KiB.
 const MAX_REQUEST_LINE: usize = 16 << 10;
 
-/// Classifies the first bytes of a connection. A request line has the form `METHOD TARGET HTTP/VERSION`. No command
-/// of the hub looks like that, because no name starts with a slash.
+/// Classifies the first bytes of a connection.
+///
+/// A request line has the form `METHOD TARGET HTTP/VERSION`. No hub command has that form, because
+/// names cannot start with a slash.
 fn classify_first_line(bytes: &[u8]) -> FirstLine {
     let bytes = bytes.trim_ascii_start();
     let end = memchr::memchr(b'\n', bytes);
@@ -78,10 +84,10 @@ fn classify_first_line(bytes: &[u8]) -> FirstLine {
         return FirstLine::Other;
     }
     match end {
-        // JSON, which may come without a line feed.
+        // JSON may arrive without a trailing newline.
         None if method.starts_with(b"{") => FirstLine::Other,
         None if bytes.len() <= MAX_REQUEST_LINE => FirstLine::Incomplete,
-        // Browsers ask before they send any other method.
+        // Browsers send a CORS preflight before using any other method.
         None if METHODS.contains(&method) && !target.is_empty() => FirstLine::Http,
         None => FirstLine::Other,
         Some(_) => match line.rsplit(|byte| *byte == b' ').next() {
@@ -91,11 +97,11 @@ fn classify_first_line(bytes: &[u8]) -> FirstLine {
     }
 }
 
-/// The complete HTTP response to a request that starts with these bytes.
+/// Builds the complete 400 response to a request that starts with `request`.
 fn rejection_response(request: &[u8]) -> Box<[u8]> {
     let text =
         "This port of a Hubbub hub is for an older system. Send HTTP requests to the hub's client port.\n";
-    // A response to HEAD has no body, only its length.
+    // A response to HEAD has a `Content-Length` but no body.
     let body = if request.trim_ascii_start().starts_with(b"HEAD ") { "" } else { text };
     let head = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n";
     format!("{head}Content-Length: {}\r\n\r\n{body}", text.len()).into_bytes().into()
@@ -120,7 +126,7 @@ mod tests {
             "GET  /  HTTP/1.1 \r\n",
         ] {
             assert_eq!(classify_first_line(line.as_bytes()), FirstLine::Http, "{line:?}");
-            // Nothing is decided before the end of the line, however it is split.
+            // Every prefix that stops before the newline is incomplete.
             let end = line.trim_start().find('\n').unwrap_or_default() + line.len() - line.trim_start().len();
             for split in 0..end {
                 let actual = classify_first_line(&line.as_bytes()[..split]);

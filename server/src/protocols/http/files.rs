@@ -1,5 +1,7 @@
-//! Uploads and downloads of attachments. An attachment is served to whoever knows its URL, which cannot be guessed.
-//! [`crate::engine::attachments`] stores them.
+//! Attachment uploads and downloads.
+//!
+//! Downloads require no authentication because attachment URLs are unguessable. Storage is
+//! implemented in [`crate::engine::attachments`].
 
 use super::body::{self, Body};
 use super::problem::HttpError;
@@ -25,42 +27,45 @@ use std::time::{Duration, Instant};
 /// The response to an upload.
 #[derive(serde::Serialize, schemars::JsonSchema)]
 pub struct UploadResponse {
-    /// The stored file. To attach it to a message, put this object as JSON in the header `attachment`.
+    /// The stored file. To attach it to a message, set the `attachment` header to this object as
+    /// JSON.
     pub attachment: Attachment,
 }
 
-/// The bytes of a file name that are stored for downloads: what file systems allow.
+/// The maximum length of a stored file name, matching common file systems.
 const MAX_FILENAME_BYTES: usize = 255;
 const UNKNOWN_TYPE: &str = "application/octet-stream";
 
-/// A file that a client is about to send.
+/// The metadata of a file about to be uploaded.
 pub struct NewFile<'a> {
-    /// The file name that the client gave. It may be empty.
+    /// The file name provided by the client, which may be empty.
     pub name: &'a str,
-    /// Whether it is for a channel, whose deletion deletes it, or for a person.
+    /// Whether the file is sent to a channel or to a user. Deleting a channel also deletes its
+    /// files.
     pub kind: SubjectKind,
-    /// The name of that channel or person.
+    /// The name of the receiving channel or user.
     pub subject: &'a str,
-    /// The size of the message that accompanies it, for the rate limit.
+    /// The size of the accompanying message, which counts toward the rate limit.
     pub message_bytes: usize,
 }
 
 impl Session {
-    /// Checks that the caller may store a file for a channel or a person.
+    /// Checks that the caller may store a file for the given channel or user.
     pub(super) fn authorize_file(&self, kind: SubjectKind, name: &str) -> Result<(), HttpError> {
         self.caller.authorize(Permission::Write, kind, name, &self.shared.server.access)?;
-        // Replying to an inbox needs no write permission, so it must not store anything.
+        // Replying to an inbox requires no write permission, so it must not be a way to store
+        // files.
         if is_system_channel(name) {
             return Err(HttpError::new(40301, "files cannot be sent to inboxes; publish to a channel"));
         }
         Ok(())
     }
 
-    /// Streams the body of a request into the database, one chunk at a time. Rights and quotas are checked before the first chunk
-    /// and with each one.
+    /// Streams a request body into the database, one chunk at a time. Permissions and quotas are
+    /// checked up front and again for each chunk.
     ///
-    /// # Errors
-    /// 413 if the file is too large or exceeds the tenant's quota, 429 if it exceeds another limit, and 507 if the database fails.
+    /// Fails with 413 if the file is too large or exceeds the tenant's quota, 429 if it exceeds
+    /// another limit, and 507 on a database error.
     pub(super) async fn store_file(
         &mut self,
         file: NewFile<'_>,
@@ -93,7 +98,8 @@ impl Session {
 
         let mut size = 0;
         let expires_ms = loop {
-            // A sender that trickles would hold its share of the incomplete uploads for ever.
+            // Without a deadline, a slow sender could hold its share of the incomplete-upload limit
+            // indefinitely.
             let deadline = Instant::now() + Duration::from_millis(MAX_UPLOAD_MS.unsigned_abs());
             let chunk = rt::timeout_at(deadline, body.read(CHUNK_BYTES)).await;
             let chunk =
@@ -120,14 +126,15 @@ impl Session {
         })
     }
 
-    /// Deletes a file whose message was refused.
+    /// Deletes a file whose message was rejected.
     pub(super) fn discard_file(&self, file: &Attachment) {
         if let Some((files, (_, name))) = self.shared.files.as_ref().zip(file.url.rsplit_once('/')) {
             files.discard(name.to_owned());
         }
     }
 
-    /// Waits until the rate limit admits more bytes of a chunked upload. Refusing them would make a large file fail every time.
+    /// Waits until the rate limit admits `bytes` more bytes of a chunked upload. Rejecting them
+    /// instead would make large uploads fail every time.
     async fn throttle(&self, bytes: usize) -> Result<(), HttpError> {
         while let Err(error) = self.caller.charge_rate_limit(0, || bytes, Now::read()) {
             let wait = Duration::from_millis(error.retry_ms.unwrap_or_default().max(1));
@@ -141,7 +148,7 @@ impl Session {
 
 /// Detects the media type and the file extension of a file from its first chunk.
 fn sniff(first_chunk: &[u8]) -> (&'static str, &'static str) {
-    // The chunk may end within a character.
+    // The chunk may end in the middle of a UTF-8 sequence.
     let is_text = || {
         std::str::from_utf8(first_chunk)
             .err()
@@ -154,12 +161,10 @@ fn sniff(first_chunk: &[u8]) -> (&'static str, &'static str) {
     }
 }
 
-/// Returns an attachment, or the part of it that the header `Range` selects.
+/// Serves an attachment, or the part of it selected by the `Range` header.
 ///
-/// Each chunk is a separate query, so a slow client holds no transaction open, and one chunk of memory.
-///
-/// # Errors
-/// 429 if there is no memory for that chunk.
+/// Each chunk is read by a separate query, so a slow client holds one chunk of memory and no open
+/// transaction. Fails with 429 if that memory is unavailable.
 pub fn download(
     attachments: Arc<Attachments>,
     name: &str,
@@ -168,7 +173,7 @@ pub fn download(
     session: &mut Session,
 ) -> Result<Response, HttpError> {
     let StoredAttachment { id, size, filename } = file;
-    // The content of a URL never changes, so `If-Range` always holds.
+    // The content at a URL never changes, so any `If-Range` condition holds.
     let requested_range = request.header("range").and_then(|range| parse_byte_range(range, size));
     if requested_range.as_ref().is_some_and(Range::is_empty) {
         let error =
@@ -186,7 +191,7 @@ pub fn download(
             if offset == end {
                 return Ok(None);
             }
-            // The client detects a failure by the missing bytes.
+            // The client detects a failure because the body is shorter than `Content-Length`.
             let chunk = attachments.read(id, offset, client.tenant().id).await.ok().flatten();
             let mut chunk =
                 chunk.filter(|_| client.outbox.is_open()).ok_or(io::Error::from(ErrorKind::NotFound))?;
@@ -202,7 +207,7 @@ pub fn download(
         .with_header(header::ACCEPT_RANGES, "bytes")
         .with_header_value(header::ETAG, format!("\"{name}\""))
         .with_header(header::CACHE_CONTROL, "private, max-age=604800, immutable")
-        // An upload may be a page, which must not run as one of the hub's.
+        // An uploaded HTML page must not run with the hub's origin.
         .with_header(header::CONTENT_SECURITY_POLICY, "default-src 'none'; sandbox");
     if let Some(filename) = filename {
         response = response.with_header_value(header::CONTENT_DISPOSITION, content_disposition(&filename, media_type));
@@ -214,7 +219,8 @@ pub fn download(
     Ok(response)
 }
 
-/// Parses a single range (RFC 9110, section 14.1.2). It is empty if it is unsatisfiable, and `None` if it is to be ignored.
+/// Parses a `Range` header with a single byte range (RFC 9110 §14.1.2). Returns an empty range if
+/// it is unsatisfiable, and `None` if the header should be ignored.
 fn parse_byte_range(header: &str, size: usize) -> Option<Range<usize>> {
     let parse_number = |digits: &str| {
         let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
@@ -230,7 +236,7 @@ fn parse_byte_range(header: &str, size: usize) -> Option<Range<usize>> {
     }
 }
 
-/// Returns the header `Content-Disposition` (RFC 6266), with an ASCII name for clients that read no other.
+/// Builds a `Content-Disposition` value (RFC 6266), with an ASCII fallback for the file name.
 fn content_disposition(filename: &str, media_type: &str) -> String {
     let kind = if media_type == UNKNOWN_TYPE { "attachment" } else { "inline" };
     let ascii = filename.replace(|c: char| !c.is_ascii() || matches!(c, '"' | '\\' | '/' | '%'), "_");
@@ -248,7 +254,8 @@ fn media_type(name: &str) -> &'static str {
     INLINE_MEDIA_TYPES.iter().find(|(candidate, _)| *candidate == extension).map_or(UNKNOWN_TYPE, |(_, media_type)| media_type)
 }
 
-/// What browsers show. They offer to save everything else.
+/// Media types that browsers display inline, by file extension. All other files are served as
+/// downloads.
 const INLINE_MEDIA_TYPES: [(&str, &str); 10] = [
     ("txt", "text/plain; charset=utf-8"),
     ("png", "image/png"),

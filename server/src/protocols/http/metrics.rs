@@ -1,5 +1,5 @@
-//! The server's metrics in the OpenMetrics format. Clients cannot choose the value of any label, so the number of series is
-//! bounded.
+//! Exports server metrics in the OpenMetrics format. No label value is client-controlled, so
+//! cardinality is bounded.
 
 use crate::logging::audit;
 use crate::operations::Server;
@@ -18,20 +18,20 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The media type.
 pub const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The kinds of durable queues, with a pattern of their names.
+/// The kinds of durable queues, each with an SQL `LIKE` pattern for its queue names.
 const QUEUES: [(&str, &str); 4] =
     [("group", "group/%"), ("schedule", schedule::QUEUE), ("inbox", "inbox/%"), ("mqtt", "mqtt/session/%")];
-/// Jobs of one kind are counted up to this many. A guess at ten milliseconds of the database's reader.
+/// The maximum number of jobs counted per kind of queue. Estimated to occupy the database reader
+/// for 10 ms.
 const MAX_COUNTED_JOBS: usize = 100_000;
-/// How long a scrape waits for the database. Prometheus gives up after ten seconds by default.
+/// How long a scrape waits for the database. Prometheus times out after ten seconds by default.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Label = [(&'static str, &'static str); 1];
 
-/// A metric: its name, whether it is a counter, its help, and its value.
+/// A metric derived from [`StatsReply`]: name, whether it is a counter, help text and accessor.
 type StatsMetric = (&'static str, bool, &'static str, fn(&StatsReply) -> f64);
 
 const STATS_METRICS: &[StatsMetric] = &[
@@ -59,20 +59,20 @@ const STATS_METRICS: &[StatsMetric] = &[
     ("link_sent_bytes", true, "Bytes written to other servers.", |s| s.link_bytes_out as f64),
 ];
 
-/// The state that outlives a scrape.
+/// State retained between scrapes.
 #[derive(Default)]
 pub struct Metrics {
-    /// The greatest totals so far of each protocol. A scrape misses the clients that close while it counts, and a counter must
-    /// not decrease.
+    /// The highest totals reported for each protocol. A scrape can miss clients that close while it
+    /// is counting, and counters must never decrease.
     totals: Mutex<BTreeMap<&'static str, Traffic>>,
 }
 
 impl Metrics {
-    /// Returns all metrics. The query of the database is charged to the tenant with this id.
+    /// Encodes all metrics. The database query is charged to `tenant`.
     pub async fn scrape(&self, server: &Server, stats: &StatsReply, tenant: u64) -> String {
         let mut registry = Registry::with_prefix("hubbub");
         for (name, is_counter, help, value) in STATS_METRICS {
-            // The registry appends the full stop.
+            // The registry appends the period.
             let help = help.trim_end_matches('.');
             if *is_counter {
                 registry.register(*name, help, ConstCounter::new(value(stats) as u64));
@@ -97,7 +97,7 @@ impl Metrics {
 
     async fn register_protocols(&self, hub: Arc<Hub>, registry: &mut Registry) {
         let count = move || {
-            // In this order, so that no client counts twice.
+            // Read the closed clients' totals first, so that no client is counted twice.
             let (mut traffic, mut connected) = (hub.counters.closed_traffic.lock().clone(), BTreeMap::new());
             for client in hub.clients.all() {
                 let name = client.format().name;
@@ -144,7 +144,7 @@ async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
         let depth = |(kind, pattern)| Ok((kind, queue::depth(sql, pattern, MAX_COUNTED_JOBS)? as i64));
         QUEUES.into_iter().map(depth).collect::<Result<Vec<_>, _>>()
     });
-    // Without the database, the series are absent.
+    // The series are omitted while the database is unavailable.
     let depths = rt::timeout_at(Instant::now() + DATABASE_TIMEOUT, depths).await.and_then(Result::ok);
     let help = "Entries in the durable queues of all servers now, up to 100,000 of each kind";
     registry.register("queue_jobs", help, gauges("kind", depths.unwrap_or_default()));

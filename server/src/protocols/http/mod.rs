@@ -1,7 +1,8 @@
-//! HTTP/1.1 on the port of all other protocols.
+//! The HTTP/1.1 server, which shares the client port with the other protocols.
 //!
-//! hyper parses requests and frames responses. A connection is still a client of the hub, with its quotas and its outbox, but
-//! the outbox is written to a [`hubbub_hub::Pipe`]. A handler takes the reply to its command from there, and a stream its body.
+//! hyper parses requests and frames responses. Each connection is still a hub client with quotas
+//! and an outbox, but its outbox is written to a [`hubbub_hub::Pipe`] instead of the socket.
+//! Handlers read command replies and streamed response bodies from that pipe.
 
 mod body;
 mod commands;
@@ -30,5 +31,6 @@ pub use session::HttpContext;
 
 use hubbub_hub::Format;
 
-/// The format of a client of the HTTP port that is rejected before its first request. It gets no message.
+/// The format of a client on the HTTP port before its first request. A client rejected at this
+/// stage is closed without a response.
 pub static UNDECIDED: Format = Format::replies_only("http", |_, _| {});

@@ -1,5 +1,7 @@
-//! The OpenAPI 3.1 document. Requests come from the table of commands, and response schemas from the types that are serialized,
-//! whose doc comments become the descriptions.
+//! Generates the OpenAPI 3.1 document.
+//!
+//! Request schemas are derived from the command table, and response schemas from the serialized
+//! types, whose doc comments become the descriptions.
 
 use super::commands::{is_read_only, supported_commands};
 use super::files::UploadResponse;
@@ -63,7 +65,7 @@ struct Builder {
 }
 
 impl Builder {
-    /// Returns a reference to the schema of `T`, and adds that to the components.
+    /// Registers the schema of `T` as a component and returns a reference to it.
     fn schema<T: JsonSchema>(&mut self) -> Value {
         self.schemas.subschema_for::<T>().into()
     }
@@ -72,7 +74,8 @@ impl Builder {
         json!({"anyOf": [self.schema::<A>(), self.schema::<B>()]})
     }
 
-    /// Adds an operation with the parameters in its path and the error response, and returns it. `route` is `METHOD PATH`.
+    /// Adds an operation with its path parameters and the default error response, and returns it.
+    /// `route` has the form `METHOD PATH`.
     fn add(&mut self, route: &str, id: &str, summary: &str, mut responses: Value) -> &mut Value {
         let (method, path) = route.split_once(' ').expect("a route has a method");
         let names = path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
@@ -102,7 +105,7 @@ impl Builder {
             json!({"required": !required.is_empty(), "content": {JSON: {"schema": object}}});
 
         if is_read_only(spec) {
-            // ntfy has the same address.
+            // `GET /v1/stats` is also an ntfy endpoint, so its response has additional fields.
             let reply = if spec.op == Op::Stats { self.schema::<Stats>() } else { reply };
             let parameter = |arg: &Arg| json!({"name": arg.name, "in": "query", "required": arg.required, "schema": {"type": "string"}});
             self.add(&format!("GET /v1/{name}"), &format!("{name}_get"), spec.about, success(reply))
@@ -137,7 +140,8 @@ impl Builder {
             Op::Token => self.any_of::<reply::TokenReply, reply::Done>(),
             Op::Topic => self.schema::<reply::TopicReply>(),
             Op::Whois => self.schema::<reply::ClientInfo>(),
-            // `tests/clients/openapi.py` fails for a new command until it is called there and its reply matches.
+            // `tests/clients/openapi.py` fails for a new command until it calls that command and
+            // the reply matches the schema.
             _ => self.schema::<reply::Done>(),
         }
     }
@@ -200,7 +204,8 @@ impl Builder {
         self.add("GET /file/{name}", "download", "download an attachment", file);
     }
 
-    /// OpenAPI 3.1 cannot describe a sequence of items, so the schema is that of one event.
+    /// Adds a subscription endpoint. OpenAPI 3.1 cannot describe streams, so the schema describes a
+    /// single event.
     fn add_stream(&mut self, kind: &stream::StreamKind) {
         let media_type = kind.media_type.split(';').next().unwrap_or_default();
         let event = self.schema::<JsonEvent<'_>>();

@@ -1,16 +1,22 @@
-//! Which web pages may command this hub. Any page that somebody visits can have the browser send requests to a hub on the
-//! same machine or network. Those that do not prove who sends them must come from the hub's own pages, or from no page.
+//! Protection against cross-site request forgery (CSRF) and DNS rebinding.
+//!
+//! Any web page can make a browser send requests to a hub on the same machine or network.
+//! Unauthenticated requests must therefore come from an allowed origin or from a non-browser
+//! client.
 
 use super::problem::HttpError;
 use super::request::Request;
 use crate::config::WebConfig;
 use std::net::IpAddr;
 
-/// Refuses a request without a login that a page of somebody else may have sent. `allows_anonymous` says whether strangers may do
-/// anything here: else the name of the hub does not matter.
+/// Rejects an unauthenticated request that may originate from a foreign web page.
+///
+/// The `Host` header is only validated if `allows_anonymous` is set, that is, if anonymous clients
+/// have any permission.
 pub fn check(web: &WebConfig, request: &Request<'_>, allows_anonymous: bool) -> Result<(), HttpError> {
     let host = request.header("host").unwrap_or_default();
-    // A page can make its own name lead to this machine (DNS rebinding). It cannot make up an address.
+    // An attacker can point their own domain at this machine (DNS rebinding), but cannot do so with
+    // an IP literal.
     if allows_anonymous && !is_trusted_host(web, host) {
         let message = format!(
             "this hub does not know the name {host:?}; start it with --base-url http://{host}, or log in"
@@ -26,7 +32,8 @@ pub fn check(web: &WebConfig, request: &Request<'_>, allows_anonymous: bool) -> 
         (Some(origin), _) if is_allowed(origin) => return Ok(()),
         (Some(origin), _) => origin,
         (None, Some("cross-site" | "same-site")) => "another site",
-        // Browsers say nothing about their requests to addresses without TLS. They send an origin with all but GET.
+        // Browsers omit Fetch Metadata on plain HTTP, and send `Origin` with every method except
+        // GET.
         (None, None) if is_publish_path(request) && is_browser(request) => "a page that your browser does not name",
         _ => return Ok(()),
     };
@@ -34,10 +41,11 @@ pub fn check(web: &WebConfig, request: &Request<'_>, allows_anonymous: bool) -> 
     Err(HttpError::new(40301, message))
 }
 
-/// Refuses with 403 a publish by `GET` that a link, image, frame or prefetch has caused.
+/// Rejects with 403 a `GET` publish triggered by a link, image, frame or prefetch.
 ///
-/// Messages supply such URLs, so this includes the hub's own origin. It also includes requests with an `Authorization`
-/// header, which a browser or proxy may add by itself. A valid `?auth=` alone is exempt: it lends no ambient authority.
+/// Messages can contain such URLs, so the check also applies to the hub's own origin, and to
+/// requests with an `Authorization` header, which a browser or proxy may add automatically.
+/// Requests authenticated only by `?auth=` are exempt, because they carry no ambient authority.
 pub fn check_get_publish(request: &Request<'_>, is_authenticated: bool) -> Result<(), HttpError> {
     if request.method != "GET" || request.path.len() != 2 || !is_publish_path(request) {
         return Ok(());
@@ -53,7 +61,8 @@ pub fn check_get_publish(request: &Request<'_>, is_authenticated: bool) -> Resul
     ))
 }
 
-/// Whether a page's markup caused the request, rather than a script, the address bar or a program (W3C Fetch Metadata).
+/// Returns `true` if page markup triggered the request, rather than a script, the address bar or a
+/// non-browser client (W3C Fetch Metadata).
 fn is_caused_by_markup(request: &Request<'_>) -> bool {
     if request.header("sec-purpose").is_some() {
         return true;
@@ -71,7 +80,8 @@ fn is_caused_by_markup(request: &Request<'_>) -> bool {
     }
 }
 
-/// Whether everybody may have this: it tells and changes nothing.
+/// Returns `true` if the request is exempt from origin checks because it neither reveals nor
+/// modifies protected data.
 pub fn is_public(request: &Request<'_>) -> bool {
     let is_plain_get = request.method == "GET" && !request.is_websocket_upgrade();
     request.method == "OPTIONS"
@@ -84,7 +94,8 @@ pub fn is_public(request: &Request<'_>) -> bool {
             }
 }
 
-/// Whether nobody else can own the name.
+/// Returns `true` if `host` cannot be controlled by an attacker: an IP address, a local name or a
+/// configured host.
 fn is_trusted_host(web: &WebConfig, host: &str) -> bool {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
@@ -100,13 +111,15 @@ fn is_trusted_host(web: &WebConfig, host: &str) -> bool {
         || hosts.any(|allowed| allowed.eq_ignore_ascii_case(host) || allowed.eq_ignore_ascii_case(name))
 }
 
-/// Whether a request without a body publishes something.
+/// Returns `true` if the path ends in one of the segments that publish on `GET`.
 fn is_publish_path(request: &Request<'_>) -> bool {
     matches!(request.path.last().map(|last| &**last), Some("publish" | "send" | "trigger"))
 }
 
-/// Whether a browser may have sent the request. PowerShell and uptime monitors call themselves Mozilla too, but name neither a
-/// rendering engine nor a language. A page cannot change `User-Agent` without CORS, which adds `Origin`.
+/// Returns `true` if the request may come from a browser.
+///
+/// PowerShell and uptime monitors also identify as Mozilla, but send neither a rendering engine nor
+/// `Accept-Language`. A page cannot override `User-Agent` without CORS, which adds `Origin`.
 fn is_browser(request: &Request<'_>) -> bool {
     let agent = request.header("user-agent").unwrap_or_default();
     let has_engine = ["AppleWebKit/", "Gecko", "Trident/"].iter().any(|engine| agent.contains(engine));

@@ -1,12 +1,11 @@
-//! What is answered to a request that fails: a status, and an object with a number and a sentence. Clients of ntfy
-//! expect exactly these keys.
+//! HTTP errors and their JSON representation, which has the keys that ntfy clients expect.
 
 use hubbub_shared::refusal::{Code, ProtocolError};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::borrow::Cow;
 
-/// The body of a response to a request that has failed.
+/// The body of an error response.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Error")]
 pub struct ErrorBody<'a> {
@@ -18,29 +17,28 @@ pub struct ErrorBody<'a> {
     error: &'a str,
 }
 
-/// Why a request failed.
+/// An error that is returned to the client as an HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpError {
-    /// The status and two more digits, as ntfy has them.
+    /// The ntfy-style error code: the HTTP status followed by two digits, such as 40301.
     pub code: u32,
-    /// One sentence for people.
+    /// A human-readable explanation.
     pub message: Cow<'static, str>,
-    /// After how many seconds it may be tried again, if that is known.
+    /// The value of the `Retry-After` header in seconds, if any.
     pub retry_after_s: Option<u64>,
 }
 
 impl HttpError {
-    /// A problem with its number and a sentence.
     pub fn new(code: u32, message: impl Into<Cow<'static, str>>) -> HttpError {
         HttpError { code, message: message.into(), retry_after_s: None }
     }
 
-    /// The HTTP status.
+    /// Returns the HTTP status code.
     pub fn status(&self) -> u32 {
         self.code / 100
     }
 
-    /// The object.
+    /// Serializes the response body, with a trailing newline.
     pub fn to_json(&self) -> Vec<u8> {
         let body = ErrorBody { code: self.code, http: self.status(), error: &self.message };
         let mut out = serde_json::to_vec(&body).expect("plain fields serialize to JSON");

@@ -1,13 +1,13 @@
-//! Determines a visitor's address from `X-Forwarded-For`. Pure.
+//! Determines the originating client address from `X-Forwarded-For`.
 
 use super::request::Request;
 use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr};
 
-/// Returns the address for which `peer` forwards a request, if `peer` is a trusted proxy and names one.
+/// Returns the forwarded client address, if `peer` is a trusted proxy and provides one.
 ///
-/// Each proxy appends its own peer to whatever the visitor sent, so the list is read from the right, and only as far
-/// as trusted proxies wrote it.
+/// Each proxy appends its own peer's address to a list that the client can forge, so the list is
+/// read from the right, up to the first untrusted address.
 pub fn forwarded_for(trusted: &[IpNet], request: &Request<'_>, peer: IpAddr) -> Option<IpAddr> {
     let is_trusted = |addr: IpAddr| trusted.iter().any(|network| network.contains(&addr));
     let header = request.last_header("x-forwarded-for").filter(|_| is_trusted(peer.to_canonical()))?;
@@ -22,7 +22,7 @@ pub fn forwarded_for(trusted: &[IpNet], request: &Request<'_>, peer: IpAddr) -> 
     client_addr
 }
 
-/// Parses an address. Some proxies add the port.
+/// Parses an IP address, ignoring the port that some proxies append.
 fn parse(entry: &str) -> Option<IpAddr> {
     let entry = entry.trim();
     let addr = entry.parse::<SocketAddr>().map(|addr| addr.ip());

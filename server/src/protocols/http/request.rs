@@ -1,4 +1,4 @@
-//! The head of a request: its path, and the parameters in its headers and its query. Pure.
+//! Accessors for a request head: its path, headers and query parameters.
 
 use super::problem::HttpError;
 use base64::prelude::{Engine, BASE64_STANDARD};
@@ -8,30 +8,32 @@ use hyper::http::request::Parts;
 use hyper::{Method, Version};
 use std::borrow::Cow;
 
-/// The longest head: the request line and the headers. Browsers and proxies send less than half of it.
+/// The maximum size of the request line and headers, in bytes. Browsers and proxies send less than
+/// half of this.
 pub const MAX_HEAD: usize = 16 << 10;
-/// Parameters of a query. Each lookup reads all of them.
+/// The maximum number of query parameters. Each lookup scans all of them.
 const MAX_PARAMETERS: usize = 64;
-/// Bytes of memory for the tree of a parsed JSON body: about 2,000 alerts of Alertmanager.
+/// The maximum memory for a parsed JSON body, in bytes. Enough for about 2,000 Alertmanager alerts.
 const MAX_JSON_TREE: usize = 8 << 20;
 
-/// A request whose head has arrived.
+/// A validated request head.
 #[derive(Debug)]
 pub struct Request<'a> {
-    /// The method. `HEAD` is `GET` here.
+    /// The method, with `HEAD` mapped to `GET`.
     pub method: &'a str,
-    /// Whether only the head of the response is wanted. Such a request must have no effect.
+    /// Whether the method is `HEAD`. Such a request must have no side effects.
     pub is_head: bool,
-    /// Whether it is HTTP/1.0, which has no chunks and no upgrades.
+    /// Whether the request uses HTTP/1.0, which supports neither chunked encoding nor upgrades.
     pub is_http_10: bool,
-    /// The decoded parts of the path between its slashes.
+    /// The non-empty path segments, percent-decoded.
     pub path: Vec<Cow<'a, str>>,
     query: &'a str,
     headers: Vec<(&'a str, &'a [u8])>,
 }
 
 impl<'a> Request<'a> {
-    /// Checks the head that hyper has parsed. Fails with 400 if it is ambiguous or has too many parameters.
+    /// Validates a head parsed by hyper. Fails with 400 if it is ambiguous or has too many query
+    /// parameters.
     pub fn new(parts: &'a Parts) -> Result<Request<'a>, HttpError> {
         let query = parts.uri.query().unwrap_or_default();
         if query.split('&').nth(MAX_PARAMETERS).is_some() {
@@ -46,7 +48,7 @@ impl<'a> Request<'a> {
         if host_count > 1 || host_count == 0 && !is_http_10 {
             return Err(HttpError::new(40000, "send exactly one Host header"));
         }
-        // hyper removes the chunks, and ignores any coding before them.
+        // hyper decodes chunked encoding but ignores any coding listed before it.
         let mut codings = values_of("transfer-encoding");
         if codings.next().is_some_and(|coding| !coding.eq_ignore_ascii_case(b"chunked"))
             || codings.next().is_some()
@@ -62,7 +64,7 @@ impl<'a> Request<'a> {
         Ok(Request { method, is_head, is_http_10, path, query, headers })
     }
 
-    /// Builds a request from `METHOD TARGET` and lines of headers.
+    /// Builds a request from a `METHOD TARGET` line followed by header lines.
     #[cfg(test)]
     pub fn parse(text: &str) -> Request<'static> {
         let mut lines = text.lines().filter(|line| !line.is_empty());
@@ -75,17 +77,17 @@ impl<'a> Request<'a> {
         Request::new(Box::leak(Box::new(parts))).expect("an unambiguous head")
     }
 
-    /// Whether it is the handshake of a WebSocket.
+    /// Returns `true` if the request asks for an upgrade to WebSocket.
     pub fn is_websocket_upgrade(&self) -> bool {
         self.header("upgrade").is_some_and(|text| text.eq_ignore_ascii_case("websocket"))
     }
 
-    /// Whether it is `PUT /v1/file`, which stores a file without publishing a message.
+    /// Returns `true` for `PUT /v1/file`, which stores a file without publishing a message.
     pub fn is_upload(&self) -> bool {
         self.method == "PUT" && self.path[..] == ["v1", "file"]
     }
 
-    /// A header as it was sent, if it is ASCII.
+    /// Returns the trimmed value of the first header called `name`, if it is valid UTF-8.
     pub fn header(&self, name: &str) -> Option<&'a str> {
         let (_, value) = self.headers.iter().find(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
         std::str::from_utf8(value).ok().map(str::trim)
@@ -96,13 +98,14 @@ impl<'a> Request<'a> {
         self.headers.iter().map(|(name, _)| *name)
     }
 
-    /// The last of several headers with the same name.
+    /// Like [`Request::header`], but returns the last occurrence.
     pub fn last_header(&self, name: &str) -> Option<&'a str> {
         let (_, value) = self.headers.iter().rfind(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
         std::str::from_utf8(value).ok().map(str::trim)
     }
 
-    /// A parameter with any of these names: as a header, or else in the query. Empty ones count as absent.
+    /// Returns the first non-empty parameter with one of `names`. Headers take precedence over the
+    /// query string.
     pub fn parameter(&self, names: &[&str]) -> Option<Cow<'a, str>> {
         let header = |name: &&str| {
             let (_, value) = self.headers.iter().find(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
@@ -111,8 +114,8 @@ impl<'a> Request<'a> {
         names.iter().find_map(header).or_else(|| self.query_parameter(names))
     }
 
-    /// The parameter for the priority. Browsers and proxies send a header of the same name, which means something else
-    /// (RFC 9218).
+    /// Returns the priority parameter, ignoring the unrelated `Priority` header that browsers and
+    /// proxies send (RFC 9218).
     pub fn priority(&self) -> Option<Cow<'a, str>> {
         let is_rfc_9218 = |text: &Cow<'_, str>| text.contains("u=") || text.trim() == "i";
         let names = ["x-priority", "priority", "prio", "p"];
@@ -123,7 +126,7 @@ impl<'a> Request<'a> {
         in_header.or_else(|| self.query_parameter(&names))
     }
 
-    /// A parameter in the query alone.
+    /// Returns the first non-empty query parameter with one of `names`.
     pub fn query_parameter(&self, names: &[&str]) -> Option<Cow<'a, str>> {
         if self.query.is_empty() {
             return None;
@@ -135,18 +138,19 @@ impl<'a> Request<'a> {
         names.iter().find_map(value).map(|(_, value)| value)
     }
 
-    /// All parameters of the query.
+    /// Returns the decoded query parameters.
     pub fn query_pairs(&self) -> impl Iterator<Item = (Cow<'a, str>, Cow<'a, str>)> {
         form_urlencoded::parse(self.query.as_bytes())
     }
 
-    /// A parameter that says yes or no.
+    /// Returns `true` if a boolean parameter is present and set to a true value.
     pub fn is_enabled(&self, names: &[&str]) -> bool {
         self.parameter(names).is_some_and(|text| is_truthy(&text))
     }
 }
 
-/// Refuses a body whose [`serde_json::Value`] would take too much memory: up to 90 times its length.
+/// Rejects a body that would need too much memory as a [`serde_json::Value`], which can be 90 times
+/// the size of the text.
 pub fn check_json_size(body: &[u8]) -> Result<(), HttpError> {
     let mut strings = StringTracker::default();
     let cost = |byte: &u8| match byte {
@@ -162,12 +166,12 @@ pub fn check_json_size(body: &[u8]) -> Result<(), HttpError> {
     Ok(())
 }
 
-/// Whether a text means yes.
+/// Returns `true` for `1`, `yes`, `true` and `on`, ignoring case.
 pub fn is_truthy(text: &str) -> bool {
     ["1", "yes", "true", "on"].iter().any(|truthy| text.eq_ignore_ascii_case(truthy))
 }
 
-/// The text of a header. Some clients send UTF-8, some Latin-1, and some encoded words (RFC 2047).
+/// Decodes a header value sent as UTF-8, Latin-1 or RFC 2047 encoded words.
 fn decode_header(value: &[u8]) -> Cow<'_, str> {
     let text = lossy::decode(value.trim_ascii());
     if !text.contains("=?") {
@@ -192,7 +196,8 @@ fn decode_header(value: &[u8]) -> Cow<'_, str> {
     Cow::Owned(decoded + rest)
 }
 
-/// The text of `=?CHARSET?B|Q?TEXT?=` at the start, and its length.
+/// Decodes the `=?CHARSET?B|Q?TEXT?=` word at the start of `text`. Returns the decoded text and the
+/// encoded length.
 fn decode_encoded_word(text: &str) -> Option<(String, usize)> {
     let mut parts = text[2..].splitn(3, '?');
     let (charset, coding, rest) = (parts.next()?, parts.next()?, parts.next()?);

@@ -1,4 +1,4 @@
-//! Builds responses, and turns the hub's replies to commands into them. Pure.
+//! Response builders, and the conversion of command replies to HTTP responses.
 
 use super::ntfy::message;
 use super::problem::HttpError;
@@ -16,30 +16,29 @@ use hyper::StatusCode;
 use serde::Serialize;
 use std::io;
 
-/// The media type of JSON.
 pub const JSON: &str = "application/json";
-/// The media type of text.
 pub const TEXT: &str = "text/plain; charset=utf-8";
 
-/// Encodes the reply to a command for [`decode_reply`].
+/// The format that encodes command replies for [`decode_reply`].
 ///
-/// A command with an id gets ntfy's reply, and the id is the part of that which follows the time.
+/// A command with an id receives an ntfy-style reply. In that case the id holds the pre-encoded
+/// JSON fields that follow `id` and `time` in the response.
 pub static REPLIES: Format = Format::replies_only("http", encode_reply);
 
-/// The bytes before the body of an encoded reply: status, `Retry-After` or [`NO_RETRY`], and length.
+/// The length of an encoded reply's header: status, `Retry-After` (or [`NO_RETRY`]) and body
+/// length.
 const REPLY_HEADER_LEN: usize = 2 + 8 + 8;
 const NO_RETRY: u64 = u64::MAX;
 
-/// A response with a body of any kind.
+/// A response with a type-erased body.
 pub type Response = hyper::Response<UnsyncBoxBody<Bytes, io::Error>>;
 
-/// Modifies a [`Response`] in a chain of calls.
+/// Builder-style methods for [`Response`].
 pub trait ResponseExt: Sized {
-    /// Sets the status.
     fn with_status(self, status: StatusCode) -> Self;
-    /// Sets a header to a constant.
+    /// Sets a header to a static value.
     fn with_header(self, name: impl IntoHeaderName, value: &'static str) -> Self;
-    /// Sets a header, unless the value has control characters.
+    /// Sets a header, or does nothing if the value contains control characters.
     fn with_header_value(self, name: impl IntoHeaderName, value: impl TryInto<HeaderValue>) -> Self;
 }
 
@@ -79,7 +78,8 @@ pub fn json(value: &impl Serialize) -> Response {
     ok(JSON, body)
 }
 
-/// Returns a 200 response that is chunked, unless `Content-Length` is set. An error in `body` aborts the connection.
+/// Returns a streaming 200 response, chunked unless `Content-Length` is set. An error from `body`
+/// aborts the connection.
 pub fn stream(
     media_type: &'static str,
     body: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
@@ -88,11 +88,12 @@ pub fn stream(
         .with_header(header::CONTENT_TYPE, media_type)
 }
 
-/// Returns the response to a request that has failed.
+/// Returns an error response.
 pub fn error(error: &HttpError) -> Response {
     with_status_and_headers(ok(JSON, error.to_json()), error.status() as u16, error.retry_after_s)
 }
 
+/// Sets the status and the headers that accompany it, such as `Allow` or `Retry-After`.
 fn with_status_and_headers(response: Response, status: u16, retry_after_s: Option<u64>) -> Response {
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let response = response.with_status(status);
@@ -106,7 +107,7 @@ fn with_status_and_headers(response: Response, status: u16, retry_after_s: Optio
     }
 }
 
-/// Returns the first reply that [`REPLIES`] has written to `bytes`, or `None` if it is incomplete.
+/// Decodes the first reply that [`REPLIES`] wrote to `bytes`. Returns `None` if it is incomplete.
 pub fn decode_reply(bytes: &mut Vec<u8>) -> Option<Response> {
     let mut head = bytes.get(..REPLY_HEADER_LEN)?;
     let (status, retry_after_s, length) = (head.get_u16(), head.get_u64(), head.get_u64() as usize);
@@ -130,7 +131,7 @@ fn encode_reply(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
         Outgoing::Ok(Some(fields), Reply::Published(reply)) => {
             push_published(reply.id, message::wall_ms(reply.id), fields, out);
         }
-        // A scheduled message that was cancelled.
+        // A scheduled message was canceled.
         Outgoing::Ok(Some(fields), Reply::Done(_)) => {
             let now_ms = Now::read().unix_ms;
             push_published(MessageId::before(now_ms), now_ms, fields, out);
@@ -153,7 +154,7 @@ fn encode_reply(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
             (status, retry_after_s) = (error.status() as u16, error.retry_after_s);
             out.extend_from_slice(&error.to_json());
         }
-        // Notices and other events have no request to answer.
+        // Notices and other events are not replies to a request.
         _ => return out.truncate(start),
     }
 

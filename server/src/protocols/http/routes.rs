@@ -1,4 +1,4 @@
-//! The handlers of all addresses.
+//! Request routing and handlers.
 
 use super::body::Body;
 use super::commands::{self, Arguments};
@@ -31,11 +31,11 @@ use hyper::body::Incoming;
 use hyper::{header, StatusCode};
 use serde_json::json;
 
-/// From this many bytes on, parsing a body is long work. A guess at a tenth of a millisecond.
+/// The size from which parsing a body counts as long-running work. Estimated to take 0.1 ms.
 const LARGE_BODY_BYTES: usize = 32 << 10;
 
 impl Session {
-    /// Answers one request.
+    /// Handles one request.
     pub(super) async fn handle(&mut self, request: hyper::Request<Incoming>) -> Response {
         let (parts, incoming) = request.into_parts();
         self.has_large_body = false;
@@ -45,7 +45,7 @@ impl Session {
             self.admit(&request).await?;
             let result = self.dispatch(&request, &mut body).await;
             if result.is_err() && request.header("expect").is_none() {
-                // A short body is skipped, so that the connection stays usable.
+                // Consume a short body so that the connection can be reused.
                 body.discard_if_unread(MAX_HEAD.min(self.max_body())).await;
             }
             should_close = !body.is_received();
@@ -58,20 +58,21 @@ impl Session {
             self.shared.server.hub.counters.errors.add(1);
             response::error(&error)
         });
-        // A stream ends with its connection.
+        // An open-ended stream lasts until the connection closes.
         should_close |= self.completion.is_none() && *self.client.format() != REPLIES;
         if should_close && response.status() != StatusCode::SWITCHING_PROTOCOLS {
             response = response.with_header(header::CONNECTION, "close");
         } else if !should_close && self.completion.is_none() {
             self.release();
         }
-        // Any page may read what `origin` has let it ask for. No browser may take the untrusted text for a script or a page.
+        // The `origin` module decides which requests are allowed, so any page may read the
+        // response. `nosniff` stops browsers from interpreting untrusted text as a script or HTML.
         response
             .with_header(header::ACCESS_CONTROL_ALLOW_ORIGIN, "*")
             .with_header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
     }
 
-    /// Authorizes a request, and runs its handler.
+    /// Authorizes a request and dispatches it to its handler.
     async fn dispatch(&mut self, request: &Request<'_>, body: &mut Body) -> Result<Response, HttpError> {
         self.authorize_head(request)?;
         let path: Vec<&str> = request.path.iter().map(|segment| &**segment).collect();
@@ -108,13 +109,13 @@ impl Session {
         self.shared.server.limits_for(&self.caller).max_frame
     }
 
-    /// Reads a whole body.
+    /// Reads the entire body, up to the caller's size limit.
     async fn read_body(&mut self, body: &mut Body) -> Result<Bytes, HttpError> {
         let bytes = body.peek_all(self.max_body()).await;
         self.after_read(bytes).await
     }
 
-    /// Reads a body, unless it is too long for a text.
+    /// Reads the body, or returns `None` if it is longer than [`MAX_TEXT`].
     async fn read_text(&mut self, body: &mut Body) -> Result<Option<Bytes>, HttpError> {
         if body.known_length() > MAX_TEXT {
             return Ok(None);
@@ -123,7 +124,7 @@ impl Session {
         Ok(Some(self.after_read(prefix).await?).filter(|bytes| bytes.len() <= MAX_TEXT))
     }
 
-    /// Catches up with what has happened to the client during a read, and waits for a turn to parse the bytes.
+    /// Revalidates the client after a read, and yields before a large body is parsed.
     async fn after_read(&mut self, bytes: Result<Bytes, HttpError>) -> Result<Bytes, HttpError> {
         self.require_open()?;
         let bytes = bytes?;
@@ -135,12 +136,12 @@ impl Session {
         Ok(bytes)
     }
 
-    /// Checks the channels in a request's path, before its body is buffered or parsed.
+    /// Authorizes the channels in the request path before the body is buffered or parsed.
     fn authorize_head(&self, request: &Request<'_>) -> Result<(), HttpError> {
         let server = &self.shared.server;
         let segment = |index: usize| request.path.get(index).map(|segment| &**segment);
         match (request.method, segment(0), segment(1)) {
-            // Commands, uploads and the Matrix gateway name their channel elsewhere.
+            // Commands, uploads and the Matrix gateway do not specify their channel in the path.
             (_, Some("v1"), _) => {}
             (_, Some("_matrix"), _) if request.path.len() == 4 => {}
             ("PUT" | "POST" | "DELETE", Some(topic), _)
@@ -158,7 +159,8 @@ impl Session {
         Ok(())
     }
 
-    /// Stores a file for the channel or person in the query, without publishing a message.
+    /// Stores a file for the channel or user given in the query string, without publishing a
+    /// message.
     async fn upload(&mut self, request: &Request<'_>, body: &mut Body) -> Result<Response, HttpError> {
         let usage = || ProtocolError::bad_argument("say what the file is for: ?for=CHANNEL or ?for=person:NAME");
         let Subject { kind, pattern } = request.query_parameter(&["for"]).ok_or_else(usage)?.parse()?;
@@ -170,7 +172,7 @@ impl Session {
         Ok(response::json(&files::UploadResponse { attachment: self.store_file(file, request, body).await? }))
     }
 
-    /// Answers a request whose body is never a file.
+    /// Routes a request whose body cannot be a file upload.
     async fn route(
         &mut self,
         path: &[&str],
@@ -206,7 +208,7 @@ impl Session {
         self.publish(publication, request, source).await
     }
 
-    /// Answers a request below `/v1`.
+    /// Routes a request under `/v1`.
     async fn route_api(
         &mut self,
         path: &[&str],
@@ -238,7 +240,7 @@ impl Session {
         }
     }
 
-    /// Answers a `GET` or `HEAD` request outside of `/v1`. Returns `None` if there is nothing at that address.
+    /// Routes a `GET` or `HEAD` request outside `/v1`. Returns `None` if no route matches.
     async fn route_get(
         &mut self,
         shared: &HttpContext,
@@ -248,7 +250,8 @@ impl Session {
         let server = &shared.server;
         let response = match path {
             [] | [_] if request.is_websocket_upgrade() => {
-                // Many clients know only the port.
+                // Many clients are configured with only a host and port, so the root path selects
+                // the first protocol.
                 let found =
                     shared.websocket_protocols.iter().find(|(name, _)| path.first().is_none_or(|path| path == name));
                 let (name, factory) = found.ok_or_else(|| {
@@ -270,7 +273,7 @@ impl Session {
             [_] if request.is_enabled(&["up", "unifiedpush"]) => {
                 response::ok(JSON, "{\"unifiedpush\":{\"version\":1}}\n")
             }
-            // A browser gets the web client, in any channel.
+            // Browsers get the web client, both at the root and at any channel path.
             [] | [_] if request.header("accept").is_some_and(|types| types.contains("text/html")) => {
                 return Ok(web::respond("index.html", request).await)
             }
@@ -302,7 +305,7 @@ impl Session {
         Ok(Some(response))
     }
 
-    /// Answers with a stream of messages.
+    /// Responds with a message stream.
     async fn subscribe(
         &mut self,
         kind: &'static stream::StreamKind,
@@ -313,7 +316,8 @@ impl Session {
         let upgrade = (kind.name == "ws").then(|| upgrade(request, None)).transpose()?;
         let mut stream_request = StreamRequest::parse(&server, &self.client, kind, topics, request)?;
         if stream_request.reads_history_only() {
-            // The status is the only failure that all clients understand.
+            // Check up front, because an HTTP status is the only error signal that all clients
+            // understand.
             self.wait_for(operations::check_database(&server, &self.caller)).await?;
         }
         if let Some(patterns) = stream_request.scheduled_patterns(request) {
@@ -341,11 +345,11 @@ impl Session {
             self.switch_protocol(false, start).await?;
             response::stream(kind.media_type, body)
         };
-        // nginx would hold messages back without the last header.
+        // `X-Accel-Buffering` stops nginx from buffering the stream.
         Ok(response.with_header(header::CACHE_CONTROL, "no-cache").with_header("x-accel-buffering", "no"))
     }
 
-    /// Returns this server's counters, if the caller may see them.
+    /// Returns the server's statistics, if the caller is permitted to read them.
     async fn stats(&mut self) -> Result<StatsReply, HttpError> {
         let command = Command { spec: command_spec(Op::Stats), id: None, values: [None; MAX_ARGS] };
         self.run_turn(|Session { shared, caller, .. }, turn| {
@@ -357,11 +361,11 @@ impl Session {
         .await
     }
 
-    /// Renders the templates of a draft on the worker thread, and validates it.
+    /// Renders the draft's templates on the worker thread and validates the result.
     async fn finish_draft<'a>(&self, mut draft: Draft<'_, 'a>) -> Result<Publication<'a>, HttpError> {
         if let Some(job) = draft.take_template() {
             let server = &self.shared.server;
-            // A JSON body names its channel, so `authorize_head` has not seen it.
+            // A JSON body specifies its own channel, which `authorize_head` has not checked.
             self.caller.authorize(Permission::Write, SubjectKind::Channel, validate_channel_name(&draft.channel)?, &server.access)?;
             let rendering = BlockingTask::start(&server.templates, &self.client, move || job.render())?;
             wait_until(&self.client, || !self.client.is_waiting()).await;
@@ -372,7 +376,8 @@ impl Session {
         draft.finish()
     }
 
-    /// Publishes a message, now or later. The response repeats it. A file in the publication is the request's `body`.
+    /// Publishes or schedules a message, and echoes it in the response. If the publication has a
+    /// file, it is read from `body`.
     async fn publish(
         &mut self,
         publication: Publication<'_>,
@@ -408,7 +413,7 @@ impl Session {
             let command =
                 ntfy_command(if due.is_some() { Op::Schedule } else { Op::Publish }, &response_fields, &arguments);
             if file.is_some() {
-                // It was charged before the file was written. The next batch restores the rate limiter.
+                // The rate limit was charged before the upload. The next turn restores the limiter.
                 caller.rate = None;
             }
             match due {
@@ -420,7 +425,8 @@ impl Session {
         });
         let result = published.await;
 
-        // After any other failure, the message may have been delivered.
+        // Discard the file only on a 4xx status. After any other failure, the message may have been
+        // delivered.
         let status =
             result.as_ref().map_or_else(HttpError::status, |response| response.status().as_u16().into());
         if let Some(file) = file.filter(|_| (400..500).contains(&status)) {
@@ -429,7 +435,8 @@ impl Session {
         result
     }
 
-    /// Cancels the scheduled message with a sequence id, and tells subscribers to remove the notification that has it.
+    /// Cancels any scheduled message with the given sequence id, and publishes an event that
+    /// removes the notification from subscribers.
     async fn delete(&mut self, topic: &str, sequence: &str) -> Result<Response, HttpError> {
         let Publication { channel, text, headers, .. } =
             publication::control_message(topic, "message_delete", sequence)?;
@@ -454,7 +461,7 @@ impl Session {
         .await
     }
 
-    /// The address at which the sender of a request reaches the hub.
+    /// Returns the hub's base URL as seen by the sender of `request`.
     pub(super) fn base_url(&self, request: &Request<'_>) -> String {
         if let Some(url) = &self.shared.web.base_url {
             return url.clone();
@@ -465,7 +472,7 @@ impl Session {
         format!("{scheme}://{}", request.header("host").unwrap_or_default())
     }
 
-    /// Runs a command of the hub. Its reply is the response.
+    /// Executes a hub command and returns its reply as the response.
     async fn run_command(
         &mut self,
         spec: &'static CommandSpec,
@@ -482,7 +489,7 @@ impl Session {
     }
 }
 
-/// What programs get where browsers get the web client.
+/// The text served to non-browser clients in place of the web client. The hub's name is appended.
 const WELCOME: &str = "This is a Hubbub hub.\n\n  \
     curl -d 'disk full' HOST/ops      publish to the channel ops\n  \
     curl -N HOST/ops/json             receive its messages, also as sse, raw and ws\n  \
@@ -492,7 +499,8 @@ fn command_spec(op: Op) -> &'static CommandSpec {
     COMMANDS.iter().find(|spec| spec.op == op).expect("every command is in the table")
 }
 
-/// Builds a command from those arguments that its verb has. `about` is the result of [`encode_response_fields`].
+/// Builds a command, ignoring any `arguments` that it does not accept. `response_fields` comes from
+/// [`encode_response_fields`].
 fn ntfy_command<'a>(op: Op, response_fields: &'a str, arguments: &[(&str, Option<Value<'a>>)]) -> Command<'a> {
     let mut command = Command { spec: command_spec(op), id: Some(response_fields), values: [None; MAX_ARGS] };
     for (name, value) in arguments {
@@ -503,7 +511,7 @@ fn ntfy_command<'a>(op: Op, response_fields: &'a str, arguments: &[(&str, Option
     command
 }
 
-/// Returns the fields of ntfy's response that follow the id and the time.
+/// Encodes the fields of an ntfy response that follow `id` and `time`.
 fn encode_response_fields(channel: &str, headers: &Headers<'_>, text: &str) -> String {
     let mut response_fields = Vec::new();
     message::push_remaining_fields(channel, headers, Payload::Text(text), &mut response_fields);

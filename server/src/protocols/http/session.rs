@@ -1,4 +1,4 @@
-//! The state that the requests of one connection share. It authenticates each request, and runs commands for the handlers.
+//! Per-connection state: authenticates each request and executes commands for the handlers.
 
 use super::completion::Completion;
 use super::credentials::Credentials;
@@ -24,57 +24,58 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
-/// What HTTP connections share.
+/// State shared by all HTTP connections.
 pub struct HttpContext {
-    /// The server.
     pub server: Arc<Server>,
-    /// Which web pages may use the hub, and under which name.
+    /// The HTTP configuration, including the base URL, allowed origins and trusted proxies.
     pub web: WebConfig,
-    /// The files of messages, if any are kept.
+    /// The attachment store, or `None` if attachments are disabled.
     pub files: Option<Arc<Attachments>>,
-    /// The state of `/metrics`.
+    /// State retained between scrapes of `/metrics`.
     pub metrics: Metrics,
-    /// Starts the protocol of JSON lines, for WebSockets that speak it.
+    /// Creates the native protocol for WebSockets at `/v1/connect`.
     pub native_protocol: ProtocolFactory,
-    /// Other protocols over WebSockets, by their name, which is their path and their subprotocol. They get the bytes of the
-    /// messages, and write frames.
+    /// Other protocols available over WebSockets, keyed by the name used as both path and
+    /// subprotocol. They receive raw message payloads and write WebSocket frames themselves.
     pub websocket_protocols: Vec<(&'static str, ProtocolFactory)>,
-    /// Counts requests, for [`Session::count_request`].
+    /// The total number of requests counted by [`Session::count_request`].
     pub request_count: AtomicU64,
 }
 
-/// The protocol that a connection continues with after a response.
+/// The protocol that takes over a connection after a response.
 pub enum Successor {
-    /// Its output is the body of the response.
+    /// A protocol whose output becomes the response body.
     Body(Box<dyn Protocol>),
-    /// It gets the socket after a 101 response.
+    /// A protocol that takes over the socket after a 101 response.
     Upgrade(Box<dyn Protocol>),
 }
 
-/// One connection, between and during its requests.
+/// The state of one HTTP connection.
 pub struct Session {
     pub shared: Arc<HttpContext>,
     pub client: Arc<Client>,
     pub caller: Caller,
     pub pipe: Arc<Pipe>,
     pub activity: Arc<Mutex<Activity>>,
-    /// Whether the body of the current request is large enough to fill the queues of subscribers.
+    /// Whether the current request body is large enough to fill subscribers' outboxes.
     pub has_large_body: bool,
-    /// Whether the current request need not wait for the writes to subscribers, because a later pipelined one does.
+    /// Whether the current request may skip waiting for the flush to subscribers, because a later
+    /// pipelined request will wait.
     pub is_batched: bool,
-    /// What is left to do for the current response.
+    /// The remaining work for the current response.
     pub completion: Option<Completion>,
     writer: Arc<Writer>,
     successor: Arc<Mutex<Option<Successor>>>,
-    /// The credentials of the last login. A proxy may send the requests of many people over one connection.
+    /// The credentials of the last login. A proxy may send requests from many users over one
+    /// connection.
     credentials: Option<Credentials>,
-    /// The version of the ACLs at that login. The credentials are checked again when it changes.
+    /// The ACL version at the last login. When it changes, the credentials are verified again.
     acl_version: u64,
-    /// Whether the last request came with a name.
+    /// Whether the previous request set a client name.
     is_named: bool,
     /// Whether a trusted proxy has forwarded a request on this connection.
     is_forwarded: bool,
-    /// The value of [`HttpContext::request_count`] at the last request.
+    /// The value of [`HttpContext::request_count`] at this connection's previous request.
     last_request: Option<u64>,
 }
 
@@ -107,20 +108,23 @@ impl Session {
         }
     }
 
-    /// Counts a request, and returns whether another connection has had one since the previous request of this one.
+    /// Counts a request. Returns `true` if another connection has had a request since this
+    /// connection's previous one.
     pub fn count_request(&mut self) -> bool {
         let count = self.shared.request_count.fetch_add(1, Ordering::Relaxed);
         self.last_request.replace(count).is_some_and(|last| last + 1 < count)
     }
 
-    /// Fails with 503 if the hub has closed the client, whose rights then follow no changes any more.
+    /// Fails with 503 if the hub has closed the client. A closed client no longer receives
+    /// permission updates.
     pub fn require_open(&self) -> Result<(), HttpError> {
         self.client.outbox.is_open().then_some(()).ok_or_else(closed_error)
     }
 
-    /// Runs `work` in a batch, and waits until the clients that it has queued to are written to.
+    /// Runs `work` in a turn and waits until the output it queued for other clients has been
+    /// flushed.
     ///
-    /// Fails like [`Session::require_open`], without running it.
+    /// Fails without running `work` if the client is closed.
     pub async fn run_turn<T>(
         &mut self,
         work: impl FnOnce(&mut Session, &mut TurnContext) -> Result<T, HttpError>,
@@ -139,7 +143,8 @@ impl Session {
             (result, turn.should_yield(), turn.take_dirty(&self.client))
         });
         if has_output {
-            // That is a copy to the pipe, which gains nothing from waiting for the end of the turn.
+            // This flush only copies to the pipe, so deferring it to the end of the turn gains
+            // nothing.
             writer.flush(&self.client);
         }
 
@@ -155,7 +160,8 @@ impl Session {
         result
     }
 
-    /// Runs a command to its end, and returns its reply. `id` is as for [`response::REPLIES`].
+    /// Executes a command to completion and returns its reply. See [`response::REPLIES`] for the
+    /// meaning of `id`.
     pub async fn execute(
         &mut self,
         id: Option<&str>,
@@ -184,7 +190,7 @@ impl Session {
         while let Some(Ok(bytes)) = poll_fn(|context| self.pipe.poll_take(context)).await {
             received = if received.is_empty() { bytes } else { [received, bytes].concat() };
             if let Some(response) = response::decode_reply(&mut received) {
-                // The next request must not overtake work that this one has left.
+                // The next request must not overtake work still pending from this one.
                 wait_until(&client, || !client.is_waiting()).await;
                 return Ok(response);
             }
@@ -192,7 +198,8 @@ impl Session {
         Err(closed_error())
     }
 
-    /// Waits for work of the server. Meanwhile the connection does not time out, and a drain waits for it.
+    /// Awaits server-side work. In the meantime the connection does not time out, and a drain waits
+    /// for it.
     pub async fn wait_for<T>(&self, work: impl Future<Output = T>) -> T {
         let pending = PendingCommand::new(&self.client);
         let output = work.await;
@@ -202,7 +209,7 @@ impl Session {
         output
     }
 
-    /// Passes the connection to the protocol that `start` creates, once the response has begun.
+    /// Hands the connection to the protocol created by `start` once the response has begun.
     pub async fn switch_protocol(
         &mut self,
         is_upgrade: bool,
@@ -215,7 +222,7 @@ impl Session {
         Ok(())
     }
 
-    /// Runs `start`, from which on the pipe has this `flow`.
+    /// Sets the pipe's flow control and runs `start`. On failure, flow control is reset.
     pub async fn start_protocol(
         &mut self,
         flow: FlowControl,
@@ -225,7 +232,7 @@ impl Session {
         self.run_turn(start).await.inspect_err(|_| self.pipe.set_flow(FlowControl::Unbounded))
     }
 
-    /// Determines who sends a request, and checks their quota and the page that it comes from.
+    /// Authenticates a request and checks the sender's quota and origin.
     pub async fn admit(&mut self, request: &Request<'_>) -> Result<(), HttpError> {
         let shared = self.shared.clone();
         let HttpContext { server, web, .. } = &*shared;
@@ -239,7 +246,7 @@ impl Session {
             });
             login.await?
         } else {
-            // The sender is that of the last request, which needs no batch.
+            // The credentials match the previous request, so no turn is needed.
             self.require_open()?;
             self.caller.refresh();
             None
@@ -266,8 +273,8 @@ impl Session {
         origin::check_get_publish(request, is_authenticated)
     }
 
-    /// Releases the leases of a request. On a proxy's connection that is all of them, because the next request may be of another
-    /// tenant.
+    /// Releases the leases of a request. A proxied connection releases all its leases, because the
+    /// next request may belong to another tenant.
     pub fn release(&self) {
         self.shared.server.end_public(&self.client);
         if self.is_forwarded && self.successor.lock().is_none() {
@@ -275,7 +282,8 @@ impl Session {
         }
     }
 
-    /// Sets the client's address to that of the request's sender. Fails if the address is banned.
+    /// Sets the client's address to the request's originating address. Fails if that address is
+    /// banned.
     fn apply_forwarded_addr(
         &mut self,
         forwarded: Option<IpAddr>,
@@ -289,7 +297,8 @@ impl Session {
         let addr = forwarded.unwrap_or(self.client.addr.ip());
         if addr != self.client.ip() {
             self.client.set_ip(addr);
-            // A visitor inherits nothing from the previous one. Even equal credentials must pass the login throttle.
+            // A new address inherits no state from the previous one. Even identical credentials
+            // must pass the login throttle.
             self.credentials = None;
             server.log_out(&self.client, turn);
             // An address that is over quota may still log in.
@@ -301,21 +310,21 @@ impl Session {
         Ok(())
     }
 
-    /// Takes a name, if it is free.
+    /// Renames the client if `name` is valid and available.
     fn try_set_name(&mut self, name: &str, server: &Server, turn: &mut TurnContext) {
         if let Some(name) = ClientName::parse(name).ok().filter(|name| *name != self.client.name()) {
             let _ = server.rename(&mut self.caller, name, turn);
         }
     }
 
-    /// Returns whether these are the credentials of the last login, and need not be checked again.
+    /// Returns `true` if the credentials match the last login and need no reverification.
     fn is_logged_in_with(&self, credentials: &Option<Credentials>) -> bool {
         *credentials == self.credentials
             && (credentials.is_none() || self.acl_version == self.shared.server.access.acl_version(None))
     }
 
-    /// Logs in with the credentials of a request, unless they are those of the last one. Returns the check of a password that
-    /// has to be awaited.
+    /// Logs in with a request's credentials, unless they match the previous request. Returns the
+    /// pending login if password verification must be awaited.
     fn begin_login(
         &mut self,
         mut credentials: Option<Credentials>,
@@ -323,10 +332,11 @@ impl Session {
         turn: &mut TurnContext,
     ) -> Result<Option<(PendingLogin, Credentials)>, HttpError> {
         if !server.access.has_accounts() {
-            // There is nothing to prove, but a name is still a name.
+            // Without accounts there is nothing to verify, but the user name still becomes the
+            // client name.
             match credentials.take_if(|credentials| credentials.name.is_some()).and_then(|credentials| credentials.name) {
                 Some(name) => self.try_set_name(&name, server, turn),
-                // The last request may have been somebody else's.
+                // The previous request may have come from a different user.
                 None if self.is_named => {
                     server.log_out(&self.client, turn);
                     self.caller.refresh();
@@ -359,7 +369,7 @@ impl Session {
         self.caller.refresh();
         match result {
             Ok(()) => (self.credentials, self.acl_version) = (Some(credentials), server.access.acl_version(None)),
-            // Nobody has anything to prove on a hub without accounts.
+            // A hub without accounts ignores invalid credentials.
             Err(_) if !server.access.has_accounts() => {}
             Err(rejection) => {
                 let error = HttpError::from(rejection);

@@ -1,4 +1,4 @@
-//! A client's socket as hyper reads and writes it.
+//! Adapts a client's socket to hyper's I/O traits.
 
 use crate::net::connection::{take_read_buffer, classify_read_error, return_read_buffer};
 use crate::net::writer::Recipient;
@@ -13,34 +13,36 @@ use std::sync::Arc;
 use std::task::{ready, Context, Poll};
 use std::time::Instant;
 
-/// The bytes of responses to pipelined requests that are collected for one write. A guess: sixty replies to publishes.
+/// The maximum bytes of pipelined responses coalesced into one write: about sixty publish replies.
 const MAX_COALESCED: usize = 16 << 10;
 
-/// The state that the transport, the request handler and the timeouts of one connection share.
+/// Connection state shared by the transport, the request handler and the timeouts.
 pub struct Activity {
-    /// When a request or a part of its body last arrived, or a part of a response was sent. An incomplete head does not count.
+    /// When a request or body data was last received, or response data last sent. An incomplete
+    /// request head does not count.
     pub last_progress: Instant,
-    /// Whether the socket accepts no more.
+    /// Whether the last write would have blocked.
     pub is_write_blocked: bool,
-    /// Whether no request is being handled, so that the next bytes belong to a head.
+    /// Whether the connection is between requests, so that the next bytes belong to a request head.
     pub awaits_head: bool,
-    /// The requests since the socket was last read. All but the first were pipelined.
+    /// The number of requests since the last socket read. All but the first were pipelined.
     pub requests_since_read: usize,
-    /// Why a read has failed.
+    /// The close reason after a failed read.
     pub failure: Option<&'static str>,
 }
 
-/// The I/O of one HTTP connection.
+/// The I/O object that hyper uses for one connection.
 pub struct Transport {
     pub socket: Arc<SharedSocket>,
-    /// Bytes that were read, and that hyper has not taken yet.
+    /// Bytes read from the socket but not yet passed to hyper.
     pub unread: Bytes,
 }
 
-/// The socket behind a [`Transport`], which stays accessible while hyper owns that.
+/// The socket behind a [`Transport`], which remains accessible while hyper owns the transport.
 ///
-/// The responses to pipelined requests are coalesced, and whoever polls hyper must call [`SharedSocket::poll_drain`] afterwards. hyper's
-/// own `pipeline_flush` would buffer streams without a limit, and hold responses back while the next request is incomplete.
+/// Responses to pipelined requests are coalesced, so the caller must call
+/// [`SharedSocket::poll_drain`] after polling hyper. hyper's own `pipeline_flush` is unsuitable: it
+/// buffers streams without limit and delays responses while the next request is incomplete.
 pub struct SharedSocket {
     hub: Arc<Hub>,
     client: Arc<Client>,
@@ -56,7 +58,7 @@ struct Coalesced {
 }
 
 impl Transport {
-    /// Wraps a client's socket, from which `unread` was read to detect the protocol.
+    /// Wraps a client's socket. `unread` holds the bytes already read during protocol detection.
     pub fn new(hub: Arc<Hub>, client: Arc<Client>, pipe: Arc<Pipe>, unread: Vec<u8>) -> Transport {
         let activity = Activity {
             last_progress: Instant::now(),
@@ -73,7 +75,7 @@ impl Transport {
         }
     }
 
-    /// Reads once into `buffer`, and keeps what does not fit.
+    /// Performs one read into `buffer` and stores any excess in `self.unread`.
     fn try_read(&mut self, buffer: &mut ReadBufCursor<'_>) -> io::Result<()> {
         let mut received = take_read_buffer();
         let result = self.socket.stream()?.try_read(&mut received);
@@ -109,7 +111,8 @@ impl SharedSocket {
         Poll::Ready(Ok(()))
     }
 
-    /// Holds a part of a response back if others are likely to follow at once. Returns its length if it has.
+    /// Buffers response data if more responses are likely to follow immediately. Returns the number
+    /// of bytes buffered, or `None` if the caller must write them.
     fn coalesce(&self, slices: &[IoSlice<'_>]) -> Option<usize> {
         let is_pipelined = self.activity.lock().requests_since_read > 1;
         let (mut coalesced, length) = (self.coalesced.lock(), slices.iter().map(|slice| slice.len()).sum());
@@ -143,7 +146,8 @@ impl SharedSocket {
         self.client.stream().ok_or_else(|| ErrorKind::NotConnected.into())
     }
 
-    /// Tries `write` until it does not block.
+    /// Retries `write` until it no longer returns `WouldBlock`, recording progress for the stall
+    /// timeout.
     fn poll_with<T>(
         &self,
         context: &mut Context<'_>,
@@ -174,7 +178,7 @@ impl Read for Transport {
         context: &mut Context<'_>,
         mut buffer: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        // A client that the hub has closed is at its end.
+        // Report EOF once the hub has closed the client.
         if !self.socket.client.outbox.is_open() {
             return Poll::Ready(Ok(()));
         }
@@ -189,7 +193,7 @@ impl Read for Transport {
         }
 
         loop {
-            // Each read waits for the reactor, so that other connections get their turn.
+            // Wait for the reactor before every read, so that other connections are not starved.
             ready!(self.socket.stream()?.poll_readable(context));
             let Err(error) = self.try_read(&mut buffer) else { return Poll::Ready(Ok(())) };
             if let Some(failure) = classify_read_error(&error, &self.socket.client) {
@@ -234,10 +238,11 @@ impl Write for Transport {
     }
 }
 
-/// Percent-encodes the bytes of a request's target that hyper would reject or cut off. Returns `None` if there are none, or if
-/// `bytes` does not start with a request line.
+/// Percent-encodes bytes in a request target that hyper would reject or truncate. Returns `None` if
+/// there are none, or if `bytes` does not start with a request line.
 ///
-/// curl and many scripts send a URL as it was typed, such as `/ops.>/json` or `?title="x"`, and ntfy accepts that.
+/// curl and many scripts send URLs unescaped, such as `/ops.>/json` or `?title="x"`, and ntfy
+/// accepts them.
 fn escape_target(bytes: &[u8]) -> Option<Vec<u8>> {
     let is_rejected = |byte: &u8| matches!(byte, b'"' | b'<' | b'>' | b'`' | b'#' | 0x80..);
     let line = &bytes[..memchr::memchr(b'\n', bytes)?];

@@ -1,4 +1,4 @@
-//! The files of the web client, compiled into the program.
+//! Serves the web client's files, which are embedded in the binary.
 
 use super::request::Request;
 use super::response::{self, Response, ResponseExt};
@@ -10,7 +10,7 @@ use std::hash::BuildHasher;
 use std::io::Write;
 use std::sync::{LazyLock, OnceLock};
 
-/// Nothing of another host runs or is loaded, except for pictures in messages.
+/// Blocks all cross-origin resources except images in messages.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
     img-src 'self' http: https:; manifest-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
@@ -41,13 +41,15 @@ files! {
     "views/messages/message-list.js" "views/messages/message.js" "views/messages/scheduled.js"
 }
 
-/// The entity tag of all files together, without the prefix `W/`. It is weak because it covers both encodings.
+/// The entity tag shared by all files, without the `W/` prefix. It is sent as a weak tag because it
+/// covers both content encodings.
 static ETAG: LazyLock<String> =
     LazyLock::new(|| format!("\"{:x}\"", foldhash::fast::FixedState::default().hash_one(FILES)));
-/// Each of [`FILES`] in gzip, once it was requested.
+/// The gzip-compressed contents of [`FILES`], each computed on first request.
 static COMPRESSED: [OnceLock<Vec<u8>>; FILES.len()] = [const { OnceLock::new() }; FILES.len()];
 
-/// Returns the file with this name, or 304 if the browser has it.
+/// Serves the named file, or responds with 304 if the browser's copy is current. Returns `None` if
+/// there is no such file.
 pub async fn respond(name: &str, request: &Request<'_>) -> Option<Response> {
     let index = FILES.iter().position(|(file, _)| *file == name)?;
     let media_type = match name.rsplit('.').next() {
@@ -75,7 +77,7 @@ pub async fn respond(name: &str, request: &Request<'_>) -> Option<Response> {
     Some(response)
 }
 
-/// Reads `Accept-Encoding` (RFC 9110, section 12.5.3).
+/// Returns `true` if an `Accept-Encoding` value permits gzip (RFC 9110 §12.5.3).
 fn accepts_gzip(codings: &str) -> bool {
     codings.split(',').any(|coding| {
         let (name, weight) = coding.split_once(';').unwrap_or((coding, ""));

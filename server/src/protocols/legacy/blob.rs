@@ -1,5 +1,7 @@
-//! The blob system: one request per connection. Programs send a 4-byte little-endian length and JSON, people send
-//! bare JSON. The response has the same form; then the connection closes.
+//! The legacy blob protocol, which serves one request per connection.
+//!
+//! A request is JSON, either prefixed with a 4-byte little-endian length or bare for interactive
+//! use. The response uses the same framing.
 
 use super::HALF_CLOSE_TIMEOUT;
 use crate::net::connection::{Input, Protocol};
@@ -13,22 +15,21 @@ use hubbub_shared::refusal::{Code, ProtocolError};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The format for programs: a length, then JSON.
+/// The format for length-prefixed JSON.
 pub static FRAMED: Format = Format::replies_only("blob", push_framed);
-/// The format for people: JSON on a line.
+/// The format for bare JSON, terminated by a newline.
 static BARE: Format = Format::replies_only("blob", push_bare);
 
-/// The services that clients can call. Protocol.
+/// The services that the protocol defines.
 const SERVICES: [&str; 3] = ["factor", "palindrome", "fibonacci"];
 
-/// Bytes of the length. Protocol.
 const LENGTH_PREFIX_BYTES: usize = 4;
 
-/// The timeout of a request, including its time in the pool's queue, which may be full. A guess: the old system had
-/// no limit, and a single request takes less than a second.
+/// The request timeout, including time spent queued for a worker. It is generous: the original
+/// server had no limit, and a single request takes less than a second.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One connection.
+/// The [`Protocol`] of a blob client.
 pub struct BlobConnection {
     server: Arc<Server>,
     client: Arc<Client>,
@@ -46,7 +47,8 @@ enum State {
     Closed,
 }
 
-/// Finds the end of a bare object by counting braces outside of strings. It does not check the JSON.
+/// Finds the end of a bare JSON object by counting brackets outside strings, without validating the
+/// JSON.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct BraceScanner {
     scanned: usize,
@@ -55,7 +57,7 @@ struct BraceScanner {
 }
 
 impl BraceScanner {
-    /// The length of the object, once its last brace has arrived.
+    /// Returns the length of the object once its closing brace has arrived.
     fn find_end(&mut self, unread: &[u8]) -> Option<usize> {
         for &byte in &unread[self.scanned..] {
             self.scanned += 1;
@@ -76,12 +78,12 @@ impl BraceScanner {
 }
 
 impl BlobConnection {
-    /// A new connection.
     pub fn new(server: &Arc<Server>, client: &Arc<Client>) -> BlobConnection {
         BlobConnection { server: server.clone(), client: client.clone(), state: State::Undetected }
     }
 
-    /// The request, once it is complete, and how many bytes it used.
+    /// Returns the request body and the number of bytes consumed, or `None` if the request is
+    /// incomplete.
     fn decode_request<'a>(&mut self, unread: &'a [u8], max: usize) -> Option<Result<(&'a [u8], usize), ProtocolError>> {
         if self.state == State::Undetected {
             self.state = detect_framing(unread)?;
@@ -108,11 +110,12 @@ impl BlobConnection {
     fn submit_request(&mut self, body: &[u8], turn: &mut TurnContext) {
         let server = &self.server;
         self.state = State::AwaitingReply;
-        // The reply is the last message. Nothing follows when the connection closes.
+        // The reply is the last message, so no close frame follows it.
         self.client.set_close_frame(Box::default());
         server.hub.flush_counters(turn);
         let result = parse_request(body).and_then(|(service, payload)| {
-            // Each request has its own connection, so all requests of a host share one turn.
+            // Each request has its own connection, so schedule fairly by tenant instead of by
+            // connection.
             let fairness_key = Some(self.client.tenant().id);
             let request = NewRequest { service, payload, timeout: REQUEST_TIMEOUT, command_id: None, fairness_key, idempotency_key: None };
             server.request(&self.client, &request, turn)
@@ -142,8 +145,10 @@ impl BlobConnection {
     }
 }
 
-/// The framing of a request, once enough bytes have arrived. A length may also start with the byte of a brace (123
-/// bytes, for example), but JSON contains no NUL, and the length of every allowed request does.
+/// Detects the framing of a request, or returns `None` if more bytes are needed.
+///
+/// A length prefix can also start with the byte `{` (123), but JSON never contains NUL, whereas the
+/// prefix of every permitted length does.
 fn detect_framing(unread: &[u8]) -> Option<State> {
     let head = &unread[..unread.len().min(LENGTH_PREFIX_BYTES)];
     match head.first()? {
@@ -156,7 +161,7 @@ fn detect_framing(unread: &[u8]) -> Option<State> {
     }
 }
 
-/// The service and the argument: an object with one key.
+/// Parses a request, an object with a single key, into the service name and its argument.
 fn parse_request(body: &[u8]) -> Result<(&'static str, Payload<'_>), ProtocolError> {
     let invalid = || ProtocolError::bad_argument(r#"a request is an object with one key, such as {"factor": 75}"#);
     let text = simdutf8::basic::from_utf8(body).map_err(|_| invalid())?;
@@ -175,7 +180,7 @@ fn parse_request(body: &[u8]) -> Result<(&'static str, Payload<'_>), ProtocolErr
             let key = json::parse_string(&format!("\"{key}\"")).ok_or_else(invalid)?.into_owned();
             let service = SERVICES.into_iter().find(|service| *service == key).ok_or_else(invalid)?;
             scanned.map_err(ScanError::into_protocol_error)?;
-            // The service itself would also accept digits in a string.
+            // Reject numbers sent as strings, which the services themselves would accept.
             if service != "palindrome" && value.starts_with('"') {
                 return Err(invalid());
             }
@@ -221,8 +226,8 @@ impl Protocol for BlobConnection {
         self.state == State::AwaitingReply && !self.client.is_waiting()
     }
 
-    /// People with `nc` close their side after the request. The old clients keep it open until they have the
-    /// response.
+    /// Interactive `nc` users half-close after sending the request. The original clients keep the
+    /// connection open until they receive the response.
     fn half_close_timeout(&self) -> Duration {
         if *self.client.format() == BARE {
             DEFAULT_REQUEST_TIMEOUT
@@ -251,7 +256,7 @@ impl Protocol for BlobConnection {
     }
 }
 
-/// Appends a response or an error, with its length.
+/// Appends a response or error with its length prefix.
 fn push_framed(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; LENGTH_PREFIX_BYTES]);
@@ -269,7 +274,8 @@ fn push_bare(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// Returns whether there was anything to write.
+/// Appends the JSON of a response or error. Returns `false` for any other output, which the
+/// protocol cannot express.
 fn push_json(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) -> bool {
     match outgoing {
         Outgoing::Response(_, _, payload) => json::push_spaced(&payload.to_str(), out),
@@ -340,7 +346,7 @@ mod tests {
     }
 
     proptest! {
-        /// The end of a bare object is found once, at its last brace, however it is split.
+        /// The end of a bare object is found at its closing brace, however the input is split.
         #[test]
         fn end_of_bare_object_is_found(
             text in "[a-z\"\\\\{}\\[\\]]{0,12}", number in any::<u32>(), split in 0..100_usize, trailing in "[{} ]{0,4}",

@@ -1,6 +1,7 @@
-//! Protocols of older systems, for clients that still use them. Each translates between its own bytes and the hub's
-//! commands and replies. Operations and services do the work, as for all other protocols. `docs/reference/legacy-protocols.md`
-//! describes the bytes.
+//! Legacy protocols, supported for existing clients.
+//!
+//! Each module translates between its wire format and the hub's operations and services. The wire
+//! formats are specified in `docs/reference/legacy-protocols.md`.
 
 pub mod blob;
 pub mod fleet;
@@ -9,7 +10,9 @@ pub mod points;
 
 use std::time::Duration;
 
-/// How long to wait for the reply after a client has closed its side, if the protocol has no keepalive. A guess:
-/// the longest work that does not have to wait for its turn. The old clients keep their side open, so most that
-/// close it are gone.
+/// How long a reply is awaited after the client half-closes the connection, in protocols without a
+/// keepalive.
+///
+/// This is long enough for a request that does not have to queue. The original clients never
+/// half-close, so EOF usually means that the client has disconnected.
 const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,8 +1,9 @@
-//! The persistent system: many small requests over one connection, in frames on the client port. The first frame
-//! identifies it. `hubbub_shared::persistent` parses and writes its messages; services answer the requests.
+//! The legacy persistent protocol: many small framed requests over one connection to the client
+//! port.
 //!
-//! The old clients match responses to requests by their order, so requests run one at a time. While one is pending,
-//! the next frame waits in the read buffer, and later ones in the socket.
+//! The protocol is detected from the first frame, and `hubbub_shared::persistent` implements its
+//! codec. The original clients match responses to requests by order, so requests are executed one
+//! at a time. While one is pending, further frames remain in the read buffer and the socket.
 
 use super::HALF_CLOSE_TIMEOUT;
 use crate::logging::audit;
@@ -20,17 +21,17 @@ use serde::Deserialize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The plain format: frames with a name.
+/// The format of the plain dialect, whose frames carry a name.
 static PLAIN: Format = Format::replies_only("persistent", |outgoing, out| push(Dialect::Plain, outgoing, out));
-/// The format of jsonpickle: frames with a class.
+/// The format of the jsonpickle dialect, whose frames carry a class.
 static PICKLE: Format = Format::replies_only("persistent", |outgoing, out| push(Dialect::Pickle, outgoing, out));
 
-/// How much of an unknown name an error repeats, in characters. A guess.
+/// The length to which an unknown name is truncated in error messages.
 const MAX_ECHOED_NAME_CHARS: usize = 64;
-/// The cost of an error, not counting its bytes: formatting the message.
+/// The work budget charged for formatting an error, in addition to its bytes.
 const ERROR_COST: usize = 2 << 10;
 
-/// One connection.
+/// The [`Protocol`] of a client of the persistent protocol.
 struct PersistentConnection {
     server: Arc<Server>,
     client: Arc<Client>,
@@ -40,13 +41,12 @@ struct PersistentConnection {
     /// When the last data arrived, or the last response was sent.
     last_activity: Instant,
     sends_large_frames: bool,
-    /// Whether more frames wait behind the pending request.
+    /// Whether unconsumed input follows the pending request.
     has_buffered_input: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// No message yet.
     AwaitingOpen,
     Open,
     /// Waiting for a service's reply.
@@ -93,7 +93,7 @@ impl PersistentConnection {
         match parsed {
             Ok(message) => self.handle_message(&message, turn),
             Err(error) if self.state == State::AwaitingOpen => {
-                // There is no name to respond to. Say what is wrong with the frame instead.
+                // An unparsable first frame has no name to echo, so report the parse error instead.
                 self.reject(&error, turn);
                 self.close(CloseReason::ByClient("invalid open request"), turn);
             }
@@ -155,7 +155,8 @@ impl PersistentConnection {
         self.send_response(response_type, &format!(r#"{{"status":"OK","process_id":{process_id}}}"#), turn);
     }
 
-    /// The close message for the end of the connection. Its class must be in the modules that this client uses.
+    /// Encodes the close response that is sent when the connection ends. In the jsonpickle dialect,
+    /// its class must use the same modules as the client's open request.
     fn close_frame(&self, open: &Message<'_>) -> Box<[u8]> {
         let response_type = match self.dialect {
             Dialect::Plain => "close-res".to_owned(),
@@ -169,7 +170,8 @@ impl PersistentConnection {
         out.into()
     }
 
-    /// Stops the server, for callers with the operator token, or for all on loopback if an option allows it.
+    /// Shuts down the server if the request has the operator token, or comes from loopback and the
+    /// configuration allows that.
     fn handle_shutdown(&mut self, message: &Message<'_>, response_type: &str, turn: &mut TurnContext) {
         #[derive(Deserialize)]
         struct ShutdownRequest {
@@ -196,7 +198,7 @@ impl PersistentConnection {
         self.server.hub.send_error(&self.client, None, error, turn);
     }
 
-    /// An error with a number and text of this protocol.
+    /// Sends an error whose status and text are defined by the legacy protocol.
     fn send_legacy_error(&self, status: u16, description: &str, turn: &mut TurnContext) {
         self.server.hub.counters.errors.add(1);
         turn.consume_budget(ERROR_COST);
@@ -232,7 +234,7 @@ impl Protocol for PersistentConnection {
                 }
                 self.state = State::Open;
             }
-            // Clients that do not read their responses get no more.
+            // Stop once the hub has closed the client, for example for not reading its responses.
             if !self.client.outbox.is_open() {
                 break;
             }
@@ -257,8 +259,8 @@ impl Protocol for PersistentConnection {
         self.state == State::Closed
     }
 
-    /// While a request is pending, reading continues until more frames have arrived. So a disconnect is noticed,
-    /// and cancels the request.
+    /// Reading continues during a pending request until more input arrives, so that a disconnect is
+    /// detected and cancels the request.
     fn is_blocked(&self) -> bool {
         self.state == State::AwaitingReply && self.has_buffered_input && !self.has_reply()
     }
@@ -296,7 +298,7 @@ impl Protocol for PersistentConnection {
     }
 }
 
-/// A name as errors repeat it.
+/// Truncates a name for use in an error message.
 fn truncate_name(name: &str) -> String {
     match name.char_indices().nth(MAX_ECHOED_NAME_CHARS) {
         Some((end, _)) => format!("{}…", &name[..end]),
@@ -304,8 +306,8 @@ fn truncate_name(name: &str) -> String {
     }
 }
 
-/// Appends what the hub sends to a client, if the protocol has a message for it. The reason for closing is not
-/// among them: the client's last message was prepared when it opened the connection.
+/// Appends a response or error. Close reasons are not sent, because the close frame was prepared
+/// when the client opened the connection.
 fn push(dialect: Dialect, outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
     match outgoing {
         Outgoing::Response(Some(response_type), _, payload) => push_response(dialect, response_type, *payload, out),

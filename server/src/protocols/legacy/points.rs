@@ -1,5 +1,5 @@
-//! The points system: every client is sent two random points inside a fixed text, and the connection closes.
-//! Nothing is read.
+//! The legacy points protocol. The server sends two random points embedded in fixed text and closes
+//! the connection without reading.
 
 use crate::net::connection::{Input, Protocol};
 use crate::operations::{NewRequest, Server};
@@ -10,13 +10,12 @@ use hubbub_shared::points::{encode_response, RANDOM_LEN};
 use serde::Deserialize;
 use std::sync::Arc;
 
-/// The format of the points system.
 pub static FORMAT: Format = Format::replies_only("points", push);
 
-/// A connection that has been served already.
+/// The [`Protocol`] of a connection whose response is already queued. It discards all input.
 struct Served;
 
-/// Serves a connection.
+/// Sends the response and closes the connection.
 pub fn serve(server: &Server, client: &Arc<Client>, turn: &mut TurnContext) -> Box<dyn Protocol> {
     server.hub.flush_counters(turn);
     let request = NewRequest {
@@ -48,20 +47,20 @@ impl Protocol for Served {
     }
 }
 
-/// The part of the service's reply that is sent.
+/// The field of the `points` service's reply that the response is built from.
 #[derive(Deserialize)]
 struct PointsReply<'a> {
     bytes: &'a str,
 }
 
-/// Appends the response, if there is one.
+/// Appends the response for a valid service reply, and ignores all other output.
 fn push(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
     let Outgoing::Response(_, _, reply) = outgoing else { return };
     let Some(bytes) = random_bytes(&reply.to_str()) else { return };
     out.extend_from_slice(&encode_response(&bytes));
 }
 
-/// The random bytes, which the service returns in hexadecimal.
+/// Decodes the hex-encoded random bytes in a service reply.
 fn random_bytes(reply: &str) -> Option<[u8; RANDOM_LEN]> {
     let reply: PointsReply<'_> = serde_json::from_str(reply).ok()?;
     Some(

@@ -1,6 +1,7 @@
-//! The write-behind buffer of persistent sessions. Connections and publishers fill it, and one task commits it in order.
+//! The write-behind buffer for persistent sessions.
 //!
-//! Its lock is innermost.
+//! Connections and publishers append writes, and a single task commits them in order. No other lock
+//! is acquired while the buffer's lock is held.
 
 use super::hold::AckHold;
 use super::index::Target;
@@ -21,53 +22,50 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The rows in one transaction, at the most, unless one write has more. A guess at some ten milliseconds.
+/// The number of rows after which a new transaction is started: roughly ten milliseconds of work.
 const MAX_ROWS_PER_TRANSACTION: usize = 4_096;
-/// The rows that a change of a session counts as. It takes several statements.
+/// The row cost of a session change, which takes several statements.
 const ROWS_PER_CHANGE: usize = 16;
-/// The memory of a buffered message or target beside its content, in bytes. A guess.
+/// The estimated memory overhead of a buffered message or target.
 const OVERHEAD_BYTES: usize = 96;
 
-/// Something to commit.
+/// A buffered database write.
 pub enum SessionWrite {
     /// Queues messages for sessions that have no connection on this server.
     Enqueue(EnqueueBatch),
-    /// Stores the state of a connection's queue.
+    /// Saves the progress of a connection's queue.
     Progress(Fence, QueueProgress),
     /// Queues messages for other members of their shared subscriptions.
     Redeliver(Redelivery),
-    /// Changes a session. If there is a hold, its connection is closed when that fails.
+    /// Modifies a session. If a pending command is attached, a failure closes its connection.
     Change(SessionKey, Fence, Vec<Change>, Option<PendingCommand>),
 }
 
-/// The messages of shared subscriptions that an ended session has left unacknowledged.
+/// The shared-subscription messages that a terminated session left unacknowledged.
 pub struct Redelivery {
-    /// The messages.
     pub entries: Vec<QueueEntry>,
-    /// The principal of the session, as JSON.
+    /// The session's principal, as JSON.
     pub principal: String,
-    /// The tenant that they are charged to.
+    /// The tenant that the messages are charged to.
     pub owner: String,
-    /// Set by the commit: how many of them exceeded the quota.
+    /// The number of messages dropped for exceeding the quota. Set by the commit.
     pub dropped: AtomicUsize,
 }
 
-/// Consecutive messages of one channel.
+/// Consecutive messages of one channel, to be queued for a set of persistent subscriptions.
 pub struct EnqueueBatch {
-    /// The channel.
     pub channel: String,
-    /// The messages, each with its id and what its headers say.
     pub messages: Vec<(MessageId, MessageAttributes, Message<'static>)>,
-    /// The subscriptions that get them.
     pub targets: Vec<Target>,
     /// Set if the publisher waits for the commit.
     pub hold: Option<AckHold>,
-    /// Stores the publisher's QoS 2 packet ids in the same transaction. Nothing is queued if its session was taken over.
+    /// The publisher's QoS 2 packet IDs, stored in the same transaction. Nothing is queued if its
+    /// session was taken over.
     pub packet_ids: Option<(Fence, Vec<Change>)>,
 }
 
 impl EnqueueBatch {
-    /// Copies messages.
+    /// Creates a batch with owned copies of `messages`.
     pub fn new(
         channel: &str,
         messages: &[(MessageId, MessageAttributes, &Item<'_>)],
@@ -82,18 +80,18 @@ impl EnqueueBatch {
 /// The changes to a connection's queue since the last write.
 #[derive(Default)]
 pub struct QueueProgress {
-    /// Entries that were not acknowledged in time.
+    /// New entries that were not acknowledged in time.
     pub add: Vec<QueueEntry>,
-    /// Stored entries that were sent or released.
+    /// Stored entries that have since been sent or released.
     pub update: Vec<QueueEntry>,
-    /// Stored entries that are delivered.
+    /// Stored entries that have been delivered.
     pub remove: Vec<EntryId>,
-    /// The login and the tenant of the connection. If its session is gone, `add` is redelivered on their behalf.
+    /// The connection's login and tenant, on whose behalf `add` is redelivered if the session has
+    /// been deleted.
     pub member: Option<(Option<Arc<Login>>, Tenant)>,
 }
 
 impl QueueProgress {
-    /// Returns whether there is nothing to write.
     pub fn is_empty(&self) -> bool {
         self.add.is_empty() && self.update.is_empty() && self.remove.is_empty()
     }
@@ -126,7 +124,7 @@ impl SessionWrite {
     }
 }
 
-/// The buffer.
+/// The writes waiting to be committed, and the schedule of the task that commits them.
 #[derive(Default)]
 pub struct WriteBuffer {
     state: Mutex<State>,
@@ -138,7 +136,7 @@ struct State {
     writes: VecDeque<SessionWrite>,
     bytes: usize,
     write_at: Option<Instant>,
-    /// The connected sessions that have unsaved progress, by when to save it.
+    /// The connected sessions with unsaved progress, ordered by when it is due.
     dirty: BTreeSet<(Instant, SessionKey)>,
     waiters: Vec<oneshot::Sender<()>>,
 }
@@ -159,15 +157,15 @@ impl WriteBuffer {
         state.writes.push_back(write);
     }
 
-    /// Asks for a session's progress to be saved at `at`.
+    /// Schedules a session's progress to be saved at `at`.
     pub fn schedule(&self, session: SessionKey, at: Instant) {
         let mut state = self.state.lock();
         self.wake_if_earlier(&state, at);
         state.dirty.insert((at, session));
     }
 
-    /// Returns a future that completes when the task has tried to commit all earlier writes, and to refresh the index.
-    /// It fails if the refresh has failed.
+    /// Returns a future that completes once the task has attempted all earlier writes and refreshed
+    /// the index. It fails if the refresh fails.
     pub fn sync(&self) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         self.state.lock().waiters.push(sender);
@@ -185,7 +183,7 @@ impl WriteBuffer {
         self.wake.listen()
     }
 
-    /// Returns when the task has work next.
+    /// Returns when the next write or progress save is due.
     pub fn deadline(&self) -> Option<Instant> {
         self.state.lock().deadline()
     }
@@ -202,7 +200,8 @@ impl WriteBuffer {
         dirty.pop_first().map(|(_, key)| key)
     }
 
-    /// Takes all writes, split into transactions, if any of them is due by `now`. `None` takes them in any case.
+    /// Takes all writes, split into transactions, if any is due by `now`. If `now` is `None`, takes
+    /// them unconditionally.
     pub fn take_writes(&self, now: Option<Instant>) -> VecDeque<Vec<SessionWrite>> {
         let writes = {
             let mut state = self.state.lock();
@@ -225,7 +224,7 @@ impl WriteBuffer {
         transactions
     }
 
-    /// Puts failed writes back in front, to be retried at `at`.
+    /// Returns failed writes to the front of the buffer, to be retried at `at`.
     pub fn retry(&self, writes: Vec<SessionWrite>, at: Instant) {
         let mut state = self.state.lock();
         for write in writes.into_iter().rev() {

@@ -1,4 +1,4 @@
-//! A client until its `CONNECT` is answered: the login, the will, and which session it gets.
+//! The MQTT handshake: authenticates a `CONNECT`, validates its will and opens its session.
 
 use super::connection::{self, Connection, MAX_TOPIC_ALIASES};
 use super::message::{self, output_format};
@@ -19,20 +19,22 @@ use hubbub_shared::refusal::ProtocolError;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Messages in flight to a client, unless it wants fewer. A guess: enough for a line with 10 ms and 10,000 a second.
+/// The maximum number of unacknowledged messages per client, unless its Receive Maximum is lower.
+/// Enough for 10,000 messages per second at a round-trip time of 10 ms.
 const MAX_IN_FLIGHT: u32 = 128;
-/// The largest payload of a will (MQTT 5.0, section 3.1.3.4). It arrives before the login is checked.
+/// The maximum payload of a will (MQTT 5.0, section 3.1.3.4), which must be buffered before the
+/// client is authenticated.
 const MAX_WILL_BYTES: usize = u16::MAX as usize;
 
-/// A new client.
+/// The protocol state of a connection until its `CONNACK` is sent.
 pub struct Handshake {
     mqtt: Arc<Mqtt>,
     client: Arc<Client>,
     wire: WireFormat,
     started_at: Instant,
-    /// A password that is being checked. The packet is read again afterwards.
+    /// The password verification in progress. `CONNECT` is decoded again when it completes.
     pending_login: Option<PendingLogin>,
-    /// A stored session that is being opened. The packet is read again afterwards.
+    /// The stored session being opened. `CONNECT` is decoded again when it is ready.
     opening: Option<PendingOpen>,
     successor: Option<Box<dyn Protocol>>,
 }
@@ -43,7 +45,6 @@ struct PendingOpen {
 }
 
 impl Handshake {
-    /// A client that has sent nothing yet.
     pub fn new(mqtt: &Arc<Mqtt>, client: &Arc<Client>, is_websocket: bool) -> Handshake {
         Handshake {
             mqtt: mqtt.clone(),
@@ -56,7 +57,8 @@ impl Handshake {
         }
     }
 
-    /// Returns the length of the packet, or 0 if it must be read again.
+    /// Advances the handshake. Returns the length of the `CONNECT` once it is accepted, and 0 until
+    /// then.
     fn process_connect(&mut self, bytes: &[u8], turn: &mut TurnContext) -> Result<usize, MqttError> {
         let (server, client) = (&self.mqtt.server, &self.client);
         ensure(
@@ -99,7 +101,7 @@ impl Handshake {
         Ok(length)
     }
 
-    /// Opens the client's session. Returns `None` if that waits for the database.
+    /// Opens the client's session. Returns `None` if it is being loaded from the database.
     fn open_session(
         &mut self,
         connect: &Connect<'_>,
@@ -108,7 +110,8 @@ impl Handshake {
     ) -> Result<Option<OpenedSession>, MqttError> {
         let (client, number) = (self.client.clone(), |id| connect.properties.number(id));
         let will = connect.will.as_ref().map(Self::convert_will).transpose()?;
-        // Many libraries set a will by themselves, so one without rights does not keep the client out.
+        // Many libraries set a will automatically, so an unauthorized will is dropped instead of
+        // rejecting the client.
         let will = will.filter(|will| {
             let allowed = caller.authorize(Permission::Write, SubjectKind::Channel, &will.channel, &self.mqtt.server.access);
             allowed.inspect_err(|error| self.mqtt.log_rejection(caller.name.as_str(), error, turn)).is_ok()
@@ -150,7 +153,7 @@ impl Handshake {
         if self.requested_expiry_s(connect) > MAX_SESSION_EXPIRY_S {
             properties.extend(u32_property(SESSION_EXPIRY, MAX_SESSION_EXPIRY_S));
         }
-        // The flag is reserved in MQTT 3.1.
+        // The Session Present flag is reserved in MQTT 3.1.
         let head = [u8::from(opened.is_resumed && connect.version != Version::V31), reason::SUCCESS];
         turn.write(client, 0, |out| {
             wire.push_framed(out, |out| wire.push_packet(CONNACK, &head, &properties, &[], out))

@@ -1,5 +1,7 @@
-//! A client after its `CONNECT`: runs its packets, and answers them in order. The answers wait until what they promise is
-//! true: on disk, and known to the other servers.
+//! An established MQTT connection.
+//!
+//! Packets are processed and acknowledged in order. An acknowledgment is withheld until its effect
+//! is committed and applied by the peers.
 
 mod publish;
 
@@ -24,15 +26,16 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Topic aliases of one client. A guess; mosquitto allows 10.
+/// The maximum number of topic aliases per client. Mosquitto allows 10.
 pub const MAX_TOPIC_ALIASES: u8 = 64;
 
-/// Reads while answers wait for the disk. A `DISCONNECT` must not stay unread, and the answers must not wait for ever. A guess.
+/// The number of reads allowed while responses wait for a commit. Reading ahead picks up a
+/// `DISCONNECT`, and the limit keeps new packets from delaying the responses indefinitely.
 const MAX_READ_AHEAD: u8 = 8;
-/// The pause between two parts of the retained messages, in which the client is read.
+/// The pause between chunks of retained messages, during which the client's packets are read.
 const SCAN_PAUSE: Duration = Duration::from_millis(1);
 
-/// One client.
+/// The protocol state of a connection after its `CONNACK`.
 pub struct Connection {
     mqtt: Arc<Mqtt>,
     client: Arc<Client>,
@@ -40,58 +43,61 @@ pub struct Connection {
     session: Arc<Session>,
     wire: WireFormat,
     version: Version,
-    /// Options that all its subscriptions have.
+    /// Subscription options that are added to every filter.
     implied_options: u8,
     keep_alive_s: u16,
     last_activity: Instant,
     aliases: BTreeMap<u32, Box<str>>,
     scans: VecDeque<RetainedScan>,
     next_scan: Instant,
-    /// Answers that are not sent yet.
+    /// Responses that have not been sent yet, in order.
     responses: Vec<Response>,
-    /// The packet ids whose `PUBREC` or `PUBCOMP` is not sent yet.
+    /// The packet IDs whose `PUBREC` or `PUBCOMP` has not been sent yet.
     unacked_packet_ids: BTreeSet<u16>,
-    /// Set while answers wait until nothing is pending: how often packets may still be read meanwhile.
+    /// The remaining read-ahead allowance. `Some` while responses wait for pending commands.
     reads_left: Option<u8>,
-    /// The changes of a persistent session that are not submitted yet.
+    /// Changes to the persistent session that have not been submitted to the write buffer.
     changes: Vec<Change>,
-    /// The bytes that the index will charge for the subscriptions that are not acknowledged yet.
+    /// The bytes that the index will charge for subscriptions that have not been acknowledged yet.
     unsaved_bytes: usize,
-    /// The packet whose filters are being applied. No other is read meanwhile.
+    /// The partially applied `SUBSCRIBE` or `UNSUBSCRIBE`, which blocks later packets.
     filter_request: Option<Box<FilterRequest>>,
-    /// Whether there are new subscriptions that the other servers have not been asked to confirm.
+    /// Whether there are new subscriptions that the peers have yet to confirm.
     needs_subscription_sync: bool,
-    /// Whether the cache of retained messages must catch up, once the new subscriptions count on all servers.
+    /// Whether the retained cache must catch up once the peers have confirmed the new
+    /// subscriptions.
     needs_catch_up: bool,
-    /// Whether the unread packets have waited for a refresh of the index of sessions.
+    /// Whether the unread packets have already waited for a session index refresh.
     has_awaited_index: bool,
     sends_large_frames: bool,
-    /// Whether it has sent `DISCONNECT`.
+    /// Set after a `DISCONNECT` or a fatal error.
     is_closing: bool,
 }
 
-/// A `SUBSCRIBE` or `UNSUBSCRIBE`. It may have thousands of filters, so it can take several batches.
+/// A `SUBSCRIBE` or `UNSUBSCRIBE` in progress. It may have thousands of filters, so it can span
+/// several turns.
 struct FilterRequest {
     /// `SUBACK` or `UNSUBACK`.
     ack_type: u8,
     packet_id: u16,
-    /// The filters that are not applied yet.
+    /// The filters that have yet to be applied.
     filters: std::vec::IntoIter<TopicFilter>,
-    /// The reason codes of the others.
+    /// The reason codes of the filters applied so far.
     codes: Vec<u8>,
 }
 
 enum Response {
-    /// The packet type, its id, and its reason code.
+    /// The packet type, the packet ID and the reason code.
     Ack(u8, u16, u8),
-    /// The same for a message that was accepted. The code applies unless the receipt has a failure.
+    /// Like `Ack`, for an accepted message. The reason code applies unless the receipt reports a
+    /// failure.
     Accepted(u8, u16, u8, CommitReceipt),
-    /// To `SUBSCRIBE` or `UNSUBSCRIBE`, with a reason code for each filter.
+    /// A `SUBACK` or `UNSUBACK`, with one reason code per filter.
     FilterAck(u8, u16, Box<[u8]>),
     PingResp,
 }
 
-/// Ends a connection with these last words.
+/// Closes a connection with an error, sending `close_frame` as its final bytes.
 pub fn close(
     mqtt: &Mqtt,
     client: &Arc<Client>,
@@ -110,16 +116,17 @@ pub fn close(
     mqtt.server.hub.close(client, CloseReason::Error(ProtocolError::new(code, message)), turn);
 }
 
-/// Consecutive messages to one topic, and the answers that they want.
+/// Consecutive messages to one topic, and the acknowledgments that they require.
 struct PendingPublishes<'b> {
     batch: PublishBatch<'b>,
+    /// `(packet type, packet ID)` for each message with QoS 1 or 2.
     acks: Vec<(u8, u16)>,
-    /// The outcome of the run. `None` if no message wants an answer.
+    /// The outcome of the batch, or `None` if no message requires an acknowledgment.
     receipt: Option<CommitReceipt>,
 }
 
 impl Connection {
-    /// A client that has its session.
+    /// Creates the connection for a client whose session is open.
     pub fn new(
         mqtt: &Arc<Mqtt>,
         client: &Arc<Client>,
@@ -156,7 +163,8 @@ impl Connection {
         }
     }
 
-    /// Runs packets. Returns true if it has stopped so that they are answered first.
+    /// Processes packets from `unread`. Returns `true` if it stopped because the queued responses
+    /// must be sent first.
     #[inline]
     fn process_packets<'b>(
         &mut self,
@@ -168,7 +176,7 @@ impl Connection {
         let mut is_index_current = std::mem::take(&mut self.has_awaited_index);
         while !turn.should_yield() && !self.is_closing {
             if let Some(request) = self.filter_request.take() {
-                // Consecutive `SUBSCRIBE` packets share their commit and their round trips to other servers.
+                // Consecutive `SUBSCRIBE` packets share one commit and one round trip to the peers.
                 if self.apply_filters(request, turn) && unread.first() != Some(&SUBSCRIBE) {
                     return Ok(true);
                 }
@@ -193,7 +201,8 @@ impl Connection {
                 Packet::Ack(PUBREL, packet_id, _) => Some(*packet_id),
                 _ => None,
             };
-            // The steps of one QoS 2 exchange commit on different paths, so each waits for the outcome of the one before.
+            // The steps of a QoS 2 exchange commit on different paths, so each must wait for the
+            // previous one.
             if qos2_packet_id.is_some_and(|packet_id| !self.unacked_packet_ids.insert(packet_id)) {
                 return Ok(true);
             }
@@ -271,7 +280,7 @@ impl Connection {
             Some(Box::new(FilterRequest { ack_type, packet_id, filters: filters.into_iter(), codes: Vec::new() }));
     }
 
-    /// Applies filters until the batch is long. Returns true if that completes a `SUBSCRIBE`.
+    /// Applies filters until the turn must yield. Returns `true` if that completes a `SUBSCRIBE`.
     fn apply_filters(&mut self, mut request: Box<FilterRequest>, turn: &mut TurnContext) -> bool {
         let is_subscribe = request.ack_type == SUBACK;
         while let Some(filter) = request.filters.next() {
@@ -293,7 +302,7 @@ impl Connection {
         is_subscribe
     }
 
-    /// Returns the reason code.
+    /// Removes a subscription and returns its `UNSUBACK` reason code.
     fn unsubscribe(&mut self, text: &str, turn: &mut TurnContext) -> u8 {
         let Some(number) = self.session.unsubscribe(text, turn) else { return NO_SUBSCRIPTION };
         self.scans.retain(|scan| scan.filter.number != number);
@@ -301,9 +310,9 @@ impl Connection {
         SUCCESS
     }
 
-    /// Returns the reason code.
+    /// Adds a subscription and returns its `SUBACK` reason code.
     fn subscribe(&mut self, filter: TopicFilter, turn: &mut TurnContext) -> u8 {
-        // The index does not have the unacknowledged filters yet.
+        // The index does not account for unacknowledged filters yet.
         let bytes = self.unsaved_bytes + filter_bytes(&filter.text);
         let admit =
             || self.session.fence.map_or(Ok(()), |_| self.mqtt.check_growth(self.client.tenant(), bytes));
@@ -329,17 +338,19 @@ impl Connection {
         }
     }
 
-    /// Makes this connection take the next QoS 2 message with this packet id for a new one. Returns whether the id was in use.
+    /// Releases a QoS 2 packet ID, so that its next use is treated as a new message. Returns `true`
+    /// if it was in use.
     fn release_packet_id(&self, packet_id: u16) -> bool {
         self.session.state.lock().unreleased_packet_ids.remove(&packet_id)
     }
 
-    /// Notes a change of the session, if that is persistent.
+    /// Records a change for the database if the session is persistent.
     fn record_change(&mut self, change: impl FnOnce() -> Change) {
         self.changes.extend(self.session.fence.map(|_| change()));
     }
 
-    /// Submits the changes of the session. The answers wait until they are committed.
+    /// Submits the recorded changes to the write buffer. Responses are withheld until they are
+    /// committed.
     fn submit_changes(&mut self, turn: &TurnContext) {
         if self.filter_request.is_some() && self.responses.is_empty() {
             // Each commit costs an fsync and a refresh on every server, so a packet's filters are saved together.
@@ -353,13 +364,14 @@ impl Connection {
         }
     }
 
-    /// Sends the answers, unless they must wait, and then retained messages.
+    /// Sends the queued responses followed by retained messages, unless commands are still pending.
     fn send_responses(&mut self, turn: &mut TurnContext) -> Result<(), MqttError> {
         if std::mem::take(&mut self.needs_subscription_sync) {
             self.mqtt.server.sync_subscriptions(&self.caller, turn);
             self.needs_catch_up = !self.scans.is_empty();
         }
-        // Not earlier: an update that another server accepts in between would come neither live nor as a retained message.
+        // Catch up only after the subscriptions are confirmed. Otherwise, an update accepted by a
+        // peer in between would arrive neither live nor as a retained message.
         if self.needs_catch_up && !self.client.is_waiting() {
             self.needs_catch_up = false;
             self.mqtt.catch_up(&self.client);
@@ -376,7 +388,8 @@ impl Connection {
                     if kind == PUBREC {
                         self.release_packet_id(packet_id);
                     }
-                    // Older versions cannot say no. Their clients send again after a reconnect.
+                    // There are no negative acknowledgments before MQTT 5, so disconnect to make
+                    // the client retransmit.
                     must_disconnect = !wire.is_v5;
                     if wire.is_v5 {
                         wire.push_ack(kind, packet_id, UNSPECIFIED, &mut packets);
@@ -404,8 +417,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends some retained messages, and after them the deferred live ones. It stops before the batch is long: the client
-    /// would not be read then.
+    /// Sends retained messages, then deferred live messages.
+    ///
+    /// Uses at most half of the turn's budget, so that the client's packets are still read.
     fn advance_scans(&mut self, turn: &mut TurnContext) {
         while self.can_scan() && turn.work() < MAX_WORK / 2 {
             let Some(scan) = self.scans.front_mut() else {
@@ -427,7 +441,8 @@ impl Connection {
         }
     }
 
-    /// Whether there are retained or deferred messages to send, and room for them.
+    /// Returns `true` if there are retained or deferred messages to send and the client can accept
+    /// them.
     fn can_scan(&self) -> bool {
         self.session.is_deferring.load(Ordering::Relaxed)
             && self.filter_request.is_none()
@@ -510,7 +525,7 @@ impl Protocol for Connection {
     }
 
     fn on_disconnect(&mut self, reason: &'static str, turn: &mut TurnContext) {
-        // First, so that it does not get its own will.
+        // Close first, so that the client does not receive its own will.
         self.mqtt.server.hub.close(
             &self.client,
             CloseReason::ByClient(if self.is_closing { "closed by client" } else { reason }),

@@ -1,4 +1,4 @@
-//! The topic filter of a subscription, with its options, and the patterns of the hub that stand for it. Pure.
+//! MQTT topic filters, their subscription options, and their translation to hub patterns.
 
 use super::message::{Delivery, MessageAttributes};
 use crate::translate::{self, TOPICS};
@@ -6,46 +6,46 @@ use hubbub_shared::names::{quote, Pattern};
 use hubbub_shared::refusal::{Code, ProtocolError};
 use std::sync::Arc;
 
-/// The option by which a client does not get its own messages.
+/// The No Local option: the client does not receive its own messages.
 pub const NO_LOCAL: u8 = 0x04;
-/// The option by which live messages keep their retain flag.
+/// The Retain As Published option: live messages keep their retain flag.
 pub const RETAIN_AS_PUBLISHED: u8 = 0x08;
 
-/// What the filter of a shared subscription begins with.
+/// The prefix of a shared subscription's filter.
 pub const SHARE_PREFIX: &str = "$share/";
 
-/// One subscription.
+/// A topic filter with its subscription options.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TopicFilter {
-    /// As the client wrote it.
+    /// The filter as sent by the client, including any `$share/` prefix.
     pub text: Box<str>,
-    /// The byte of options.
+    /// The subscription options byte (MQTT 5.0, section 3.8.3.1).
     pub options: u8,
-    /// The subscription identifier, or 0.
+    /// The subscription identifier, or 0 for none.
     pub subscription_id: u32,
-    /// What the hub knows it by.
+    /// The number that identifies this subscription in the hub and in the database.
     pub number: u64,
-    /// Whether it has not had all its retained messages yet.
+    /// Whether matching retained messages have yet to be sent.
     pub retained_pending: bool,
 }
 
-/// A filter in the hub's terms.
+/// A topic filter translated to hub patterns.
 pub struct ParsedFilter {
     /// The group of a shared subscription.
     pub group: Option<Arc<str>>,
-    /// The pattern.
     pub pattern: Pattern,
-    /// `a/#` also covers `a`, and `a.>` does not.
+    /// For `a/#`, the extra pattern `a`. MQTT's `#` matches the parent level, but the hub's `>`
+    /// does not.
     pub parent: Option<Pattern>,
 }
 
 impl TopicFilter {
-    /// Creates a filter that belongs to no session yet.
+    /// Creates a filter that has no subscription number yet.
     pub fn new(text: &str, options: u8, subscription_id: u32) -> TopicFilter {
         TopicFilter { text: text.into(), options, subscription_id, number: 0, retained_pending: false }
     }
 
-    /// Checks and translates it.
+    /// Validates the filter and translates it to hub patterns. Fails with `bad-channel`.
     pub fn parse(&self) -> Result<ParsedFilter, ProtocolError> {
         let (group, levels) = split_share(&self.text);
         if !is_well_formed(&self.text) || group.is_some_and(|group| group.len() > 255 || self.has_option(NO_LOCAL)) {
@@ -54,35 +54,37 @@ impl TopicFilter {
         }
         let pattern = TOPICS.pattern(levels)?;
         let parent = pattern.as_str().strip_suffix(".>").map(Pattern::parse).transpose()?;
-        // A shared subscription is a name and a filter (MQTT 5.0, section 4.8.2), but the hub merges groups of one name whose
-        // patterns overlap. Filters without wildcards cannot overlap, so they keep the name that other protocols use.
+        // A shared subscription is identified by its name and its filter (MQTT 5.0, section 4.8.2),
+        // but the hub merges groups with the same name and overlapping patterns. Filters without
+        // wildcards cannot overlap, so they keep the plain name, which other protocols also use.
         let group = group.map(|name| translate::group_name(if pattern.has_wildcards() { &self.text } else { name }));
         Ok(ParsedFilter { group, pattern, parent })
     }
 
-    /// Returns whether a channel is left out although the patterns match it: a leading wildcard does not cover topics that
-    /// begin with `$` (MQTT 5.0, section 4.7.2).
+    /// Returns `true` if `channel` must be skipped even though the patterns match it.
+    ///
+    /// A leading wildcard does not match topics that start with `$` (MQTT 5.0, section 4.7.2).
     #[inline]
     pub fn excludes(&self, channel: &str) -> bool {
         channel.starts_with("%24") && split_share(&self.text).1.starts_with(['+', '#'])
     }
 
-    /// Whether an option is set.
     pub fn has_option(&self, option: u8) -> bool {
         self.options & option != 0
     }
 
-    /// The highest QoS that the client wants.
+    /// Returns the maximum QoS of the subscription.
     pub fn qos(&self) -> u8 {
         self.options & 3
     }
 
-    /// Whether the client wants the retained messages: always, only for a new subscription, or never.
+    /// Applies the Retain Handling option (always, only if `is_new`, or never). Shared
+    /// subscriptions never receive retained messages.
     pub fn wants_retained(&self, is_new: bool) -> bool {
         self.options >> 4 <= u8::from(is_new) && !self.text.starts_with(SHARE_PREFIX)
     }
 
-    /// How a live message is delivered.
+    /// Returns the `PUBLISH` fields for a live message that matches this filter.
     pub fn delivery(&self, attrs: &MessageAttributes) -> Delivery {
         let retain = attrs.retain && self.has_option(RETAIN_AS_PUBLISHED);
         Delivery { qos: self.qos().min(attrs.qos), retain, subscription_id: self.subscription_id, ..Delivery::default() }
@@ -99,7 +101,7 @@ pub fn is_well_formed(text: &str) -> bool {
         && group.is_none_or(|group| !group.is_empty() && !has_wildcard(group))
 }
 
-/// Returns the share name of a filter, if it has one, and its levels.
+/// Splits a filter into its share name, if any, and its topic levels.
 pub fn split_share(text: &str) -> (Option<&str>, &str) {
     let Some(shared) = text.strip_prefix(SHARE_PREFIX) else { return (None, text) };
     let (group, levels) = shared.split_once('/').unwrap_or_default();

@@ -1,7 +1,9 @@
-//! Decides when a publisher gets `PUBACK` or `PUBREC` for the copies of its messages in persistent sessions.
+//! Delays a publisher's `PUBACK` or `PUBREC` until every persistent session's copy of the message
+//! is safe.
 //!
-//! Each copy has a [`AckHold`], which is released when the copy is committed, or its subscriber has acknowledged it. A hold that
-//! ends in any other way refuses the publisher. So no path can acknowledge a copy that exists only in memory.
+//! Each copy has an [`AckHold`], which is released when the copy is committed or its subscriber
+//! acknowledges it. A hold that is dropped or expires fails the publish, so no code path can
+//! acknowledge a copy that exists only in memory.
 
 use hubbub_hub::PendingCommand;
 use hubbub_shared::refusal::{Code, ProtocolError};
@@ -9,15 +11,18 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Waits for the holds of one run. It is dropped when the last of them has ended.
+/// The party waiting for the holds of one batch. It is dropped when the last hold is released or
+/// fails.
 pub enum AckWaiter {
     /// The publisher's connection.
     Publisher(PendingCommand),
-    /// The task that relays or redelivers the run. It receives an item for a refusal.
+    /// The task that relays or redelivers the batch. It receives `()` on failure.
     Task(async_channel::Sender<()>),
 }
 
-/// Delays the acknowledgement of a run. Any clone can release it. Dropping the last one without that refuses the run.
+/// A guard that delays the acknowledgment of a batch.
+///
+/// Any clone can release it. Dropping the last clone of an unreleased hold fails the batch.
 #[derive(Clone)]
 pub struct AckHold(Arc<Shared>);
 
@@ -27,22 +32,23 @@ struct Shared {
 }
 
 impl AckHold {
-    /// Creates a hold that may wait until `deadline` while the database fails.
+    /// Creates a hold. `deadline` bounds the wait during a database outage.
     pub fn new(waiter: &Arc<AckWaiter>, deadline: Instant) -> AckHold {
         AckHold(Arc::new(Shared { waiter: Mutex::new(Some(waiter.clone())), deadline }))
     }
 
-    /// Creates a separate hold on the same run, unless this one has ended.
+    /// Creates an independent hold on the same batch. Returns `None` if this one has been released
+    /// or has failed.
     pub fn fork(&self) -> Option<AckHold> {
         self.0.waiter.lock().as_ref().map(|waiter| AckHold::new(waiter, self.0.deadline))
     }
 
-    /// Records that the copy is committed or acknowledged, or that its session has no claim to it.
+    /// Releases the hold, because the copy is committed, acknowledged, or not owed to its session.
     pub fn release(&self) {
         self.0.waiter.lock().take();
     }
 
-    /// Refuses the run if the hold is not released by its deadline. Returns whether that has passed.
+    /// Returns `true` if the deadline has passed, in which case an unreleased hold fails the batch.
     pub fn expire(&self, now: Instant) -> bool {
         let is_due = self.0.deadline <= now;
         if is_due {

@@ -1,6 +1,6 @@
-//! The cache of all persistent sessions, with a trie of their subscriptions. Pure.
+//! An in-memory index of all persistent sessions, with a trie of their subscriptions.
 //!
-//! The server that accepts a message looks it up here, and queues it for the sessions that it matches.
+//! The server that accepts a message uses it to find the sessions that must receive the message.
 
 use super::filter::{TopicFilter, ParsedFilter};
 use super::queue::SharedGroup;
@@ -15,71 +15,72 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::Arc;
 
-/// The memory of a cached session beside its subscriptions, in bytes. A guess.
+/// The estimated memory of a cached session, excluding its subscriptions.
 pub const SESSION_BYTES: usize = 512;
 
-/// Estimates the memory of a cached subscription in bytes. Each level of the filter may need a node of the trie.
+/// Estimates the memory of a cached subscription in bytes. Each filter level may need a trie node.
 pub fn filter_bytes(text: &str) -> usize {
     256 + 2 * text.len() + 128 * text.split('/').count()
 }
 
-/// A persistent session, as the database has it. Its subscriptions change in place, and any other change replaces it.
+/// The cached row of a persistent session. Subscriptions are updated in place; any other change
+/// replaces the whole value.
 pub struct StoredSession {
-    /// Its key.
     pub key: SessionKey,
-    /// Its id and its current fencing token.
+    /// The session ID and its current fencing token.
     pub fence: Fence,
-    /// The version of its row.
+    /// The row version.
     pub version: AtomicI64,
-    /// The name of its client.
+    /// The client name.
     pub name: Box<str>,
-    /// The login of its latest connection.
+    /// The login of the most recent connection.
     pub login: Arc<Login>,
-    /// The tenant that it is charged to.
+    /// The tenant that the session is charged to.
     pub owner: Tenant,
-    /// The bytes that it is charged for its will and its packet ids.
+    /// The bytes charged for the will and the packet IDs.
     pub extra_bytes: usize,
-    /// The origin of the server that has its connection.
+    /// The origin of the server that the session is connected to.
     pub holder: Option<Arc<str>>,
-    /// When its last connection ended, in milliseconds since the Unix epoch.
+    /// When the last connection closed, in milliseconds since the Unix epoch.
     pub disconnected_ms: Option<i64>,
-    /// For how many seconds it outlives a connection.
+    /// The session expiry interval in seconds.
     pub expiry_s: u32,
-    /// Its subscriptions by number. Only the [`SessionIndex`] changes them.
+    /// The subscriptions by number. Modified only by the [`SessionIndex`].
     pub subscriptions: RwLock<BTreeMap<u64, StoredSubscription>>,
-    /// Stands for its client in the hub, to receive from servers that do not share the database.
+    /// A placeholder client whose subscriptions attract messages from peers that do not share the
+    /// database.
     pub proxy: Option<Arc<Client>>,
-    /// Whether this server has seen its principal valid. Until then, the access cache may just lag behind.
+    /// Whether this server has ever seen the principal as valid. If not, the access cache may
+    /// simply be lagging.
     pub was_valid: AtomicBool,
-    /// Whether the log has said that its queue is full.
+    /// Whether the "queue full" warning has been logged.
     pub has_warned: AtomicBool,
 }
 
 impl StoredSession {
-    /// Returns the bytes that it is charged.
+    /// Returns the bytes charged for this session.
     pub fn bytes(&self) -> usize {
         let filters: usize = self.subscriptions.read().values().map(StoredSubscription::bytes).sum();
         SESSION_BYTES + self.extra_bytes + filters
     }
 
-    /// Returns its filters.
     pub fn filters(&self) -> Vec<TopicFilter> {
         self.subscriptions.read().values().map(|subscription| subscription.filter.clone()).collect()
     }
 
-    /// Returns its routes that may queue messages.
+    /// Returns a target for each route that can queue messages.
     pub fn targets(self: &Arc<Self>) -> Vec<Target> {
         self.subscriptions.read().values().flat_map(|subscription| subscription.targets(self)).collect()
     }
 
-    /// Returns whether a later row differs only in its subscriptions.
+    /// Returns `true` if `row` differs from this session only in its subscriptions.
     pub fn has_same_state(&self, row: &sessions::Session) -> bool {
         let Identity { holder, expiry_s, extra_bytes, .. } = &row.identity;
         (self.fence, self.disconnected_ms, self.holder.as_deref(), self.expiry_s, self.extra_bytes)
             == (row.fence, row.left_ms, holder.as_deref(), *expiry_s, *extra_bytes)
     }
 
-    /// Returns the part of its row that an index needs.
+    /// Converts the session to a row, filling in only the fields that an index needs.
     pub fn to_row(&self) -> sessions::Session {
         let identity = Identity {
             key: self.key.to_string(),
@@ -104,14 +105,12 @@ impl StoredSession {
 
 /// A subscription of a persistent session.
 pub struct StoredSubscription {
-    /// Its filter.
     pub filter: TopicFilter,
-    /// One for each pattern of the filter. With QoS 0, there are none, because nothing is queued.
+    /// One route per pattern of the filter. Empty for QoS 0, which is never queued.
     routes: Vec<Arc<StoredRoute>>,
 }
 
 impl StoredSubscription {
-    /// Translates a row.
     pub fn new(row: sessions::Subscription) -> StoredSubscription {
         let (filter, mut routes) = (TopicFilter::from(row), Vec::new());
         if let Some(Ok(ParsedFilter { group, pattern, parent })) = (filter.qos() > 0).then(|| filter.parse()) {
@@ -122,7 +121,7 @@ impl StoredSubscription {
         StoredSubscription { filter, routes }
     }
 
-    /// Returns its routes as targets of its session.
+    /// Pairs each route with `session`.
     pub fn targets<'a>(&'a self, session: &'a Arc<StoredSession>) -> impl Iterator<Item = Target> + 'a {
         self.routes.iter().map(|route| Target { session: session.clone(), route: route.clone(), group: None })
     }
@@ -134,26 +133,22 @@ impl StoredSubscription {
 
 /// One pattern of a stored subscription.
 pub struct StoredRoute {
-    /// The subscription.
     pub filter: TopicFilter,
-    /// The pattern.
     pub pattern: Pattern,
-    /// The name of its group, if it is shared.
+    /// The group name, if the subscription is shared.
     pub group: Option<Arc<str>>,
 }
 
-/// One route of one session.
+/// A session and one of its routes.
 #[derive(Clone)]
 pub struct Target {
-    /// The session.
     pub session: Arc<StoredSession>,
     route: Arc<StoredRoute>,
-    /// Its group, once it is chosen to receive for that.
+    /// The group on whose behalf this target was selected, if any.
     pub group: Option<Box<SharedGroup>>,
 }
 
 impl Target {
-    /// Returns the route.
     pub fn route(&self) -> &StoredRoute {
         &self.route
     }
@@ -163,24 +158,24 @@ impl Target {
     }
 }
 
-/// The cache.
+/// All persistent sessions, searchable by key and by channel.
 #[derive(Default)]
 pub struct SessionIndex {
     sessions: HashMap<SessionKey, Arc<StoredSession>>,
     tree: PatternTree<Subscribers>,
-    /// The bytes that each tenant holds.
+    /// The bytes charged to each tenant.
     pub usage: Usage,
-    /// The number of sessions that each tenant has.
+    /// The number of sessions per tenant.
     pub counts: Usage,
-    /// The number of connected sessions, by the origin of their server.
+    /// The number of connected sessions per server origin.
     holders: HashMap<Arc<str>, usize>,
-    /// The version of the table up to which all changes are applied.
+    /// The table version up to which all changes have been applied.
     version: i64,
-    /// Newer sessions that other servers have sent, because this one did not read them in time.
+    /// Newer sessions that peers pushed because this server did not refresh in time.
     pushed: Option<Box<SessionIndex>>,
 }
 
-/// The targets that have one pattern.
+/// The targets that share one pattern.
 struct Subscribers {
     pattern: Pattern,
     targets: RwLock<BTreeMap<(SessionId, u64), Target>>,
@@ -193,17 +188,15 @@ impl AsRef<Pattern> for Subscribers {
 }
 
 impl SessionIndex {
-    /// Returns the session with a key.
     pub fn get(&self, key: SessionKey) -> Option<&Arc<StoredSession>> {
         self.sessions.get(&key)
     }
 
-    /// Returns all sessions.
     pub fn all(&self) -> Vec<Arc<StoredSession>> {
         self.sessions.values().cloned().collect()
     }
 
-    /// Returns the servers that have connected sessions, each with their number.
+    /// Returns the origin of each server that has connected sessions, with their count.
     pub fn holders(&self) -> Vec<(Arc<str>, usize)> {
         self.holders.iter().map(|(origin, count)| (origin.clone(), *count)).collect()
     }
@@ -213,7 +206,7 @@ impl SessionIndex {
         !self.tree.is_empty() || self.pushed.is_some()
     }
 
-    /// Returns the subscriptions with QoS 1 or 2 that cover a channel.
+    /// Returns the QoS 1 and 2 subscriptions that match `channel`.
     pub fn matching(&self, channel: &str) -> Vec<Target> {
         let mut found = Vec::new();
         self.tree.for_each_match(channel, &mut |node| found.extend(node.targets.read().values().cloned()));
@@ -224,29 +217,32 @@ impl SessionIndex {
         found
     }
 
-    /// Corrects the `targets` that an older index has found for a channel: the sessions in this one replace their unshared
-    /// subscriptions.
+    /// Updates the `targets` that an older index found for `channel`. For each session in this
+    /// index, its non-shared subscriptions replace the older ones.
     pub fn overlay(&self, channel: &str, targets: &mut Vec<Target>) {
         targets.retain(|target| target.route().group.is_some() || self.get(target.session.key).is_none());
         targets.extend(self.matching(channel).into_iter().filter(|target| target.route().group.is_none()));
     }
 
-    /// Returns the version of the table up to which all changes are applied.
+    /// Returns the table version up to which all changes have been applied.
     pub fn version(&self) -> i64 {
         self.version
     }
 
-    /// Records that all changes up to `version` are applied, and drops the pushed sessions that this makes obsolete.
+    /// Records that all changes up to `version` have been applied, and drops the pushed sessions
+    /// that are now obsolete.
     pub fn advance(&mut self, version: i64, is_snapshot: bool) {
         self.version = version;
-        // After a failover, the table may never reach their versions.
+        // A snapshot drops them all, because the table may never reach their versions after a
+        // failover.
         let pushed = self.pushed.take().filter(|_| !is_snapshot);
         for session in pushed.iter().flat_map(|pushed| pushed.all()) {
             self.push(session);
         }
     }
 
-    /// Adds a session that another server has sent, unless a newer state is known. Only [`SessionIndex::matching`] sees it.
+    /// Adds a session pushed by a peer, unless a newer version is known. It is visible only to
+    /// [`SessionIndex::matching`].
     pub fn push(&mut self, session: Arc<StoredSession>) {
         let existing = self.pushed.as_ref().and_then(|pushed| pushed.get(session.key));
         let version = |session: &Arc<StoredSession>| session.version.load(Ordering::Relaxed);
@@ -279,7 +275,7 @@ impl SessionIndex {
         old
     }
 
-    /// Deletes the subscriptions of an indexed session that have these `numbers`, and then adds the `new` ones.
+    /// Removes the subscriptions in `numbers` from an indexed session, then adds those in `new`.
     pub fn replace_subscriptions(
         &mut self,
         session: &Arc<StoredSession>,

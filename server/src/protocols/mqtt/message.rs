@@ -1,5 +1,6 @@
-//! MQTT's messages as the hub's, and back: properties are headers, and the response topic is `reply`. Also the formats in
-//! which the hub writes to MQTT clients. Pure, but for the clock that messages with an expiry need.
+//! Conversion between MQTT messages and hub messages, and the output formats for MQTT clients.
+//!
+//! Properties are stored as headers, except for the response topic, which becomes `reply`.
 
 use super::packet::property::*;
 use super::packet::{reason_code, PUBLISH};
@@ -17,19 +18,22 @@ use std::borrow::Cow;
 
 const QOS_HEADER: &str = "mqtt-qos";
 const RETAIN_HEADER: &str = "mqtt-retain";
-/// When the message expires, in milliseconds since 1970.
+/// The expiry time, in milliseconds since the Unix epoch.
 const EXPIRES_HEADER: &str = "mqtt-expires";
-/// Marks a redelivery, and counts the members of its shared subscription that were sent it without acknowledging it.
+/// Marks a redelivery. The value is the number of group members that received the message without
+/// acknowledging it.
 const ATTEMPTS_HEADER: &str = "mqtt-attempts";
-/// In Base64.
+/// The correlation data, in Base64.
 const CORRELATION_HEADER: &str = "mqtt-correlation";
 const UTF8_HEADER: &str = "mqtt-utf8";
 const CONTENT_TYPE_HEADER: &str = "content-type";
 
-/// The headers of most messages, by QoS. They are neither built nor parsed.
+/// The serialized headers of a message without properties, indexed by QoS. This common case skips
+/// building and parsing JSON.
 const QOS_ONLY_HEADERS: [&str; 3] = [r#"{"mqtt-qos":"0"}"#, r#"{"mqtt-qos":"1"}"#, r#"{"mqtt-qos":"2"}"#];
 
-/// A client's message as the hub publishes it. Without the time, it does not expire.
+/// Converts a client's message to a hub message. The expiry interval is ignored if `now_ms` is
+/// `None`.
 #[inline]
 pub fn to_hub_message<'a>(incoming: &read::ApplicationMessage<'a>, now_ms: Option<i64>) -> Result<Message<'a>, ProtocolError> {
     if incoming.properties.0.iter().all(|(id, _)| *id == TOPIC_ALIAS) && !incoming.retain {
@@ -66,33 +70,33 @@ pub fn to_hub_message<'a>(incoming: &read::ApplicationMessage<'a>, now_ms: Optio
     Ok(message)
 }
 
-/// Has a draft of [`draft`] expire after so many seconds. 0 is never, as with mosquitto.
+/// Sets a message to expire `seconds` after `now_ms`. As in Mosquitto, 0 means never.
 pub fn set_expiry(message: &mut Message<'_>, seconds: Option<u32>, now_ms: i64) {
     if let Some(seconds @ 1..) = seconds {
         message.headers.append(EXPIRES_HEADER, &(now_ms + 1000 * i64::from(seconds)).to_string());
     }
 }
 
-/// Marks a message as a redelivery after so many failed attempts.
+/// Marks a message as a redelivery and records its number of failed attempts.
 pub fn set_attempts(message: &mut Message<'_>, attempts: u8) {
     message.headers.set(ATTEMPTS_HEADER, itoa::Buffer::new().format(attempts));
 }
 
-/// What the headers of a message say about its delivery.
+/// The MQTT delivery attributes stored in a message's headers.
 #[derive(Clone, Copy)]
 pub struct MessageAttributes {
-    /// The publisher's QoS. Messages of other protocols get whatever the subscriber has asked for.
+    /// The publisher's QoS. Messages from other protocols count as QoS 2, so the subscription's QoS
+    /// applies.
     pub qos: u8,
-    /// Whether it was published as a retained one.
+    /// Whether the publisher set the retain flag.
     pub retain: bool,
-    /// When it expires, in milliseconds since 1970.
+    /// The expiry time in milliseconds since the Unix epoch, or `i64::MAX` for none.
     pub expires_ms: i64,
-    /// For a redelivery, the number of its failed attempts.
+    /// The number of failed attempts, if this is a redelivery.
     pub attempts: Option<u8>,
 }
 
 impl MessageAttributes {
-    /// Reads them.
     #[inline]
     pub fn from_headers(headers: Option<&str>) -> MessageAttributes {
         let mut attrs = MessageAttributes { qos: 2, retain: false, expires_ms: i64::MAX, attempts: None };
@@ -110,38 +114,37 @@ impl MessageAttributes {
         attrs
     }
 
-    /// Returns whether no session may store the message with this `seq`. A redelivery has no `seq` either.
+    /// Returns `true` if the message is transient, so that sessions must not store it. Redeliveries
+    /// also lack a sequence number, but are not transient.
     #[inline]
     pub fn is_transient(&self, seq: u64) -> bool {
         seq == TRANSIENT_SEQ && self.attempts.is_none()
     }
 }
 
-/// What a `PUBLISH` says beside the message.
+/// The per-subscriber fields of an outgoing `PUBLISH`.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Delivery {
-    /// 0, 1 or 2.
     pub qos: u8,
-    /// The retain flag.
     pub retain: bool,
-    /// The subscription identifier, or 0.
+    /// The subscription identifier, or 0 for none.
     #[serde(rename = "id")] pub subscription_id: u32,
-    /// The packet id, or 0 before it has one.
+    /// The packet ID, or 0 if none is assigned yet.
     #[serde(rename = "packet")] pub packet_id: u16,
-    /// Whether it was sent before.
+    /// Whether this is a retransmission.
     #[serde(skip)]
     pub is_dup: bool,
 }
 
 impl Delivery {
-    /// Appends the packet.
+    /// Appends a `PUBLISH` packet for `item`.
     #[inline]
     pub fn push_publish(self, channel: &str, item: &Item<'_>, wire: WireFormat, out: &mut Vec<u8>) {
         let payload = self.push_head(channel, item, wire, out);
         out.extend_from_slice(&payload);
     }
 
-    /// Appends all but the payload, which it returns.
+    /// Appends a `PUBLISH` up to its payload, and returns the payload.
     #[inline]
     fn push_head<'a>(self, channel: &str, item: &Item<'a>, wire: WireFormat, out: &mut Vec<u8>) -> Cow<'a, [u8]> {
         let mut properties = Vec::new();
@@ -168,7 +171,7 @@ impl Delivery {
             out.extend_from_slice(&self.packet_id.to_be_bytes());
         }
         wire.push_properties(&properties, out);
-        // The length is known only now, and belongs in front.
+        // The remaining length precedes the body but is known only now, so rotate it into place.
         let end = out.len();
         push_varint(end - start + payload.len(), out);
         out[start..].rotate_left(end - start);
@@ -196,13 +199,14 @@ fn push_property(name: &str, value: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// A message without what its run has in common.
+/// Extracts the payload, headers and reply channel of a message.
 #[inline]
 pub fn to_item<'a>(message: &MessageRef<'a>) -> Item<'a> {
     Item { payload: message.payload, headers: message.headers, reply: message.reply.map(Cow::Borrowed) }
 }
 
-/// The number under which subscribers share the bytes of messages with QoS 0.
+/// Packs the subscription options that affect the encoding of a QoS 0 message. Subscribers with
+/// equal keys receive identical bytes.
 pub fn encoding_key(subscription_id: u32, retain_as_published: bool) -> u64 {
     2 * u64::from(subscription_id) + u64::from(retain_as_published)
 }
@@ -252,7 +256,7 @@ const fn format_of<const IS_V5: bool, const IS_WEBSOCKET: bool>() -> Format {
     }
 }
 
-/// How a connection is written to.
+/// Returns the hub output format that corresponds to `wire`.
 pub fn output_format(wire: WireFormat) -> &'static Format {
     static FORMATS: [[Format; 2]; 2] = [
         [format_of::<false, false>(), format_of::<false, true>()],

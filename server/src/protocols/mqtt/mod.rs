@@ -1,7 +1,11 @@
-//! MQTT 3.1, 3.1.1 and 5. Topics are channels, and shared subscriptions are groups. `docs/guides/mqtt.md` says what clients see.
+//! MQTT 3.1, 3.1.1 and 5.
 //!
-//! A client begins in [`connect`] and goes on in [`connection`]. Messages reach it through its [`session`].
-//! [`sessions`] stores those that outlive their connection. Messages with QoS 0 are encoded once for all subscribers.
+//! Topics map to channels and shared subscriptions to groups. See `docs/guides/mqtt.md` for the
+//! behavior that clients observe.
+//!
+//! After the `CONNECT` handshake, [`connection`] processes a client's packets and [`session`]
+//! delivers its messages. [`sessions`] stores the sessions that outlive their connection. QoS 0
+//! messages are encoded once for all subscribers.
 
 mod buffer;
 mod connect;
@@ -30,16 +34,16 @@ use connect::Handshake;
 use hubbub_hub::Format;
 use std::sync::Arc;
 
-/// A client whose version is not known yet. Nothing can be said to it.
+/// The format of a client whose protocol version is not yet known. It discards all output.
 pub static UNDECIDED: Format = Format::replies_only("mqtt", |_, _| {});
 
-/// Starts the connections of a port, or of WebSockets.
+/// Returns the factory for MQTT connections over TCP or WebSocket.
 pub fn factory(mqtt: &Arc<Mqtt>, is_websocket: bool) -> ProtocolFactory {
     let mqtt = mqtt.clone();
     Box::new(move |client, _| Box::new(Handshake::new(&mqtt, client, is_websocket)))
 }
 
-/// Recognises a client by its first byte.
+/// Returns a detector that recognizes MQTT by the first byte of `CONNECT`.
 pub fn detector(mqtt: &Arc<Mqtt>) -> ProtocolDetector {
     let mqtt = mqtt.clone();
     Box::new(move |client, bytes| match bytes.first() {

@@ -1,9 +1,9 @@
-//! The numbers of the MQTT specification: kinds of packets, properties and reason codes.
+//! Constants from the MQTT specification: packet types, property identifiers and reason codes.
 
 use hubbub_shared::refusal::{Code, ProtocolError};
 use std::borrow::Cow;
 
-// The first byte of each packet. That of PUBLISH has flags too.
+// The first byte of each packet type. For PUBLISH, the low four bits hold flags.
 pub const CONNECT: u8 = 0x10;
 pub const CONNACK: u8 = 0x20;
 pub const PUBLISH: u8 = 0x30;
@@ -46,7 +46,7 @@ pub mod reason {
     pub const SUCCESS: u8 = 0x00;
     pub const NO_SUBSCRIBERS: u8 = 0x10;
     pub const NO_SUBSCRIPTION: u8 = 0x11;
-    /// All from this one on are failures.
+    /// The lowest reason code that indicates a failure.
     pub const UNSPECIFIED: u8 = 0x80;
     pub const MALFORMED: u8 = 0x81;
     pub const PROTOCOL_ERROR: u8 = 0x82;
@@ -64,7 +64,7 @@ pub mod reason {
     pub const QUOTA_EXCEEDED: u8 = 0x97;
 }
 
-/// Why a connection ends: a reason code, and a sentence for people.
+/// An error that closes the connection: a reason code and a reason string.
 #[derive(Debug, PartialEq)]
 pub struct MqttError(pub u8, pub Cow<'static, str>);
 
@@ -74,13 +74,13 @@ impl From<ProtocolError> for MqttError {
     }
 }
 
-/// Fails unless something holds.
+/// Returns an [`MqttError`] unless `condition` is true.
 #[inline]
 pub fn ensure(condition: bool, reason: u8, message: &'static str) -> Result<(), MqttError> {
     condition.then_some(()).ok_or(MqttError(reason, Cow::Borrowed(message)))
 }
 
-/// The reason code for an error of the hub.
+/// Maps a hub error code to an MQTT reason code.
 pub fn reason_code(code: Code) -> u8 {
     match code {
         Code::NotAllowed => reason::NOT_AUTHORIZED,

@@ -1,8 +1,9 @@
-//! Stores the packet ids of a persistent session's QoS 2 messages, and only those of accepted messages, even if the connection
-//! ends first.
+//! Persists the packet IDs of the QoS 2 messages accepted from a persistent session, even if its
+//! connection closes first.
 //!
-//! A transaction that completes a run claims its ids, so that the run is stored exactly once. Unclaimed ids follow the last
-//! commit, so that a failure can duplicate a message but not lose it.
+//! The transaction that completes a batch claims its IDs, so the batch is stored exactly once.
+//! Unclaimed IDs are written after the last commit, so a failure can duplicate a message but never
+//! lose it.
 
 use super::buffer::{WriteBuffer, SessionWrite};
 use super::record::SessionKey;
@@ -14,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The QoS 2 packet ids of one run.
+/// The QoS 2 packet IDs of one batch.
 pub struct PacketIds {
     key: SessionKey,
     fence: Fence,
@@ -26,7 +27,8 @@ pub struct PacketIds {
 }
 
 impl PacketIds {
-    /// Returns the receipt to publish a run with. Its failure is passed on to `answer`.
+    /// Returns the receipt with which to publish a batch so that its `ids` are persisted. Failures
+    /// propagate to `receipt`.
     #[inline]
     pub fn track(
         ids: impl Iterator<Item = u16>,
@@ -47,13 +49,14 @@ impl PacketIds {
         })
     }
 
-    /// Returns the ids that a receipt of [`PacketIds::track`] has, unless its run has failed.
+    /// Returns the IDs attached to a receipt by [`PacketIds::track`], unless the batch has failed.
     #[inline]
     pub fn from_receipt(receipt: Option<&CommitReceipt>) -> Option<&PacketIds> {
         receipt.filter(|receipt| receipt.failure().is_none())?.completion()
     }
 
-    /// Returns the changes that store the ids. The caller must commit them, or else fail the receipt.
+    /// Returns the changes that persist the IDs. The caller must either commit them or fail the
+    /// receipt.
     pub fn claim(&self) -> (Fence, Vec<Change>) {
         self.is_claimed.store(true, Ordering::Relaxed);
         (self.fence, self.ids.iter().copied().map(Change::Receive).collect())
@@ -68,7 +71,8 @@ impl Completion for PacketIds {
         }
         let change = match (failure, is_claimed.into_inner()) {
             (None, false) => Change::Receive,
-            // A client that gets a refusal reuses the ids, which an in-doubt commit may have stored. Any other one resends.
+            // A client that receives an error code reuses the IDs, which an in-doubt commit may
+            // have stored. Other clients retransmit instead.
             (Some(_), true) if is_v5 && publisher.client().outbox.is_open() => Change::Release,
             _ => return,
         };

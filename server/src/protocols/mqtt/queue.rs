@@ -1,4 +1,5 @@
-//! The messages with QoS 1 and 2 of one connection: those that are not acknowledged yet, and those that wait for that. Pure.
+//! The outgoing message queue of one connection: QoS 1 and 2 messages that are in flight or
+//! waiting, and deferred messages.
 
 use super::hold::AckHold;
 use super::message::Delivery;
@@ -11,130 +12,128 @@ use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::time::Instant;
 
-/// Memory of an entry beside its texts. A guess.
+/// The estimated memory of an entry, excluding its strings and payload.
 const OVERHEAD_BYTES: usize = 256;
 
-/// The id of a message and the number of a subscription.
+/// A message ID and a subscription number, which together are unique within a session.
 pub type EntryId = (MessageId, u64);
 
-/// The shared subscription through which a session got a message.
+/// The shared subscription through which a session received a message.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct SharedGroup {
-    /// Its internal name at that time. That changes with the client's rights.
+    /// The group's internal name at the time of delivery. It changes with the client's permissions.
     pub name: Box<str>,
     /// The topic filter, from which the name is derived.
     pub filter: Box<str>,
 }
 
-/// A message for one subscription.
+/// A message queued for one subscription.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct QueueEntry {
-    /// Identifies it within its session.
     pub id: EntryId,
-    /// How it is sent.
     pub delivery: Delivery,
-    /// Its channel and its content, as long as it may have to be sent.
+    /// The channel and content, or `None` if the message will not be sent again.
     pub message: Option<Box<(String, Message<'static>)>>,
-    /// Its group, if the subscription is shared.
+    /// The group, if the subscription is shared.
     pub group: Option<Box<SharedGroup>>,
-    /// Whether the client has it, and only the last step of QoS 2 is left.
+    /// Whether the client has sent `PUBREC`, so that only `PUBREL` and `PUBCOMP` remain.
     pub is_released: bool,
-    /// Whether it is in the session's durable queue, or on its way there.
+    /// Whether the entry is in the session's durable queue, or has been submitted to it.
     #[serde(skip)]
     pub is_stored: bool,
-    /// Whether the stored copy lacks its packet id or its release.
+    /// Whether the stored copy has an outdated packet ID or release state.
     #[serde(skip)]
     pub is_dirty: bool,
-    /// When it is stored, unless the client acknowledges it before.
+    /// When the entry will be stored, unless it is acknowledged first.
     #[serde(skip)]
     pub store_at: Option<Instant>,
-    /// Set if its publisher waits until it is acknowledged or committed.
+    /// Set if the publisher is waiting for the entry to be acknowledged or committed.
     #[serde(skip)]
     pub hold: Option<AckHold>,
 }
 
 impl QueueEntry {
-    /// An entry without its message.
+    /// Creates an entry without content.
     pub fn new(id: EntryId, delivery: Delivery) -> QueueEntry {
         QueueEntry { id, delivery, ..QueueEntry::default() }
     }
 
-    /// The same with a copy of its message.
+    /// Attaches a copy of the message's content.
     pub fn with_message(self, channel: &str, item: &Item<'_>) -> QueueEntry {
         QueueEntry { message: Some(Box::new((channel.to_owned(), item.to_message()))), ..self }
     }
 
-    /// Returns the group that gets the message if the session ends now. One with QoS 2 that was sent must not go to another
-    /// member (MQTT 5.0, section 4.8.2), and one for connected clients only is not stored for that.
+    /// Returns the group that receives the message if the session ends now.
+    ///
+    /// A QoS 2 message that has been sent must not go to another member (MQTT 5.0, section 4.8.2).
+    /// Messages on live-only channels are never redelivered.
     pub fn redelivery_group(&self) -> Option<&SharedGroup> {
         let group = self.group.as_deref().filter(|_| self.delivery.qos == 1 || self.delivery.packet_id == 0)?;
         self.message.as_deref().is_some_and(|(channel, _)| !is_live_only(channel)).then_some(group)
     }
 
-    /// Releases its [`AckHold`].
+    /// Releases the entry's [`AckHold`], if any.
     pub fn release_hold(&self) {
         if let Some(hold) = &self.hold {
             hold.release();
         }
     }
 
-    /// Its size.
+    /// Returns the estimated memory use in bytes.
     pub fn bytes(&self) -> usize {
         let group = self.group.as_ref().map_or(0, |group| group.name.len() + group.filter.len());
         self.message.as_deref().map_or(0, |(channel, message)| OVERHEAD_BYTES + group + channel.len() + message.bytes())
     }
 }
 
-/// The queue.
+/// The messages of one connection that have yet to be sent or acknowledged.
 #[derive(Default)]
 pub struct OutboundQueue {
-    /// The first `sent` ones are in flight.
+    /// The first `in_flight` entries have been sent.
     entries: VecDeque<QueueEntry>,
     in_flight: usize,
     bytes: usize,
     last_packet_id: u16,
-    /// Live messages of any QoS that wait until the retained ones are sent.
+    /// Live messages of any QoS that are held back behind retained messages.
     deferred: VecDeque<QueueEntry>,
     deferred_bytes: usize,
 }
 
-/// What an acknowledgement has done.
+/// The effect of an acknowledgment.
 pub enum AckOutcome<'a> {
-    /// The message is delivered.
+    /// Delivery is complete.
     Done(QueueEntry),
-    /// The client has it, and waits for `PUBREL`.
+    /// The client has received the QoS 2 message and awaits `PUBREL`.
     Released(&'a mut QueueEntry),
-    /// Nothing, because the message waits for another kind of acknowledgement.
+    /// The message expects a different kind of acknowledgment, and is unchanged.
     Unexpected,
 }
 
 impl OutboundQueue {
-    /// The size of its messages, without the deferred ones.
+    /// Returns the size of the queued messages in bytes, excluding deferred ones.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// How many are in flight.
+    /// Returns the number of messages that are sent but not acknowledged.
     pub fn in_flight(&self) -> usize {
         self.in_flight
     }
 
-    /// Whether some are not sent yet.
     pub fn has_unsent(&self) -> bool {
         self.in_flight < self.entries.len()
     }
 
-    /// All entries with QoS 1 or 2, including the deferred ones.
+    /// Iterates over all QoS 1 and 2 entries, including deferred ones.
     pub fn entries(&mut self) -> impl Iterator<Item = &mut QueueEntry> {
         self.entries.iter_mut().chain(self.deferred.iter_mut().filter(|entry| entry.delivery.qos > 0))
     }
 
-    /// The size of the deferred messages.
     pub fn deferred_bytes(&self) -> usize {
         self.deferred_bytes
     }
 
-    /// Sets an entry aside until [`OutboundQueue::pop_deferred`].
+    /// Holds back an entry until [`OutboundQueue::pop_deferred`].
     pub fn defer(&mut self, entry: QueueEntry) {
         self.deferred_bytes += entry.bytes();
         self.deferred.push_back(entry);
@@ -150,13 +149,13 @@ impl OutboundQueue {
         Some(entry)
     }
 
-    /// Adds an entry. Those of an earlier connection that have a packet id must come first.
+    /// Appends an entry. Entries with a packet ID from a previous connection must be queued first.
     pub fn push(&mut self, entry: QueueEntry) {
         self.bytes += entry.bytes();
         self.entries.push_back(entry);
     }
 
-    /// Adds entries in front of the others. None may be in flight yet.
+    /// Inserts entries at the front. No entry may be in flight.
     pub fn prepend(&mut self, entries: Vec<QueueEntry>) {
         for entry in entries.into_iter().rev() {
             self.bytes += entry.bytes();
@@ -164,7 +163,7 @@ impl OutboundQueue {
         }
     }
 
-    /// Counts the next entry as sent, and gives it a packet id.
+    /// Marks the next entry as in flight, assigning it a packet ID if necessary.
     pub fn send_next(&mut self) -> Option<&mut QueueEntry> {
         let previous_id = self.entries.get(self.in_flight)?.delivery.packet_id;
         let mut packet_id = previous_id;
@@ -178,12 +177,12 @@ impl OutboundQueue {
         Some(entry)
     }
 
-    /// Removes the entry that [`OutboundQueue::send_next`] has just returned.
+    /// Removes the entry most recently returned by [`OutboundQueue::send_next`].
     pub fn remove_last_sent(&mut self) -> Option<QueueEntry> {
         self.remove(self.in_flight.checked_sub(1)?)
     }
 
-    /// Takes an acknowledgement. `None` if no message waits for it.
+    /// Applies an acknowledgment. Returns `None` if no message in flight has this packet ID.
     pub fn ack(&mut self, kind: u8, packet_id: u16, code: u8) -> Option<AckOutcome<'_>> {
         let at = self.find(packet_id)?;
         match (kind, self.entries[at].delivery.qos, self.entries[at].is_released) {
@@ -235,7 +234,7 @@ mod tests {
         ) {
             let (mut queue, mut unacked) = (OutboundQueue::default(), std::collections::BTreeMap::new());
             for (n, (qos, kind, packet_id)) in (0..).zip(steps) {
-                // The ids are about to begin again.
+                // Force the packet IDs to wrap around.
                 queue.last_packet_id = u16::MAX - 1;
                 let entry = QueueEntry::new((MessageId::default(), n), Delivery { qos, ..Delivery::default() });
                 queue.push(entry.with_message("a", &Item::new(Payload::Text("x"))));

@@ -1,4 +1,4 @@
-//! The capacity for stored MQTT state, and each tenant's share of it. Pure.
+//! Capacity limits and per-tenant accounting for stored MQTT state.
 
 use hubbub_hub::memory;
 use hubbub_hub::quota::{self, Tenant};
@@ -6,12 +6,12 @@ use hubbub_shared::limits::{Limits, MAX_MQTT_BYTES};
 use hubbub_shared::refusal::{Code, ProtocolError};
 use std::collections::HashMap;
 
-/// Returns the bytes from which the capacity of each kind of state is derived.
+/// Returns the total byte budget, of which each kind of state may use a fraction.
 pub fn capacity(limits: &Limits) -> usize {
     MAX_MQTT_BYTES.min(limits.max_memory / 8)
 }
 
-/// The bytes that each tenant holds of one kind of state.
+/// Per-tenant byte counts for one kind of state.
 #[derive(Default)]
 pub struct Usage {
     total: usize,
@@ -33,15 +33,16 @@ impl Usage {
         }
     }
 
-    /// Returns what a tenant holds.
+    /// Returns the bytes charged to a tenant.
     pub fn held(&self, owner: Tenant) -> usize {
         self.by_tenant.get(&owner).copied().unwrap_or_default()
     }
 
-    /// Checks that a tenant may hold `bytes` more.
+    /// Checks that a tenant may store `bytes` more.
     ///
     /// # Errors
-    /// `too-many`, naming `what`, if that exceeds `capacity` or the tenant's fair share of it.
+    /// Returns `too-many`, naming `resource`, if that would exceed `capacity` or the tenant's fair
+    /// share of it.
     pub fn check(&self, owner: Tenant, bytes: usize, capacity: usize, resource: &str) -> Result<(), ProtocolError> {
         if self.total + bytes > capacity || !memory::may_hold(bytes) {
             return Err(ProtocolError::new(Code::TooMany, format!("there is no room for more {resource}")));

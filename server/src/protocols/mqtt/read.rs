@@ -1,5 +1,4 @@
-//! Finds the packets in the bytes of an MQTT client, of versions 3.1, 3.1.1 and 5, and checks their form. Pure; payloads are
-//! not copied.
+//! Decodes and validates the packets of MQTT 3.1, 3.1.1 and 5 clients, without copying payloads.
 
 use super::filter::{self, NO_LOCAL};
 use super::packet::property::*;
@@ -9,76 +8,70 @@ use crate::translate::is_printable;
 
 type Result<T> = std::result::Result<T, MqttError>;
 
-/// Properties of one packet. A guess, far more than the hub has use for.
+/// The maximum number of properties per packet. Arbitrary, but far more than the hub uses.
 const MAX_PROPERTIES: usize = 256;
-/// Filters of one packet: as many as a client may have by default.
+/// The maximum number of topic filters per packet. Equal to the default subscription limit.
 const MAX_FILTERS: usize = 10_000;
 
 /// The reason codes of `PUBACK` and `PUBREC` (MQTT 5.0, section 3.4.2.1).
 const PUBACK_CODES: &[u8] = &[0x00, 0x10, 0x80, 0x83, 0x87, 0x90, 0x91, 0x97, 0x99];
 /// The reason codes of `PUBREL` and `PUBCOMP` (MQTT 5.0, section 3.6.2.1).
 const PUBREL_CODES: &[u8] = &[0x00, 0x92];
-/// The flag of a packet that is sent again.
+/// The fixed-header flag that marks a retransmission.
 const DUP: u8 = 0x08;
 
-/// What a client sends.
+/// A control packet sent by a client.
 #[derive(Debug, PartialEq)]
 pub enum Packet<'a> {
-    /// Its first packet.
     Connect(Box<Connect<'a>>),
-    /// A message, and its packet id: 0 with QoS 0.
+    /// `PUBLISH`, with its packet ID (0 for QoS 0).
     Publish(ApplicationMessage<'a>, u16),
-    /// `PUBACK`, `PUBREC`, `PUBREL` or `PUBCOMP`: which of them, the packet id, and the reason code.
+    /// `PUBACK`, `PUBREC`, `PUBREL` or `PUBCOMP`, as the packet type, the packet ID and the reason
+    /// code.
     Ack(u8, u16, u8),
-    /// The packet id, the subscription identifier or 0, and filters with their options.
+    /// `SUBSCRIBE`, with the packet ID, the subscription identifier (0 if absent), and each filter
+    /// with its options.
     Subscribe(u16, u32, Vec<(&'a str, u8)>),
-    /// The packet id, and filters.
+    /// `UNSUBSCRIBE`, with the packet ID and the filters.
     Unsubscribe(u16, Vec<&'a str>),
-    /// It wants a sign of life.
     Ping,
-    /// The reason code, and a new expiry of the session.
+    /// `DISCONNECT`, with the reason code and an updated session expiry interval.
     Disconnect(u8, Option<u32>),
 }
 
-/// A client's first packet.
+/// A `CONNECT` packet.
 #[derive(Debug, PartialEq)]
 pub struct Connect<'a> {
-    /// The version of this and all later packets.
     pub version: Version,
-    /// Whether it is a bridge of mosquitto, which wants no echo, and the retain flag as it was published.
+    /// Whether the client is a Mosquitto bridge, which implies No Local and Retain As Published.
     pub is_bridge: bool,
-    /// Whether an earlier session is discarded.
+    /// Whether to discard any existing session.
     pub clean_start: bool,
-    /// It sends something at least every so many seconds, unless this is 0.
+    /// The keep-alive interval in seconds, or 0 if disabled.
     pub keep_alive_s: u16,
-    /// Its properties.
     pub properties: Properties<'a>,
-    /// The name of its session, or nothing.
+    /// Empty if the server should assign one.
     pub client_id: &'a str,
-    /// What is published if the connection breaks.
+    /// The message to publish if the connection is lost.
     pub will: Option<ApplicationMessage<'a>>,
-    /// Its user name, or nothing.
+    /// Empty if absent.
     pub user: &'a str,
-    /// Its password, or nothing.
+    /// Empty if absent.
     pub password: &'a [u8],
 }
 
-/// A message, or a will.
+/// The message in a `PUBLISH`, or the will in a `CONNECT`.
 #[derive(Debug, PartialEq)]
 pub struct ApplicationMessage<'a> {
-    /// Empty if an alias stands for it. It is not checked yet: see [`validate_topic`].
+    /// Empty if a topic alias is used instead. Not yet validated; see [`validate_topic`].
     pub topic: &'a str,
-    /// 0, 1 or 2.
     pub qos: u8,
-    /// Whether later subscribers get it too.
     pub retain: bool,
-    /// Its properties.
     pub properties: Properties<'a>,
-    /// Its payload.
     pub payload: &'a [u8],
 }
 
-/// Properties with their ids, in the order in which they came.
+/// `(identifier, value)` pairs, in wire order.
 #[derive(Debug, Default, PartialEq)]
 pub struct Properties<'a>(pub Vec<(u8, Value<'a>)>);
 
@@ -92,12 +85,11 @@ pub enum Value<'a> {
 }
 
 impl Properties<'_> {
-    /// Whether a property is there.
     pub fn contains(&self, id: u8) -> bool {
         self.0.iter().any(|(property_id, _)| *property_id == id)
     }
 
-    /// The value of a property that is a number.
+    /// Returns the value of a numeric property.
     #[inline]
     pub fn number(&self, id: u8) -> Option<u32> {
         self.0.iter().find_map(|property| match *property {
@@ -116,7 +108,7 @@ pub enum Version {
 }
 
 impl Version {
-    /// Returns the version of the `CONNECT` that these bytes begin with, and 3.1.1 if they do not show one.
+    /// Returns the protocol version of the `CONNECT` at the start of `bytes`, defaulting to 3.1.1.
     pub fn detect(bytes: &[u8]) -> Version {
         let mut reader = Reader { rest: bytes.get(1..).unwrap_or_default(), version: Version::V311 };
         match reader.read_varint().and_then(|_| reader.read_binary()).and_then(|_| reader.read_u8()) {
@@ -127,7 +119,8 @@ impl Version {
     }
 }
 
-/// Reads the first packet, and returns it with its length; `None` if it is not complete.
+/// Decodes the first packet in `bytes` and returns it with its length, or `None` if it is
+/// incomplete.
 #[inline]
 pub fn decode(bytes: &[u8], version: Version, max_len: usize) -> Result<Option<(Packet<'_>, usize)>> {
     let Some((&kind, rest)) = bytes.split_first() else { return Ok(None) };
@@ -147,7 +140,7 @@ pub fn decode(bytes: &[u8], version: Version, max_len: usize) -> Result<Option<(
     Ok(Some((packet, total)))
 }
 
-/// Checks the topic of a message.
+/// Validates the topic name of a published message.
 #[inline]
 pub fn validate_topic(topic: &str) -> Result<()> {
     let is_valid = !topic.is_empty() && topic.chars().all(|c| c != '+' && c != '#' && is_printable(c));
@@ -178,8 +171,9 @@ impl<'a> Reader<'a> {
         ))
     }
 
+    /// Decodes any packet other than `PUBLISH`.
     fn control_packet(&mut self, kind: u8) -> Result<Packet<'a>> {
-        // MQTT 3.1 sets the flag on every repeated packet that needs an answer.
+        // MQTT 3.1 sets DUP on every retransmitted packet that expects an acknowledgment.
         let allows_dup =
             self.version == Version::V31 && matches!(kind & !DUP, PUBREL | SUBSCRIBE | UNSUBSCRIBE);
         let kind = if allows_dup { kind & !DUP } else { kind };
@@ -222,7 +216,7 @@ impl<'a> Reader<'a> {
                 Packet::Disconnect(reason, properties.number(SESSION_EXPIRY))
             }
             _ => {
-                // Either the type is not for clients to send, or its flags are wrong.
+                // Either clients may not send this packet type, or its flags are invalid.
                 let is_client_packet = matches!(kind >> 4, 1 | 3..=8 | 10 | 12 | 14);
                 let reason = if is_client_packet { MALFORMED } else { PROTOCOL_ERROR };
                 return Err(MqttError(reason, format!("no packet of a client begins with {kind:#04x}").into()));
@@ -293,13 +287,13 @@ impl<'a> Reader<'a> {
         Ok(filters)
     }
 
-    /// A reason code and properties, of which both or the second may be left out.
+    /// Reads a reason code and properties. A packet may omit the properties, or both.
     fn reason(&mut self, allowed: &[u8]) -> Result<(u8, Properties<'a>)> {
         let reason = if self.is_v5() && !self.rest.is_empty() { self.read_u8()? } else { 0 };
         Ok((reason, if self.rest.is_empty() { Properties::default() } else { self.properties(allowed)? }))
     }
 
-    /// The properties that messages and wills have, and one more.
+    /// Reads the properties common to messages and wills, also allowing `extra_id`.
     #[inline]
     fn message_properties(&mut self, extra_id: u8) -> Result<Properties<'a>> {
         self.properties(&[
@@ -312,7 +306,8 @@ impl<'a> Reader<'a> {
         ])
     }
 
-    /// User properties are allowed everywhere.
+    /// Reads a property list, rejecting any property that is neither in `allowed` nor a user
+    /// property.
     #[inline]
     fn properties(&mut self, allowed: &[u8]) -> Result<Properties<'a>> {
         let length = if self.is_v5() { self.read_varint()? } else { 0 };
@@ -384,7 +379,8 @@ impl<'a> Reader<'a> {
         ensure(id > 0, PROTOCOL_ERROR, "a packet id must not be 0").map(|()| id)
     }
 
-    /// Reads the packet id of `SUBSCRIBE` or `UNSUBSCRIBE`, for which mosquitto has another reason code.
+    /// Reads the packet ID of a `SUBSCRIBE` or `UNSUBSCRIBE`. As in Mosquitto, an ID of 0 makes
+    /// these packets malformed.
     fn read_subscribe_packet_id(&mut self) -> Result<u16> {
         self.read_packet_id().map_err(|MqttError(_, message)| MqttError(MALFORMED, message))
     }

@@ -1,4 +1,4 @@
-//! The stored form of session keys, subscriptions, wills and queued messages. Pure.
+//! The stored representation of session keys, subscriptions, wills and queued messages.
 
 use super::filter::TopicFilter;
 use super::message::Delivery;
@@ -13,7 +13,8 @@ use std::borrow::Cow;
 use std::fmt;
 use std::net::IpAddr;
 
-/// Identifies a session. Each account has its own client ids, so nobody can take over the session of another.
+/// Identifies a session. Client IDs are scoped to an account, so one account cannot take over
+/// another's session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SessionKey(u128);
 
@@ -39,31 +40,25 @@ impl fmt::Display for SessionKey {
     }
 }
 
-/// A will.
+/// A message that is published when a client's connection is lost.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Will {
-    /// Its channel.
     pub channel: String,
-    /// The message.
     #[serde(rename = "draft")] pub message: Message<'static>,
-    /// For how many seconds the client may be away.
+    /// The will delay interval in seconds.
     pub delay_s: u32,
-    /// After how many seconds the message expires.
+    /// The message expiry interval in seconds.
     pub expiry_s: Option<u32>,
 }
 
-/// A will whose connection has ended, with what is needed to authorize it.
+/// The will of a closed connection, with the client identity needed to authorize it.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PendingWill {
-    /// The will.
     pub will: Box<Will>,
-    /// The name of its client.
     pub name: String,
-    /// The principal of its client.
     pub principal: Principal,
-    /// The address of its client.
     pub ip: Option<IpAddr>,
-    /// The tenant that it is charged to if it is retained.
+    /// The tenant to charge if the will is retained.
     pub owner: String,
 }
 
@@ -94,15 +89,16 @@ impl From<Subscription> for TopicFilter {
 /// The metadata of a queued message's job.
 #[derive(Serialize, Deserialize)]
 struct JobMetadata<'a> {
-    /// The group that gets the message if the session ends. It must come first: see [`REDELIVERABLE`].
+    /// The group that receives the message if the session ends. This must be the first field; see
+    /// [`REDELIVERABLE`].
     ///
     /// [`REDELIVERABLE`]: hubbub_store::repository::redeliveries::REDELIVERABLE
     #[serde(default, skip_serializing_if = "Option::is_none")]
     group: Option<Cow<'a, str>>,
-    /// The topic filter of that group.
+    /// The topic filter of `group`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     filter: Option<Cow<'a, str>>,
-    /// The principal of the ended session. The store adds it to a redelivery.
+    /// The principal of the terminated session, which the store adds to a redelivery.
     #[serde(default, skip_serializing)]
     principal: Option<Principal>,
     delivery: Delivery,
@@ -112,23 +108,23 @@ struct JobMetadata<'a> {
     headers: Option<Cow<'a, str>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     reply: Option<Cow<'a, str>>,
-    /// The token of the connection that had the message in memory when it was stored.
+    /// The fencing token of the connection that had the message in memory when it was stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     token: Option<i64>,
 }
 
-/// A queued message, encoded for the durable queue.
+/// A queued message, encoded as a job for the durable queue.
 pub struct EncodedJob<'a> {
-    /// The key of its job.
+    /// See [`job_key`].
     pub key: String,
-    /// The metadata of its job.
+    /// The [`JobMetadata`], as JSON.
     pub metadata: String,
     channel: Option<&'a str>,
     payload: Cow<'a, [u8]>,
 }
 
 impl<'a> EncodedJob<'a> {
-    /// Encodes a message. Without content, it is one with QoS 2 that only waits for `PUBCOMP`.
+    /// Encodes a message. `content` is `None` for a QoS 2 message that only awaits `PUBCOMP`.
     pub fn new(
         id: EntryId,
         delivery: Delivery,
@@ -155,13 +151,12 @@ impl<'a> EncodedJob<'a> {
         }
     }
 
-    /// Encodes an entry of the connection with this token.
+    /// Encodes an entry that is held in memory by the connection with fencing token `token`.
     pub fn from_entry(entry: &'a QueueEntry, token: Option<i64>) -> EncodedJob<'a> {
         let content = entry.message.as_deref().map(|(channel, message)| (&**channel, message, message.to_bytes()));
         EncodedJob::new(entry.id, entry.delivery, content, entry.redelivery_group(), token)
     }
 
-    /// Borrows it as a job.
     pub fn as_new_job(&self) -> NewJob<'_> {
         let EncodedJob { key, metadata, channel, payload } = self;
         NewJob { key: Some(key), channel: *channel, metadata, payload, ..NewJob::default() }
@@ -173,7 +168,8 @@ pub fn job_key((message, subscription): EntryId) -> String {
     format!("{message}/{subscription}")
 }
 
-/// Decodes a job, unless the connection with `token` has stored it itself.
+/// Decodes a job. Returns `None` if it is invalid, or was stored by the connection with `token` and
+/// so is already in memory.
 pub fn decode(job: Job, token: i64) -> Option<QueueEntry> {
     let metadata: JobMetadata<'_> = serde_json::from_str(&job.metadata).ok()?;
     if metadata.token == Some(token) {
@@ -184,7 +180,8 @@ pub fn decode(job: Job, token: i64) -> Option<QueueEntry> {
     Some(QueueEntry { id, ..decode_entry(&job, metadata)? })
 }
 
-/// Decodes a job of the queue of redeliveries, with the principal of its ended session. The entry has no id.
+/// Decodes a job from the redelivery queue, along with the principal of its terminated session. The
+/// entry has no ID.
 pub fn decode_redelivery(job: &Job) -> Option<(QueueEntry, Principal)> {
     let mut metadata: JobMetadata<'_> = serde_json::from_str(&job.metadata).ok()?;
     let principal = metadata.principal.take().unwrap_or_default();

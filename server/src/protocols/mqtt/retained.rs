@@ -1,14 +1,15 @@
-//! Retained messages: a cache of the table `mqtt_retained`, with a write-behind buffer.
+//! Retained messages: a cache of the `mqtt_retained` table with a write-behind buffer.
 //!
-//! Updates take effect in the cache at once. One task saves them, coalesced by channel, and reads what other servers have
-//! changed. Without a store, the cache is all there is.
+//! Updates are applied to the cache immediately. A single task saves them, coalesced by channel,
+//! and reads the changes made by peers. Without a store, retained messages exist only in the cache.
 //!
-//! An update whose publisher waits for an acknowledgement is *staged* until the other commits of its message have succeeded, and
-//! only then saved. It is rolled back if its publisher is refused.
+//! An update whose publisher expects an acknowledgment is *staged*: it is not saved until the
+//! message's other commits have succeeded, and it is rolled back if the publish fails.
 //!
-//! A message may be in the cache before its live copy has reached this server's subscriptions: that one may wait for a commit, on
-//! a link, or in a session's queue. It is *settled* once all these paths were drained. Only then does a scan know whether its
-//! subscription gets the live copy instead.
+//! A message can reach the cache before its live copy reaches local subscriptions, because that
+//! copy may be delayed by a commit, a cluster link or a session queue. The message is *settled*
+//! once all of these paths have been drained. Only then can a scan determine whether its
+//! subscription receives the live copy instead.
 
 mod cache;
 #[cfg(test)]
@@ -39,25 +40,28 @@ use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// How long an update with QoS 0 is buffered. The same as for the history of a non-durable channel.
+/// How long a QoS 0 update is buffered. Matches the delay for the history of non-durable channels.
 const WRITE_BEHIND_DELAY: Duration = Duration::from_millis(200);
-/// How long a new subscription waits for the database before it is served from the cache. A guess.
+/// How long a new subscription waits for a refresh before it is served from the possibly stale
+/// cache.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The buffered updates above which the deletion of a message that is not cached is dropped. A guess at 10 MB.
+/// The number of buffered updates (roughly 10 MB) above which deletions of uncached messages are
+/// dropped.
 const MAX_BLIND_DELETIONS: usize = 50_000;
 /// The share of [`quota::capacity`] for retained messages.
 const CAPACITY_PERCENT: usize = 90;
-/// The rows that are applied to the cache in one turn. A guess at half a millisecond.
+/// The number of rows applied to the cache per turn: roughly half a millisecond of work.
 const ROWS_PER_TURN: usize = 500;
 
-/// The retained messages of the hub, as this server knows them.
+/// This server's view of the hub's retained messages.
 pub struct RetainedStore {
     server: Arc<Server>,
     state: Mutex<State>,
     wake: Event,
     /// Notified when an update is no longer staged.
     unstaged: Event,
-    /// Makes the other servers save their buffers. Set once the task runs.
+    /// Makes the peers flush their buffers. Set when the task starts, so it is unset without a
+    /// store.
     barrier: OnceLock<Arc<Barrier>>,
 }
 
@@ -71,20 +75,20 @@ struct State {
     awaited: Vec<AwaitedUpdate>,
     /// Dropped when the task has saved the buffer and refreshed the cache.
     waiters: Vec<oneshot::Sender<()>>,
-    /// The messages that were seen before this time are settled.
+    /// Messages seen before this time are settled.
     settled_at: Option<Instant>,
     writes_failing: bool,
     reads_failing: bool,
 }
 
-/// An update whose publisher waits until it is on disk.
+/// An update whose publisher waits for it to be committed.
 struct AwaitedUpdate {
     channel: Arc<str>,
     number: u64,
     publisher: PendingCommand,
 }
 
-/// An update that waits for the other commits of its message.
+/// An update that waits for its message's other commits.
 struct StagedUpdate(Arc<RetainedStore>, AwaitedUpdate);
 
 impl Completion for StagedUpdate {
@@ -106,7 +110,8 @@ impl Completion for StagedUpdate {
 }
 
 impl State {
-    /// Returns whether a message that was seen at some time is settled, or that cannot be awaited.
+    /// Returns `true` if a message seen at `seen_at` is settled, or if a database failure makes
+    /// waiting pointless.
     fn is_settled(&self, seen_at: Instant) -> bool {
         Some(seen_at) < self.settled_at || self.reads_failing || self.writes_failing
     }
@@ -116,6 +121,8 @@ impl State {
         update.publisher.fail(error);
     }
 
+    /// Schedules a save within `delay`. Returns `true` if that is earlier than the current
+    /// schedule.
     fn save_within(&mut self, delay: Duration, now: Instant) -> bool {
         let is_earlier = self.save_at.is_none_or(|at| at > now + delay);
         if is_earlier {
@@ -160,14 +167,15 @@ impl RetainedStore {
         Ok(())
     }
 
-    /// Returns the first message whose channel does not sort before `from`.
+    /// Returns the first message whose channel sorts at or after `from`.
     pub fn first_from(&self, from: &str) -> Option<(Arc<str>, Arc<RetainedMessage>)> {
         let state = self.state.lock();
         let mut range = state.cache.messages.range::<str, _>((Bound::Included(from), Bound::Unbounded));
         range.next().map(|(channel, message)| (channel.clone(), message.clone()))
     }
 
-    /// Returns whether the live copy of a message has reached all subscriptions here that get one.
+    /// Returns `true` if the live copy of `message` has reached every local subscription that will
+    /// receive it.
     pub fn is_settled(&self, message: &RetainedMessage) -> bool {
         self.barrier.get().is_none() || self.state.lock().is_settled(message.seen_at)
     }
@@ -175,9 +183,9 @@ impl RetainedStore {
     /// Checks that `owner` may retain a message.
     ///
     /// # Errors
-    /// `not-allowed` for an inbox, and `too-many` over quota.
+    /// Returns `not-allowed` for an inbox, and `too-many` if the quota would be exceeded.
     pub fn check(&self, owner: Tenant, channel: &str, message: &Message<'_>) -> Result<(), ProtocolError> {
-        // Every reader may publish to inboxes, which must not let it store anything.
+        // Even read-only clients may publish to inboxes, which must not let them store data.
         if is_system_channel(channel) {
             return Err(ProtocolError::new(Code::NotAllowed, "messages to $inbox cannot be retained"));
         }
@@ -191,7 +199,8 @@ impl RetainedStore {
         state.cache.usage.check(owner, growth, capacity, "retained messages")
     }
 
-    /// Retains a message that passed [`RetainedStore::check`], and writes it behind. An empty one deletes the retained message.
+    /// Retains a message that has passed [`RetainedStore::check`], saving it in the background. An
+    /// empty payload deletes the retained message.
     pub fn set(&self, owner: Tenant, channel: &str, message: Message<'_>) {
         let (channel, message) = (Arc::from(channel), to_retained(message, owner));
         let mut state = self.state.lock();
@@ -207,8 +216,10 @@ impl RetainedStore {
         }
     }
 
-    /// Like [`RetainedStore::set`], but holds `publisher` until the update is on disk or rolled back. Returns the receipt to
-    /// publish the message with.
+    /// Like [`RetainedStore::set`], but keeps `publisher` pending until the update is committed or
+    /// rolled back.
+    ///
+    /// Returns the receipt with which to publish the message.
     pub fn stage(
         self: &Arc<Self>,
         owner: Tenant,
@@ -223,11 +234,13 @@ impl RetainedStore {
         CommitReceipt::with_completion(StagedUpdate(self.clone(), AwaitedUpdate { channel, number, publisher }))
     }
 
-    /// Blocks a client's acknowledgements until the cache has every update that any server has accepted so far, and these are
-    /// settled. `stored_messages` waits for the live copies that come through the database.
+    /// Blocks a client's acknowledgments until every update accepted so far by any server is cached
+    /// and settled.
     ///
-    /// A new subscription would otherwise miss an update that it is too late to receive live, or get one twice. While the
-    /// database or another server is unavailable, this gives up.
+    /// Without this, a new subscription could miss an update that it is too late to receive live,
+    /// or receive one twice. The wait times out if the database or a peer is unavailable.
+    /// `stored_messages` must complete once the live copies routed through the database have been
+    /// delivered.
     pub fn catch_up(self: &Arc<Self>, client: &Arc<Client>, stored_messages: impl Future + Send + 'static) {
         let Some(barrier) = self.barrier.get().cloned() else { return };
         if self.state.lock().reads_failing {
@@ -251,7 +264,7 @@ impl RetainedStore {
                 return;
             }
             if has_shared_database {
-                // Each reply follows the messages that its server has sent before.
+                // Links are ordered, so each peer's reply follows the messages it sent earlier.
                 barrier.wait(timeout).await;
             }
             rt::timeout_at(Instant::now() + timeout.max(REFRESH_TIMEOUT), stored_messages).await;
@@ -273,7 +286,7 @@ impl RetainedStore {
         let _ = saved.await;
     }
 
-    /// Like [`RetainedStore::flush`], but includes the updates that are staged now.
+    /// Like [`RetainedStore::flush`], but first waits for the currently staged updates.
     async fn flush_staged(self: Arc<Self>) {
         let last = self.state.lock().staged.last().copied();
         loop {
@@ -287,12 +300,12 @@ impl RetainedStore {
     }
 }
 
-/// Returns the state of a channel after a retained message.
+/// Converts a message to a cache entry. Returns `None` for an empty payload, which is a deletion.
 fn to_retained(message: Message<'_>, owner: Tenant) -> Option<Arc<RetainedMessage>> {
     (!message.payload.get().is_empty()).then(|| RetainedMessage::new(message.into_owned(), owner))
 }
 
-/// Keeps the cache and the database consistent. Saves and refreshes never overlap.
+/// The task that keeps the cache and the database consistent. Saves and refreshes never overlap.
 struct SyncTask {
     retained: Arc<RetainedStore>,
     engine: Engine,
@@ -339,7 +352,8 @@ impl SyncTask {
         }
     }
 
-    /// Commits the buffered updates. After a failure, the awaited ones are refused, and the others stay buffered.
+    /// Commits the buffered updates. On failure, awaited updates are rejected and the rest remain
+    /// buffered.
     async fn save(&mut self) {
         let (retained, store) = (&self.retained, &self.engine.store);
         let (updates, awaited) = {

@@ -1,5 +1,7 @@
-//! Sends a new subscription the retained messages that it covers. There may be many, so it continues as the client takes them.
-//! Each is read from the cache when it is sent. The session defers its live messages until all scans have ended.
+//! Incremental delivery of retained messages to a new subscription.
+//!
+//! A scan advances only as fast as the client receives, and reads each message from the cache when
+//! it is sent. The session defers live messages until all of its scans are complete.
 
 use super::filter::{TopicFilter, ParsedFilter};
 use super::message::{Delivery, MessageAttributes};
@@ -9,14 +11,13 @@ use super::session::{Session, MESSAGE_COST};
 use hubbub_hub::TurnContext;
 use std::sync::Arc;
 
-/// The retained messages that a subscription has not had yet.
+/// A cursor over the retained messages that a subscription has yet to receive.
 pub struct RetainedScan {
-    /// The subscription.
     pub filter: TopicFilter,
     parsed: ParsedFilter,
-    /// The lower bound of the channels that are left.
+    /// The inclusive lower bound of the remaining channels.
     cursor: String,
-    /// The message of the channel `from`, while the scan waits until that is settled.
+    /// The message at `cursor`, while the scan waits for it to settle.
     unsettled: Option<Arc<RetainedMessage>>,
 }
 
@@ -24,14 +25,15 @@ pub struct RetainedScan {
 pub enum ScanStep {
     /// There may be more messages.
     More,
-    /// The live copy of the next message may be on its way. Step again after [`RetainedStore::catch_up`].
+    /// The live copy of the next message may still be in flight. Call [`RetainedStore::catch_up`],
+    /// then step again.
     Unsettled,
-    /// There are no more.
+    /// The scan is complete.
     Done,
 }
 
 impl RetainedScan {
-    /// Starts a scan, unless the subscription lacks no retained messages.
+    /// Starts a scan. Returns `None` if the subscription has no retained messages pending.
     pub fn new(filter: TopicFilter) -> Option<RetainedScan> {
         let parsed = filter.retained_pending.then(|| filter.parse())?.ok()?;
         let literal = parsed.pattern.as_str().split('.').take_while(|level| !matches!(*level, "*" | ">"));
@@ -48,7 +50,8 @@ impl RetainedScan {
             && !self.filter.excludes(&channel)
             && session.can_read(&channel)
         {
-            // In this order, because the live copy may arrive in between.
+            // Check settlement before locking the session, because the live copy may arrive in
+            // between.
             let is_settled = retained.is_settled(&message);
             let mut state = session.state.lock();
             let should_send = !state.is_superseded(number, &channel);
@@ -57,7 +60,8 @@ impl RetainedScan {
                     (self.cursor, self.unsettled) = (channel.to_string(), Some(message));
                     return ScanStep::Unsettled;
                 };
-                // It was replaced meanwhile, and the newer one follows as a live message.
+                // The message was replaced during the wait, and its replacement will follow as a
+                // live message.
                 message = awaited;
             }
 
@@ -79,11 +83,12 @@ impl RetainedScan {
     }
 }
 
-/// Returns a lower bound of the channels after `channel` that a pattern or its parent may match, or `None` if there are none.
+/// Returns a lower bound for the next channel after `channel` that `pattern` or its parent can
+/// match, or `None` if there is none.
 ///
-/// This is a skip scan: it leaves out the subtrees that a walk through a trie would not enter.
+/// This is a skip scan: it jumps over the subtrees that a trie traversal would not enter.
 fn seek(pattern: &str, channel: &str) -> Option<String> {
-    // The slash is the character after the dot.
+    // `/` is the ASCII successor of `.`.
     let after_subtree = |prefix: &str| prefix.strip_suffix('.').map(|parent| format!("{parent}/"));
 
     let (mut pattern_levels, mut start) = (pattern.split('.'), 0);

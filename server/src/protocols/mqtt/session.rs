@@ -1,11 +1,12 @@
-//! The session of one connection: its subscriptions, and the messages on their way to it. [`super::sessions`] begins and
-//! ends it.
+//! The session of one MQTT connection: its subscriptions and its outgoing messages.
 //!
-//! A new subscription gets its retained messages in parts (see [`super::scan`]). Meanwhile, all live messages of the session
-//! are *deferred*, so the client sees the order of a broker that sends them at once. A burst of large messages
-//! with QoS 0 is deferred too, once the outbox has no room for it.
+//! A new subscription receives its retained messages incrementally. Until it has them all, the
+//! session's live messages are *deferred*, so the client sees the same order as if they had been
+//! sent atomically. A burst of large QoS 0 messages is also deferred when the outbox is nearly
+//! full.
 //!
-//! The lock of a session is taken inside those of channels. So nothing publishes or subscribes while it is held.
+//! The session lock is acquired inside channel locks, so never publish or subscribe while holding
+//! it.
 
 use super::buffer::{WriteBuffer, QueueProgress, SessionWrite};
 use super::filter::{TopicFilter, ParsedFilter, RETAIN_AS_PUBLISHED, NO_LOCAL};
@@ -28,69 +29,69 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The work of copying or decoding a message, beside its bytes, in the batch's unit. A guess at two microseconds.
+/// The turn budget for copying or decoding one message, excluding its bytes: roughly two
+/// microseconds.
 pub const MESSAGE_COST: usize = 512;
-/// How long the progress of a persistent session is buffered. The same as for the history of a non-durable channel.
+/// How long a persistent session's progress is buffered. Matches the delay for the history of
+/// non-durable channels.
 const WRITE_BEHIND_DELAY: Duration = Duration::from_millis(200);
-/// How long a publisher waits for the subscriber's acknowledgement before the message is committed instead. A guess at a
-/// round trip in a local network.
+/// How long a publisher waits for the subscriber's acknowledgment before the message is committed
+/// instead: roughly one LAN round trip.
 const ACK_WAIT: Duration = Duration::from_millis(2);
 
-/// The payload bytes from which a message with QoS 0 is deferred if the outbox lacks room. A guess at a small camera image.
-/// Smaller ones skip the check, which takes a lock.
+/// The payload size from which a QoS 0 message is deferred if the outbox is nearly full. Smaller
+/// messages skip the check, because it takes a lock.
 const LARGE_PAYLOAD_BYTES: usize = 32 << 10;
 
-/// Returns whether a channel is only for connected clients: the events of one server, or an inbox.
+/// Returns `true` for channels that are never queued for offline clients: server events and
+/// inboxes.
 pub fn is_live_only(channel: &str) -> bool {
     is_system_channel(channel) && !is_dead_letter_channel(channel)
 }
 
-/// A session.
+/// An MQTT session that is attached to a connection on this server.
 pub struct Session {
-    /// Which one.
     pub key: SessionKey,
-    /// The server.
     pub server: Arc<Server>,
-    /// Its connection.
     pub client: Arc<Client>,
-    /// The right to change the stored session, if it is persistent.
+    /// The fencing token for writes to the stored session, or `None` if the session is not
+    /// persistent.
     pub fence: Option<Fence>,
-    /// Where its changes go.
     pub buffer: Arc<WriteBuffer>,
-    /// Whether live messages are deferred: from the start of a scan or a burst until the last of them is sent. Changes under
-    /// the lock.
+    /// Whether live messages are being deferred behind a scan or a burst. Modified only while
+    /// `state` is locked.
     pub is_deferring: AtomicBool,
-    /// What changes.
     pub state: Mutex<SessionState>,
 }
 
-/// The state of a session.
+/// The mutable state of a [`Session`].
 #[derive(Default)]
 pub struct SessionState {
-    /// The sending side of its connection, until that ends.
+    /// `None` once the connection has closed.
     pub outbound: Option<Outbound>,
-    /// Its subscriptions, in the order of their numbers.
+    /// The subscriptions, sorted by number.
     pub filters: Vec<TopicFilter>,
-    /// The packet ids of the client's messages with QoS 2 that are published and not yet released.
+    /// The IDs of incoming QoS 2 messages that are published and awaiting `PUBREL`.
     pub unreleased_packet_ids: BTreeSet<u16>,
-    /// For how many seconds it outlives the connection.
+    /// The session expiry interval in seconds.
     pub expiry_s: u32,
-    /// What is published if the connection breaks.
+    /// The message to publish if the connection is lost.
     pub will: Option<Box<Will>>,
-    /// Whether some subscription still lacks retained messages.
+    /// Whether any subscription still has retained messages pending.
     pub is_scanning: bool,
-    /// The retained messages that a deferred one replaces, by subscription number and channel. The scan skips them, because it
-    /// would send the new value a second time.
+    /// The `(subscription number, channel)` of retained messages that a deferred message replaces.
+    /// Scans skip these to avoid sending the new value twice.
     pub superseded: HashSet<(u64, Box<str>)>,
 }
 
 impl SessionState {
-    /// Returns whether a subscription gets the latest retained message of a channel as a live one.
+    /// Returns `true` if the subscription will receive the channel's latest retained message as a
+    /// live message.
     pub fn is_superseded(&self, number: u64, channel: &str) -> bool {
         !self.superseded.is_empty() && self.superseded.contains(&(number, channel.into()))
     }
 
-    /// Sets a live message aside until the retained ones are sent.
+    /// Holds back a live message until the retained messages have been sent.
     fn defer(&mut self, entry: QueueEntry) {
         let Some(outbound) = &mut self.outbound else { return };
         if let Some((channel, message)) = entry.message.as_deref() {
@@ -110,24 +111,25 @@ impl SessionState {
 
 /// The sending side of a connection.
 pub struct Outbound {
-    /// The client's login, because the lock of a client must not be taken inside that of a session.
+    /// A copy of the client's login, because the client lock must not be acquired inside the
+    /// session lock.
     login: Option<Arc<Login>>,
     wire: WireFormat,
-    /// How many messages may be in flight.
+    /// The maximum number of messages in flight.
     window: usize,
-    /// The client accepts no longer packets.
+    /// The size of the largest packet that the client accepts, in bytes.
     max_packet_size: usize,
     queue: OutboundQueue,
-    /// The position up to which the stored queue is loaded. `None` until its backlog is, and nothing is sent before.
+    /// The position up to which the stored queue has been loaded. `None` until the backlog is
+    /// loaded, which blocks sending.
     pub cursor: Option<i64>,
-    /// Stored entries that are delivered.
+    /// Delivered entries that have yet to be removed from the stored queue.
     delivered: Vec<EntryId>,
-    /// When its progress is saved next.
+    /// When progress is next due to be saved.
     save_at: Option<Instant>,
 }
 
 impl Outbound {
-    /// Creates the link of a new connection.
     pub fn new(client: &Client, wire: WireFormat, window: usize, max_packet_size: usize) -> Outbound {
         Outbound {
             login: client.login(),
@@ -141,7 +143,8 @@ impl Outbound {
         }
     }
 
-    /// Takes the changes that the stored queue lacks. New entries are included only if `adds`.
+    /// Takes the changes that have not been written to the stored queue. Unstored entries are
+    /// included only if `include_new` is set.
     fn take_progress(&mut self, include_new: bool) -> QueueProgress {
         let mut progress = QueueProgress { remove: std::mem::take(&mut self.delivered), ..QueueProgress::default() };
         for entry in self.queue.entries() {
@@ -157,7 +160,8 @@ impl Outbound {
 }
 
 impl Session {
-    /// Adds a subscription, or replaces the one with the same text. `admit` is asked for a new one.
+    /// Adds a subscription, or replaces the one with the same filter text. `admit` is called only
+    /// for a new subscription.
     pub fn subscribe(
         self: &Arc<Self>,
         mut filter: TopicFilter,
@@ -196,7 +200,8 @@ impl Session {
         Ok(filter)
     }
 
-    /// Subscribes to the filters of a resumed session. Those that are refused now get no messages.
+    /// Registers the filters of a resumed session with the hub. Filters that are now rejected
+    /// receive no messages.
     pub fn route_all(self: &Arc<Self>, turn: &mut TurnContext) {
         let filters = self.state.lock().filters.clone();
         if filters.iter().any(|filter| filter.retained_pending) {
@@ -227,7 +232,7 @@ impl Session {
             }
         };
 
-        // A rule for `a.>` or for `a` is enough for `a/#`.
+        // Permission for either `a.>` or `a` is enough to subscribe to `a/#`.
         let is_authorized =
             |subscription: &Subscription| self.server.authorize_subscribe(&self.client, std::slice::from_ref(subscription)).is_ok();
         let parent = parent.map(subscription_for).filter(is_authorized);
@@ -235,7 +240,7 @@ impl Session {
         self.server.subscribe(&self.client, &primary.into_iter().chain(parent).collect::<Vec<_>>(), turn)
     }
 
-    /// Ends a subscription, and returns its number.
+    /// Removes the subscription with this filter text and returns its number.
     pub fn unsubscribe(&self, text: &str, turn: &mut TurnContext) -> Option<u64> {
         let mut state = self.state.lock();
         turn.consume_budget(state.filters.len());
@@ -252,7 +257,7 @@ impl Session {
         self.is_deferring.store(true, Ordering::Relaxed);
     }
 
-    /// Records that all subscriptions have had their retained messages, and sends the oldest deferred message.
+    /// Marks all scans as complete and sends the oldest deferred message.
     pub fn resume_live(&self, turn: &mut TurnContext) {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.is_scanning) {
@@ -266,7 +271,7 @@ impl Session {
         self.send_deferred(&mut state, turn);
     }
 
-    /// Sends the oldest deferred message, or ends the deferral if there is none.
+    /// Sends the oldest deferred message, or stops deferring if there is none.
     fn send_deferred(&self, state: &mut SessionState, turn: &mut TurnContext) {
         let next = state.outbound.as_mut().and_then(|outbound| Some((outbound.queue.pop_deferred()?, outbound)));
         let Some((entry, outbound)) = next else {
@@ -283,7 +288,8 @@ impl Session {
         }
     }
 
-    /// Adds what is needed to authorize a will after the connection has ended. It locks the client.
+    /// Captures the client's identity, so that `will` can be authorized after the connection
+    /// closes. Acquires the client lock.
     pub fn pending_will(&self, will: Box<Will>) -> PendingWill {
         PendingWill {
             will,
@@ -294,19 +300,21 @@ impl Session {
         }
     }
 
-    /// Whether the client may read a channel now.
+    /// Returns `true` if the client currently has read permission for `channel`.
     pub fn can_read(&self, channel: &str) -> bool {
         Caller::new(self.client.clone()).authorize(Permission::Read, SubjectKind::Channel, channel, &self.server.access).is_ok()
     }
 
-    /// Whether messages wait for acknowledgements of earlier ones.
+    /// Returns `true` if messages are waiting for window space, or the queue has reached a quarter
+    /// of its limit.
     pub fn is_backed_up(&self) -> bool {
         let is_filling =
             |queue: &OutboundQueue| queue.has_unsent() || queue.bytes() > self.server.hub.limits.max_queue / 4;
         self.state.lock().outbound.as_ref().is_some_and(|outbound| is_filling(&outbound.queue))
     }
 
-    /// Returns whether a payload of `bytes` is large, and would leave less than a quarter of the outbox free.
+    /// Returns `true` if a payload of `bytes` is large and would leave less than a quarter of the
+    /// outbox free.
     fn would_fill_outbox(&self, bytes: usize) -> bool {
         if bytes < LARGE_PAYLOAD_BYTES {
             return false;
@@ -315,7 +323,7 @@ impl Session {
         queued > 0 && queued + bytes > self.server.hub.limits.max_queue / 4 * 3
     }
 
-    /// Sends a live message, or queues it to the connection.
+    /// Sends, queues or defers a live message.
     pub fn deliver(
         &self,
         state: &mut SessionState,
@@ -329,14 +337,15 @@ impl Session {
                 return self.deliver_now(state, entry, channel, item, turn);
             }
             self.is_deferring.store(true, Ordering::Relaxed);
-            // Its connection sends the deferred messages.
+            // The connection's task sends the deferred messages.
             self.client.waker.wake();
         }
         let Some(outbound) = &mut state.outbound else { return };
         let Some(entry) = self.copy_for_queue(outbound, entry, channel, item, turn) else { return };
         state.defer(entry);
 
-        // Two for each new one, so that the deferral ends however fast the publishers are.
+        // Send two deferred messages for each new one, so that the backlog drains at any publish
+        // rate.
         for _ in 0..2 {
             if !state.is_scanning && !self.client.outbox.is_backlogged() {
                 self.send_deferred(state, turn);
@@ -360,7 +369,7 @@ impl Session {
             return;
         }
         if self.fence.is_none() && entry.group.is_none() && !outbound.queue.has_unsent() && self.can_send(outbound) {
-            // It is never sent again, so it needs no copy.
+            // The message can never be retransmitted, so it need not be copied.
             outbound.queue.push(entry);
             if outbound.queue.send_next().is_some_and(|sent| !self.write_publish(encoding, sent.delivery, channel, item, turn)) {
                 outbound.queue.remove_last_sent();
@@ -374,7 +383,8 @@ impl Session {
         }
     }
 
-    /// Copies a message that has to wait, and schedules its storage. Closes the client as a slow consumer if there is no room.
+    /// Copies a message into `entry` and schedules it for storage. Closes the client as a slow
+    /// consumer if its queue is full.
     fn copy_for_queue(
         &self,
         outbound: &mut Outbound,
@@ -383,16 +393,19 @@ impl Session {
         item: &Item<'_>,
         turn: &mut TurnContext,
     ) -> Option<QueueEntry> {
-        // A full queue of an earlier time must leave room for what comes while it is sent.
+        // The limit is doubled so that a full restored backlog leaves space for new messages while
+        // it drains.
         let (bytes, max) =
             (outbound.queue.bytes() + outbound.queue.deferred_bytes(), self.server.hub.limits.max_queue);
         if bytes > 2 * max || !memory::may_hold(bytes) {
-            // A session over its quota loses new messages. Otherwise any subscriber could make the hub refuse publishers.
+            // A session over its quota loses new messages. Otherwise, any subscriber could make
+            // publishes fail.
             if bytes > 2 * max {
                 entry.release_hold();
             }
             turn.record_push(&self.client, self.client.outbox.overflow());
-            // The other members of a group must not miss it. They get no more through a closed outbox.
+            // Keep a group message for redelivery to the other members. The closed outbox prevents
+            // more from arriving.
             entry.group.as_ref()?;
         }
         turn.congested |= bytes > max / 2;
@@ -405,13 +418,15 @@ impl Session {
         Some(entry.with_message(channel, item))
     }
 
-    /// Queues the stored entries up to `position`, and starts to send if they are the first.
+    /// Queues the entries read from the stored queue up to `position`. The first call enables
+    /// sending.
     pub fn load(&self, mut entries: Vec<QueueEntry>, position: i64, turn: &mut TurnContext) {
         let mut state = self.state.lock();
         let Some(outbound) = &mut state.outbound else { return };
         turn.consume_budget(MESSAGE_COST / 16 * entries.len());
         if outbound.cursor.replace(position).is_none() {
-            // What an earlier connection had in flight is repeated first (MQTT 5.0, section 4.4).
+            // Messages that were in flight on the previous connection are retransmitted first (MQTT
+            // 5.0, section 4.4).
             entries.sort_by_key(|entry| entry.delivery.packet_id == 0);
             outbound.queue.prepend(entries);
         } else if self.is_deferring.load(Ordering::Relaxed) {
@@ -422,14 +437,15 @@ impl Session {
         self.send_queued(outbound, turn);
     }
 
-    /// Takes the messages that are only in memory, and go to other members of their groups when the session ends.
+    /// Takes the unstored shared-subscription messages that must be redelivered to other members
+    /// when the session ends.
     pub fn take_redeliverable(&self) -> Vec<QueueEntry> {
         let Some(outbound) = &mut self.state.lock().outbound else { return Vec::new() };
         let entries = outbound.queue.entries().filter(|entry| !entry.is_stored && entry.redelivery_group().is_some());
         entries.map(|entry| QueueEntry { group: entry.group.take(), ..entry.clone() }).collect()
     }
 
-    /// Takes an acknowledgement of the client. Returns false if its message needs another kind.
+    /// Processes an acknowledgment. Returns `false` if its type does not match the message's QoS.
     pub fn ack(&self, kind: u8, packet_id: u16, code: u8, turn: &mut TurnContext) -> bool {
         let Some(outbound) = &mut self.state.lock().outbound else { return true };
         match outbound.queue.ack(kind, packet_id, code) {
@@ -437,7 +453,7 @@ impl Session {
             Some(AckOutcome::Released(entry)) => {
                 entry.release_hold();
                 entry.is_dirty = true;
-                // Until this is saved, a crash makes the client receive a stored message twice.
+                // Until this is saved, a crash would deliver a stored message twice.
                 let delay = if entry.is_stored { ACK_WAIT } else { WRITE_BEHIND_DELAY };
                 self.schedule_save(outbound, turn.now.instant + delay);
             }
@@ -448,9 +464,11 @@ impl Session {
         true
     }
 
-    /// Passes the progress that is due to the buffer. Most messages are acknowledged before, and never written.
+    /// Submits any progress that is due to the write buffer. Most messages are acknowledged earlier
+    /// and never written.
     ///
-    /// While the database `is_failing`, messages stay in memory, and their publishers wait for the client.
+    /// While the database `is_failing`, messages stay in memory and their publishers wait for the
+    /// client's acknowledgment.
     pub fn save(&self, is_failing: bool, turn: &mut TurnContext) {
         let (now, mut state) = (turn.now.instant, self.state.lock());
         let Some(outbound) = &mut state.outbound else { return };
@@ -472,7 +490,7 @@ impl Session {
         }
     }
 
-    /// Passes all progress to the buffer, including the messages that are not due.
+    /// Submits all progress to the write buffer, including messages that are not yet due.
     pub fn save_all(&self, turn: &mut TurnContext) {
         if let Some(outbound) = &mut self.state.lock().outbound {
             turn.consume_budget(outbound.queue.entries().count());
@@ -480,7 +498,8 @@ impl Session {
         }
     }
 
-    /// Passes the changes that the stored queue lacks to the buffer. New entries are included only if `adds`.
+    /// Submits the queue's unsaved changes to the write buffer. Unstored entries are included only
+    /// if `include_new` is set.
     pub fn push_progress(&self, outbound: &mut Outbound, include_new: bool, turn: &mut TurnContext) {
         let Some(fence) = self.fence else { return };
         let progress =
@@ -498,13 +517,14 @@ impl Session {
         }
     }
 
-    /// Whether another message may be in flight. Each acknowledgement is a reason to ask again.
+    /// Returns `true` if another message may be put in flight. Checked again after each
+    /// acknowledgment.
     fn can_send(&self, outbound: &Outbound) -> bool {
         let in_flight = outbound.queue.in_flight();
         outbound.cursor.is_some() && (in_flight == 0 || in_flight < outbound.window && !self.client.outbox.is_backlogged())
     }
 
-    /// Sends what waits, as far as the client takes it.
+    /// Sends queued messages while the window and the outbox have capacity.
     fn send_queued(&self, outbound: &mut Outbound, turn: &mut TurnContext) {
         while outbound.queue.has_unsent() && self.can_send(outbound) {
             let wire = outbound.wire;
@@ -529,18 +549,19 @@ impl Session {
         }
     }
 
-    /// Returns whether a message that has waited is neither expired nor denied by now.
+    /// Returns `true` if a queued message has not expired and the client may still read it.
     fn is_deliverable(&self, entry: &QueueEntry, login: Option<&Login>, turn: &TurnContext) -> bool {
         let Some((channel, message)) = entry.message.as_deref() else { return false };
         let is_unexpired =
             entry.delivery.is_dup || MessageAttributes::from_headers(message.headers.as_json()).expires_ms > turn.now.unix_ms;
-        // An inbox depends on no rule.
+        // Inboxes are not subject to ACLs.
         is_unexpired
             && (channel.starts_with("$inbox.") && !entry.is_stored
                 || self.server.access.can_see(login, SubjectKind::Channel, channel))
     }
 
-    /// Writes a message. Returns false if it is longer than the client accepts: it is left out then.
+    /// Writes a `PUBLISH`. Returns `false`, writing nothing, if it exceeds the client's maximum
+    /// packet size.
     fn write_publish(
         &self,
         (wire, max_packet_size): (WireFormat, usize),
@@ -572,16 +593,16 @@ impl Session {
     }
 }
 
-/// Passes the messages of one subscription to its session.
+/// The hub handler that forwards one subscription's messages to its session.
 struct Route {
     session: Arc<Session>,
     filter: TopicFilter,
     acl: Option<ReadFilter>,
-    /// Its group. That changes with the client's rights.
+    /// The subscription's group, whose name changes with the client's permissions.
     group: Mutex<Option<Box<SharedGroup>>>,
-    /// Whether the client gets the same bytes as others, and the session has nothing to do.
+    /// Whether messages can use the hub's shared QoS 0 encoding and bypass the session.
     uses_shared_encoding: bool,
-    /// Whether messages with QoS 1 and 2 come through the index of persistent sessions instead.
+    /// Whether QoS 1 and 2 messages arrive through the persistent session index instead.
     is_indexed: bool,
 }
 
@@ -597,7 +618,7 @@ impl Handler for Route {
             return HandlerAction::QueueFirst(0, 0);
         }
         if filter.has_option(NO_LOCAL) && publisher == Some(session.client.key) {
-            // It still matches, so `PUBACK` does not report that there are no subscribers.
+            // This still counts as a match, so `PUBACK` does not report "no matching subscribers".
             return HandlerAction::Handled;
         }
         if self.uses_shared_encoding
@@ -612,7 +633,7 @@ impl Handler for Route {
         for message in messages {
             let mut attrs = MessageAttributes::from_headers(message.headers);
             if attrs.is_transient(message.seq) {
-                // A session would store it until it is acknowledged.
+                // Downgrade, because a session would store the message until it is acknowledged.
                 attrs.qos = 0;
             }
             let entry = QueueEntry::new((message.id.unwrap_or_default(), filter.number), filter.delivery(&attrs));

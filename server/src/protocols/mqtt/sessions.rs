@@ -1,9 +1,11 @@
-//! The sessions of a server: how connections begin, take over and end them.
+//! The lifecycle of MQTT sessions: opening, takeover, persistence and termination.
 //!
-//! The database has all persistent sessions, and every server has an index of their subscriptions. The server that accepts a
-//! message passes it to each matching session on exactly one path: to its connection if that is here, or else to its durable
-//! queue, which the server with the connection follows. So a session needs no server while its client is away. Durable messages
-//! always take the queue, in their own transaction.
+//! The database holds all persistent sessions, and every server keeps an index of their
+//! subscriptions. The server that accepts a message delivers it to each matching session by exactly
+//! one path: directly if the session is connected to that server, and otherwise through the
+//! session's durable queue, which the connected server tails. A disconnected session therefore
+//! belongs to no server. Messages on durable channels are always queued, in the transaction that
+//! commits them.
 
 mod commit;
 mod dispatch;
@@ -39,66 +41,64 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// How often a connection tries to claim a session that others claim at the same time.
+/// The maximum number of attempts to claim a session under contention.
 const ATTACH_ATTEMPTS: usize = 3;
 
-/// What all MQTT connections share.
+/// The state shared by all MQTT connections of a server.
 pub struct Mqtt {
     pub(super) server: Arc<Server>,
     pub(super) retained: Arc<RetainedStore>,
-    /// Whether the other servers have the same database.
+    /// Whether the peers use the same database.
     has_shared_database: bool,
-    /// The sessions that have their connection here. Nothing is locked inside it.
+    /// The sessions connected to this server. No other lock is acquired while this one is held.
     connected: Mutex<HashMap<SessionKey, Arc<Session>>>,
     /// The number of connections that are claiming a stored session.
     opening: AtomicUsize,
     index: RwLock<SessionIndex>,
-    /// When the lease of the index ends. `None` while it is suspended, and without a shared database.
+    /// When the index lease expires. `None` if it is suspended or the database is not shared.
     index_expiry: Mutex<Option<Instant>>,
-    /// Mirrors [`SessionIndex::has_targets`], so that a hub without persistent sessions pays one load per run of messages.
+    /// Mirrors [`SessionIndex::has_targets`], so that a hub without persistent sessions pays only
+    /// one atomic load per batch.
     has_targets: AtomicBool,
     buffer: Arc<WriteBuffer>,
-    /// Set once the tasks run. Without it, no session is persistent.
+    /// Set by [`Mqtt::start`] if the server has a store. Without it, no session is persistent.
     runtime: OnceLock<Runtime>,
     log_limit: Mutex<LogLimit>,
 }
 
 struct Runtime {
-    /// The server's store. In a cluster without a shared database, it has the sessions of this server only.
+    /// In a cluster without a shared database, this stores only this server's sessions.
     engine: Engine,
     writer: Arc<Writer>,
-    /// Makes another server commit its buffer and refresh its index. Fails if that cannot read the database.
+    /// Makes a peer commit its buffer and refresh its index. Fails if the peer cannot read the
+    /// database.
     sync_rpc: Arc<Rpc>,
-    /// Sends a stored session to a server whose index lacks it.
+    /// Sends a stored session to a peer whose index lacks it.
     push_rpc: Arc<Rpc>,
+    /// Sends messages to the peer that a session is connected to, during a database outage.
     relay_rpc: Arc<Rpc>,
 }
 
-/// What a client that connects asks for.
+/// The session parameters from a client's `CONNECT`.
 pub struct SessionRequest {
-    /// The connection.
     pub client: Arc<Client>,
-    /// The session.
     pub key: SessionKey,
-    /// The client id.
     pub client_id: String,
-    /// Whether an earlier session is discarded.
+    /// Whether to discard any existing session.
     pub clean_start: bool,
-    /// For how many seconds the session outlives the connection.
+    /// The session expiry interval in seconds.
     pub expiry_s: u32,
-    /// The will.
     pub will: Option<Box<Will>>,
-    /// The sending side of the connection.
     pub outbound: Outbound,
-    /// Set by [`Mqtt::admit`]: the connection whose session it resumes, and its will. That is published after all if the
-    /// client gets no session.
+    /// The connection being replaced and its will, set by [`Mqtt::admit`]. The will is published
+    /// only if the new connection fails to open the session.
     pub replaced: Option<(Arc<Session>, Box<Will>)>,
 }
 
-/// A session that waits for its `CONNACK`.
+/// A session that is open, but whose `CONNACK` has not been sent.
 pub struct OpenedSession {
     session: Arc<Session>,
-    /// Whether it was there before.
+    /// Whether an existing session was resumed.
     pub is_resumed: bool,
     will: Option<Box<Will>>,
     backlog: Vec<QueueEntry>,
@@ -106,7 +106,6 @@ pub struct OpenedSession {
 }
 
 impl Mqtt {
-    /// Creates the state of a server without sessions.
     pub fn new(server: &Arc<Server>) -> Arc<Mqtt> {
         Arc::new(Mqtt {
             server: server.clone(),
@@ -123,10 +122,10 @@ impl Mqtt {
         })
     }
 
-    /// Loads the stored state, and starts the tasks that maintain it. Call it before any client comes.
+    /// Loads the stored state and starts the background tasks. Call this before accepting clients.
     ///
     /// # Errors
-    /// `storage` if the database cannot be read.
+    /// Returns a `storage` error if the database cannot be read.
     pub async fn start(self: &Arc<Self>, writer: &Arc<Writer>) -> Result<(), ProtocolError> {
         let Some(store) = self.server.store.clone() else { return Ok(()) };
         let engine = Engine { store, hints: self.server.cluster.peers.hints.clone() };
@@ -154,16 +153,17 @@ impl Mqtt {
         Ok(())
     }
 
-    /// Catches up with the cluster, and starts to publish delayed wills and redeliveries. Call it once this server is linked.
+    /// Catches up with the cluster and starts processing delayed wills and redeliveries. Call this
+    /// after linking to the peers.
     pub async fn on_linked(self: &Arc<Self>) {
         let Some(runtime) = self.runtime.get() else { return };
-        // Hints were lost until now.
+        // Invalidation hints sent before the links came up were missed.
         let _ = self.buffer.sync().await;
         self.start_timers(runtime);
         rt::spawn(self.clone().run_redelivery());
     }
 
-    /// Ends all connections' sessions, and commits what is written behind.
+    /// Detaches all connected sessions and flushes the write-behind buffers.
     pub async fn flush(&self) {
         let Some(Runtime { writer, .. }) = self.runtime.get() else { return };
         let mut turn = TurnContext::new(Now::read());
@@ -177,7 +177,8 @@ impl Mqtt {
         self.retained.flush().await;
     }
 
-    /// Logs a refusal. Clients before version 5 are not told why, so their operator needs this.
+    /// Logs a rejected packet. Before MQTT 5, clients receive no reason, so the log is the only
+    /// record of it.
     pub(super) fn log_rejection(&self, client: &str, error: &ProtocolError, turn: &mut TurnContext) {
         turn.consume_budget(MESSAGE_COST);
         self.server.hub.counters.errors.add(1);
@@ -186,7 +187,9 @@ impl Mqtt {
         }
     }
 
-    /// Authorizes a request, and closes the connection here that has its session. Returns whether it needs the database.
+    /// Authorizes a request and closes any local connection to the same session.
+    ///
+    /// Returns `true` if opening the session requires the database.
     pub(super) fn admit(&self, request: &mut SessionRequest, turn: &mut TurnContext) -> Result<bool, ProtocolError> {
         let (old, stored) = (self.connected_session(request.key), self.stored_session(request.key));
         self.check_takeover(&request.client, old.as_deref(), stored.as_deref())?;
@@ -194,7 +197,7 @@ impl Mqtt {
             self.check_session_quota(request, stored.as_deref())?;
         }
         if let Some(old) = &old {
-            // As with mosquitto, a device that resumes its session was never offline.
+            // As in Mosquitto, a client that resumes its session does not trigger its will.
             let will = old.state.lock().will.take_if(|_| old.fence.is_some() && !request.clean_start);
             request.replaced = will.map(|will| (old.clone(), will));
             self.close_taken_over(old, turn);
@@ -211,13 +214,14 @@ impl Mqtt {
     /// Creates, resumes or discards a stored session.
     ///
     /// # Errors
-    /// `storage` if the database is unavailable, and those of a takeover.
+    /// Returns a `storage` error if the database is unavailable or another connection wins the
+    /// session, and `not-allowed` if the takeover is denied.
     pub(super) async fn open_stored(&self, mut request: SessionRequest) -> Result<OpenedSession, ProtocolError> {
         let runtime = self.runtime();
         self.opening.fetch_add(1, Ordering::Relaxed);
         let attached = self.attach(&request).await;
         if let Some((old, will)) = request.replaced.take_if(|_| attached.is_err()) {
-            // Another attempt of the client may have succeeded meanwhile.
+            // Another connection attempt may have succeeded in the meantime.
             if self.connected_session(old.key).is_none() {
                 let mut turn = TurnContext::new(Now::read());
                 self.restore_will(&old, will, &mut turn);
@@ -231,7 +235,7 @@ impl Mqtt {
             }
             let opened = self.register(request, attached, &mut turn);
             if !opened.session.client.outbox.is_open() {
-                // The connection has ended meanwhile, and found no session to leave.
+                // The connection closed before the session was registered, so it could not detach.
                 self.detach(&opened.session, &mut turn);
             }
             let _ = runtime.writer.submit(turn);
@@ -240,7 +244,7 @@ impl Mqtt {
         self.opening.fetch_sub(1, Ordering::Relaxed);
         let mut opened = opened?;
 
-        // The previous connection's server closes it and commits its queue before it confirms.
+        // The previous connection's server closes it and commits its queue before confirming.
         runtime.engine.hints.announce(Hint::Sessions);
         let _ = futures::join!(self.buffer.sync(), self.await_peers(&[]));
         let current = self.stored_session(opened.session.key).map(|stored| stored.fence.token);
@@ -255,20 +259,20 @@ impl Mqtt {
         Ok(opened)
     }
 
-    /// Starts delivery, after the `CONNACK`.
+    /// Starts delivering messages. Call this after sending `CONNACK`.
     pub(super) fn start_delivery(&self, opened: OpenedSession, turn: &mut TurnContext) -> Arc<Session> {
         let OpenedSession { session, will, backlog, position, .. } = opened;
         session.state.lock().will = will;
         session.load(backlog, position, turn);
         session.route_all(turn);
         if session.fence.is_some() {
-            // Other servers may have queued more since the backlog was read.
+            // Peers may have queued more messages since the backlog was read.
             self.runtime().engine.hints.notify_local(&Hint::Sessions);
         }
         session
     }
 
-    /// Ends the session of a connection, unless another one has taken it over.
+    /// Detaches a closed connection from its session, unless another connection has taken it over.
     pub(super) fn disconnect(&self, key: SessionKey, client: &Client, turn: &mut TurnContext) {
         if let Some(session) = self.connected_session(key).filter(|session| session.client.key == client.key) {
             self.detach(&session, turn);
@@ -280,8 +284,10 @@ impl Mqtt {
         self.retained.catch_up(client, self.clone().await_stored_messages());
     }
 
-    /// Waits until the messages that come through the database have reached the subscriptions here, as far as they are
-    /// committed or submitted: the durable ones, and the queues of connected sessions.
+    /// Waits until messages routed through the database have reached local subscriptions.
+    ///
+    /// This covers the durable messages and session queue entries that have been committed or
+    /// submitted so far.
     async fn await_stored_messages(self: Arc<Self>) {
         let store = &self.runtime().engine.store;
         // Transactions complete in order.
@@ -306,7 +312,7 @@ impl Mqtt {
         self.connected.lock().get(&key).cloned()
     }
 
-    /// Returns the connection that a stored session has here.
+    /// Returns the session connected to this server, if it is the stored session `id`.
     fn connected_session_by_id(&self, key: SessionKey, id: SessionId) -> Option<Arc<Session>> {
         self.connected_session(key).filter(|session| session.fence.is_some_and(|fence| fence.session == id))
     }
@@ -315,12 +321,12 @@ impl Mqtt {
         self.index.read().get(key).cloned()
     }
 
-    /// Returns how long to wait for another server, or for a subscriber while the database fails.
+    /// Returns how long to wait for a peer, or for a subscriber during a database outage.
     fn timeout(&self) -> Duration {
         self.server.cluster.peer_timeout.max(lease::INDEX_LEASE)
     }
 
-    /// Takes the next fencing token of a stored session.
+    /// Claims a stored session by acquiring its next fencing token.
     async fn attach(&self, request: &SessionRequest) -> Result<AttachOutcome, ProtocolError> {
         let SessionRequest { client, key, .. } = request;
         let identity = Identity {
@@ -362,7 +368,7 @@ impl Mqtt {
             filters: attached.subscriptions.into_iter().map(TopicFilter::from).collect(),
             unreleased_packet_ids: attached.received.into_iter().collect(),
             expiry_s,
-            // Until the `CONNACK`, the will of the previous connection applies.
+            // The previous connection's will applies until `CONNACK` is sent.
             will: replaced.map(|(_, will)| will),
             ..SessionState::default()
         };
@@ -386,7 +392,7 @@ impl Mqtt {
     fn check_session_quota(&self, request: &SessionRequest, old: Option<&StoredSession>) -> Result<(), ProtocolError> {
         let owner = request.client.tenant();
         if old.is_some_and(|old| old.owner == owner) {
-            // A client may return to its session while the quota is used up, but not add a long will.
+            // A client over quota may still resume its session, but may not add a large will.
             let is_small = extra_bytes(request) <= SESSION_BYTES;
             return if is_small { Ok(()) } else { self.check_growth(owner, extra_bytes(request)) };
         }
@@ -397,8 +403,10 @@ impl Mqtt {
         self.check_growth(owner, SESSION_BYTES + extra_bytes(request) + old.map_or(0, |old| old.bytes()))
     }
 
-    /// Refuses a narrow token the session of another credential, unless it may read all of its filters. Taking the
-    /// session over would discard messages that the token has no rights to.
+    /// Checks that a restricted token may take over a session.
+    ///
+    /// If the session belongs to another credential, the token must be able to read all of its
+    /// filters. Otherwise, the takeover would discard messages that the token has no access to.
     fn check_takeover(
         &self,
         client: &Client,
@@ -425,14 +433,15 @@ impl Mqtt {
         Err(ProtocolError::new(Code::NotAllowed, message))
     }
 
-    /// Closes a connection because another one has its client id.
+    /// Closes a connection whose client ID was claimed by a new one.
     fn close_taken_over(&self, session: &Arc<Session>, turn: &mut TurnContext) {
         let error = ProtocolError::new(Code::NameTaken, "another connection has the same client id");
         self.server.hub.close(&session.client, CloseReason::Error(error), turn);
         self.detach(session, turn);
     }
 
-    /// Takes the connection from a session, stores what it has not acknowledged, and publishes or schedules its will.
+    /// Detaches a session from its connection, stores its unacknowledged messages, and publishes or
+    /// schedules its will.
     fn detach(&self, session: &Arc<Session>, turn: &mut TurnContext) {
         if session.fence.is_none() {
             self.queue_redelivery(session, turn);
@@ -457,7 +466,8 @@ impl Mqtt {
         }
     }
 
-    /// Publishes or schedules the will of a connection that was replaced by one that got no session.
+    /// Publishes or schedules the will of a replaced connection whose successor failed to open the
+    /// session.
     fn restore_will(&self, old: &Session, will: Box<Will>, turn: &mut TurnContext) {
         let (mut will, expiry_s) = (Some(old.pending_will(will)), old.state.lock().expiry_s);
         self.push_detach(old, expiry_s, &mut will, turn);
@@ -466,7 +476,8 @@ impl Mqtt {
         }
     }
 
-    /// Buffers the end of a persistent session's connection. Takes the will if it is delayed.
+    /// Buffers the write that detaches a persistent session. A delayed will is taken from `will`
+    /// and stored with it.
     fn push_detach(&self, session: &Session, expiry_s: u32, will: &mut Option<PendingWill>, turn: &TurnContext) {
         let Some(fence) = session.fence else { return };
         let delayed = will.take_if(|pending| pending.will.delay_s > 0 && expiry_s > 0).map(|pending| {
@@ -477,12 +488,13 @@ impl Mqtt {
     }
 }
 
-/// Returns the bytes that a session is charged for its client id and its will.
+/// Returns the bytes that a session is charged for its client ID and its will.
 fn extra_bytes(request: &SessionRequest) -> usize {
     request.client_id.len() + request.will.as_ref().map_or(0, |will| will.message.bytes())
 }
 
-/// Reads a session's queue after a position. Returns the entries that its connection lacks, and the last position.
+/// Reads a session's queue after position `after`. Returns the entries that are not already in
+/// memory, and the last position.
 fn read_queue(sql: &mut dyn Sql, fence: Fence, after: i64) -> Result<(Vec<QueueEntry>, i64), Error> {
     let jobs = session_queue::read(sql, fence.session, after)?;
     let position = jobs.last().map_or(after, |job| job.due_ms);

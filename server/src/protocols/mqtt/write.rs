@@ -1,20 +1,20 @@
-//! Writes packets for MQTT clients. Pure.
+//! Encoding of the packets sent to MQTT clients.
 
 use super::packet::{property, reason, CONNACK, DISCONNECT};
 use crate::net::websocket::push_binary;
 use crate::translate::is_printable;
 
-/// How the packets of a connection are written.
+/// The encoding parameters of one connection.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct WireFormat {
-    /// Whether they have properties and reason codes.
+    /// Whether packets have properties and reason codes.
     pub is_v5: bool,
-    /// Whether they travel in the frames of a WebSocket.
+    /// Whether packets are wrapped in WebSocket frames.
     pub is_websocket: bool,
 }
 
 impl WireFormat {
-    /// Appends the packets that a closure writes.
+    /// Appends the output of `write_packets`, in a WebSocket frame if necessary.
     #[inline]
     pub fn push_framed(self, out: &mut Vec<u8>, write_packets: impl FnOnce(&mut Vec<u8>)) {
         match self.is_websocket {
@@ -23,7 +23,7 @@ impl WireFormat {
         }
     }
 
-    /// Appends properties, if the version has them.
+    /// Appends a length-prefixed property list, or nothing before MQTT 5.
     #[inline]
     pub fn push_properties(self, properties: &[u8], out: &mut Vec<u8>) {
         if self.is_v5 {
@@ -32,7 +32,7 @@ impl WireFormat {
         }
     }
 
-    /// Appends a packet: what comes before its properties, these, and what follows them.
+    /// Appends a packet whose body consists of `head`, the properties and `tail`.
     pub fn push_packet(self, kind: u8, head: &[u8], properties: &[u8], tail: &[u8], out: &mut Vec<u8>) {
         let mut encoded_properties = Vec::new();
         self.push_properties(properties, &mut encoded_properties);
@@ -48,7 +48,8 @@ impl WireFormat {
         out.extend([kind, 2 + u8::from(reason.is_some()), high, low].into_iter().chain(reason));
     }
 
-    /// Appends the refusal of a `CONNECT`.
+    /// Appends a `CONNACK` that rejects the connection. Before MQTT 5, appends nothing if `code`
+    /// has no equivalent return code.
     pub fn push_connack_error(self, code: u8, message: &str, out: &mut Vec<u8>) {
         let code = match code {
             _ if self.is_v5 => code,
@@ -61,7 +62,8 @@ impl WireFormat {
         self.push_packet(CONNACK, &[0, code], &text_property(property::REASON_STRING, message), &[], out);
     }
 
-    /// Appends why the connection ends, and other servers to go to. Before version 5, it ends without a word.
+    /// Appends a `DISCONNECT` that lists `alternatives` as server references. Before MQTT 5,
+    /// servers do not send `DISCONNECT`.
     pub fn push_disconnect(self, code: u8, message: &str, alternatives: &[String], out: &mut Vec<u8>) {
         if self.is_v5 {
             let mut properties = text_property(property::REASON_STRING, message);
@@ -73,7 +75,7 @@ impl WireFormat {
     }
 }
 
-/// Appends a number in as few bytes as it needs.
+/// Appends a variable byte integer (MQTT 5.0, section 1.5.5).
 #[inline]
 pub fn push_varint(mut number: usize, out: &mut Vec<u8>) {
     while number >= 0x80 {
@@ -83,27 +85,28 @@ pub fn push_varint(mut number: usize, out: &mut Vec<u8>) {
     out.push(number as u8);
 }
 
-/// Appends bytes with their length. They are cut if they are too long for that.
+/// Appends length-prefixed binary data, truncated to 65,535 bytes.
 pub fn push_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     let length = u16::try_from(bytes.len()).unwrap_or(u16::MAX);
     out.extend(length.to_be_bytes());
     out.extend_from_slice(&bytes[..length.into()]);
 }
 
-/// The same for a string. It may come from another protocol, so characters that MQTT forbids become spaces.
+/// Appends a length-prefixed string. It may come from another protocol, so characters that MQTT
+/// forbids become spaces.
 pub fn push_text(text: &str, out: &mut Vec<u8>) {
     let text = &text[..text.floor_char_boundary(u16::MAX.into())];
     push_bytes(text.replace(|c| !is_printable(c), " ").as_bytes(), out);
 }
 
-/// A property that is a string.
+/// Encodes a string property.
 pub fn text_property(id: u8, text: &str) -> Vec<u8> {
     let mut out = vec![id];
     push_text(text, &mut out);
     out
 }
 
-/// A property that is a number of four bytes.
+/// Encodes a four-byte integer property.
 pub fn u32_property(id: u8, number: u32) -> impl Iterator<Item = u8> {
     [id].into_iter().chain(number.to_be_bytes())
 }

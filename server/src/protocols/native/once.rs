@@ -1,5 +1,8 @@
-//! Publishes that carry a key, because they may come again: adds their keys to the run, and has the client wait while the
-//! other servers are asked what they know of a repeated one. What was taken before is known by [`hubbub_hub::once`].
+//! Publishes with idempotency keys.
+//!
+//! Keys are collected alongside the pending batch and deduplicated by the hub. When a client marks
+//! a publish as a retry, its commands block until the peers have reported whether they accepted the
+//! original.
 
 use super::{PendingBatch, Session};
 use crate::operations::{PublishGrant, Server};
@@ -9,25 +12,29 @@ use hubbub_shared::command::Command;
 use hubbub_shared::encoding::PublishPrefix;
 use hubbub_shared::refusal::ProtocolError;
 
-/// Keys of one run, if they do not count up. A guess: each new key is compared with all of them.
+/// The maximum number of non-consecutive key ranges per batch. Small, because each new key is
+/// compared with every range.
 const MAX_KEY_RANGES: usize = 32;
-/// Questions to the other servers that are remembered. A guess: a client repeats what it sent to a few channels.
+/// The number of peer lookups cached per client. A client usually retries on only a few channels.
 const MAX_PEER_LOOKUPS: usize = 64;
 
-/// What is known of a client that publishes with keys.
+/// The state of a client that publishes with idempotency keys.
 #[derive(Default)]
 pub(super) struct IdempotencyState {
-    /// The bytes around the last key, if the payload came last.
+    /// The bytes around the previous key, for the fast path. Usable only if the payload was the
+    /// last field.
     pub prefix: PublishPrefix,
-    /// The channels, the stems of keys and the first numbers that the other servers were asked about.
+    /// The `(channel, key prefix, first key number)` of recent peer lookups, newest first.
     peer_lookups: Vec<(Box<str>, Box<str>, u64)>,
-    /// Whether they have not answered yet. The client's commands wait.
+    /// Whether a peer lookup is in flight, which blocks the client's commands.
     awaiting_peers: bool,
 }
 
 impl Session {
-    /// Adds the key of the next message to the run. Returns false if the message may have been taken by another server:
-    /// the command runs again when they have answered.
+    /// Adds the command's idempotency key to `batch`.
+    ///
+    /// Returns `false` if a peer may have accepted the message already. The command is then retried
+    /// once the peers have responded.
     pub(super) fn check_idempotency_key<'b>(
         &mut self,
         command: &Command<'b>,
@@ -55,7 +62,8 @@ impl Session {
         Ok(true)
     }
 
-    /// Adds the key of the next message to the run, which is published first if it has the same key, or too many.
+    /// Adds the next message's key to `batch`, flushing the batch first if it has the same key or
+    /// too many key ranges.
     fn add_key<'b>(
         &mut self,
         mut keys: IdempotencyKeys<'b>,
@@ -76,7 +84,10 @@ impl Session {
         batch.idempotency_keys.push(keys);
     }
 
-    /// Fast path for a publish that looks like the last one, except for its key. Returns whether it applied.
+    /// Handles a publish without parsing it, if it matches the previous one apart from its key and
+    /// payload.
+    ///
+    /// Returns `false` if the unit must take the slow path.
     pub(super) fn try_fast_publish_with_key<'b>(
         &mut self,
         unit: &'b str,
@@ -85,7 +96,7 @@ impl Session {
         turn: &mut TurnContext,
     ) -> bool {
         let (Some(state), Some(last)) = (&self.idempotency, &self.last_grant) else { return false };
-        // An escaped key takes the long way.
+        // A key with escape sequences needs the full parser.
         let parse_key = |key: &'b str| IdempotencyKeys::new(key.into(), batch.items.len()).ok().filter(|_| !key.contains('\\'));
         let Some((payload, mut keys)) = state.prefix.match_any_name(self.encoding(), unit, parse_key) else {
             return false;
@@ -101,14 +112,15 @@ impl Session {
         true
     }
 
-    /// A command runs, so they have answered. It may fail before it asks again.
+    /// Marks the peer lookup as complete. Called before each command, since a retried one may fail
+    /// before its key is checked.
     pub(super) fn clear_awaiting_peers(&mut self) {
         if let Some(state) = &mut self.idempotency {
             state.awaiting_peers = false;
         }
     }
 
-    /// Whether the other servers have not answered yet.
+    /// Returns `true` while a peer lookup is in flight.
     pub(super) fn is_awaiting_peers(&self) -> bool {
         self.idempotency.as_ref().is_some_and(|state| state.awaiting_peers)
     }

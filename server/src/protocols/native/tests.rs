@@ -1,4 +1,4 @@
-//! Publishes mean the same whether or not the session takes a shortcut.
+//! Checks that batching and the fast path do not change the effect of a publish.
 
 use super::*;
 use crate::access::AccessControl;
@@ -11,7 +11,7 @@ use hubbub_shared::names::Pattern;
 use proptest::prelude::*;
 use std::net::SocketAddr;
 
-/// A hub with one client that uses the given encoding, and one that watches every channel as text.
+/// A hub with a publishing session, and a text client that subscribes to every channel.
 struct Fixture {
     server: Arc<Server>,
     watcher: Arc<Client>,
@@ -50,7 +50,7 @@ impl Fixture {
         self.server.hub.finish_turn(&mut turn);
     }
 
-    /// What the watcher received, line by line.
+    /// Drains the watcher's outbox and returns its lines.
     fn received_lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
         let mut next = self.watcher.outbox.next_chunk(Default::default());
@@ -63,7 +63,8 @@ impl Fixture {
     }
 }
 
-/// What a watcher receives if all units arrive at once, and if they arrive one by one.
+/// Returns the lines that the watcher receives when `units` arrive in one read, and when they
+/// arrive one by one.
 fn received_both_ways(units: &[Vec<u8>]) -> [Vec<String>; 2] {
     let [mut batched, mut one_by_one] = [Fixture::new(), Fixture::new()];
     batched.feed(&units.concat());
@@ -117,7 +118,7 @@ fn unit(encoding: Encoding, n: usize, [variant, channel, form]: [usize; 3]) -> V
 }
 
 proptest! {
-    /// Mixed forms, several channels, and errors in between.
+    /// Mixes command forms, channels and invalid commands.
     #[test]
     fn batching_does_not_change_delivered_messages(
         encoding in prop::sample::select(Encoding::ALL.to_vec()),

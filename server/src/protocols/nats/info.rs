@@ -1,4 +1,4 @@
-//! What a server tells NATS clients about itself and the others: first when they connect, and again when that changes.
+//! The NATS `INFO` message, which is sent on connect and whenever the cluster topology changes.
 
 use super::subscription::{is_websocket, send};
 use crate::net::writer::Writer;
@@ -14,21 +14,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Libraries choose features by the version of nats-server. This one has what the hub has.
+/// The nats-server version to report. Client libraries use it for feature detection.
 const VERSION: &str = "2.10.0";
 
-/// How long clients may stay in lame duck mode. nats-server's default for `lame_duck_grace_period`.
+/// How long clients may stay connected in lame duck mode. Matches nats-server's default
+/// `lame_duck_grace_period`.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// What all NATS connections share.
+/// The state shared by all NATS connections of a server.
 pub struct Nats {
     pub(super) server: Arc<Server>,
-    /// The clients that want to hear of changes, by their keys.
+    /// The clients that accept asynchronous `INFO` updates, by client key.
     info_clients: Mutex<HashMap<u64, Arc<Client>>>,
-    /// Notified when one of them disconnects.
+    /// Notified when a client disconnects.
     disconnected: Event,
     is_lame_duck: AtomicBool,
-    /// The ports of all servers, this one's first.
+    /// The NATS addresses of all servers, starting with this one.
     addrs: Mutex<Vec<SocketAddr>>,
 }
 
@@ -56,7 +57,6 @@ struct Info<'a> {
 }
 
 impl Nats {
-    /// Without clients.
     pub fn new(server: &Arc<Server>) -> Arc<Nats> {
         Arc::new(Nats {
             server: server.clone(),
@@ -67,7 +67,7 @@ impl Nats {
         })
     }
 
-    /// Tells the other servers where clients reach this one, and keeps track of theirs.
+    /// Advertises this server's NATS address to its peers and starts tracking theirs.
     pub fn start(self: &Arc<Self>, addr: Option<SocketAddr>, writer: &Arc<Writer>) {
         if let Some(addr) = addr {
             let _ = self.server.cluster.peers.nats_addr.set(addr);
@@ -76,6 +76,7 @@ impl Nats {
         }
     }
 
+    /// Broadcasts `INFO` whenever the set of NATS addresses changes.
     async fn watch_peers(self: Arc<Self>, own_addr: SocketAddr, writer: Arc<Writer>) {
         let cluster = &self.server.cluster;
         loop {
@@ -93,7 +94,8 @@ impl Nats {
         }
     }
 
-    /// Announces lame duck mode and rejects new clients. Returns when the notified clients have left, or after the grace period.
+    /// Announces lame duck mode and rejects new clients. Returns when the notified clients have
+    /// disconnected or the grace period ends.
     pub async fn lame_duck(&self, writer: &Writer) {
         self.is_lame_duck.store(true, Ordering::Relaxed);
         let mut turn = TurnContext::new(Now::read());
@@ -109,7 +111,6 @@ impl Nats {
         }
     }
 
-    /// Returns whether lame duck mode has begun.
     pub(super) fn is_lame_duck(&self) -> bool {
         self.is_lame_duck.load(Ordering::Relaxed)
     }
@@ -120,13 +121,15 @@ impl Nats {
         self.disconnected.notify(usize::MAX);
     }
 
-    /// Tells all clients that want to hear of changes.
+    /// Sends `INFO` to every client that accepts updates.
     pub fn broadcast_info(&self, turn: &mut TurnContext) {
         self.info_clients.lock().values().for_each(|client| self.send_info(client, turn));
     }
 
-    /// Tells a client of changes from now on. It hears of the other servers once more: libraries do not trust what came before
-    /// TLS began.
+    /// Registers a client for `INFO` updates.
+    ///
+    /// The peer addresses are sent again, because libraries distrust an `INFO` received before the
+    /// TLS handshake.
     pub(super) fn subscribe_to_info(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         self.info_clients.lock().insert(client.key, client.clone());
         if self.is_lame_duck() || self.addrs.lock().len() > 1 {
@@ -134,11 +137,11 @@ impl Nats {
         }
     }
 
-    /// Tells one client.
     pub(super) fn send_info(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         let Server { hub, cluster, access, .. } = &*self.server;
         let ldm = cluster.is_leaving() || self.is_lame_duck();
-        // The addresses and the TLS settings are those of the NATS port.
+        // Addresses and TLS settings describe the NATS port, so they do not apply to WebSocket
+        // clients.
         let addrs = if is_websocket(client) { Vec::new() } else { self.addrs.lock().clone() };
         let tls = cluster.tls.get().filter(|_| !is_websocket(client));
         let client_ip = client.addr.ip().to_canonical();
@@ -157,7 +160,7 @@ impl Nats {
             max_payload: hub.limits.max_frame,
             client_id: client.key,
             client_ip,
-            // Some libraries send their password only then.
+            // Some libraries send credentials only if this is set.
             auth_required: access.has_accounts() || !access.has_any_permission(None, None),
             tls_required: tls.is_some_and(|tls| tls.is_required || tls.nats_handshake_first),
             tls_available: tls.is_some(),

@@ -1,5 +1,7 @@
-//! The client protocol of NATS, without JetStream. Subjects are channels, queue groups are groups, and a request reaches
-//! subscribers or a service of the hub. This file has one client's connection; `docs/guides/nats.md` says what clients see.
+//! The NATS client protocol, without JetStream.
+//!
+//! Subjects map to channels and queue groups to the hub's groups. A request reaches either
+//! subscribers or a hub service. See `docs/guides/nats.md` for the behavior that clients observe.
 
 mod info;
 mod options;
@@ -29,13 +31,17 @@ use std::time::{Duration, Instant};
 use subscription::{send, NatsSubscription, WEBSOCKET_FORMAT};
 use write::{push_error, permissions_violation};
 
-/// A silent client gets a ping after this time, and is closed when it has missed so many. nats-server's defaults.
+/// The idle time after which a client is pinged. Matches nats-server's default.
 const PING_INTERVAL: Duration = Duration::from_secs(120);
+/// The number of unanswered pings after which a client is disconnected. Matches nats-server's
+/// default.
 const MAX_PINGS_OUT: u8 = 2;
-/// The work of looking at one subscription, in the batch's unit. A guess.
+/// The estimated turn budget for examining one subscription.
 const SUBSCRIPTION_SCAN_COST: usize = 16;
 
-/// Starts the connections of a port, or of WebSockets. The server speaks first, unless `--tls nats-first` is set.
+/// Returns the factory for NATS connections over TCP or WebSocket.
+///
+/// The server sends `INFO` immediately, or after the TLS handshake with `--tls nats-first`.
 pub fn factory(nats: &Arc<Nats>, is_websocket: bool) -> ProtocolFactory {
     let nats = nats.clone();
     Box::new(move |client, turn| {
@@ -71,6 +77,7 @@ pub fn factory(nats: &Arc<Nats>, is_websocket: bool) -> ProtocolFactory {
     })
 }
 
+/// The protocol state of one NATS connection.
 struct Connection {
     nats: Arc<Nats>,
     client: Arc<Client>,
@@ -78,24 +85,27 @@ struct Connection {
     options: Options,
     /// Whether `INFO` is withheld until the TLS handshake has completed.
     awaits_tls: bool,
-    /// A password that is being checked.
+    /// The password verification in progress, if any.
     pending_login: Option<Box<PendingLogin>>,
+    /// Whether the client has been admitted, with or without a `CONNECT`.
     is_connected: bool,
-    /// Its subscriptions, by their ids.
+    /// Subscriptions by `sid`.
     subscriptions: HashMap<Arc<str>, Arc<NatsSubscription>>,
     last_subscription_number: u64,
-    /// Whether one of them has had all its messages.
+    /// Set when a subscription reaches its auto-unsubscribe limit.
     has_exhausted_subscriptions: Arc<AtomicBool>,
-    /// Whether it answers `$SRV`. Then its endpoints are services of the hub.
+    /// Whether the client subscribes to `$SRV.PING`, in which case its endpoints are registered as
+    /// hub services.
     is_service: bool,
-    /// Whether it has subscribed since its last ping.
+    /// Whether the client has subscribed since its last `PING`.
     needs_subscription_sync: bool,
-    /// Whether the next operation has begun, and is read again when nothing is pending.
+    /// Whether parsing is paused until the pending commands complete. An unfinished operation is
+    /// then parsed again.
     is_paused: bool,
     command_slot: CommandSlot,
     sends_large_frames: bool,
     last_activity: Instant,
-    /// Pings since then.
+    /// Pings sent since the client's last operation.
     pings_out: u8,
 }
 
@@ -116,7 +126,7 @@ impl Connection {
         send(&self.client, 0, turn, |out| push_error(error, out));
     }
 
-    /// Runs one operation. An error ends the connection.
+    /// Executes one operation. An error closes the connection.
     #[inline]
     fn execute<'b>(
         &mut self,
@@ -183,8 +193,10 @@ impl Connection {
         Ok(())
     }
 
-    /// Libraries flush with a ping. So the answer waits until all servers know the subscriptions, and kept channels have
-    /// the messages on disk.
+    /// Handles a `PING`.
+    ///
+    /// Libraries use it to flush, so the `PONG` is withheld until all peers have applied earlier
+    /// subscriptions and earlier durable messages are committed.
     fn ping(&mut self, server: &Server, turn: &mut TurnContext) {
         if std::mem::take(&mut self.needs_subscription_sync) {
             server.sync_subscriptions(&self.caller, turn);
@@ -242,7 +254,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Makes an endpoint a service of the hub. If that is refused, NATS clients still reach it.
+    /// Registers an endpoint as a hub service. Errors are ignored, since NATS clients can still
+    /// reach the endpoint.
     fn register_endpoint(&self, sub: &NatsSubscription, server: &Server) {
         if self.is_service && sub.may_be_endpoint {
             let name = sub.pattern.as_str();
@@ -278,7 +291,7 @@ impl Connection {
     }
 }
 
-/// Whether nats-server would take it for a subject.
+/// Returns `true` if nats-server would accept `subject`.
 fn is_valid_subject(subject: &str) -> bool {
     !subject.split('.').any(str::is_empty) && !subject.rsplit('.').skip(1).any(|token| token == ">")
 }

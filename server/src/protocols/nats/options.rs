@@ -1,11 +1,11 @@
-//! The options that a client sends in `CONNECT`. Pure.
+//! Parsing of the options in a NATS `CONNECT`.
 
 use super::read::parse_json_object;
 use hubbub_shared::refusal::{Code, ProtocolError};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// The options that last as long as the connection.
+/// The `CONNECT` options that apply for the lifetime of the connection.
 pub struct Options {
     /// Whether each operation is acknowledged with `+OK`.
     pub verbose: bool,
@@ -21,7 +21,7 @@ pub struct Options {
     pub supports_async_info: bool,
 }
 
-/// The options with which a client logs in. Absent ones are empty.
+/// The credentials and client description from a `CONNECT`. Absent fields are empty.
 #[derive(Default)]
 pub struct Identity {
     pub user: String,
@@ -46,10 +46,11 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Applies the argument of a `CONNECT`. Keys have any case, and options that are absent or null keep their value.
+    /// Applies the JSON argument of a `CONNECT`. Keys are case-insensitive, and absent or null
+    /// options keep their value.
     ///
     /// # Errors
-    /// As in [`super::read`], if nats-server rejects the options.
+    /// Fails if nats-server would reject the options.
     pub fn update(&mut self, json: &[u8]) -> Result<Identity, ProtocolError> {
         let (mut identity, mut protocol, mut selects_account) =
             (Identity::default(), i64::from(self.supports_async_info), false);
@@ -91,6 +92,6 @@ impl Options {
 }
 
 fn parse_option<T: DeserializeOwned>(key: &str, value: Value) -> Result<T, ProtocolError> {
-    // serde's message would repeat the value, which may be a password.
+    // serde's error would include the value, which may be a password.
     T::deserialize(value).map_err(|_| ProtocolError::bad_argument(format!("the option {key} has the wrong type")))
 }

@@ -1,18 +1,20 @@
-//! Finds the operations in the bytes of a NATS client. Pure; nothing is copied.
+//! Zero-copy decoder for NATS client operations.
 //!
-//! It accepts and rejects what nats-server does (`tests/clients/compare_nats.py`). Either error closes the connection: the message
-//! of a `bad-command` is sent in `-ERR`, and that of a `bad-argument` is only recorded.
+//! It accepts and rejects the same input as nats-server (see `tests/clients/compare_nats.py`).
+//! Every error closes the connection. The message of a `bad-command` error is sent in `-ERR`, while
+//! that of a `bad-argument` error is only recorded.
 
 use crate::translate::HeadersBuilder;
 use hubbub_shared::message::Headers;
 use hubbub_shared::refusal::{Code, ProtocolError};
 use serde_json::{Map, Value};
 
-/// Bytes of an operation's arguments. nats-server's default for `max_control_line`.
+/// The maximum length of an operation's arguments. Matches nats-server's default
+/// `max_control_line`.
 const MAX_ARGUMENT_BYTES: usize = 4096;
-/// Bytes of a control line, with room for the operation's name and white space.
+/// The maximum length of a control line, allowing for the operation name and whitespace.
 const MAX_LINE_BYTES: usize = MAX_ARGUMENT_BYTES + 64;
-/// Digits of a number, as in nats-server.
+/// The maximum number of digits in a numeric argument, as in nats-server.
 const MAX_DIGITS: usize = 9;
 
 const BLANKS: [char; 2] = [' ', '\t'];
@@ -30,7 +32,8 @@ enum OpKind {
     Err,
 }
 
-/// The names of operations. A space stands for any blank; a name without one may be followed by anything.
+/// Operation names. A trailing space matches a space or a tab; a name without one may be followed
+/// by any byte.
 const OP_NAMES: [(&str, OpKind); 10] = [
     ("PUB ", OpKind::Pub),
     ("HPUB ", OpKind::Hpub),
@@ -44,38 +47,37 @@ const OP_NAMES: [(&str, OpKind); 10] = [
     ("-ERR ", OpKind::Err),
 ];
 
-/// What a client says.
+/// An operation sent by a client.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Op<'a> {
-    /// Its options, as JSON.
+    /// `CONNECT`, with its options as JSON.
     Connect(&'a [u8]),
-    /// `PUB` and `HPUB`.
+    /// `PUB` or `HPUB`.
     Publish(Publish<'a>),
-    /// The subject, the queue group, and the subscription's id.
+    /// `SUB`, with the subject, the queue group and the `sid`.
     Subscribe(&'a str, Option<&'a str>, &'a str),
-    /// The subscription's id, and after how many messages in all.
+    /// `UNSUB`, with the `sid` and the total number of messages after which the subscription ends.
     Unsubscribe(&'a str, u64),
-    /// It wants a `PONG`.
     Ping,
-    /// Something that needs no answer.
+    /// `PONG`, or another operation that needs no response (`+OK`, `INFO`).
     Pong,
 }
 
-/// A message.
+/// The contents of a `PUB` or `HPUB`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Publish<'a> {
-    /// Where it goes.
     pub subject: &'a str,
-    /// Where replies go.
+    /// The reply-to subject.
     pub reply: Option<&'a str>,
     /// The header block of an `HPUB`.
     pub headers: Option<&'a [u8]>,
-    /// The payload.
     pub payload: &'a [u8],
 }
 
-/// Reads the first operation, and returns it with its length; `None` if it is not complete. After an error, the next one
-/// cannot be found.
+/// Decodes the first operation in `bytes` and returns it with its length, or `None` if it is
+/// incomplete.
+///
+/// Errors are fatal, because the start of the next operation cannot be found.
 #[inline]
 pub fn decode(bytes: &[u8], max_payload: usize) -> Result<Option<(Op<'_>, usize)>, ProtocolError> {
     match decode_simple_pub(bytes, max_payload) {
@@ -84,7 +86,8 @@ pub fn decode(bytes: &[u8], max_payload: usize) -> Result<Option<(Op<'_>, usize)
     }
 }
 
-/// The same for a complete `PUB` without a reply, as libraries write it. This takes half as long.
+/// Fast path for a complete, canonically formatted `PUB` without a reply subject. About twice as
+/// fast as [`decode_general`].
 #[inline]
 fn decode_simple_pub(bytes: &[u8], max_payload: usize) -> Option<(Op<'_>, usize)> {
     let line = bytes.strip_prefix(b"PUB ")?;
@@ -130,7 +133,7 @@ fn decode_general(bytes: &[u8], max_payload: usize) -> Result<Option<(Op<'_>, us
             _ => return Err(ProtocolError::bad_argument("expected SUB SUBJECT [GROUP] ID")),
         },
         OpKind::Unsub => match first_words(text()?) {
-            // A limit that is not a number ends the subscription at once.
+            // A non-numeric limit unsubscribes immediately.
             [Some(sid), limit, None, _] => Op::Unsubscribe(sid, limit.and_then(parse_number).unwrap_or(0) as u64),
             _ => return Err(ProtocolError::bad_argument("expected UNSUB ID [MESSAGES]")),
         },
@@ -143,7 +146,8 @@ fn decode_general(bytes: &[u8], max_payload: usize) -> Result<Option<(Op<'_>, us
     Ok(Some((op, end + 1)))
 }
 
-/// Returns the operation that `bytes` start with, and the length of its name. Fails at the first byte that fits none.
+/// Identifies the operation at the start of `bytes` and returns the length of its name. Fails as
+/// soon as no name can match.
 fn decode_op_kind(bytes: &[u8]) -> Result<Option<(OpKind, usize)>, ProtocolError> {
     let normalize = |byte: u8| if byte == b'\t' { b' ' } else { byte.to_ascii_uppercase() };
     let is_match = |name: &str| name.bytes().zip(bytes).all(|(expected, byte)| expected == normalize(*byte));
@@ -151,7 +155,8 @@ fn decode_op_kind(bytes: &[u8]) -> Result<Option<(OpKind, usize)>, ProtocolError
     Ok((bytes.len() >= name.len()).then_some((kind, name.len())))
 }
 
-/// Reads a `PUB` or `HPUB`. Returns it with the number of bytes that it takes of `rest`, which follows its control line.
+/// Decodes a `PUB` or `HPUB` from its `arguments` and the bytes after its control line. Also
+/// returns the number of bytes consumed from `rest`.
 fn decode_publish<'a>(
     arguments: &'a str,
     has_headers: bool,
@@ -181,7 +186,7 @@ fn decode_publish<'a>(
     Ok(Some((Publish { subject, reply, headers: has_headers.then_some(headers), payload }, total + 2)))
 }
 
-/// Splits the arguments of `SUB` or `UNSUB`, in which a carriage return is a blank too.
+/// Splits the arguments of `SUB` or `UNSUB`, where a carriage return also counts as whitespace.
 fn first_words(arguments: &str) -> [Option<&str>; 4] {
     let mut words = arguments.split([' ', '\t', '\r']).filter(|word| !word.is_empty());
     [(); 4].map(|()| words.next())
@@ -202,10 +207,10 @@ pub fn parse_json_object(json: &[u8]) -> Result<Map<String, Value>, ProtocolErro
     object.map(Option::unwrap_or_default).map_err(|_| ProtocolError::bad_argument("expected a JSON object"))
 }
 
-/// The header for what follows `NATS/1.0` in the first line.
+/// The hub header that stores the status following `NATS/1.0` in a header block.
 pub const STATUS_HEADER: &str = "nats-status";
 
-/// Reads a block of headers.
+/// Parses the header block of an `HPUB`.
 #[inline]
 pub fn parse_headers(block: &[u8]) -> Result<Headers<'_>, ProtocolError> {
     if block.is_empty() {

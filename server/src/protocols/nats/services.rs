@@ -1,4 +1,4 @@
-//! The hub's services as NATS knows services: replies, errors in headers, and the answers to `$SRV`. Pure.
+//! Presents hub services through the NATS service API: replies, error headers and `$SRV` discovery.
 
 use super::write::{one_line, push_hub_message};
 use hubbub_builtin::BUILTINS;
@@ -8,41 +8,44 @@ use hubbub_shared::reply::ServiceInfo;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-/// What subjects begin with that ask services about themselves.
+/// The subject prefix of service discovery requests.
 pub const DISCOVERY_PREFIX: &str = "$SRV.";
-/// What the subject for the reply to a request of the hub begins with. The request's id follows.
+/// The prefix of the reply subject for requests that the hub forwards to a NATS service. The
+/// request ID follows.
 pub const RESPONSE_PREFIX: &str = "$HUB.";
-/// The header of a reply that is an error.
+/// The header that marks a reply as an error.
 pub const ERROR_HEADER: &str = "Nats-Service-Error";
-/// The description of a service that a NATS client offers. Such a service answers `$SRV` itself.
+/// The description given to services provided by NATS clients. These respond to `$SRV` requests
+/// themselves.
 pub const SERVICE_DESCRIPTION: &str = "a NATS service";
-/// The reply to every request for JetStream, with nats-server's codes.
+/// The reply to every JetStream request, using nats-server's error codes.
 pub const NO_JETSTREAM_REPLY: &str = r#"{"error":{"code":503,"err_code":10076,"description":"JetStream not enabled: this server is Hubbub, which has kept channels instead"}}"#;
 
-/// A client that waits for a reply of the hub. This is the id of its command, so it comes back with the result.
+/// The destination of a reply that the hub generates for a NATS request.
+///
+/// It is serialized into the command ID, so it is returned with the command's result.
 #[derive(Serialize, Deserialize)]
 pub struct ReplyTarget {
-    /// The subject of the reply, and the id of the subscription that gets it.
+    /// The reply subject and the receiving subscription's `sid`, separated by a space.
     pub address: String,
     /// The subject of the request.
     pub subject: String,
-    /// Whether it knows headers.
+    /// Whether the client supports `HMSG`.
     pub supports_headers: bool,
-    /// Whether it is told if there is nobody to answer.
+    /// Whether to send status 503 if the request has no responders.
     pub no_responders: bool,
-    /// Whether the request has also reached subscribers, which may answer it.
+    /// Whether the request also reached subscribers, which may reply to it.
     pub has_subscribers: bool,
-    /// When the server started.
+    /// The server's start time, for `$SRV.STATS`.
     pub started: String,
 }
 
 impl ReplyTarget {
-    /// As the id of a command.
     pub fn to_command_id(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
     }
 
-    /// Appends the reply.
+    /// Appends a message carrying `result`. Errors are reported in headers.
     pub fn push_reply(&self, result: Result<Payload<'_>, &ProtocolError>, out: &mut Vec<u8>) {
         let error = match result {
             Ok(payload) => return push_hub_message(&self.address, "", payload, out),
@@ -57,7 +60,7 @@ impl ReplyTarget {
             Code::Timeout => 504,
             _ => 400,
         };
-        // Without headers, an error would look like an answer.
+        // Without headers, an error would be indistinguishable from an empty reply.
         if self.supports_headers {
             let headers = format!(
                 "NATS/1.0\r\n{ERROR_HEADER}: {}\r\n{ERROR_HEADER}-Code: {code}\r\n\r\n",
@@ -67,7 +70,7 @@ impl ReplyTarget {
         }
     }
 
-    /// Appends that nobody will answer.
+    /// Appends a "no responders" status message, if the client has enabled them.
     pub fn push_no_responders(&self, out: &mut Vec<u8>) {
         if self.no_responders {
             let headers = format!("NATS/1.0 503\r\nNats-Subject: {}\r\n\r\n", self.subject);
@@ -75,18 +78,20 @@ impl ReplyTarget {
         }
     }
 
-    /// Answers `$SRV.VERB[.NAME[.ID]]` for each service that it is about.
+    /// Appends one reply to `$SRV.VERB[.NAME[.ID]]` for each matching service.
     pub fn push_discovery_replies(&self, services: &[ServiceInfo], out: &mut Vec<u8>) {
         let mut tokens = self.subject.split('.').skip(1);
         let (verb, start_len) = (tokens.next().unwrap_or_default(), out.len());
-        // Many callers take only the first answer, which must not be that of a service that nobody has deployed.
+        // Many callers read only the first reply, so built-in services must not preempt deployed
+        // ones.
         let is_hidden = |service: &ServiceInfo| {
             self.has_subscribers
                 && tokens.clone().next().is_none()
                 && BUILTINS.iter().any(|builtin| builtin.name == service.name)
         };
         for service in services.iter().filter(|service| service.about != SERVICE_DESCRIPTION && !is_hidden(service)) {
-            // NATS allows fewer characters in the name of a service than in a subject. The name is also its id.
+            // Service names allow fewer characters than subjects. The name doubles as the service
+            // ID.
             let name = service.name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_");
             if !["PING", "INFO", "STATS"].contains(&verb) || tokens.clone().any(|token| token != name) {
                 continue;
@@ -101,7 +106,7 @@ impl ReplyTarget {
                 reply["endpoints"] =
                     json!([{"name": name, "subject": subject, "queue_group": "q", "metadata": {}}]);
             } else if verb == "STATS" {
-                // The hub knows the median, not the mean.
+                // The hub tracks only the median, so report it as the average.
                 let median_ns = service.p50_us.saturating_mul(1000);
                 reply["started"] = json!(self.started);
                 reply["endpoints"] = json!([{

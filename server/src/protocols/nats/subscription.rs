@@ -1,4 +1,4 @@
-//! One subscription of a NATS client, which counts its messages, and the format in which the hub writes to such clients.
+//! NATS subscriptions, and the output formats through which the hub writes to NATS clients.
 
 use super::services::{ReplyTarget, RESPONSE_PREFIX};
 use super::write::{bare_payload, push_envelope, push_closing, push_error, push_message, push_hub_message, permissions_violation};
@@ -13,7 +13,9 @@ use hubbub_shared::reply::Reply;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 
-/// How NATS clients are written to. The number is twice the subscription's id, and one more if the client knows headers.
+/// The NATS wire format.
+///
+/// A subscription's encoding key is `2 * sid`, plus 1 if the client supports headers.
 pub static FORMAT: Format = Format {
     encode_message: push_for_encoding_key,
     zero_copy: Some(ZeroCopyEncoder {
@@ -31,12 +33,13 @@ pub static WEBSOCKET_FORMAT: Format = Format {
     ..Format::replies_only("nats", |outgoing, out| push_binary(out, |out| push_outgoing(outgoing, out)))
 };
 
-/// Returns whether a client is connected over a WebSocket.
+/// Returns `true` if the client is connected over a WebSocket.
 pub fn is_websocket(client: &Client) -> bool {
     *client.format() == WEBSOCKET_FORMAT
 }
 
-/// Queues what `write` appends, which contains this many messages. A client on a WebSocket gets it in a frame.
+/// Queues the bytes that `write` appends, framing them for WebSocket clients. `messages` is the
+/// number of messages in them.
 #[inline]
 pub fn send(client: &Arc<Client>, messages: u64, turn: &mut TurnContext, write: impl FnOnce(&mut Vec<u8>)) {
     turn.write(client, messages, |out| if is_websocket(client) { push_binary(out, write) } else { write(out) });
@@ -75,34 +78,32 @@ fn push_outgoing(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// A subscription.
+/// A subscription created by `SUB`.
 pub struct NatsSubscription {
-    /// Whose it is.
     pub client: Arc<Client>,
-    /// The client's id for it: any word, but usually a number.
+    /// The client-chosen subscription ID: any word, but usually a number.
     pub sid: Arc<str>,
-    /// The same as a number, if it is one.
+    /// `sid` as an integer, if it is one in canonical form.
     pub numeric_sid: Option<u32>,
-    /// What the hub knows it by.
+    /// The number that identifies this subscription in the hub.
     pub number: u64,
-    /// What it is subscribed to.
     pub pattern: Pattern,
-    /// Leaves out the channels of the pattern that the client may not read.
+    /// Filters out matching channels that the client may not read.
     pub acl: Option<ReadFilter>,
-    /// Whether it is in a queue group and has no wildcards, like the endpoint of a service.
+    /// Whether it has a queue group and no wildcards, as service endpoints do.
     pub may_be_endpoint: bool,
-    /// Whether the client knows headers.
     pub supports_headers: bool,
-    /// Messages so far.
+    /// The number of messages matched so far.
     pub delivered: AtomicU64,
-    /// It ends after so many.
+    /// The auto-unsubscribe limit, or `u64::MAX` for none.
     pub max_messages: AtomicU64,
-    /// Tells the connection that one of its subscriptions has had them.
+    /// Shared with the connection, and set when any of its subscriptions reaches its limit.
     pub exhausted_flag: Arc<AtomicBool>,
 }
 
 impl NatsSubscription {
-    /// Counts messages. Returns how many of them it still wants.
+    /// Counts `messages` against the auto-unsubscribe limit and returns how many of them may be
+    /// delivered.
     #[inline]
     pub fn admit(&self, messages: usize) -> usize {
         let delivered = self.delivered.fetch_add(messages as u64, Ordering::Relaxed);
@@ -138,7 +139,7 @@ impl Handler for NatsSubscription {
         Some((self.admit(count), u64::from(self.supports_headers)))
     }
 
-    /// Replaces the subscription id, the third word of `MSG` and `HMSG`.
+    /// Replaces the `sid`, which is the third word of `MSG` and `HMSG`.
     fn rewrite_head(&self, template: &[u8], out: &mut Vec<u8>) -> usize {
         let rewrite = |message: &[u8], out: &mut Vec<u8>| {
             let mut spaces = memchr::memchr_iter(b' ', message).skip(1);

@@ -1,4 +1,4 @@
-//! Writes messages and errors for NATS clients. Pure.
+//! Encoding of NATS messages and errors.
 
 use super::read::STATUS_HEADER;
 use crate::translate::{original_header_name, ONLY_BASE64, SUBJECTS};
@@ -6,7 +6,7 @@ use hubbub_shared::encoding::{MessageRef, Payload};
 use hubbub_shared::message::unpack;
 use hubbub_shared::refusal::{Code, ProtocolError};
 
-/// Appends a message. A client that does not know headers gets none.
+/// Appends a `MSG` or `HMSG`. Headers are omitted unless the client supports them.
 #[inline]
 pub fn push_message(message: &MessageRef<'_>, sid: &str, supports_headers: bool, out: &mut Vec<u8>) {
     if let Some(payload) = bare_payload(message) {
@@ -33,7 +33,7 @@ pub fn push_message(message: &MessageRef<'_>, sid: &str, supports_headers: bool,
     out.extend_from_slice(b"\r\n");
 }
 
-/// Returns the payload of a message that is written as it is stored, and without headers.
+/// Returns the payload if the message can be sent as stored, without headers.
 #[inline]
 pub fn bare_payload<'a>(message: &MessageRef<'a>) -> Option<&'a [u8]> {
     match (message.payload, message.headers) {
@@ -42,7 +42,8 @@ pub fn bare_payload<'a>(message: &MessageRef<'a>) -> Option<&'a [u8]> {
     }
 }
 
-/// Libraries fail on a status that does not begin with a code.
+/// Returns `true` if `text` starts with a three-digit status code. Libraries fail on any other
+/// status.
 fn is_status(text: &str) -> bool {
     text.split(' ')
         .next()
@@ -50,14 +51,15 @@ fn is_status(text: &str) -> bool {
         .is_some_and(|code: u16| (100..1000).contains(&code))
 }
 
-/// Appends a message without headers, and returns where its payload belongs.
+/// Appends a headerless `MSG` without its payload, and returns the offset at which the payload
+/// belongs.
 pub fn push_envelope(message: &MessageRef<'_>, sid: &str, length: usize, out: &mut Vec<u8>) -> usize {
     push_head(|out| push_address(message, sid, out), "", length, out);
     out.extend_from_slice(b"\r\n");
     out.len() - 2
 }
 
-/// Appends a message of the hub itself. The address is `SUBJECT ID`, and perhaps a subject for the reply.
+/// Appends a message that originates in the hub. `address` has the form `SUBJECT SID [REPLY]`.
 pub fn push_hub_message(address: &str, headers: &str, payload: Payload<'_>, out: &mut Vec<u8>) {
     let payload = payload.to_text();
     push_head(|out| out.extend_from_slice(address.as_bytes()), headers, payload.len(), out);
@@ -90,25 +92,29 @@ fn push_head(address: impl FnOnce(&mut Vec<u8>), headers: &str, payload_len: usi
     out.extend_from_slice(headers.as_bytes());
 }
 
-/// A text without line ends.
+/// Replaces line breaks with spaces.
 pub fn one_line(text: &str) -> String {
     text.replace(['\r', '\n'], " ")
 }
 
-/// Appends an error.
+/// Appends an `-ERR`.
 pub fn push_error(text: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(format!("-ERR '{}'\r\n", one_line(text)).as_bytes());
 }
 
-/// The error for a `Publish` or a `Subscription` that was refused. Libraries close the connection for good after any
-/// error but this one, so it is used for all reasons.
+/// Formats the error for a rejected `Publish` or `Subscription`.
+///
+/// Every rejection is reported as a permissions violation, because libraries close the connection
+/// permanently after other errors.
 pub fn permissions_violation(operation: &str, subject: &str, error: Option<&ProtocolError>) -> String {
     let detail =
         error.filter(|error| error.code != Code::NotAllowed).map(|error| format!(" ({error})")).unwrap_or_default();
     format!("Permissions Violation for {operation} to \"{subject}\"{detail}")
 }
 
-/// Appends why the connection ends. Where a client should come back, nothing is said: it would take an error as final.
+/// Appends the `-ERR` that explains a disconnect.
+///
+/// Appends nothing if the client should reconnect, because libraries treat an error as final.
 pub fn push_closing(error: &ProtocolError, out: &mut Vec<u8>) {
     let text = match error.code {
         Code::BadCommand => &error.message,

@@ -1,4 +1,4 @@
-//! What clients of ntfy ask about the server and about themselves before they publish or listen.
+//! Response types of ntfy's account and server information endpoints.
 
 use super::super::problem::HttpError;
 use crate::operations::{Caller, Server};
@@ -20,7 +20,6 @@ pub struct Health {
 }
 
 impl Health {
-    /// Returns the current state.
     pub fn new(server: &Server) -> Health {
         let store = server.store.as_ref().and_then(|store| store.health());
         Health { healthy: store.as_ref().is_none_or(|store| store.writable), store }
@@ -30,11 +29,11 @@ impl Health {
 /// The version of the server.
 #[derive(Serialize, JsonSchema)]
 pub struct Version {
-    /// The release of Hubbub.
+    /// The Hubbub version.
     version: &'static str,
-    /// Always empty; ntfy's clients require it.
+    /// Always empty. Required by ntfy clients.
     commit: &'static str,
-    /// Always empty; ntfy's clients require it.
+    /// Always empty. Required by ntfy clients.
     date: &'static str,
 }
 
@@ -44,16 +43,16 @@ pub const VERSION: Version = Version { version: env!("CARGO_PKG_VERSION"), commi
 /// The caller's account.
 #[derive(Serialize, JsonSchema)]
 pub struct Account<'a> {
-    /// The account's name, or `*` without one.
+    /// The account name, or `*` for an anonymous caller.
     username: &'a str,
     /// `anonymous`, `user` or `admin`.
     role: &'static str,
-    /// ntfy's usage counters, which its clients require. All are 0.
+    /// Usage counters required by ntfy clients. Always 0.
     stats: BTreeMap<String, u64>,
 }
 
 impl<'a> Account<'a> {
-    /// Returns the account that the caller is logged in to.
+    /// Describes the account that `caller` is logged in to.
     pub fn new(caller: &'a Caller, server: &Server) -> Self {
         let account = caller.login.as_ref().and_then(|login| login.account());
         let role = match account {
@@ -74,12 +73,12 @@ pub struct Authorized {
     pub success: bool,
 }
 
-/// The reply to `stats`, with the two counters of ntfy's API.
+/// The reply to `stats`, extended with the two counters of ntfy's API.
 #[derive(Serialize, JsonSchema)]
 pub struct Stats {
     #[serde(flatten)]
     stats: StatsReply,
-    /// The same as `messages_in`.
+    /// An alias of `messages_in`.
     messages: u64,
     /// The mean number of messages per second since the server started.
     messages_rate: f64,
@@ -95,16 +94,16 @@ impl From<StatsReply> for Stats {
     }
 }
 
-/// The token that a client wants for its own account.
+/// The body of `POST /v1/account/token`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct TokenRequest {
     label: Option<String>,
-    /// When it ends, in Unix seconds; 0 for never.
+    /// The expiry time in Unix seconds, or 0 for no expiry.
     expires: Option<i64>,
 }
 
-/// The arguments of the command `token` for `POST /v1/account/token`.
+/// Converts the body of `POST /v1/account/token` to the JSON arguments of the `token` command.
 pub fn token_arguments(caller: &Caller, body: &[u8]) -> Result<String, HttpError> {
     let account = caller.login.as_ref().and_then(|login| login.account());
     let account =

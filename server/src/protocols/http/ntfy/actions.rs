@@ -1,5 +1,5 @@
-//! The buttons of a notification as clients of ntfy write them: a JSON list, or a short form such as
-//! `view, Open door, https://door/; http, Close, https://door/close, method=PUT`.
+//! Parses ntfy action buttons, given as a JSON array or in the short form, such as `view, Open
+//! door, https://door/; http, Close, https://door/close, method=PUT`.
 
 use super::super::request::is_truthy;
 use super::json;
@@ -12,7 +12,7 @@ const KEYS: [&str; 9] = ["action", "label", "clear", "url", "method", "body", "i
 /// The fields of one action, with keys in lower case.
 type Fields = Map<String, Value>;
 
-/// Parses and normalizes a list of actions. The error says what is wrong.
+/// Parses and normalizes a list of actions. The error is a message for the client.
 pub fn parse(text: &str) -> Result<Vec<Action>, String> {
     let list = if text.trim_start().starts_with('[') { from_json(text)? } else { from_short_form(text)? };
     if list.len() > MAX_ACTIONS {
@@ -86,7 +86,8 @@ fn from_short_form(mut rest: &str) -> Result<Vec<Fields>, String> {
     Ok(actions)
 }
 
-/// Consumes a known key in any case and its `=`. The name of a header or an extra keeps its case.
+/// Consumes a known key, ignoring case, and the following `=`. For `headers.NAME` and
+/// `extras.NAME`, also returns `NAME` in its original case.
 fn take_key<'a>(rest: &mut &'a str) -> Option<(&'static str, Option<&'a str>)> {
     let (key, after) = rest.split_at(rest.find(['=', ',', ';'])?);
     let after = after.strip_prefix('=')?;
@@ -144,7 +145,7 @@ mod tests {
 
     #[test]
     fn extras_names_keep_their_case() {
-        // In lower case, the sign for Kelvin is a shorter letter.
+        // Lowercasing the Kelvin sign would change its UTF-8 length.
         let actions =
             parse("broadcast, Look, EXTRAS.cameraId=3=4, extras.\u{212a}=5, Intent=a").expect("an action");
         let extras = actions[0].extras.as_ref().expect("extras");

@@ -1,5 +1,7 @@
-//! Streams that want only some messages, by their title, text, priority or tags. A filter's number is the number of the
-//! subscription, so that all streams with the same filter share their messages, and the hub needs no filters.
+//! Stream filters on a message's id, title, text, priority and tags.
+//!
+//! Filters are interned, and the filter's id is used as the subscription number. Streams with equal
+//! filters therefore share encoded messages, and the hub itself needs no filter support.
 
 use super::super::problem::HttpError;
 use super::super::request::Request;
@@ -17,34 +19,35 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// The filters in use, each with the number of streams that use it.
+/// The filters in use by id, each with its reference count.
 static FILTERS: RwLock<BTreeMap<u64, (Filter, usize)>> = RwLock::new(BTreeMap::new());
 
-/// Tags or priorities of one filter. Each is compared with every message.
+/// The maximum number of tags, and of priorities, in one filter. Each is compared with every
+/// message.
 const MAX_VALUES: usize = 16;
 
-/// What a message must have. What is `None` or empty does not matter.
+/// The conditions that a message must meet. Fields that are `None` or empty match any message.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Filter {
     id: Option<String>,
     message: Option<String>,
     title: Option<String>,
-    /// Any of these.
+    /// The message must have one of these priorities.
     priorities: Vec<u8>,
-    /// All of these.
+    /// The message must have all of these tags.
     tags: Vec<String>,
 }
 
-/// A filter as long as a stream needs it.
+/// A reference to a registered filter. The filter is removed when its last handle is dropped.
 #[derive(Debug, Default)]
 pub struct FilterHandle {
-    /// Its number; 0 for none.
+    /// The id of the filter, or 0 if the stream is unfiltered.
     pub filter_id: u64,
     _lease: Lease,
 }
 
 impl FilterHandle {
-    /// The filter that a request asks for, charged to the client's quota.
+    /// Parses and registers the request's filter, charging it to the client's quota.
     pub fn from_request(request: &Request<'_>, client: &Client) -> Result<FilterHandle, HttpError> {
         let parameter = |field: &str| request.parameter(parameter_names(field)).map(|parameter| parameter.into_owned());
         let split_list = |texts: Option<Cow<'_, str>>| {
@@ -105,7 +108,7 @@ impl Drop for FilterHandle {
     }
 }
 
-/// Whether a message passes the filter with a number.
+/// Returns `true` if `message` matches the filter with the given id. Id 0 matches every message.
 pub fn matches_filter(filter_id: u64, message: &MessageRef<'_>) -> bool {
     if filter_id == 0 {
         return true;
@@ -115,7 +118,8 @@ pub fn matches_filter(filter_id: u64, message: &MessageRef<'_>) -> bool {
     let fields = Fields::from_message(message);
     let matches_field =
         |expected: &Option<String>, actual: Option<&str>| expected.as_deref().is_none_or(|text| actual == Some(text));
-    // An escape has at most six bytes, so a longer payload need not be decoded.
+    // A JSON escape takes at most six bytes, so a longer payload cannot match and need not be
+    // decoded.
     let matches_payload = |expected: &String| {
         message.payload.len() <= 6 * expected.len() + 2 && message.payload.to_text() == *expected
     };
@@ -142,9 +146,9 @@ struct FieldCache {
 
 impl Fields {
     fn from_message(message: &MessageRef<'_>) -> Rc<Fields> {
-        /// Bytes of headers from which they are cached.
+        /// The minimum size of headers worth caching.
         const MIN_CACHED_BYTES: usize = 512;
-        /// Bytes of cached headers after which the cache is cleared: more than one read brings.
+        /// The size in bytes at which the cache is cleared. Larger than the input of a single read.
         const CAPACITY: usize = 2 << 20;
         thread_local!(static CACHE: RefCell<FieldCache> = RefCell::default());
 
@@ -162,7 +166,7 @@ impl Fields {
             return parse();
         };
         CACHE.with_borrow_mut(|cache| {
-            // An imported message may have the id of another.
+            // Compare the headers too, because an imported message may reuse another message's id.
             if let Some((_, fields)) = cache.entries.get(&id).filter(|(cached, _)| cached == headers) {
                 return fields.clone();
             }

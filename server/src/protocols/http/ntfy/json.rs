@@ -1,4 +1,4 @@
-//! Parses JSON as leniently as ntfy, which uses Go's decoder. Pure.
+//! Lenient JSON parsing that matches ntfy, which uses Go's decoder.
 
 use hubbub_shared::encoding::lossy;
 use serde::Deserialize;
@@ -11,14 +11,16 @@ pub fn parse(bytes: &[u8]) -> serde_json::Result<Value> {
     Value::deserialize(&mut serde_json::Deserializer::from_str(&text))
 }
 
-/// Returns the members of an object that are not `null`, with their keys in lower case.
+/// Returns an object's non-null members with lowercased keys, or `None` if `value` is not an
+/// object.
 pub fn members(value: Value) -> Option<Map<String, Value>> {
     let Value::Object(object) = value else { return None };
     let present = object.into_iter().filter(|(_, value)| !value.is_null());
     Some(present.map(|(key, value)| (key.to_ascii_lowercase(), value)).collect())
 }
 
-/// Senders produce these when they cut a UTF-16 string within an emoji.
+/// Replaces unpaired surrogate escapes with U+FFFD. Senders produce them by truncating a UTF-16
+/// string in the middle of an emoji.
 fn replace_unpaired_surrogates(mut text: Cow<'_, str>) -> Cow<'_, str> {
     let code_unit =
         |text: &str, at: usize| u16::from_str_radix(text.get(at..at + 6)?.strip_prefix("\\u")?, 16).ok();

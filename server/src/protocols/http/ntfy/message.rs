@@ -1,4 +1,4 @@
-//! How a message looks to clients of ntfy: one JSON object.
+//! Encodes messages and stream events in ntfy's JSON format.
 
 use hubbub_shared::encoding::{MessageRef, Payload};
 use hubbub_shared::message::{Headers, BASE64};
@@ -9,21 +9,23 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 
-/// The header of a message that says something about an earlier one: it was deleted, or was read.
+/// The header that marks a message as a control event, which deletes or clears an earlier
+/// notification.
 pub const EVENT: &str = "event";
 
-/// Returns `message_delete` or `message_clear` if the headers make a message such an event. Any other value of [`EVENT`]
-/// is the publisher's own.
+/// Returns `message_delete` or `message_clear` if the headers mark a control event. Other values of
+/// [`EVENT`] are application-defined.
 pub fn control_event(headers: &Headers<'_>) -> Option<&'static str> {
     let event = headers.get(EVENT)?;
     ["message_delete", "message_clear"].into_iter().find(|name| *name == event)
 }
 
-/// A message, or another event of a stream, in ntfy's format.
+/// A message or other stream event in ntfy's format.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Event")]
 pub struct JsonEvent<'a> {
-    /// The value of `since` that resumes a stream after this event. That of `gap` and `error` precedes all messages.
+    /// The value of `since` that resumes a stream after this event. For `gap` and `error` events,
+    /// it precedes all messages.
     id: MessageId,
     /// When the message was or will be published, or when the event occurred, in Unix seconds.
     time: i64,
@@ -31,7 +33,7 @@ pub struct JsonEvent<'a> {
     content: Content<'a>,
 }
 
-/// The fields of an event that are known before it is published.
+/// The event fields that are known before publishing.
 #[derive(Default, Serialize, JsonSchema)]
 struct Content<'a> {
     /// The type of the event. `gap` reports that messages may be missing, and `error` that the stream ends early.
@@ -39,13 +41,14 @@ struct Content<'a> {
     event: &'a str,
     /// The channel. For `open` and `keepalive`, the stream's channels, separated by commas; empty for `gap` and `error`.
     topic: &'a str,
-    /// The publisher's id for a notification. A later message with the same id replaces, deletes or clears it.
+    /// A publisher-assigned notification id. A later message with the same id replaces, deletes or
+    /// clears the notification.
     #[serde(skip_serializing_if = "Option::is_none")]
     sequence_id: Option<Cow<'a, str>>,
     /// The notification's title.
     #[serde(skip_serializing_if = "Option::is_none")]
     title: Option<Cow<'a, str>>,
-    /// The URL that a click on the notification opens.
+    /// The URL to open when the notification is clicked.
     #[serde(skip_serializing_if = "Option::is_none")]
     click: Option<Cow<'a, str>>,
     /// The URL of the notification's icon.
@@ -101,7 +104,7 @@ impl<'a> Content<'a> {
     }
 }
 
-/// Appends a message.
+/// Appends a message as a JSON object.
 pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     let time = chrono::DateTime::parse_from_rfc3339(message.at).unwrap_or_default().timestamp();
     let headers = Headers::trusted(message.headers);
@@ -109,21 +112,22 @@ pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     push_json(&JsonEvent { id: message.id.unwrap_or_default(), time, content }, out);
 }
 
-/// Returns the time of an id, in milliseconds since the Unix epoch. The id clock may be ahead of the wall clock.
+/// Returns the timestamp of `id` in Unix milliseconds, capped at the current time because the id
+/// clock may run ahead.
 pub fn wall_ms(id: MessageId) -> i64 {
     id.unix_ms().min(hubbub_hub::Now::read().unix_ms)
 }
 
-/// An event of a stream that is not a message.
+/// A stream event other than a message.
 #[derive(Clone, Copy)]
 pub struct Event<'a> {
-    /// Its type, such as `open`.
+    /// The event type, such as `open`.
     pub name: &'a str,
-    /// Where a client resumes. It may be older than the event.
+    /// The cursor from which a client can resume. It may be older than the event.
     pub cursor: Option<MessageId>,
-    /// The topics of the stream.
+    /// The stream's topics, separated by commas.
     pub topics: &'a str,
-    /// Why messages are missing.
+    /// The explanation for a `gap` or `error` event.
     pub warning: Option<&'a str>,
 }
 
@@ -138,7 +142,8 @@ impl<'a> Event<'a> {
         Event { name, cursor: None, topics: "", warning: Some(text) }
     }
 
-    /// Appends it. Without a cursor, its id precedes all others, so a client that resumes from it skips nothing.
+    /// Appends the event as JSON. Without a cursor, its id precedes all others, so a client that
+    /// resumes from it skips nothing.
     pub fn push(self, out: &mut Vec<u8>) {
         let content = Content {
             event: self.name,
@@ -150,7 +155,7 @@ impl<'a> Event<'a> {
     }
 }
 
-/// Appends the start of a message: its id, and when it was or will be published.
+/// Appends the opening of a message object: its `id` and its actual or scheduled publish `time`.
 pub fn push_id_and_time(id: MessageId, at_ms: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(br#"{"id":""#);
     out.extend_from_slice(&id.to_text());
@@ -158,7 +163,7 @@ pub fn push_id_and_time(id: MessageId, at_ms: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(itoa::Buffer::new().format(at_ms / 1000).as_bytes());
 }
 
-/// Appends the rest of a message, which follows [`push_id_and_time`].
+/// Appends the remainder of a message object started by [`push_id_and_time`].
 pub fn push_remaining_fields(topic: &str, headers: &Headers<'_>, payload: Payload<'_>, out: &mut Vec<u8>) {
     let opening_brace = out.len();
     push_json(&Content::from_message(topic, headers, payload), out);

@@ -1,5 +1,4 @@
-//! The API of ntfy, for its apps and for the many tools that speak it: how messages are published and written, streams of
-//! them, and accounts.
+//! The ntfy-compatible HTTP API: publishing, message streams and account endpoints.
 
 pub mod account;
 pub mod actions;

@@ -1,5 +1,5 @@
-//! What a request to ntfy's API publishes: reads the text, and the headers that describe it, from the request's own
-//! headers, its query, or a JSON body. Pure.
+//! Parses ntfy publish requests, whose fields may come from HTTP headers, the query string or a
+//! JSON body.
 
 use super::super::problem::HttpError;
 use super::super::request::{check_json_size, is_truthy, Request};
@@ -14,39 +14,37 @@ use hubbub_shared::notification::{self, Attachment};
 use serde_json::Value;
 use std::borrow::Cow;
 
-/// The longest text. What is longer is a file. ntfy has 4 KiB, but some of its clients send more.
+/// The maximum size of a text message in bytes. Longer bodies are stored as files. ntfy's limit is
+/// 4 KiB, but some of its clients send more.
 pub const MAX_TEXT: usize = 32 << 10;
-/// The longest JSON body.
+/// The maximum size of a JSON body in bytes.
 const MAX_JSON: usize = 64 << 10;
-/// Bytes of a title.
+/// The maximum length of a title in bytes.
 pub const MAX_TITLE: usize = 1024;
 const MAX_TAGS: usize = 512;
 
-/// A message that is to be published.
+/// A validated message, ready to be published.
 #[derive(Debug, Default)]
 pub struct Publication<'a> {
-    /// Its channel.
     pub channel: Cow<'a, str>,
-    /// Its text.
     pub text: Cow<'a, str>,
-    /// Its headers.
     pub headers: Headers<'static>,
-    /// When to publish it, if not now.
+    /// The scheduled time, or `None` to publish immediately.
     pub due: Option<DueTime>,
-    /// Whether only live subscribers get it (`Cache: no`).
+    /// Whether the message is delivered only to live subscribers (`Cache: no`).
     pub is_transient: bool,
-    /// What the response says instead of repeating the message, if its sender speaks another protocol.
+    /// Pre-encoded response fields that replace the echoed message. Used by the Matrix gateway.
     pub reply: Option<&'static str>,
-    /// Set if the body of the request is a file that belongs to it. The name may be empty.
+    /// The file name if the request body is an attachment. It may be empty.
     pub filename: Option<Cow<'a, str>>,
 }
 
-/// A field by its name in a JSON body, with its names as a parameter.
+/// Declares each field's JSON key together with its header and query parameter names.
 macro_rules! names {
     ($($field:literal: $($name:literal)+;)*) => {
         const NAMES: &[(&str, &[&str])] = &[$(($field, &[$($name),+])),*];
 
-        /// Returns whether a header, in lower case, is the name of a field.
+        /// Returns `true` if the lowercase header name belongs to a field.
         fn is_field(header: &str) -> bool {
             matches!(header, $($($name)|+)|*)
         }
@@ -73,27 +71,27 @@ names! {
     "unifiedpush": "x-unifiedpush" "unifiedpush" "up";
 }
 
-/// The names of a field as a parameter.
+/// Returns the header and query parameter names of a field.
 pub fn parameter_names(field: &str) -> &'static [&'static str] {
     NAMES.iter().find(|(key, _)| *key == field).map_or(&[], |(_, aliases)| aliases)
 }
 
-/// A request to publish, before its templates are rendered and its fields are validated.
+/// A publish request before template rendering and validation.
 pub struct Draft<'r, 'a> {
-    /// The channel.
     pub channel: Cow<'a, str>,
     request: &'r Request<'a>,
-    /// Whether the head of the request may have fields. Most have none, and are spared the lookups.
+    /// Whether the request head may contain fields. Most requests have none and can skip the
+    /// lookups.
     has_parameters: bool,
     /// The fields from a JSON body or a template. They override parameters.
     overrides: Fields,
     body: Cow<'a, [u8]>,
-    /// Whether the body is too long for a text, and was therefore not read.
+    /// Whether the body is longer than [`MAX_TEXT`] and was therefore left unread.
     exceeds_max_text: bool,
 }
 
 impl<'r, 'a> Draft<'r, 'a> {
-    /// Reads the head of a request whose body is the text, a file, or the data of a template.
+    /// Creates a draft for a request whose body is the message text, a file or template data.
     pub fn new(channel: &'a str, request: &'r Request<'a>) -> Self {
         Draft {
             channel: channel.into(),
@@ -105,21 +103,21 @@ impl<'r, 'a> Draft<'r, 'a> {
         }
     }
 
-    /// Returns whether a body of more than [`MAX_TEXT`] bytes is a file. Neither the `message` of a JSON body nor the data of a
-    /// template is one.
+    /// Returns `true` if the body may be stored as a file. JSON requests, UnifiedPush messages and
+    /// template data are never files.
     pub fn may_be_file(&self) -> bool {
         !self.request.path.is_empty() && !self.is_unified_push() && self.get("template").is_none()
     }
 
-    /// Sets the body. `None` stands for a file of more than [`MAX_TEXT`] bytes.
+    /// Sets the body. `None` indicates an unread file larger than [`MAX_TEXT`] bytes.
     pub fn set_body(&mut self, body: Option<&'a [u8]>) {
         (self.body, self.exceeds_max_text) = (body.unwrap_or_default().into(), body.is_none());
     }
 
-    /// Reads a request whose body is a JSON object. Its `message` takes the place of the body.
+    /// Creates a draft from a JSON object, whose `message` field is treated as the body.
     ///
-    /// # Errors
-    /// 413 if the body is too long, and 400 if it is not an object or a field has the wrong type.
+    /// Fails with 413 if the JSON is too long, and with 400 if it is not an object or a field has
+    /// the wrong type.
     pub fn from_json(request: &'r Request<'a>, body: &[u8]) -> Result<Self, HttpError> {
         if body.len() > MAX_JSON {
             return Err(HttpError::new(
@@ -147,7 +145,8 @@ impl<'r, 'a> Draft<'r, 'a> {
         Ok(Draft { channel, overrides, body, ..Draft::new("", request) })
     }
 
-    /// Takes the body and the templates, if the request has any. The result of the job goes to [`Draft::set_rendered`].
+    /// Moves the body and the templates into a rendering job, if the request uses templates. Pass
+    /// the job's output to [`Draft::set_rendered`].
     pub fn take_template(&mut self) -> Option<RenderJob> {
         let name = self.get("template").filter(|_| !self.is_unified_push())?.into_owned();
         let fields =
@@ -160,24 +159,24 @@ impl<'r, 'a> Draft<'r, 'a> {
         })
     }
 
-    /// Replaces fields by the output of their templates.
+    /// Overrides fields with their rendered templates.
     pub fn set_rendered(&mut self, fields: Fields) {
         self.overrides.extend(fields);
     }
 
-    /// Validates the fields. Fails with 400, and ntfy's code for the field.
+    /// Validates the fields. Fails with 400 and ntfy's error code for the invalid field.
     pub fn finish(mut self) -> Result<Publication<'a>, HttpError> {
         let (channel, body) = (std::mem::take(&mut self.channel), std::mem::take(&mut self.body));
         build(channel, &self, body)
     }
 
-    /// Whether the body is a UnifiedPush message, which is published verbatim.
+    /// Returns `true` if the body is a UnifiedPush message, which is published verbatim.
     fn is_unified_push(&self) -> bool {
         self.get("unifiedpush").is_some_and(|text| is_truthy(&text))
             || self.request.header("content-encoding") == Some("aes128gcm")
     }
 
-    /// Returns a field without surrounding whitespace, unless it is empty.
+    /// Returns the trimmed value of a field, or `None` if it is absent or empty.
     fn get(&self, field: &str) -> Option<Cow<'a, str>> {
         let text = match (self.overrides.get(field), field) {
             (Some(text), _) => text.clone().into(),
@@ -192,10 +191,11 @@ impl<'r, 'a> Draft<'r, 'a> {
     }
 }
 
-/// Fields that mean nothing in a JSON body.
+/// Fields that are ignored in a JSON body.
 const PARAMETERS_ONLY: [&str; 2] = ["template", "unifiedpush"];
 
-/// Converts a JSON field to the text of its parameter, which is empty for the zero value. Returns `None` for a wrong type.
+/// Converts a JSON field to its parameter form, in which the zero value is empty. Returns `None` if
+/// the type is wrong.
 fn json_field(field: &str, value: Value) -> Option<String> {
     match (field, value) {
         ("priority", value) => value.as_i64().map(|n| if n == 0 { String::new() } else { n.to_string() }),
@@ -211,7 +211,7 @@ fn json_field(field: &str, value: Value) -> Option<String> {
     }
 }
 
-/// Replaces `\n` by a line break, except within the `{{ }}` of a template, whose string literals have their own escapes.
+/// Replaces `\n` with a line break, except inside the `{{ }}` of a template, whose string literals have their own escapes.
 fn unescape_line_breaks(text: &str) -> String {
     let unescape = |part: &str| {
         let action = part.find("{{").filter(|_| part.ends_with("}}")).unwrap_or(part.len());
@@ -331,7 +331,7 @@ fn file_name(url: &str) -> String {
     percent_encoding::percent_decode_str(last).decode_utf8_lossy().into_owned()
 }
 
-/// Returns a body as text, unless it is binary.
+/// Decodes a body as text, or returns `None` if it is binary.
 fn decode_text(body: Cow<'_, [u8]>) -> Option<Cow<'_, str>> {
     into_text(body).map_or_else(
         |bytes| {
@@ -353,8 +353,9 @@ fn into_text(bytes: Cow<'_, [u8]>) -> Result<Cow<'_, str>, Cow<'_, [u8]>> {
     }
 }
 
-/// The message in a request of a Matrix server, for the channel that its `pushkey` names. `None` if that is the address of
-/// another server.
+/// Converts a Matrix push notification to a message for the channel named by its `pushkey`.
+///
+/// The inner error contains the `pushkey` if it is not a URL under `base_url`.
 pub fn from_matrix<'a>(body: &'a [u8], base_url: &str) -> Result<Result<Publication<'a>, String>, HttpError> {
     let invalid = || HttpError::new(40019, "the body is not a notification of Matrix");
     check_json_size(body)?;
@@ -368,7 +369,8 @@ pub fn from_matrix<'a>(body: &'a [u8], base_url: &str) -> Result<Result<Publicat
     Ok(Ok(Publication { channel, text, reply: Some(r#","rejected":[]}"#), ..Publication::default() }))
 }
 
-/// A message that says something about an earlier one.
+/// Builds a `message_delete` or `message_clear` event for the notification with the given sequence
+/// id.
 pub fn control_message(topic: &str, event: &str, sequence: &str) -> Result<Publication<'static>, HttpError> {
     let sequence = check_sequence(sequence)?;
     let mut headers = Headers::default();
@@ -378,7 +380,7 @@ pub fn control_message(topic: &str, event: &str, sequence: &str) -> Result<Publi
     Ok(Publication { channel: topic.to_owned().into(), text: text.into(), headers, ..Publication::default() })
 }
 
-/// Checks the id of a notification that may be replaced.
+/// Validates a sequence id, which identifies a notification for later replacement or deletion.
 pub fn check_sequence(text: &str) -> Result<&str, HttpError> {
     let is_good = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     match (1..=64).contains(&text.len()) && text.bytes().all(is_good) {

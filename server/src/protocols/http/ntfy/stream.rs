@@ -1,5 +1,7 @@
-//! Streams of messages: lines of JSON, server-sent events, plain lines, or a WebSocket. Each is a subscriber like any other:
-//! a message is encoded once for all streams of a kind.
+//! Message streams: JSON lines, server-sent events, raw text and WebSocket.
+//!
+//! Each stream is an ordinary subscriber, so a message is encoded once for all streams of the same
+//! kind.
 
 use super::super::problem::HttpError;
 use super::super::request::Request;
@@ -18,14 +20,14 @@ use hubbub_shared::reply::{Reply, SchedulesReply};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often a silent stream shows that it is alive. The Android app gives up after 77 seconds.
+/// The keepalive interval of an idle stream. ntfy's Android app times out after 77 seconds.
 const KEEPALIVE: Duration = Duration::from_secs(45);
-/// The longest message that a client may send on a WebSocket that only listens.
+/// The maximum size in bytes of an incoming message on a subscriber's WebSocket.
 const MAX_FRAME: usize = 4 << 10;
 
-/// One kind of stream.
+/// A stream encoding and the endpoint that serves it.
 pub struct StreamKind {
-    /// The last part of its path.
+    /// The last segment of the endpoint's path.
     pub name: &'static str,
     /// The `Content-Type` of the response.
     pub media_type: &'static str,
@@ -44,7 +46,7 @@ macro_rules! stream_format {
                 }
             },
             encode_output: |outgoing, out| match outgoing {
-                // The subscription is known on all servers.
+                // The subscription is confirmed on all servers.
                 Outgoing::Ok(Some(_), Reply::Subscribed(reply)) => {
                     $event(Event::with_cursor(reply.id.unwrap_or_default(), "open", &reply.channels.join(",")), out);
                 }
@@ -62,7 +64,6 @@ macro_rules! stream_format {
     };
 }
 
-/// All kinds.
 pub static STREAM_KINDS: [StreamKind; 4] = [
     StreamKind {
         name: "json",
@@ -100,7 +101,8 @@ fn push_line_event(event: Event<'_>, out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
-/// The id lets a browser go on after a broken connection.
+/// Appends a message as a server-sent event. The `id` field lets a browser resume after
+/// reconnecting.
 fn push_sse(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(b"id: ");
     out.extend_from_slice(&message.id.unwrap_or_default().to_text());
@@ -109,7 +111,7 @@ fn push_sse(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(b"\n\n");
 }
 
-/// Without the field `id`, a browser keeps its cursor.
+/// Appends a non-message event. Without an `id` field, the browser keeps its previous cursor.
 fn push_sse_event(event: Event<'_>, out: &mut Vec<u8>) {
     if let Some(cursor) = event.cursor {
         out.extend_from_slice(format!("id: {cursor}\n").as_bytes());
@@ -127,7 +129,8 @@ fn push_raw(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
-/// Omits warnings, because any text would pass for a message.
+/// Appends an empty line for an event. Warnings are omitted, because any text would be mistaken for
+/// a message.
 fn push_raw_event(event: Event<'_>, out: &mut Vec<u8>) {
     if event.warning.is_none() {
         out.push(b'\n');
@@ -145,7 +148,7 @@ fn push_frame_event(event: Event<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// A client that receives a stream.
+/// The [`Protocol`] of a client that receives a message stream.
 pub struct Stream {
     server: Arc<Server>,
     client: Arc<Client>,
@@ -154,10 +157,10 @@ pub struct Stream {
     kind: &'static StreamKind,
     topics: String,
     _filter: FilterHandle,
-    /// Whether it ends when the client has what was published before.
+    /// Whether the stream ends after the stored messages.
     is_poll: bool,
     decoder: websocket::Decoder,
-    /// When something was sent or, over a WebSocket, received last.
+    /// The time of the last keepalive sent or WebSocket frame received.
     last_activity: Instant,
     awaits_pong: bool,
     is_done: bool,
@@ -165,7 +168,7 @@ pub struct Stream {
     scheduled: Vec<u8>,
 }
 
-/// A request for a stream that is valid and permitted.
+/// A validated and authorized subscription request.
 pub struct StreamRequest {
     kind: &'static StreamKind,
     topics: String,
@@ -178,7 +181,7 @@ pub struct StreamRequest {
 }
 
 impl StreamRequest {
-    /// Reads and authorizes a request for the messages of `topics`, which are separated by commas.
+    /// Parses and authorizes a subscription to the comma-separated `topics`.
     pub fn parse(
         server: &Server,
         client: &Arc<Client>,
@@ -207,17 +210,18 @@ impl StreamRequest {
         })
     }
 
-    /// Returns whether the response ends after the older messages.
+    /// Returns `true` if the response ends after the stored messages.
     pub fn is_poll(&self) -> bool {
         self.is_poll
     }
 
-    /// Returns whether the response consists of history alone.
+    /// Returns `true` if the response consists only of history.
     pub fn reads_history_only(&self) -> bool {
         self.is_poll && !matches!(self.since, Since::Now)
     }
 
-    /// Returns the channels whose scheduled messages `request` asks for. As in ntfy, only a replay includes them.
+    /// Returns the patterns whose scheduled messages should be included, if requested. As in ntfy,
+    /// they are only included in a replay.
     pub fn scheduled_patterns(&self, request: &Request<'_>) -> Option<Vec<Pattern>> {
         let is_requested =
             !matches!(self.since, Since::Now) && request.is_enabled(&["x-scheduled", "scheduled", "sched"]);
@@ -251,7 +255,8 @@ impl StreamRequest {
         }
     }
 
-    /// Subscribes. From now on the client's output is the stream, even if this fails.
+    /// Starts the subscription. The client's output switches to the stream format even if this
+    /// fails.
     pub fn start(
         self,
         server: &Arc<Server>,
@@ -266,11 +271,11 @@ impl StreamRequest {
         };
         client.begin_stream(&kind.format);
         if let Some(start) = start.filter(|_| !is_poll) {
-            // A browser that is cut off before it has a message begins there again.
+            // A browser that disconnects before the first message resumes from this cursor.
             turn.write(client, 0, |out| (kind.push_event)(Event::with_cursor(start.id(), "open", &topics), out));
         }
 
-        // The reply to a subscription without older messages is the event `open`.
+        // Without a replay, the reply to the subscription becomes the `open` event.
         let id = start.is_none().then_some("open");
         let (caller, mut command_slot) = (Caller::new(client.clone()), CommandSlot::default());
         let mode = if is_poll { ReplayMode::Poll } else { ReplayMode::Follow };
@@ -312,18 +317,18 @@ impl Stream {
     }
 }
 
-/// Where a stream begins.
+/// The starting point of a stream.
 #[derive(Clone, Copy)]
 enum Since {
-    /// With what is published from now on.
+    /// Only messages published from now on.
     Now,
-    /// After a message, or at a time.
+    /// All messages after an id or a time.
     Replay(ReplayStart),
-    /// With the last message of each channel.
+    /// The latest message of each channel.
     Latest,
 }
 
-/// Where a stream begins, as the request says: a poll that does not say begins with everything.
+/// Parses the `since` parameter. It defaults to all messages for a poll, and to none otherwise.
 fn parse_since(request: &Request<'_>, is_poll: bool, now_ms: i64, hub: &Hub) -> Result<Since, HttpError> {
     let everything = Since::Replay(ReplayStart::At(0));
     let text = request.parameter(&["x-since", "since", "si", "last-event-id"]);
@@ -333,15 +338,16 @@ fn parse_since(request: &Request<'_>, is_poll: bool, now_ms: i64, hub: &Hub) -> 
         "none" => Since::Now,
         "latest" => Since::Latest,
         "all" => everything,
-        // A number is a time, although an id could look like that too.
+        // A short number is a Unix time. An id could also consist of digits only.
         text if text.bytes().all(|byte| byte.is_ascii_digit()) && text.len() < 12 => {
             at(text.parse::<i64>().unwrap_or_default().saturating_mul(1000))
         }
         text => match (text.parse::<MessageId>(), duration::parse(text)) {
-            // Those of another server, before a move to this one, may name a time to come.
+            // An id issued by a server that the client used before migrating may appear to be in
+            // the future.
             (Ok(id), _) if id.unix_ms() > hub.channels.history.clock_ms(now_ms) + 60_000 => everything,
             (Ok(id), _) => Since::Replay(ReplayStart::After(id.into())),
-            // ntfy's are random.
+            // Ids issued by ntfy are random and cannot be used as a cursor.
             _ if text.len() == LENGTH && text.bytes().all(|byte| byte.is_ascii_alphanumeric()) => everything,
             (_, Ok(age)) => at(now_ms.saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX))),
             _ => {
@@ -358,7 +364,7 @@ impl Protocol for Stream {
         if !self.command_slot.is_empty() {
             self.command_slot.resume(&mut self.caller, &server, turn);
             self.send_scheduled(turn);
-            // A replay that has failed leaves no subscription.
+            // A failed replay leaves no subscription.
             self.is_done |= self.command_slot.is_empty() && (self.is_poll || self.client.subscription_count() == 0);
         }
         let unread = input.unread();
@@ -385,7 +391,7 @@ impl Protocol for Stream {
         used
     }
 
-    /// A slow client gets all of a poll.
+    /// A poll is not finished until the client has read all of it.
     fn is_finished(&self) -> bool {
         self.is_done && (!self.is_poll || self.client.is_drained())
     }
@@ -403,7 +409,7 @@ impl Protocol for Stream {
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
-        // An admin has closed all its channels to it: the client learns why when it asks again.
+        // The client has lost access to all its channels. It receives the error when it reconnects.
         let has_no_subscriptions = self.command_slot.is_empty() && self.client.subscription_count() == 0;
         if has_no_subscriptions || self.awaits_pong {
             self.is_done = true;
@@ -416,7 +422,8 @@ impl Protocol for Stream {
     }
 
     fn on_disconnect(&mut self, reason: &'static str, turn: &mut TurnContext) {
-        // Only a finished poll gets a close frame unasked: ntfy's Android app does not reconnect after one.
+        // Initiate a close handshake only after a completed poll, because ntfy's Android app does
+        // not reconnect after a close frame.
         if self.kind.name == "ws" && self.is_poll && self.is_done && !self.decoder.is_closed() {
             websocket::Close::NORMAL.send_on_close(&self.client);
         }

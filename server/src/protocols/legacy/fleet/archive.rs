@@ -1,6 +1,8 @@
-//! Stores the reports of finished runs in the data folder: `fleet/RUN.txt` for people and `fleet/RUN.json` for
-//! programs. Each file appears complete, and old ones are removed. It may block, so callers must not run it on a
-//! thread that serves sockets.
+//! Archives the reports of finished runs in the data directory, as `fleet/RUN.txt` and
+//! `fleet/RUN.json`.
+//!
+//! Files are written atomically and old reports are pruned. All functions block, so they must not
+//! run on an executor thread.
 
 use crate::files;
 use hubbub_shared::fleet::Report;
@@ -8,13 +10,13 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// How many reports are kept. As many as a channel's history keeps by default.
+/// The number of reports to retain, matching the default history length of a channel.
 const MAX_REPORTS: usize = 100;
-/// How many files of the folder are examined, so that a folder full of other files costs little. A guess: far more
-/// than are kept.
+/// The maximum number of directory entries to examine, which bounds the cost of a directory full of
+/// unrelated files.
 const MAX_SCANNED_ENTRIES: usize = 10_000;
 
-/// Writes one report. Returns the path of its text file.
+/// Writes a report and returns the path of its text file.
 pub fn write(data_dir: &Path, report: &Report) -> io::Result<PathBuf> {
     let dir = data_dir.join("fleet");
     let cannot_write = |path: &Path, error: io::Error| {
@@ -29,7 +31,7 @@ pub fn write(data_dir: &Path, report: &Report) -> io::Result<PathBuf> {
     Ok(text)
 }
 
-/// Removes the oldest reports. If that fails, the next report tries again.
+/// Removes the oldest reports. Failures are ignored, because the next report retries.
 fn prune(dir: &Path) {
     let Ok(entries) = fs::read_dir(dir) else { return };
     let mut reports = Vec::new();
@@ -49,7 +51,7 @@ fn prune(dir: &Path) {
     }
 }
 
-/// Whether a file name has the form of a run's name. Other files are left alone.
+/// Returns `true` if a file stem has the form of a run name. Other files are never removed.
 fn is_run_name(stem: &str) -> bool {
     let is_timestamp = |part: &str| {
         let bytes = part.as_bytes();
@@ -88,7 +90,7 @@ mod tests {
         for n in 0..MAX_REPORTS + 3 {
             let path = write(dir.path(), &report(format!("alpha-20260501T{n:06}Z"))).unwrap();
             assert!(fs::read_to_string(&path).unwrap().starts_with("Fleet run alpha-20260501T"));
-            // Files with the same time stamp are sorted by name.
+            // Files with equal modification times are ordered by name.
             fs::write(dir.path().join("fleet/notes.json"), "mine").unwrap();
         }
         let remaining = fs::read_dir(dir.path().join("fleet")).unwrap().count();

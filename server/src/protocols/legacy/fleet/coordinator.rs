@@ -1,9 +1,8 @@
-//! The coordinator of test fleets: who runs, who waits in line, and when a run has ended. It does no I/O: the time
-//! is an argument, and [`Coordinator::poll_effect`] returns what to send, publish and report. Called by `shared`, under
-//! its lock.
+//! The sans-I/O state machine that coordinates a fleet of test clients.
 //!
-//! A run starts with the first client and ends when all clients have left and nobody waits. Ids start at 100 in
-//! each run.
+//! The caller supplies the time and performs the [`Effect`]s returned by
+//! [`Coordinator::poll_effect`]. A run starts with the first client and ends when no client is
+//! active or queued. Client ids start at 100 in each run.
 
 use super::line::Line;
 use hubbub_hub::{seconds, Now, Timestamp};
@@ -11,53 +10,53 @@ use hubbub_shared::fleet::{ClientReport, Event, Report, Status};
 use std::collections::{HashSet, VecDeque};
 use std::time::Instant;
 
-/// How many clients run at once. The others wait in line. The old coordinator's limit.
+/// The maximum number of concurrently running clients, as in the original coordinator. Further
+/// clients are queued.
 pub const MAX_ACTIVE: usize = 5;
-/// How many clients may wait in line. Further ones are closed. A guess: more than fleets have, and a tenth of the
-/// default `max-clients`. Waiting clients may be silent for as long as they wait.
+/// The maximum number of queued clients, a tenth of the default `max-clients`. Further clients are
+/// disconnected. Queued clients are exempt from the idle timeout.
 pub const MAX_QUEUED: usize = 100;
-/// The first id of a run, as in the old coordinator.
+/// The first client id of a run, as in the original coordinator.
 pub const FIRST_ID: u64 = 100;
-/// How many clients one run may have. Later ones wait for the next run. A guess that keeps the report below the 256
-/// KiB of a channel's default history.
+/// The maximum number of clients in one run, which keeps the report within a channel's default
+/// history size of 256 KiB. Later clients wait for the next run.
 pub const MAX_CLIENTS_PER_RUN: u64 = 800;
 
 /// The identity of a client on the hub.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientIdentity {
-    /// Its name.
+    /// The client's name.
     pub client: String,
-    /// Its address.
+    /// The client's remote address.
     pub addr: String,
 }
 
-/// The result of a line.
+/// The result of handling a line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LineOutcome {
-    /// It was accepted.
     Accepted,
-    /// It was the last one. Close the connection.
+    /// The client has finished, and its connection must be closed.
     Done,
-    /// It was invalid, and why.
+    /// The line was invalid for the given reason.
     Invalid(&'static str),
-    /// The line is full. Close the connection.
+    /// The queue is full, and the connection must be closed.
     QueueFull,
 }
 
-/// Something that the caller must do.
+/// An action for the caller to perform. The first field is the key of the client concerned.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
-    /// Send this to a client.
+    /// Send a line to the client.
     Send(u64, String),
-    /// A waiting client has got its id.
+    /// Mark the client as active, now that it has been assigned an id.
     Activate(u64),
-    /// Publish this in a client's name, on this channel.
+    /// Publish an event to a channel on behalf of the client.
     Publish(u64, String, Event),
-    /// A run has ended with this client.
+    /// Store the report of a run that ended when this client left.
     Report(u64, Box<Report>),
 }
 
-/// How far a client has got.
+/// The progress of an active client through the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     HasId,
@@ -65,7 +64,6 @@ enum Phase {
     Started(Instant),
 }
 
-/// A running client.
 #[derive(Debug)]
 struct ActiveClient {
     key: u64,
@@ -75,7 +73,7 @@ struct ActiveClient {
     memory: Mean,
 }
 
-/// The values of an average.
+/// A running arithmetic mean.
 #[derive(Debug, Default)]
 struct Mean {
     sum: f64,
@@ -93,7 +91,6 @@ impl Mean {
     }
 }
 
-/// A waiting client.
 #[derive(Debug)]
 struct QueuedClient {
     key: u64,
@@ -116,21 +113,21 @@ impl TestRun {
     }
 }
 
-/// The state of the fleet.
+/// The state of the current run and of the queue of waiting clients.
 #[derive(Debug)]
 pub struct Coordinator {
     server: String,
     run: Option<TestRun>,
     queue: VecDeque<QueuedClient>,
-    /// The keys of waiting clients, for fast look-up: the line may be long, and its clients may send much.
+    /// The keys of the clients in `queue`, to avoid scanning the queue for every line received.
     queued_keys: HashSet<u64>,
-    /// The name of the last run without its number, and its number.
+    /// The base name and numeric suffix of the previous run.
     last_run_name: (String, u32),
     effects: VecDeque<Effect>,
 }
 
 impl Coordinator {
-    /// A fleet without clients.
+    /// Creates an idle coordinator. `server` is the server name, which prefixes run names.
     pub fn new(server: &str) -> Self {
         Coordinator {
             server: server.to_owned(),
@@ -142,12 +139,11 @@ impl Coordinator {
         }
     }
 
-    /// The next thing to do.
+    /// Returns the next effect to perform, if any.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
-    /// Whether a client waits in line.
     pub fn is_queued(&self, key: u64) -> bool {
         self.queued_keys.contains(&key)
     }
@@ -160,7 +156,7 @@ impl Coordinator {
         let Some(active) = self.run.as_mut().and_then(|run| run.find(key)) else {
             return match line {
                 Line::GetCid => self.enqueue(key, identity(), now),
-                // It never joined, and leaves.
+                // A client may leave without ever joining.
                 Line::Done => LineOutcome::Done,
                 _ => LineOutcome::Invalid("get_cid comes first"),
             };
@@ -212,14 +208,14 @@ impl Coordinator {
         LineOutcome::Accepted
     }
 
-    /// Reports an invalid line, if the client has a channel.
+    /// Publishes an event about an invalid line, if the client is active.
     pub fn report_invalid_line(&mut self, key: u64, line: String, reason: &str) {
         if let Some(id) = self.id(key) {
             self.publish_event(key, Event::InvalidLine { id, line, reason: reason.to_owned() });
         }
     }
 
-    /// A client has disconnected. Does nothing if it has sent `done` before, or never joined.
+    /// Handles a disconnect. Does nothing if the client has already sent `done` or never joined.
     pub fn handle_disconnect(&mut self, key: u64, reason: &str, now: Now) {
         if self.queued_keys.remove(&key) {
             let Some(index) = self.queue.iter().position(|queued| queued.key == key) else { return };
@@ -234,7 +230,7 @@ impl Coordinator {
         }
     }
 
-    /// The id of a running client.
+    /// Returns the id of an active client.
     fn id(&self, key: u64) -> Option<u64> {
         let active = self.run.as_ref()?.active.iter().find(|active| active.key == key)?;
         Some(active.report.id)
@@ -263,8 +259,8 @@ impl Coordinator {
         }
     }
 
-    /// `SERVER-20260501T093000Z`, with a number if several runs start within a second. Characters that are allowed
-    /// in a server's name but not in a channel's are replaced.
+    /// Generates a run name of the form `SERVER-20260501T093000Z`, with a numeric suffix if several
+    /// runs start in the same second. Characters that are invalid in channel names are replaced.
     fn next_run_name(&mut self, now: Now) -> String {
         let sanitize = |ch: char| if ch.is_ascii_alphanumeric() || ch == '_' { ch } else { '-' };
         let server: String = self.server.chars().map(sanitize).collect();
@@ -279,7 +275,7 @@ impl Coordinator {
         }
     }
 
-    /// Gives ids to waiting clients while there is room.
+    /// Assigns ids to queued clients while capacity remains.
     fn activate_queued(&mut self, now: Now) {
         let Some(run) = &mut self.run else { return };
         while run.active.len() < MAX_ACTIVE && run.next_id < FIRST_ID + MAX_CLIENTS_PER_RUN {
@@ -342,7 +338,7 @@ impl Coordinator {
         self.activate_queued(now);
         if self.run.as_ref().is_some_and(|run| run.active.is_empty()) {
             self.finish_run(key, now);
-            // Clients still wait only if the run was full.
+            // Clients can only remain queued here if the run reached `MAX_CLIENTS_PER_RUN`.
             if !self.queue.is_empty() {
                 self.ensure_run(now);
                 self.activate_queued(now);

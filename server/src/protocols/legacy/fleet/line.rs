@@ -1,47 +1,42 @@
-//! Parses the lines of test clients: verbs with arguments after a `:`. It does no I/O, and does not check the order
-//! of the lines; the coordinator does.
+//! Parses the lines sent by test clients: a command, optionally followed by `:`-separated
+//! arguments. The coordinator validates their order.
 
 /// A valid line.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Line {
-    /// `get_cid`: asks for an id.
+    /// `get_cid`: requests a client id.
     GetCid,
-    /// `ready`: waits for the permission to run.
+    /// `ready`: requests permission to run.
     Ready,
     /// `file_stats:CHUNK:FILE`, both in MB.
     FileStats {
-        /// A chunk.
         chunk_mb: f64,
-        /// A file.
         file_mb: f64,
     },
-    /// `start`: starts to write.
+    /// `start`: the client has started writing.
     Start,
     /// `hb`: a heartbeat.
     Heartbeat,
     /// `send_stats:CPU:MEM`, both in percent.
     Stats {
-        /// Processor time.
         cpu: f64,
-        /// Memory.
         memory: f64,
     },
-    /// `file_roll`: a file is full.
+    /// `file_roll`: the client has completed a file.
     FileRoll,
-    /// `done`.
+    /// `done`: the client has finished.
     Done,
 }
 
-/// The smallest size, in MB: a thousand bytes, because the report shows three decimal places.
+/// The minimum size in MB, since reports show three decimal places.
 const MIN_MB: f64 = 0.001;
-/// The largest size that is accepted, in MB: a million terabytes. A guess; a larger number is a mistake, and too
-/// wide for the report.
+/// The maximum size in MB. Arbitrary, but anything larger is a mistake and too wide for the report.
 const MAX_MB: f64 = 1e12;
-/// The largest percentage that is accepted: a hundred thousand processors. A guess.
+/// The maximum percentage, equivalent to 100,000 fully loaded cores.
 const MAX_PERCENT: f64 = 1e7;
 
 impl Line {
-    /// Parses a line without its line end. The error says what would have been right.
+    /// Parses a line without its trailing newline. The error describes the expected form.
     pub fn parse(line: &[u8]) -> Result<Line, &'static str> {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         let line = std::str::from_utf8(line).map_err(|_| "it is not UTF-8")?;
@@ -77,7 +72,7 @@ impl Line {
     }
 }
 
-/// A finite number that is not negative, as programs print it: `10`, `0.25`, `1e-05`.
+/// Parses a finite, non-negative decimal number such as `10`, `0.25` or `1e-05`.
 fn parse_number(text: &str) -> Option<f64> {
     let is_decimal = text.bytes().all(|b| b.is_ascii_digit() || b".eE+-".contains(&b));
     text.parse().ok().filter(|number: &f64| is_decimal && number.is_finite() && *number >= 0.0)

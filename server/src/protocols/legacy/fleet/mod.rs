@@ -1,6 +1,9 @@
-//! The fleet system: coordinates test clients that write files and report on themselves. Five run at once, the
-//! others wait in line, and a report follows when all have left. This file is one client's connection: it splits
-//! the lines and watches for silence. `coordinator` decides.
+//! The legacy fleet protocol, which coordinates test clients that write files and report
+//! statistics.
+//!
+//! Up to five clients run concurrently while the rest are queued, and a report is published once
+//! all have left. This module handles a single connection: it splits input into lines and enforces
+//! the idle timeout.
 
 mod archive;
 mod coordinator;
@@ -18,27 +21,27 @@ use shared::Member;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The coordinator writes all messages itself. The clients understand no others.
+/// A format that discards all hub output, because fleet clients only understand the coordinator's
+/// lines.
 pub static FORMAT: Format = Format::replies_only("fleet", |_, _| {});
 
-/// The cost of a line in addition to its direct effects: an event is created, published and stored.
+/// The work budget charged per line for creating, publishing and storing its event.
 const LINE_COST: usize = 4 << 10;
 
-/// The connection of one test client.
+/// The [`Protocol`] of a test client.
 pub struct FleetConnection {
     fleet: Arc<Fleet>,
     member: Arc<Member>,
-    /// When its last line arrived, or when it got its id.
+    /// When the client last sent a line or was assigned its id.
     last_activity: Option<Instant>,
-    /// Whether this connection has noticed that the client has its id.
+    /// Whether this connection has observed the id assignment, which another task may make.
     has_seen_id: bool,
-    /// Whether it has sent a line while waiting.
+    /// Whether a complete line is buffered while the client is queued.
     has_pending_line: bool,
     is_closed: bool,
 }
 
 impl FleetConnection {
-    /// A new connection.
     pub fn new(fleet: &Arc<Fleet>, client: &Arc<Client>) -> FleetConnection {
         let member = Arc::new(Member::new(client.clone()));
         FleetConnection { fleet: fleet.clone(), member, last_activity: None, has_seen_id: false, has_pending_line: false, is_closed: false }
@@ -66,7 +69,7 @@ impl FleetConnection {
         Duration::from_secs(self.fleet.server.hub.limits.idle_timeout_s)
     }
 
-    /// Notices an id that the client got while it waited in line. The idle timeout starts now.
+    /// Restarts the idle timeout if the client has just been assigned an id.
     fn check_id_assigned(&mut self, now: Instant) {
         if !self.has_seen_id && self.member.has_id() {
             self.has_seen_id = true;
@@ -74,6 +77,7 @@ impl FleetConnection {
         }
     }
 
+    /// Closes the connection. `reason` appears in the report if the client is aborted.
     fn close(&mut self, close_reason: CloseReason, reason: &str, turn: &mut TurnContext) {
         if !std::mem::replace(&mut self.is_closed, true) {
             self.fleet.handle_disconnect(&self.member, reason, turn);
@@ -109,7 +113,7 @@ impl Protocol for FleetConnection {
             }
         }
         self.check_id_assigned(turn.now.instant);
-        // Ignore everything after the last line.
+        // Discard any input that follows the close.
         if self.is_closed {
             unread.len()
         } else {
@@ -121,7 +125,8 @@ impl Protocol for FleetConnection {
         self.is_closed
     }
 
-    /// A waiting client is read until it sends a line, which is kept until it has its id.
+    /// Reading from a queued client pauses at its first line, which is held until the client has an
+    /// id.
     fn is_blocked(&self) -> bool {
         self.has_pending_line && self.member.is_queued()
     }
@@ -130,7 +135,7 @@ impl Protocol for FleetConnection {
         !self.has_seen_id && self.member.has_id()
     }
 
-    /// A client that closes its side without `done` has left.
+    /// A half-close without `done` counts as a disconnect.
     fn half_close_timeout(&self) -> Duration {
         Duration::ZERO
     }

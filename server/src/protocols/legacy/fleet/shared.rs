@@ -1,5 +1,7 @@
-//! The state that all clients of the fleet share: the coordinator behind one lock. Its decisions are carried out
-//! outside of that lock, in order. Called by the clients' connections.
+//! State shared by all fleet connections.
+//!
+//! The coordinator is protected by a single lock. Its effects are performed in order, outside that
+//! lock.
 
 use super::archive;
 use super::coordinator::{Coordinator, Effect, LineOutcome, ClientIdentity};
@@ -18,44 +20,42 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::Arc;
 
-/// How much of an invalid line is published, in bytes. A guess: enough to recognise it.
+/// The length to which an invalid line is truncated in logs and events.
 const MAX_REPORTED_LINE_BYTES: usize = 200;
 
-/// One client, as the other clients' tasks see it.
+/// The per-client state that other connections' tasks can access.
 pub struct Member {
-    /// The client.
     pub client: Arc<Client>,
     /// The caller for publishing the client's events.
     caller: Caller,
-    /// Its name and address. Clients of the fleet never change their names.
+    /// Captured at connection time, since fleet clients cannot change their names.
     identity: ClientIdentity,
     status: AtomicU8,
 }
 
-/// The values of `Member::place`.
+/// The values of `Member::status`.
 const NEW: u8 = 0;
 const QUEUED: u8 = 1;
 const HAS_ID: u8 = 2;
 
 impl Member {
-    /// A client that has sent nothing yet.
     pub fn new(client: Arc<Client>) -> Member {
         let identity = ClientIdentity { client: client.name().to_string(), addr: client.addr.to_string() };
         Member { caller: Caller::new(client.clone()), client, identity, status: AtomicU8::new(NEW) }
     }
 
-    /// Whether it waits in line. Then it may be silent for as long as it likes.
+    /// Returns `true` if the client is queued, and therefore exempt from the idle timeout.
     pub fn is_queued(&self) -> bool {
         self.status.load(Ordering::Acquire) == QUEUED
     }
 
-    /// Whether it has its id. Another client's task may have given it.
+    /// Returns `true` if the client has been assigned an id, possibly by another connection's task.
     pub fn has_id(&self) -> bool {
         self.status.load(Ordering::Acquire) == HAS_ID
     }
 }
 
-/// The state of the fleet.
+/// A fleet of test clients and its coordinator.
 pub struct Fleet {
     /// Used to publish events.
     pub server: Arc<Server>,
@@ -67,16 +67,16 @@ struct State {
     coordinator: Coordinator,
     /// The connected clients that have joined, by key.
     members: HashMap<u64, Arc<Member>>,
-    /// Decisions that are not carried out yet.
+    /// Effects that have not been performed yet.
     pending_effects: VecDeque<(Arc<Member>, Effect)>,
-    /// Whether a task is carrying them out. Others then leave theirs to that task, so that everything is published
-    /// in order.
+    /// Whether a task is performing effects. Other tasks then only enqueue theirs, which keeps
+    /// events in order.
     is_performing_effects: bool,
     log_limit: LogLimit,
 }
 
 impl Fleet {
-    /// A fleet without clients. Its reports are stored in the data folder.
+    /// Creates an empty fleet that archives its reports in `data_dir`.
     pub fn new(server: Arc<Server>, data_dir: PathBuf) -> Arc<Fleet> {
         let state = State {
             coordinator: Coordinator::new(&server.hub.name),
@@ -88,7 +88,7 @@ impl Fleet {
         Arc::new(Fleet { server, data_dir, state: Mutex::new(state) })
     }
 
-    /// Checks that a client may take part, which needs write access to the channel of the reports.
+    /// Checks that a client may participate, which requires write access to the reports channel.
     pub fn authorize(&self, member: &Member) -> Result<(), ProtocolError> {
         member.caller.authorize(Permission::Write, SubjectKind::Channel, REPORTS_CHANNEL, &self.server.access)
     }
@@ -115,7 +115,7 @@ impl Fleet {
         outcome
     }
 
-    /// Handles an invalid line: logs and publishes it, at a limited rate.
+    /// Logs an invalid line and publishes an event for it, subject to a rate limit.
     pub fn handle_invalid_line(&self, member: &Member, line: &[u8], reason: &str, turn: &mut TurnContext) {
         let Some(left_out) = self.state.lock().log_limit.try_acquire(turn.now.instant) else { return };
         let line = String::from_utf8_lossy(&line[..line.len().min(MAX_REPORTED_LINE_BYTES)]).into_owned();
@@ -132,7 +132,6 @@ impl Fleet {
         self.perform_effects(turn);
     }
 
-    /// A client has disconnected.
     pub fn handle_disconnect(&self, member: &Member, reason: &str, turn: &mut TurnContext) {
         {
             let mut state = self.state.lock();
@@ -143,7 +142,7 @@ impl Fleet {
         self.perform_effects(turn);
     }
 
-    /// Carries out the pending decisions, unless another task is doing that.
+    /// Performs all pending effects, unless another task is already doing so.
     fn perform_effects(&self, turn: &mut TurnContext) {
         if std::mem::replace(&mut self.state.lock().is_performing_effects, true) {
             return;
@@ -166,7 +165,7 @@ impl Fleet {
             Effect::Send(_, line) => {
                 turn.write(&member.client, 0, |out| out.extend_from_slice(line.as_bytes()));
             }
-            // Wake its own task, which must now watch for silence.
+            // Wake the client's task so that it starts the idle timeout.
             Effect::Activate(_) => {
                 member.status.store(HAS_ID, Ordering::Release);
                 member.client.waker.wake();
@@ -180,7 +179,7 @@ impl Fleet {
         }
     }
 
-    /// Logs a report, publishes it on the reports channel, and writes it to the disk.
+    /// Logs a report, publishes it to the reports channel and archives it on disk.
     fn publish_report(&self, member: Arc<Member>, report: Report, turn: &mut TurnContext) {
         log::info!(
             run = report.run.as_str(), clients = report.clients.len(), passed = report.passed,
@@ -190,7 +189,7 @@ impl Fleet {
         if let Err(error) = self.authorize(&member) {
             return log::warn!(run = report.run.as_str(); "the report is not stored: {error}");
         }
-        // Keep the channel, so that its history has the last reports.
+        // Make the channel permanent so that its history retains recent reports.
         let created = (!self.server.hub.channels.metadata.is_permanent(REPORTS_CHANNEL)).then(|| {
             let topic = Some("the reports of test fleets".to_owned());
             self.server.update_channel(
@@ -202,7 +201,8 @@ impl Fleet {
         });
         self.publish(&member, REPORTS_CHANNEL, &report.to_json(), turn);
         let data_dir = self.data_dir.clone();
-        // The client's socket counts as open until the report is written, so a server that stops waits for it.
+        // The task holds `member`, so the client's socket counts as open and shutdown waits for the
+        // report to be written.
         rt::spawn(async move {
             let run = report.run.clone();
             match rt::unblock(move || archive::write(&data_dir, &report)).await {
@@ -223,21 +223,21 @@ impl Fleet {
 }
 
 impl Fleet {
-    /// Publishes in a client's name, with that client's rights.
+    /// Publishes on behalf of a client, with that client's permissions.
     fn publish(&self, member: &Member, channel: &str, data: &str, turn: &mut TurnContext) {
         let (server, caller, item) = (&self.server, &member.caller, Item::new(Payload::Json(data)));
         let published = server
             .authorize_publish(caller, channel, turn.now)
             .and_then(|grant| server.publish(caller, &grant, Messages::new(&[item]), Vec::new, turn));
         if let Err(error) = published {
-            // There is no room for the channel. The run continues.
+            // For example, the channel limit was reached. The run continues regardless.
             log::debug!(channel; "cannot publish an event of a fleet: {error}");
         }
     }
 }
 
 impl State {
-    /// Takes the coordinator's decisions, with the clients that they are about.
+    /// Moves the coordinator's effects to `pending_effects`, pairing each with its client.
     fn collect_effects(&mut self) {
         while let Some(effect) = self.coordinator.poll_effect() {
             let key = match &effect {

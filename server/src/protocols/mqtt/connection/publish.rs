@@ -1,4 +1,4 @@
-//! The messages that an MQTT client publishes: collects them into runs, retains them, and notes their acknowledgements.
+//! Handling of incoming `PUBLISH` packets: batching, retained updates and acknowledgments.
 
 use super::super::filter::SHARE_PREFIX;
 use super::super::message;
@@ -16,11 +16,12 @@ use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_store::repository::sessions::PACKET_BYTES;
 use std::borrow::Cow;
 
-/// The unreleased packet ids that a persistent session may have even while its quota is used up. A guess at a usual window.
+/// The number of unreleased packet IDs that a persistent session may have even when over quota:
+/// about a typical client's window.
 const UNCHARGED_PACKET_IDS: usize = 64;
 
 impl Connection {
-    /// The topic of a message, which an alias may stand for.
+    /// Returns the message's topic, registering or resolving its topic alias if it has one.
     #[inline]
     fn resolve_topic<'b>(&mut self, incoming: &ApplicationMessage<'b>) -> Result<Cow<'b, str>, MqttError> {
         let Some(alias) = incoming.properties.number(property::TOPIC_ALIAS) else {
@@ -43,7 +44,8 @@ impl Connection {
         topic.ok_or(MqttError(PROTOCOL_ERROR, "a topic alias must first come with its topic".into()))
     }
 
-    /// Adds a message to the run.
+    /// Adds a message to the pending batch. A retained message is published immediately, in a batch
+    /// of its own.
     #[inline]
     pub(super) fn publish<'b>(
         &mut self,
@@ -54,7 +56,7 @@ impl Connection {
         turn: &mut TurnContext,
     ) -> Result<(), MqttError> {
         let topic = self.resolve_topic(incoming)?;
-        // Checked early, so that an oversized message does not fail the rest of its run.
+        // Checked early, so that an oversized message does not fail the rest of its batch.
         let mut message = message::to_hub_message(incoming, Some(turn.now.unix_ms)).and_then(|message| {
             check_size(message.payload.get(), message.headers.as_json(), &server.hub.limits).map(|()| message)
         });
@@ -108,7 +110,7 @@ impl Connection {
         self.finish_batch(published, pending, turn)
     }
 
-    /// Publishes the run.
+    /// Publishes the pending batch and queues its acknowledgments.
     #[inline]
     pub(super) fn flush(
         &mut self,
@@ -125,7 +127,7 @@ impl Connection {
         self.finish_batch(published, pending, turn)
     }
 
-    /// Publishes a run. An immediate refusal goes to `receipt` too.
+    /// Publishes `batch`. A synchronous error also fails `receipt`.
     #[inline]
     fn publish_batch(
         &self,
@@ -144,14 +146,15 @@ impl Connection {
         published
     }
 
-    /// Returns the receipt to publish a run with, if any of its messages wants an answer.
+    /// Attaches the batch's QoS 2 packet IDs to `receipt`. Returns `None` if no message requires an
+    /// acknowledgment.
     #[inline]
     fn track_packet_ids(&self, acks: &[(u8, u16)], receipt: &Option<CommitReceipt>) -> Option<CommitReceipt> {
         let packet_ids = acks.iter().filter(|(kind, _)| *kind == PUBREC).map(|(_, packet_id)| *packet_id);
         Some(PacketIds::track(packet_ids, &self.session, self.wire.is_v5, receipt.as_ref()?))
     }
 
-    /// Notes the answers to a run, and empties it.
+    /// Queues the acknowledgments for a published batch and clears it.
     fn finish_batch(
         &mut self,
         published: Result<Option<PublishOutcome>, ProtocolError>,
@@ -173,8 +176,8 @@ impl Connection {
                     let code = if has_no_receivers { NO_SUBSCRIBERS } else { SUCCESS };
                     Response::Accepted(kind, packet_id, code, receipt.clone())
                 }
-                // Before MQTT 5, an acknowledgement cannot report a failure. Only an unauthorized message may be
-                // acknowledged and dropped (MQTT 3.1.1, section 3.3.5).
+                // Before MQTT 5, an acknowledgment cannot report a failure. Only an unauthorized
+                // message may be acknowledged and dropped (MQTT 3.1.1, section 3.3.5).
                 Err(error) if !self.wire.is_v5 && error.code != Code::NotAllowed => {
                     return Err(error.clone().into())
                 }

@@ -1,4 +1,4 @@
-//! The retained messages in memory: what the database has, overlaid with the updates that it lacks. Pure.
+//! The retained message cache: the database's contents, overlaid with unsaved updates.
 
 use super::super::message::MessageAttributes;
 use super::super::quota::Usage;
@@ -9,17 +9,15 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The memory of a cached message beside its channel and content, in bytes. A guess.
+/// The estimated memory of a cached message, excluding its channel and content.
 const OVERHEAD_BYTES: usize = 128;
 
-/// A retained message.
 pub struct RetainedMessage {
-    /// Its content.
     pub content: Message<'static>,
-    /// When it expires, in milliseconds since the Unix epoch. `i64::MAX` is never.
+    /// The expiry time in milliseconds since the Unix epoch, or `i64::MAX` for none.
     pub expires_ms: i64,
     pub(super) owner: Tenant,
-    /// When this server accepted or read it.
+    /// When this server accepted the message or read it from the database.
     pub(super) seen_at: Instant,
 }
 
@@ -47,30 +45,31 @@ impl RetainedMessage {
     }
 }
 
-/// Returns the bytes that a message is charged.
+/// Returns the bytes that a message counts against its owner's quota.
 pub fn charged_bytes(channel: &str, message: &Message<'_>) -> usize {
     OVERHEAD_BYTES + channel.len() + message.bytes()
 }
 
-/// A new state of a channel that the database lacks.
+/// An update to a channel's retained message that has not been saved yet.
 #[derive(Clone)]
 pub struct BufferedUpdate {
-    /// Its position among the updates of all channels.
+    /// The sequence number of the update, across all channels.
     pub number: u64,
     /// The message, or `None` for a deletion.
     pub message: Option<Arc<RetainedMessage>>,
-    /// When it was published.
+    /// When the update was published.
     pub at: Instant,
-    /// A database time that precedes its publication, but none of this server's saved updates of the channel.
+    /// A lower bound for the publish time on the database clock. It is never earlier than this
+    /// server's saved updates of the channel.
     pub not_before_ms: i64,
 }
 
-/// The cache.
+/// The retained messages by channel, with their unsaved updates.
 #[derive(Default)]
 pub struct Cache {
-    /// The latest state of each channel.
+    /// The latest message of each channel, including unsaved updates.
     pub messages: BTreeMap<Arc<str>, Arc<RetainedMessage>>,
-    /// The bytes of `messages` that each tenant holds.
+    /// The bytes of `messages` charged to each tenant.
     pub usage: Usage,
     /// The database time of the previous save, in milliseconds since the Unix epoch.
     pub saved_ms: i64,
@@ -82,14 +81,14 @@ pub struct Cache {
 }
 
 struct Unsaved {
-    /// The state that applies again if all `updates` are rolled back.
+    /// The state to restore if all `updates` are rolled back.
     stored: Option<Arc<RetainedMessage>>,
-    /// At least one, oldest first.
+    /// Oldest first, and never empty.
     updates: Vec<BufferedUpdate>,
 }
 
 impl Cache {
-    /// Returns the channels that have buffered updates, each with these, oldest first.
+    /// Returns each channel that has buffered updates, with its updates from oldest to newest.
     pub fn unsaved(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &[BufferedUpdate])> {
         self.unsaved.iter().map(|(channel, unsaved)| (channel, &unsaved.updates[..]))
     }
@@ -105,14 +104,15 @@ impl Cache {
         self.last_number
     }
 
-    /// Applies an update that is never rolled back, so that it replaces all earlier states.
+    /// Applies an update that cannot be rolled back, discarding all earlier states.
     pub fn replace(&mut self, channel: &Arc<str>, message: Option<Arc<RetainedMessage>>, at: Instant) {
         self.unsaved.remove(channel);
         self.put(channel, None);
         self.push(channel, message, at);
     }
 
-    /// Records that an update is saved with the time `published_ms`. Earlier ones are obsolete, and later ones must follow it.
+    /// Marks an update as saved at `published_ms`. Earlier updates are discarded, and later ones
+    /// are ordered after it.
     pub fn commit(&mut self, channel: &Arc<str>, number: u64, published_ms: i64) {
         self.remove_updates(channel, |unsaved| {
             let count = unsaved.updates.partition_point(|update| update.number <= number);
@@ -125,12 +125,11 @@ impl Cache {
         });
     }
 
-    /// Undoes an update.
     pub fn roll_back(&mut self, channel: &Arc<str>, number: u64) {
         self.remove_updates(channel, |unsaved| unsaved.updates.retain(|update| update.number != number));
     }
 
-    /// Applies a row of the database, beneath the buffered updates.
+    /// Applies a database row. Any buffered updates of the channel still take precedence.
     pub fn put_stored(&mut self, channel: &Arc<str>, message: Option<Arc<RetainedMessage>>) {
         match self.unsaved.get_mut(channel) {
             Some(unsaved) => unsaved.stored = message,

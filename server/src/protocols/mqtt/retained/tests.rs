@@ -1,4 +1,4 @@
-//! The order of updates that stay staged across saves.
+//! Tests the ordering of updates that remain staged across saves.
 
 #![allow(clippy::unwrap_used)]
 
@@ -41,7 +41,7 @@ fn stage(task: &SyncTask, text: &'static str, age_s: u64) -> u64 {
     number
 }
 
-/// Saves a staged update, and returns the payload that is retained then, or an empty one.
+/// Saves a staged update and returns the stored payload, or an empty string if there is none.
 fn save(task: &mut SyncTask, number: u64) -> String {
     task.retained.state.lock().staged.remove(&number);
     block_on(task.save());
@@ -64,7 +64,8 @@ fn staged_update_does_not_overwrite_newer_peer_update() {
         });
         block_on(peer_update).unwrap();
 
-        // Neither a save without the channel nor that of an earlier update makes a staged one newer.
+        // Neither an unrelated save nor saving an earlier update may advance a staged update's
+        // timestamp.
         block_on(task.save());
         for number in staged {
             assert_eq!(save(&mut task, number), later);

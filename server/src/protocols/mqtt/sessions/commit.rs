@@ -1,4 +1,4 @@
-//! Turns buffered writes into statements, and applies the quotas of the queues.
+//! Applies buffered session writes to the database, enforcing the queue quotas.
 
 use super::super::buffer::{QueueProgress, Redelivery, EnqueueBatch, SessionWrite};
 use super::super::index::Target;
@@ -15,11 +15,14 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::Ordering;
 
-/// A queue of this many bytes is long. The long queues of absent clients may fill half of the capacity, and the others three
-/// quarters, so that forgotten sessions do not keep out those in use. A guess.
+/// The size from which a queue counts as long.
+///
+/// Long queues of offline clients may fill only half of the capacity, and other queues three
+/// quarters, so that abandoned sessions do not crowd out active ones.
 const LONG_QUEUE_BYTES: usize = 64 << 10;
 
-/// Applies writes, and returns the stale tokens among them. It runs on the store's thread.
+/// Applies `writes` and returns the fencing tokens that turned out to be stale. Runs on the store's
+/// writer thread.
 pub fn commit(sql: &mut dyn Sql, writes: &[SessionWrite], limits: &Limits) -> Result<HashSet<i64>, Error> {
     let (mut stale_tokens, mut full) = (HashSet::new(), HashSet::new());
     let mut queues = BTreeMap::<SessionId, Writes<'_>>::new();
@@ -35,7 +38,8 @@ pub fn commit(sql: &mut dyn Sql, writes: &[SessionWrite], limits: &Limits) -> Re
         match write {
             SessionWrite::Enqueue(batch) => {
                 if let Some((fence, changes)) = &batch.packet_ids {
-                    // The new connection has not loaded these packet ids, so it publishes the messages when they are resent.
+                    // After a takeover, the new connection has not loaded these packet IDs, so it
+                    // publishes the messages when they are retransmitted.
                     if !sessions::apply(sql, *fence, changes)? {
                         stale_tokens.insert(fence.token);
                         continue;
@@ -99,7 +103,7 @@ pub fn commit(sql: &mut dyn Sql, writes: &[SessionWrite], limits: &Limits) -> Re
     Ok(stale_tokens)
 }
 
-/// Encodes the messages of a run for the queue of one target. `payloads` has the decoded payload of each.
+/// Encodes a batch for one target's queue. `payloads` holds the decoded payload of each message.
 fn encode_batch<'a>(
     batch: &'a EnqueueBatch,
     payloads: &'a [Cow<'a, [u8]>],
@@ -112,8 +116,9 @@ fn encode_batch<'a>(
     })
 }
 
-/// Passes on the messages of shared subscriptions that were meant for sessions that are `gone`. Another server can end a session
-/// while this one still buffers them.
+/// Queues for redelivery the shared-subscription messages addressed to `deleted` sessions.
+///
+/// A peer can delete a session while this server still has messages buffered for it.
 fn redeliver_orphans(
     sql: &mut dyn Sql,
     writes: &[SessionWrite],
@@ -163,7 +168,9 @@ fn redeliver_orphans(
     Ok(())
 }
 
-/// Reports that `full` queues have dropped messages. A connected client is closed, and the log warns once per absence.
+/// Records that the queues in `full` have dropped messages.
+///
+/// A connected client is then disconnected. The warning is logged once per offline period.
 fn report_dropped(sql: &mut dyn Sql, writes: &[SessionWrite], mut full: HashSet<SessionId>) -> Result<(), Error> {
     for write in writes {
         let SessionWrite::Enqueue(batch) = write else { continue };
@@ -174,16 +181,16 @@ fn report_dropped(sql: &mut dyn Sql, writes: &[SessionWrite], mut full: HashSet<
             }
         }
     }
-    // The connections of the others still have these messages in memory.
+    // The remaining sessions are connected, and still have the dropped messages in memory.
     for session in full {
         log::debug!(session; "the queue of an MQTT session has no room for its messages in flight");
     }
     Ok(())
 }
 
-/// Returns whether a session's queue may take a message of `bytes`.
+/// Returns `true` if a session's queue can accept a message of `bytes`.
 fn has_capacity(occupancy: &Occupancy<'_>, bytes: usize, limits: &Limits) -> bool {
-    // A connected client has the room that it would have in memory.
+    // A connected client has the same limit as for its in-memory queue.
     let fits = if occupancy.is_attached {
         occupancy.queue.bytes < 2 * limits.max_queue
     } else {
@@ -192,7 +199,8 @@ fn has_capacity(occupancy: &Occupancy<'_>, bytes: usize, limits: &Limits) -> boo
     fits && is_within_quota(occupancy, bytes, limits)
 }
 
-/// Returns whether `bytes` more fit into the capacity of all queues, and into the owner's share of it.
+/// Returns `true` if `bytes` more fit within both the total queue capacity and the owner's share of
+/// it.
 fn is_within_quota(occupancy: &Occupancy<'_>, bytes: usize, limits: &Limits) -> bool {
     let quarters = if occupancy.is_attached || occupancy.queue.bytes + bytes < LONG_QUEUE_BYTES { 3 } else { 2 };
     let capacity = quota::capacity(limits) / 4 * quarters;

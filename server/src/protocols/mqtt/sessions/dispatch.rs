@@ -1,4 +1,4 @@
-//! Passes the messages that this server accepts to the persistent sessions that they match.
+//! Dispatches the messages that this server accepts to matching persistent sessions.
 
 use super::super::buffer::{EnqueueBatch, SessionWrite};
 use super::super::filter::NO_LOCAL;
@@ -28,7 +28,7 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long messages for absent clients are buffered if no publisher waits for them. A guess.
+/// How long messages for offline clients are buffered when no publisher is waiting for them.
 const LINGER: Duration = Duration::from_millis(20);
 
 impl PublishHook for Mqtt {
@@ -39,7 +39,8 @@ impl PublishHook for Mqtt {
         }
         let mut targets = self.select_accepted(batch.channel, true, turn);
 
-        // The transaction of a durable run has queued it already, except for groups, whose member is chosen only now.
+        // A durable batch was already queued by its own transaction, except for groups, whose
+        // member is chosen only now.
         let (is_durable, mut offline) = (batch.first_id.position().is_some(), 0);
         let mut has_holder = false;
         for Target { session, .. } in
@@ -56,7 +57,7 @@ impl PublishHook for Mqtt {
     }
 
     fn on_forwarded(&self, batch: &hubbub_hub::MessageBatch<'_>, Audience { ungrouped, groups }: Audience<'_>, turn: &mut TurnContext) {
-        // Without a shared database, the other server does not know the sessions here.
+        // Without a shared database, the sending peer has no record of this server's sessions.
         let ungrouped = ungrouped && !self.has_shared_database;
         if !self.has_targets.load(Ordering::Acquire) || !ungrouped && groups.is_empty() {
             return;
@@ -66,7 +67,7 @@ impl PublishHook for Mqtt {
             return;
         }
 
-        // The last member here may have left while the run was on its way.
+        // The last local member may have disconnected while the batch was in transit.
         let is_served = |target: &Target, group: &str| {
             !groups.contains(&group)
                 || self.server.hub.channels.interest(&target.route().pattern).groups.contains_key(group)
@@ -103,7 +104,8 @@ impl CommitHook for Mqtt {
 }
 
 impl Mqtt {
-    /// Reads the sessions that have changed since the index was refreshed. It takes no statement if there are none.
+    /// Reads the sessions that have changed since the last index refresh. Runs no query if there
+    /// are none.
     fn read_unindexed(&self, transaction: &mut dyn Transaction, turn: &mut TurnContext) -> Result<SessionIndex, Error> {
         let (stored, indexed) = (transaction.sessions_version()?, self.index.read().version());
         let mut unindexed = SessionIndex::default();
@@ -118,8 +120,10 @@ impl Mqtt {
         Ok(unindexed)
     }
 
-    /// Returns the subscriptions that get a channel's messages: the unshared ones if `plain`, and the member that has left
-    /// last of each group that is not served by a connected one.
+    /// Returns the persistent subscriptions that should receive a channel's messages.
+    ///
+    /// Non-shared subscriptions are included if `ungrouped` is set. For each group that no
+    /// connected member serves, the most recently disconnected member is chosen.
     fn select_targets(
         &self,
         channel: &str,
@@ -154,7 +158,8 @@ impl Mqtt {
         targets
     }
 
-    /// Like [`Mqtt::select_targets`], for a message that this server accepts: a member on any server serves its group.
+    /// Like [`Mqtt::select_targets`], for a locally accepted message. A group counts as served if
+    /// it has a member on any server.
     fn select_accepted(&self, channel: &str, ungrouped: bool, turn: &mut TurnContext) -> Vec<Target> {
         let channels = &self.server.hub.channels;
         self.select_targets(
@@ -165,8 +170,10 @@ impl Mqtt {
         )
     }
 
-    /// Queues a run for the member of `group` that has left last, if there is one. The receiver is closed when the copy is
-    /// committed or acknowledged, and gets an item if it was dropped instead.
+    /// Queues a batch for the most recently disconnected member of `group`, if there is one.
+    ///
+    /// The returned channel closes when the copy is committed or acknowledged, and yields `()` if
+    /// the copy is dropped instead.
     pub(super) fn dispatch_to_offline_member(
         &self,
         batch: &AcceptedBatch<'_>,
@@ -182,18 +189,19 @@ impl Mqtt {
         Some(failures)
     }
 
-    /// Returns whether a channel has a shared subscription whose members are all away. Its copy of a durable message is queued
-    /// after the message's commit.
+    /// Returns `true` if `channel` has a shared subscription whose members are all offline.
+    ///
+    /// Such a group's copy of a durable message is queued in a separate, later commit.
     pub(in super::super) fn has_offline_group(&self, channel: &str, turn: &mut TurnContext) -> bool {
         !self.select_accepted(channel, false, turn).is_empty()
     }
 
-    /// Returns whether a target may read a channel.
+    /// Returns `true` if the target's session has read permission for `channel`.
     fn can_receive(&self, target: &Target, channel: &str) -> bool {
         self.server.access.can_see(Some(&target.session.login), SubjectKind::Channel, channel)
     }
 
-    /// Returns whether a target has published a run, and does not want its own messages.
+    /// Returns `true` if the target has No Local set and published the batch itself.
     fn is_suppressed_echo(&self, batch: &AcceptedBatch<'_>, target: &Target) -> bool {
         let publisher = batch.publisher.filter(|_| target.route().filter.has_option(NO_LOCAL));
         publisher.is_some_and(|client| {
@@ -201,8 +209,10 @@ impl Mqtt {
         })
     }
 
-    /// Delivers a run to the targets that are connected here, and buffers it for the others. Returns how many of those the
-    /// hub has not counted as subscribers. `waiter` takes the place of the publisher.
+    /// Delivers a batch to the locally connected targets and buffers it for the rest.
+    ///
+    /// Returns the number of offline targets, which the hub has not counted as subscribers. If
+    /// `waiter` is given, it waits for the copies instead of the publisher.
     fn dispatch(
         &self,
         batch: &AcceptedBatch<'_>,
@@ -214,14 +224,15 @@ impl Mqtt {
             return 0;
         }
         let messages = queueable_messages(batch);
-        // Other protocols promise nothing about sessions, so only MQTT publishers have a receipt.
+        // Only MQTT publishers have a receipt, because other protocols give no guarantees about
+        // sessions.
         let publisher = batch.publisher.filter(|_| !messages.is_empty() && batch.receipt.is_some());
         let pending = publisher.map(|client| PendingCommand::with_receipt(client, batch.receipt));
         let waiter = waiter.or(pending.map(AckWaiter::Publisher)).map(Arc::new);
         let deadline = turn.now.instant + self.timeout();
         let hold = || waiter.as_ref().map(|waiter| AckHold::new(waiter, deadline));
 
-        // The history of a durable channel and the jobs of groups have transactions of their own.
+        // Durable history and consumer group jobs are written in separate transactions.
         let is_only_write = batch.first_id.position().is_none() && turn.matched_groups == 0;
         let packet_ids = || PacketIds::from_receipt(batch.receipt).filter(|_| is_only_write);
         let mut connected = Vec::new();
@@ -244,7 +255,7 @@ impl Mqtt {
             false
         });
         let offline = targets.iter().filter(|target| !self.is_connected_to_peer(&target.session)).count();
-        // Copies that were sent at once are usually acknowledged before they are stored.
+        // Copies that were sent immediately are usually acknowledged before they need to be stored.
         let must_store = !targets.is_empty() || connected.iter().any(|session| session.is_backed_up());
         if !must_store || messages.is_empty() {
             return offline as u64;
@@ -262,7 +273,8 @@ impl Mqtt {
 
         turn.consume_budget(messages.iter().map(|(.., item)| MESSAGE_COST / 4 + item.payload.len()).sum());
         let is_urgent = hold.is_some() || offline < targets.len();
-        // A resent message is dropped once its id is stored, so the copies in memory must not be committed later than that.
+        // A retransmission is dropped once its packet ID is stored, so the in-memory copies must be
+        // committed no later than the ID.
         connected.iter().for_each(|session| session.save_all(turn));
         let packet_ids = packet_ids().map(PacketIds::claim);
         let write = SessionWrite::Enqueue(EnqueueBatch { packet_ids, ..EnqueueBatch::new(batch.channel, &messages, targets, hold) });
@@ -270,12 +282,13 @@ impl Mqtt {
         offline as u64
     }
 
-    /// Returns whether a session is connected to a linked server.
+    /// Returns `true` if the session is connected to a linked peer.
     pub(super) fn is_connected_to_peer(&self, session: &StoredSession) -> bool {
         session.holder.as_ref().is_some_and(|holder| self.server.cluster.peers.is_linked(holder))
     }
 
-    /// Subscribes a session's proxy, so that servers without a shared database forward their messages to this one.
+    /// Subscribes a session's proxy, so that peers without a shared database forward matching
+    /// messages to this server.
     pub(super) fn announce_interest(
         &self,
         proxy: &Arc<Client>,
@@ -292,21 +305,22 @@ impl Mqtt {
     }
 }
 
-/// Returns whether a job has added durable messages.
+/// Returns `true` if `job` appended durable messages.
 fn has_batches(job: &dyn WriteOp) -> bool {
     let mut found = false;
     job.for_each_batch(&mut |_| found = true);
     found
 }
 
-/// Returns the messages of a run that sessions queue: those with QoS 1 or 2.
+/// Returns the QoS 1 and 2 messages of a batch, which are the only ones that sessions queue.
 fn queueable_messages<'a>(batch: &AcceptedBatch<'a>) -> Vec<(MessageId, MessageAttributes, &'a Item<'a>)> {
     let all =
         batch.items.iter().enumerate().map(|(n, item)| (batch.first_id.after(n), MessageAttributes::from_headers(item.headers), item));
     all.filter(|(_, attrs, _)| attrs.qos > 0).collect()
 }
 
-/// Takes no messages. Those for a proxy's session come through [`PublishHook::on_forwarded`].
+/// A handler that discards all messages. A proxy's session receives them through
+/// [`PublishHook::on_forwarded`] instead.
 struct Discard;
 
 impl Handler for Discard {

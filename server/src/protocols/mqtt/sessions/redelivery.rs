@@ -1,7 +1,9 @@
-//! Passes the unacknowledged messages of a shared subscription to another member when a session ends (MQTT 5.0, section 4.8.2).
+//! Redelivers a terminated session's unacknowledged shared-subscription messages to another member
+//! (MQTT 5.0, section 4.8.2).
 //!
-//! They go through one durable queue, which any server consumes. A persistent session's messages move there in the transaction
-//! that deletes it, and those of other sessions through the write-behind buffer.
+//! The messages pass through a single durable queue that any server can consume. A persistent
+//! session's messages move there in the transaction that deletes it. Those of other sessions go
+//! through the write-behind buffer.
 
 use super::super::buffer::{Redelivery, SessionWrite};
 use super::super::filter::{TopicFilter, ParsedFilter};
@@ -21,26 +23,27 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The pause after a claim that has filled a member's queue by half, so that one slow member does not bring down the next.
-/// A guess.
+/// The pause after redeliveries have half filled a member's queue, so that one slow member's
+/// backlog does not overwhelm the next.
 const BACKPRESSURE_DELAY: Duration = Duration::from_millis(100);
-/// The delay before a job is claimed again. A guess.
+/// The delay before a failed job is claimed again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// How often a job is claimed while no member can be reached. A guess at a minute, in which links return.
+/// The maximum number of claims while no member is reachable. This allows about a minute for links
+/// to recover.
 const MAX_CLAIMS: u32 = 30;
 
-/// The result of passing on one message.
+/// The result of redelivering one message.
 enum Outcome {
-    /// A connected member has it, or nobody is to get it.
+    /// The message was delivered to a connected member, or discarded.
     Done,
-    /// It is on its way into the queue of an absent member. See [`Mqtt::dispatch_to_offline_member`].
+    /// The message is being queued for an offline member. See [`Mqtt::dispatch_to_offline_member`].
     Storing(async_channel::Receiver<()>),
-    /// A member may exist, but cannot be reached now.
+    /// A member may exist, but is currently unreachable.
     Unreachable,
 }
 
 impl Mqtt {
-    /// Queues the entries that an ended session has only in memory.
+    /// Queues a terminated session's unstored shared-subscription messages for redelivery.
     pub(super) fn queue_redelivery(&self, session: &Session, turn: &mut TurnContext) {
         let entries = session.take_redeliverable();
         if entries.is_empty() || self.runtime.get().is_none() {
@@ -61,7 +64,7 @@ impl Mqtt {
         self.buffer.push(SessionWrite::Redeliver(redelivery), turn.now.instant);
     }
 
-    /// Logs that so many `messages` go to no other member, unless there are none.
+    /// Logs that `messages` were dropped instead of redelivered. Does nothing if the count is zero.
     pub(super) fn log_dropped(&self, messages: usize, reason: &str) {
         if messages == 0 {
             return;
@@ -71,19 +74,19 @@ impl Mqtt {
         }
     }
 
-    /// Makes this server look at the queue before its next poll.
+    /// Wakes the local consumer of the redelivery queue ahead of its next poll.
     pub(super) fn wake_redelivery(&self) {
         self.runtime().engine.hints.notify_local(&Hint::NamedQueue(redeliveries::QUEUE.to_owned()));
     }
 
-    /// Consumes the queue until the server drains.
+    /// Consumes the redelivery queue until the server drains.
     pub(super) async fn run_redelivery(self: Arc<Self>) {
         let Runtime { engine, writer, .. } = self.runtime();
         let consumer = engine.queue(redeliveries::QUEUE).consumer();
         loop {
             let jobs = consumer.claim(CLAIM).await;
             let leases = || jobs.iter().map(|job| job.lease).collect();
-            // The index must not offer the ended session as an absent member.
+            // Refresh the index, so that the terminated session is not chosen as an offline member.
             if self.buffer.sync().await.is_err() {
                 let _ = consumer.nack(leases(), RETRY_DELAY).await;
                 continue;
@@ -138,7 +141,7 @@ impl Mqtt {
             return Outcome::Done;
         }
 
-        // A message that has only waited behind others has not failed.
+        // Count an attempt only if the message was actually sent.
         let attempts = attrs.attempts.unwrap_or(0).saturating_add(u8::from(entry.delivery.packet_id != 0));
         if attempts >= MAX_SHARED_ATTEMPTS {
             self.log_dropped(1, "too many members have left it unacknowledged");
@@ -146,7 +149,8 @@ impl Mqtt {
         }
         message::set_attempts(&mut message, attempts);
 
-        // Members whose rights are unchanged come first. Those with the rights of the ended session may have moved.
+        // Try the original group name first. If permissions have changed, the members may have
+        // moved to a group with a new name.
         let items = [message.item()];
         let outcome = self.deliver_to_group(&channel, &items, &group.name, turn).or_else(|| {
             let name = self.current_group_name(&group, principal, &channel).filter(|name| **name != *group.name)?;
@@ -155,19 +159,20 @@ impl Mqtt {
         match outcome {
             Some(outcome) => outcome,
             None if self.has_shared_database && self.server.cluster.may_have_unknown_interest(turn.now) => Outcome::Unreachable,
-            // The group has ended.
+            // The group no longer exists.
             None => Outcome::Done,
         }
     }
 
-    /// Returns the internal name that a group has under the current rights of a principal.
+    /// Returns the internal name of `group` under the current permissions of `principal`.
     fn current_group_name(&self, group: &SharedGroup, principal: Principal, channel: &str) -> Option<Arc<str>> {
         let ParsedFilter { group: name, pattern, parent } = TopicFilter::new(&group.filter, 0, 0).parse().ok()?;
         let pattern = parent.filter(|parent| parent.as_str() == channel).unwrap_or(pattern);
         Some(self.server.queue_group_name(Some(&self.server.access.login(principal)), &pattern, &name?))
     }
 
-    /// Delivers a message to a connected member, or else queues it for an absent one. Returns `None` if there is neither.
+    /// Delivers a message to a connected member, or else queues it for an offline one. Returns
+    /// `None` if the group has no members.
     fn deliver_to_group(
         &self,
         channel: &str,
@@ -182,7 +187,8 @@ impl Mqtt {
             origin: &hub.origin,
             from: &hub.name,
             at: &at,
-            // It is in no history. Its count of attempts distinguishes it from a transient message.
+            // A redelivery is not part of any history. Its attempts header distinguishes it from a
+            // transient message.
             first_seq: 0,
             first_id,
             items,

@@ -1,7 +1,7 @@
-//! Delivers to sessions that are connected to other servers while the database fails.
+//! Delivers messages to sessions connected to peers during a database outage.
 //!
-//! The accepting server sends the messages over the mesh. Its publisher waits for the reply, which the other server sends once
-//! its holds have ended.
+//! The accepting server sends the messages over the cluster link. The publisher waits for the
+//! peer's reply, which is sent once the peer's holds are released or have failed.
 
 use super::super::buffer::{QueueProgress, EnqueueBatch, SessionWrite};
 use super::super::hold::{AckHold, AckWaiter};
@@ -15,18 +15,19 @@ use serde::{Deserialize, Serialize};
 use std::future::Future;
 use std::sync::Arc;
 
-/// Messages for a session that is connected to the receiver.
+/// Messages for a session that is connected to the receiving server.
 #[derive(Serialize, Deserialize)]
 pub(super) struct RelayRequest {
     key: String,
     session: SessionId,
     entries: Vec<QueueEntry>,
-    /// Whether their publisher waits for the reply.
+    /// Whether the publisher is waiting for the reply.
     is_held: bool,
 }
 
 impl Mqtt {
-    /// Sends a run that could not be committed to the servers where its targets are connected, and removes these targets.
+    /// Sends a batch that failed to commit to the peers its targets are connected to, and removes
+    /// those targets from it.
     pub(super) fn relay(&self, EnqueueBatch { channel, messages, targets, hold, .. }: &mut EnqueueBatch) {
         targets.retain(|target| {
             let (session, filter) = (&target.session, &target.route().filter);
@@ -54,7 +55,8 @@ impl Mqtt {
         });
     }
 
-    /// Delivers relayed messages. The future returns whether all their holds were released.
+    /// Delivers relayed messages. The future resolves to `true` if all of their holds were
+    /// released.
     pub(super) fn receive_relayed(&self, request: RelayRequest, turn: &mut TurnContext) -> impl Future<Output = bool> {
         let RelayRequest { key, session: id, entries, is_held } = request;
         let ((sender, failures), now) = (async_channel::bounded(1), turn.now.instant);
@@ -70,7 +72,8 @@ impl Mqtt {
                 }
             }
         } else if let Some(hold) = hold() {
-            // The client has left. The publisher is refused, and repeats its messages.
+            // The client has disconnected. Dropping the hold fails the publish, so the publisher
+            // retransmits.
             drop(hold);
         } else {
             let progress = QueueProgress { add: entries, ..QueueProgress::default() };

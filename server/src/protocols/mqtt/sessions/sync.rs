@@ -1,4 +1,5 @@
-//! The task that commits the write-behind buffer, keeps the index current, and follows the queues of connected sessions.
+//! The task that commits the write-behind buffer, refreshes the session index, and tails the queues
+//! of connected sessions.
 
 use super::super::buffer::{QueueProgress, Redelivery, SessionWrite};
 use super::super::hold::AckHold;
@@ -28,8 +29,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long a server or a principal must be unknown here before its sessions are detached or deleted. Links and the access
-/// cache may lag behind. A guess at some polls.
+/// How long a server or a principal must be unknown before its sessions are detached or deleted.
+/// Links and the access cache can lag by a few polls.
 const GRACE_PERIOD: Duration = Duration::from_secs(4);
 
 impl Mqtt {
@@ -51,7 +52,7 @@ impl Mqtt {
         Ok(())
     }
 
-    /// Routes messages to a session that another server has sent, until the index has caught up.
+    /// Routes messages to a session pushed by a peer, until the index catches up.
     pub(super) fn receive_session(&self, row: sessions::Session, turn: &mut TurnContext) {
         let Some(key) = SessionKey::parse(&row.identity.key) else { return };
         let session = Arc::new(self.decode_session(key, row, turn));
@@ -65,7 +66,7 @@ impl Mqtt {
         result
     }
 
-    /// Decodes a session. It has no proxy.
+    /// Decodes a session row, without creating a proxy.
     pub(super) fn decode_session(&self, key: SessionKey, row: sessions::Session, turn: &mut TurnContext) -> StoredSession {
         let (server, identity) = (&self.server, row.identity);
         turn.consume_budget(2 * MESSAGE_COST * (1 + row.subscriptions.len()));
@@ -96,19 +97,21 @@ struct SyncTask {
     mqtt: Arc<Mqtt>,
     /// The version of the table that the index reflects.
     cursor: FeedCursor,
-    /// Whether the buffer has writes whose commit has failed. Their retry shows when the database is back.
+    /// Whether the buffer holds writes that failed to commit. Retrying them detects when the
+    /// database recovers.
     is_failing: bool,
-    /// Whether the index or a connected session may lack something.
+    /// Whether the index or a connected session's queue may be out of date.
     is_stale: bool,
-    /// The clients whose subscriptions are committed, and not yet in every server's index.
+    /// The clients whose subscription changes are committed, but not yet in every server's index.
     unconfirmed: Vec<PendingCommand>,
-    /// The sessions of these clients.
+    /// The sessions of the `unconfirmed` clients.
     changed: HashSet<SessionKey>,
-    /// The state of the access rules when all principals were last checked.
+    /// The ACL version at which all principals were last checked.
     acl_version: Option<u64>,
-    /// The sessions whose principal this server has never seen valid, and since when.
+    /// The sessions whose principal has never been valid on this server, and when that was first
+    /// observed.
     unverified_principals: HashMap<SessionKey, Instant>,
-    /// The servers that hold sessions and are not linked, and since when.
+    /// The unlinked servers that still hold sessions, and when that was first observed.
     missing_holders: HashMap<Arc<str>, Instant>,
 }
 
@@ -135,7 +138,8 @@ impl SyncTask {
                 is_refreshed = self.refresh().await.is_ok();
             }
             if is_awaited && !self.is_failing {
-                // The refresh may have closed a connection whose successor waits for its queue.
+                // The refresh may have evicted a connection whose successor is waiting for its
+                // queue.
                 self.commit_buffer(true).await;
             }
             for waiter in waiters.into_iter().filter(|_| is_refreshed) {
@@ -159,7 +163,8 @@ impl SyncTask {
         let engine = &mqtt.runtime().engine;
         let mut transactions = mqtt.buffer.take_writes((!is_forced).then(Instant::now));
         while let Some(writes) = transactions.pop_front() {
-            // A connected session survives a crash without an fsync. It is only the power that may fail.
+            // Connected sessions skip the fsync. Their writes still survive a process crash, though
+            // not a power failure.
             let needs_fsync = writes.iter().any(|write| match write {
                 SessionWrite::Enqueue(batch) => {
                     let is_offline = |target: &Target| !mqtt.is_connected_to_peer(&target.session);
@@ -224,7 +229,8 @@ impl SyncTask {
         }
     }
 
-    /// Relays messages for connected sessions, refuses other writes that a client waits for, and keeps the rest for a retry.
+    /// Handles a failed commit: relays messages for sessions connected to peers, fails other
+    /// awaited writes, and requeues the rest.
     fn on_commit_failed(&mut self, writes: impl Iterator<Item = SessionWrite>, error: &ProtocolError) {
         let (mqtt, mut turn) = (&self.mqtt, TurnContext::new(Now::read()));
         let retries = writes.filter_map(|mut write| {
@@ -233,7 +239,7 @@ impl SyncTask {
                     mqtt.relay(batch);
                     let is_complete = batch.targets.is_empty() && batch.packet_ids.is_none();
                     if let Some(hold) = batch.hold.as_ref().filter(|_| is_complete) {
-                        // Each relayed copy has a hold of its own.
+                        // Each relayed copy has its own hold.
                         hold.release();
                     }
                     batch.hold.is_none() && !batch.targets.is_empty()
@@ -259,7 +265,8 @@ impl SyncTask {
         let _ = mqtt.runtime().writer.submit(turn);
     }
 
-    /// Lets `SUBACK` and `UNSUBACK` go once the other servers have applied the change too.
+    /// Releases the pending `SUBACK` and `UNSUBACK` packets once the peers have applied the
+    /// changes.
     fn confirm_subscriptions(&mut self) {
         if !self.unconfirmed.is_empty() && !self.is_stale {
             let (mqtt, holds) = (self.mqtt.clone(), std::mem::take(&mut self.unconfirmed));
@@ -271,7 +278,8 @@ impl SyncTask {
         }
     }
 
-    /// Closes the connections that wait for `SUBACK` or `UNSUBACK`, because no index has their change.
+    /// Closes the connections that await a `SUBACK` or `UNSUBACK`, because their changes could not
+    /// be indexed.
     fn reject_subscriptions(&mut self, error: &ProtocolError) {
         let mut turn = TurnContext::new(Now::read());
         self.changed.clear();
@@ -281,7 +289,8 @@ impl SyncTask {
         let _ = self.mqtt.runtime().writer.submit(turn);
     }
 
-    /// Applies the changed sessions to the index, and loads what was queued for connected ones.
+    /// Applies changed sessions to the index, and loads newly queued messages into connected
+    /// sessions.
     async fn refresh(&mut self) -> Result<(), ProtocolError> {
         let mqtt = self.mqtt.clone();
         let (runtime, since, origin) = (mqtt.runtime(), self.cursor, mqtt.server.hub.origin.clone());
@@ -316,7 +325,7 @@ impl SyncTask {
                         let (mut filters, unsubscribed) =
                             (cached.filters(), HashSet::<u64>::from_iter(unsubscribed));
                         filters.retain(|filter| !unsubscribed.contains(&filter.number));
-                        // Of two with one number, the later counts.
+                        // If two subscriptions have the same number, the later one wins.
                         row.subscriptions = filters.iter().map(Into::into).chain(row.subscriptions).collect();
                     }
                     let stored = self.decode_with_proxy(key, row, &mut turn);
@@ -357,7 +366,8 @@ impl SyncTask {
         Ok(())
     }
 
-    /// Applies a row that has only the changed subscriptions of a session. `numbers` are those of the deleted ones.
+    /// Applies a row that contains only a session's changed subscriptions. `numbers` lists the
+    /// deleted ones.
     fn update_subscriptions(
         &self,
         session: &Arc<StoredSession>,
@@ -378,7 +388,7 @@ impl SyncTask {
         session.version.store(row.version, Ordering::Relaxed);
     }
 
-    /// Decodes a session for the index, with its proxy if it needs one.
+    /// Decodes a session row for the index, creating a proxy if the database is not shared.
     fn decode_with_proxy(&self, key: SessionKey, row: sessions::Session, turn: &mut TurnContext) -> Arc<StoredSession> {
         let mut stored = self.mqtt.decode_session(key, row, turn);
         stored.proxy = ClientName::parse(&stored.name).ok().filter(|_| !self.mqtt.has_shared_database).map(|name| {
@@ -386,12 +396,13 @@ impl SyncTask {
             proxy.set_login(stored.login.clone());
             proxy
         });
-        // At the start, the access cache is newer than any session whose client has left.
+        // At startup, the access cache is newer than any disconnected session.
         stored.was_valid = AtomicBool::new(self.acl_version.is_none() && stored.disconnected_ms.is_some());
         Arc::new(stored)
     }
 
-    /// Replaces a session in the index with its state at `version`, and closes a connection that has lost it.
+    /// Replaces a session in the index with its state at `version`, and evicts a connection that no
+    /// longer owns it.
     fn apply(&mut self, key: SessionKey, new: Option<Arc<StoredSession>>, version: i64, turn: &mut TurnContext) {
         let mqtt = self.mqtt.clone();
         let old = mqtt.update_index(|index| index.put(key, new.clone()));
@@ -414,10 +425,12 @@ impl SyncTask {
             mqtt.wake_redelivery();
         }
 
-        // Tokens are versions. A connection whose token is newer than what was read is not affected.
+        // Fencing tokens are table versions, so a connection with a token newer than `version` is
+        // unaffected.
         let Some((fence, session)) = mqtt.connected_session(key).and_then(|session| Some((session.fence?, session))) else { return };
         if Some(fence.session) != id && new.as_ref().map_or(version, |new| new.fence.token) >= fence.token {
-            // The database has passed on the stored messages of the deleted session, but lacks these.
+            // Deleting the session redelivered its stored messages, but not those that are only in
+            // memory.
             mqtt.queue_redelivery(&session, turn);
         }
         match new {
@@ -431,12 +444,13 @@ impl SyncTask {
         }
     }
 
-    /// Closes the connection with a token that is no longer valid. It has no will, because its client has not failed.
+    /// Closes the connection that holds a stale fencing token. Its will is discarded, because the
+    /// client did not fail.
     fn evict(&self, key: SessionKey, token: i64, turn: &mut TurnContext) {
         let session = self.mqtt.connected_session(key).filter(|session| session.fence.is_some_and(|fence| fence.token == token));
         let Some(session) = session else { return };
         session.state.lock().will = None;
-        // If its principal was revoked, the client gets that reason.
+        // If the principal was revoked, report that as the close reason.
         self.mqtt.server.enforce_acl(&session.client, turn);
         let error =
             ProtocolError::new(Code::NameTaken, "the session was taken over by another connection, or deleted");
@@ -478,13 +492,13 @@ impl SyncTask {
         self.unverified_principals.remove(&session.key);
     }
 
-    /// Starts the expiry of sessions whose server has gone without ending their connections. A server that was only cut off
-    /// reverts this.
+    /// Starts the expiry timers of sessions whose server disappeared without detaching them. A
+    /// server that was merely partitioned reattaches its sessions later.
     fn detach_orphans(&mut self) {
         let (mqtt, now) = (&self.mqtt, Instant::now());
         let (own_origin, peers) = (&mqtt.server.hub.origin, &mqtt.server.cluster.peers);
         let holders = mqtt.index.read().holders();
-        // This server has orphans itself if it did not learn that a claim was committed.
+        // This server can have orphans of its own, if a claim committed but was reported as failed.
         let is_missing = |(holder, count): &(Arc<str>, usize)| {
             if **holder != **own_origin {
                 return !peers.is_linked(holder);

@@ -1,4 +1,5 @@
-//! Wills, and the durable timers that publish delayed ones and expire sessions. Any server claims a timer.
+//! Will publication, and the durable timers for delayed wills and session expiry. Any server can
+//! claim a timer.
 
 use super::super::message::{self, MessageAttributes};
 use super::super::record::{PendingWill, Will};
@@ -16,7 +17,8 @@ use hubbub_store::repository::sessions;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The jobs that are claimed at once. The lease is a guess at the longest outage that should not repeat a will or a message.
+/// The limits for each claim of jobs. The lease is the longest outage that should not duplicate a
+/// will or a message.
 pub(super) const CLAIM: Claim = Claim { jobs: 128, bytes: 1 << 20, lease: Duration::from_secs(30) };
 
 impl Mqtt {
@@ -30,7 +32,7 @@ impl Mqtt {
         let consumer = engine.queue(sessions::WILLS).consumer();
         loop {
             let jobs = consumer.claim(CLAIM).await;
-            // The links may be closed already, so these are left to another server.
+            // Links may already be closed, so leave these jobs to another server.
             if writer.hub.is_draining() {
                 let _ = consumer.nack(jobs.iter().map(|job| job.lease).collect(), Duration::ZERO).await;
                 return;
@@ -53,7 +55,8 @@ impl Mqtt {
         }
     }
 
-    /// Publishes a will, and completes its timer. Returns `None` if its client may no longer publish it.
+    /// Publishes a will and completes its timer. Returns `None` if the client is no longer allowed
+    /// to publish it.
     pub(super) fn publish_will(
         &self,
         pending: PendingWill,
@@ -94,7 +97,7 @@ async fn expire_sessions(engine: Engine) {
         // After a failure, the timers are claimed again when their leases expire.
         if expire.await.is_ok() {
             engine.hints.announce(Hint::Sessions);
-            // The delayed will of a deleted session is due.
+            // Deleting a session makes its delayed will due immediately.
             engine.hints.notify_local(&Hint::NamedQueue(sessions::WILLS.to_owned()));
         }
     }

@@ -1,5 +1,6 @@
-//! Sprig's functions for dates and durations, and Go's layouts. gtmpl has no type for a time, so a time is the text that Go prints
-//! for one.
+//! Sprig's date and duration functions, and Go's time layouts.
+//!
+//! gtmpl has no time type, so a time is represented as a string in Go's default format.
 
 use super::functions::{error, exact_args, integer, text, Result};
 use super::sandbox::{charge, check_deadline};
@@ -10,15 +11,14 @@ use hubbub_shared::duration;
 
 type Time = DateTime<FixedOffset>;
 
-/// The layout in which Go prints a time.
+/// The layout of Go's `Time.String`.
 const DEFAULT_LAYOUT: &str = "2006-01-02 15:04:05.999999999 -0700 MST";
-/// The result of `toDate` for a text that does not fit its layout.
+/// The result of `toDate` for input that does not match the layout.
 const ZERO_TIME: &str = "0001-01-01 00:00:00 +0000 UTC";
 const ISO_DATE: &str = "2006-01-02";
-/// How much longer than its layout a formatted time can be: `12` for `1`.
+/// The maximum ratio of a formatted time's length to its layout's length, as when `1` becomes `12`.
 const MAX_GROWTH: usize = 2;
 
-/// The functions.
 pub const FUNCTIONS: &[(&str, Func)] = &[
     ("now", |args| exact_args::<0>(args).and_then(|_| time_to_value(now()))),
     ("date", |args| exact_args(args).and_then(|[layout, time]| format_in(&text(layout), time, "Local"))),
@@ -48,12 +48,14 @@ enum Element {
     Offset(&'static str, bool),
     /// The abbreviation of the time zone.
     Zone,
-    /// The fraction of a second: its separator, its digits, and whether trailing zeros are left out.
+    /// Fractional seconds: the separator, the number of digits, and whether trailing zeros are
+    /// trimmed.
     Fraction(char, usize, bool),
     Literal(char),
 }
 
-/// The fields of Go's reference time. Each precedes those that are its prefix.
+/// The fields of Go's reference time with their `strftime` specifiers. A field must be listed
+/// before any of its prefixes.
 const FIELDS: [(&str, &str); 21] = [
     ("January", "%B"),
     ("Jan", "%b"),
@@ -148,7 +150,8 @@ fn format(layout: &str, time: Time) -> Result {
     Ok(out.into())
 }
 
-/// Parses a time. It is local unless the text has an offset, and the fields that it lacks are those of January 1 of the year 0.
+/// Parses a time, in the local zone unless `text` has an offset. Missing fields default to January
+/// 1 of year 0.
 fn parse(layout: &str, mut text: &str) -> Option<Time> {
     let mut parsed = Parsed::new();
     for element in elements(layout) {
@@ -166,7 +169,7 @@ fn parse(layout: &str, mut text: &str) -> Option<Time> {
             }
             Element::Zone if text.starts_with(['+', '-']) => "%#z",
             Element::Zone => {
-                // As in Go, an abbreviation says nothing about the offset.
+                // As in Go, a zone abbreviation does not determine the offset.
                 text = text.trim_start_matches(|c: char| c.is_ascii_uppercase());
                 let _ = parsed.set_offset(0);
                 continue;
@@ -208,13 +211,13 @@ fn out_of_range() -> gtmpl_ng::FuncError {
     error("the year must be 0 to 9999")
 }
 
-/// Reads the result of `now` or `toDate`.
+/// Parses a time produced by `now` or `toDate`.
 fn require_time(value: &Value) -> Result<Time> {
     parse(DEFAULT_LAYOUT, &text(value))
         .ok_or_else(|| error("a time is expected, such as the result of now or toDate"))
 }
 
-/// Reads a time or Unix seconds. As in Sprig, anything else is the current time.
+/// Converts a time or Unix seconds. As in Sprig, any other value yields the current time.
 fn time_or_now(value: &Value) -> Result<Time> {
     let Value::Number(_) = value else { return Ok(require_time(value).unwrap_or_else(|_| now())) };
     let time = DateTime::from_timestamp(integer(value), 0);
@@ -264,7 +267,7 @@ fn ago(time: Time) -> String {
     format_seconds(((now() - time).num_milliseconds() + 500).div_euclid(1000))
 }
 
-/// Prints a duration as Go does: `1h0m5s`.
+/// Formats a duration as Go does, such as `1h0m5s`.
 fn format_seconds(seconds: i64) -> String {
     let (sign, total) = (if seconds < 0 { "-" } else { "" }, seconds.unsigned_abs());
     match (total / 3600, total / 60 % 60, total % 60) {
@@ -274,7 +277,8 @@ fn format_seconds(seconds: i64) -> String {
     }
 }
 
-/// Prints a duration, nanoseconds, or the age of a time, in the largest unit that it exceeds.
+/// Formats a duration string, a number of nanoseconds or the age of a time, using the largest unit
+/// that it exceeds.
 fn round_duration(value: &Value) -> String {
     const DAY: i64 = 86_400;
     const UNITS: [(i64, &str); 6] =

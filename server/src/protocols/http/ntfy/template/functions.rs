@@ -1,5 +1,7 @@
-//! The functions of templates: Go's own, and the common ones of Sprig, which ntfy offers. A function whose result can be larger
-//! than its arguments charges the sandbox's budget before it allocates.
+//! Template functions: Go's built-ins and the commonly used Sprig functions that ntfy provides.
+//!
+//! A function whose result can be larger than its arguments charges the sandbox's memory budget
+//! before allocating.
 
 use super::sandbox::{charge, estimated_size};
 use base64::prelude::{Engine, BASE64_STANDARD};
@@ -11,12 +13,12 @@ use std::collections::{HashMap, HashSet};
 
 pub type Result<T = Value> = std::result::Result<T, FuncError>;
 
-/// How much escaping can enlarge a text: `\u003C` for `<`.
+/// The maximum factor by which escaping enlarges a string, as when `<` becomes `\u003C`.
 const MAX_EXPANSION: usize = 6;
 /// The largest width or precision in `printf`.
 const MAX_WIDTH: usize = 999;
 
-/// The functions that are added to gtmpl's, or replace them.
+/// Functions that extend or override gtmpl's built-ins.
 pub const FUNCTIONS: &[(&str, Func)] = &[
     ("print", |args| call_expanding(args, funcs::print)),
     ("println", |args| call_expanding(args, funcs::println)),
@@ -134,12 +136,14 @@ pub fn exact_args<const N: usize>(args: &[Value]) -> Result<&[Value; N]> {
     args.try_into().map_err(|_| FuncError::ExactlyXArgs("the function".to_owned(), N))
 }
 
-/// Calls a function whose result is at most [`MAX_EXPANSION`] times as large as its arguments.
+/// Charges for and calls a function whose result is at most [`MAX_EXPANSION`] times the size of its
+/// arguments.
 fn call_expanding(args: &[Value], function: impl FnOnce(&[Value]) -> Result) -> Result {
     charge(MAX_EXPANSION * args.iter().map(estimated_size).sum::<usize>())?;
     function(args)
 }
 
+/// Calls `function` with exactly `N` arguments converted to strings.
 pub fn call_with_strings<const N: usize, T: Into<Value>>(args: &[Value], function: fn([String; N]) -> T) -> Result {
     call_expanding(args, |args| Ok(function(exact_args(args)?.each_ref().map(text)).into()))
 }
@@ -182,7 +186,8 @@ fn items(value: &Value) -> Result<&[Value]> {
     }
 }
 
-/// Go's `printf`, with bounded padding. `%f` also takes integers, because JSON does not distinguish `20` from `20.0`.
+/// Implements Go's `printf` with bounded padding. `%f` also accepts integers, because JSON does not
+/// distinguish `20` from `20.0`.
 fn printf(args: &[Value]) -> Result {
     let Some(Value::String(format)) = args.first() else { return funcs::printf(args) };
     let mut args = args.to_vec();
@@ -225,7 +230,7 @@ fn hex(bytes: &[u8]) -> String {
         .collect()
 }
 
-/// As in Sprig, the result for an invalid text is the error message.
+/// Decodes Base64. As in Sprig, invalid input yields the error message.
 fn decode_base64(text: &str) -> String {
     BASE64_STANDARD
         .decode(text)
@@ -240,7 +245,7 @@ fn title(text: &str) -> String {
     text.split_inclusive(|c: char| c.is_whitespace() || c == '-').map(capitalize).collect()
 }
 
-/// Keeps the first characters of a text, or the last ones if the count is negative.
+/// Keeps the first `count` characters, or the last ones if `count` is negative.
 fn trunc(args: &[Value]) -> Result {
     let [count, value] = exact_args(args)?;
     let (count, text) = (integer(count), text(value));
@@ -249,7 +254,7 @@ fn trunc(args: &[Value]) -> Result {
     Ok(text.chars().skip(skipped).take(length).collect::<String>().into())
 }
 
-/// Returns the characters from `start` up to `end`. A negative `end` is the end of the text.
+/// Returns the characters from `start` up to `end`. A negative `end` means the end of the string.
 fn substring(args: &[Value]) -> Result {
     let [start, end, value] = exact_args(args)?;
     let start = usize::try_from(integer(start)).unwrap_or(0);
@@ -270,7 +275,8 @@ fn indent(args: &[Value], prefix: &str) -> Result {
     Ok(format!("{prefix}{}", lines.join("\n")).into())
 }
 
-/// Indentation grows with the depth, so the output is charged as it is written.
+/// Pretty-prints JSON. Indentation grows with nesting depth, so the output is charged as it is
+/// written.
 fn pretty_json(args: &[Value]) -> Result {
     struct ChargingWriter(Vec<u8>);
 
@@ -290,7 +296,7 @@ fn pretty_json(args: &[Value]) -> Result {
     Ok(String::from_utf8_lossy(&out.0).into_owned().into())
 }
 
-/// Returns a changed copy of a list.
+/// Applies `transform` to a copy of the list argument.
 fn transform_list(args: &[Value], transform: fn(&mut Vec<Value>)) -> Result {
     let [list] = exact_args(args)?;
     let mut items = items(list)?.to_vec();

@@ -1,5 +1,6 @@
-//! Turns the JSON that other programs send into the fields of a message, with Go templates or a built-in format. Rendering
-//! blocks, so the handler runs it on a worker thread.
+//! Renders message fields from webhook JSON, using Go templates or a built-in format.
+//!
+//! Rendering blocks, so it must run on a worker thread.
 
 mod dates;
 mod functions;
@@ -17,27 +18,26 @@ use std::collections::BTreeMap;
 pub const FIELDS: [&str; 10] =
     ["title", "message", "priority", "tags", "click", "icon", "actions", "attach", "filename", "delay"];
 
-/// The values of a message's fields, by their JSON keys.
+/// Message field values by JSON key.
 pub type Fields = BTreeMap<&'static str, String>;
 
-/// The input of one rendering.
+/// The input for rendering one message.
 pub struct RenderJob {
-    /// The parameter `template`: the name of a built-in format, or `yes`.
+    /// The `template` parameter: the name of a built-in format, or `yes`.
     pub name: String,
-    /// The fields that the sender has set. Each is a template, and overrides the built-in format.
+    /// The fields set by the sender. Each is a template and overrides the built-in format.
     pub fields: Fields,
-    /// The header `X-GitHub-Event`.
+    /// The value of the `X-GitHub-Event` header.
     pub github_event: Option<String>,
-    /// The JSON that fills the templates.
+    /// The JSON data that the templates are applied to.
     pub data: Vec<u8>,
 }
 
 impl RenderJob {
     /// Renders all fields.
     ///
-    /// # Errors
-    /// 400 if the name is unknown, the data is not JSON, or a template is invalid or exceeds a limit. 413 if the data has too
-    /// many values.
+    /// Fails with 400 if the name is unknown, the data is not JSON, or a template is invalid or
+    /// exceeds a limit, and with 413 if the data has too many values.
     pub fn render(self) -> Result<Fields, HttpError> {
         check_json_size(&self.data)?;
         let data = json::parse(&self.data)

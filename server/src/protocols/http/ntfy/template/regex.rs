@@ -1,21 +1,24 @@
-//! Sprig's functions for regular expressions. A search takes time in proportion to the sizes of the text and of the expression, so
-//! their product is limited, and the sandbox's deadline is checked between searches.
+//! Sprig's regular expression functions.
+//!
+//! Search time is proportional to the haystack size times the compiled program size, so that
+//! product is limited. The sandbox deadline is checked between searches.
 
 use super::functions::{error, exact_args, integer, call_with_strings, text, Result};
 use super::sandbox::{charge, check_deadline};
 use gtmpl_ng::{Func, Value};
 use regex_lite::{Regex, RegexBuilder};
 
-/// Bytes of an expression, or of a replacement that refers to its groups.
+/// The maximum length in bytes of a pattern, or of a replacement that references groups.
 const MAX_PATTERN: usize = 4 << 10;
-/// Capture groups of an expression. Each state of a search holds the offsets of all.
+/// The maximum number of capture groups. Every search state stores the offsets of all groups.
 const MAX_GROUPS: usize = 32;
-/// Bytes of a compiled expression, in the steps in which it is measured. One state has about 32.
+/// Size limits in bytes, tried in order to estimate the size of a compiled program. One state takes
+/// about 32 bytes.
 const PROGRAM_SIZES: [usize; 4] = [1 << 10, 4 << 10, 16 << 10, 64 << 10];
-/// Bytes of the text times bytes of the compiled expression. A guess at a second.
+/// The maximum product of haystack bytes and program bytes. Estimated to take one second.
 const MAX_SEARCH: usize = 1 << 29;
 
-/// The functions. Except for `regexMatch`, each fails like its `must` form.
+/// The regex functions. All except `regexMatch` return errors like their `must` variants.
 pub const FUNCTIONS: &[(&str, Func)] = &[
     ("regexMatch", is_match),
     ("mustRegexMatch", must_match),
@@ -32,7 +35,8 @@ pub const FUNCTIONS: &[(&str, Func)] = &[
     ("regexQuoteMeta", |args| call_with_strings(args, |[text]| quote_meta(&text))),
 ];
 
-/// Compiles an expression for searches in `haystack`. The outer error is an exceeded limit, the inner one an invalid expression.
+/// Compiles `pattern` for searching `haystack`. The outer error reports an exceeded limit, and the
+/// inner error an invalid pattern.
 fn compile(pattern: &str, haystack: &str) -> Result<Result<Regex>> {
     check_deadline()?;
     if pattern.len() > MAX_PATTERN {
@@ -51,7 +55,7 @@ fn compile(pattern: &str, haystack: &str) -> Result<Result<Regex>> {
     Ok(Ok(regex))
 }
 
-/// An invalid expression matches nothing.
+/// Implements `regexMatch`, for which an invalid pattern matches nothing.
 fn is_match(args: &[Value]) -> Result {
     let [pattern, haystack] = exact_args(args)?.each_ref().map(text);
     Ok(compile(&pattern, &haystack)?.is_ok_and(|regex| regex.is_match(&haystack)).into())
@@ -67,7 +71,8 @@ fn find(args: &[Value]) -> Result {
     Ok(compile(&pattern, &haystack)??.find(&haystack).map_or("", |found| found.as_str()).into())
 }
 
-/// Returns the expression, the text, and the most results. A negative count is no limit.
+/// Returns the regex, the haystack and the maximum number of results. A negative count means no
+/// limit.
 fn parse_counted_args(args: &[Value]) -> Result<(Regex, String, usize)> {
     let [pattern, haystack, count] = exact_args(args)?;
     let haystack = text(haystack);
@@ -91,7 +96,8 @@ fn find_all(args: &[Value]) -> Result {
     items.map(Value::Array)
 }
 
-/// As in Go, an empty match at either end of the text does not split it.
+/// Implements `regexSplit`. As in Go, an empty match at either end of the haystack is not a
+/// separator.
 fn split(args: &[Value]) -> Result {
     let (regex, haystack, count) = parse_counted_args(args)?;
     let Some(max_splits) = count.checked_sub(1) else { return Ok(Value::Array(Vec::new())) };
@@ -106,7 +112,8 @@ fn split(args: &[Value]) -> Result {
     Ok(Value::Array(parts))
 }
 
-/// With `expands`, `$1` and `${name}` in the replacement stand for groups.
+/// Replaces all matches. If `expand_groups` is set, `$1` and `${name}` in the replacement refer to
+/// capture groups.
 fn replace_all(args: &[Value], expand_groups: bool) -> Result {
     let [pattern, haystack, replacement] = exact_args(args)?.each_ref().map(text);
     let regex = compile(&pattern, &haystack)??;

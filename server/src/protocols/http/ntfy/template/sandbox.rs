@@ -1,8 +1,9 @@
 //! Runs untrusted Go templates within limits on time, output, memory and stack.
 //!
-//! gtmpl bounds output, iterations and time. But it copies a value on each use, and recurses without a limit, so
-//! `{{print . . .}}` could exhaust the memory and `{{(((…` the stack. [`instrument`] therefore checks the nesting first, and
-//! routes every reference to data through a function that charges the copy to a budget.
+//! gtmpl bounds output, iterations and time, but it copies a value on each use and recurses without
+//! limit. `{{print . . .}}` could thus exhaust memory, and `{{(((…` the stack. [`instrument`]
+//! checks the nesting depth first, and routes every data reference through a function that charges
+//! the copy to a budget.
 
 use super::super::super::problem::HttpError;
 use super::super::publication::MAX_TEXT;
@@ -11,40 +12,45 @@ use gtmpl_ng::{Context, FuncError, Limits, Template, Value};
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// Bytes that the templates of one message may copy or create in total: twice the largest JSON tree.
+/// The total bytes that the templates of one message may copy or allocate: twice the largest JSON
+/// tree.
 const MAX_COPIED: usize = 16 << 20;
-/// Loop iterations of one template: more than the values of the largest JSON tree.
+/// The maximum loop iterations per template, which exceeds the number of values in the largest JSON
+/// tree.
 const MAX_ITERATIONS: usize = 100_000;
-/// The time for all templates of one message. Ordinary ones take a millisecond.
+/// The time limit for all templates of one message. Typical templates take a millisecond.
 const MAX_TIME: Duration = Duration::from_secs(2);
-/// Levels of blocks, `else` branches and parentheses together. Fits into a 2 MiB stack without optimization.
+/// The maximum combined nesting of blocks, `else` branches and parentheses. Fits in a 2 MiB stack
+/// in debug builds.
 const MAX_DEPTH: usize = 32;
-/// Bytes of an error message of gtmpl, which may quote the data.
+/// The maximum length in bytes of a gtmpl error message, which may quote the data.
 const MAX_ERROR: usize = 300;
 /// The name of the function that [`instrument`] inserts.
 const METER: &str = "_meter";
 
 thread_local! {
-    /// The remaining bytes of [`MAX_COPIED`]. gtmpl takes function pointers, which cannot capture it.
+    /// The remaining bytes of [`MAX_COPIED`]. Thread-local because gtmpl takes function pointers,
+    /// which cannot capture state.
     static BUDGET: Cell<usize> = const { Cell::new(0) };
-    /// When [`MAX_TIME`] is over.
+    /// The instant at which [`MAX_TIME`] expires.
     static DEADLINE: Cell<Instant> = Cell::new(Instant::now());
 }
 
-/// The data and the limits that the templates of one message share. A thread uses one at a time.
+/// The data and limits shared by the templates of one message. Each thread may use only one sandbox
+/// at a time.
 pub struct Sandbox {
     data: Context,
 }
 
 impl Sandbox {
-    /// Starts the clock, and resets this thread's memory budget.
+    /// Creates a sandbox, resetting this thread's deadline and memory budget.
     pub fn new(data: serde_json::Value) -> Sandbox {
         BUDGET.set(MAX_COPIED);
         DEADLINE.set(Instant::now() + MAX_TIME);
         Sandbox { data: Context::from(functions::from_json(data)) }
     }
 
-    /// Renders a template. The errors have ntfy's codes.
+    /// Renders a template. Errors carry ntfy's error codes.
     pub fn render(&self, source: &str) -> Result<String, HttpError> {
         if !source.contains("{{") {
             return Ok(source.to_owned());
@@ -72,14 +78,14 @@ impl Sandbox {
     }
 }
 
-/// Takes `bytes` from the budget, or fails if it has fewer.
+/// Deducts `bytes` from the memory budget, or fails if the budget is insufficient.
 pub fn charge(bytes: usize) -> Result<(), FuncError> {
     let remaining = BUDGET.get().checked_sub(bytes);
     BUDGET.set(remaining.ok_or_else(|| FuncError::Generic("the template uses too much memory".to_owned()))?);
     Ok(())
 }
 
-/// Fails if the time is up. gtmpl does not check that while a function runs.
+/// Fails if the deadline has passed. gtmpl does not check it while a function is running.
 pub fn check_deadline() -> Result<(), FuncError> {
     if Instant::now() > DEADLINE.get() {
         return Err(FuncError::Generic("the template takes too long".to_owned()));
@@ -87,7 +93,7 @@ pub fn check_deadline() -> Result<(), FuncError> {
     Ok(())
 }
 
-/// Estimates the bytes of a copy of `value`.
+/// Estimates the memory needed to copy `value`, in bytes.
 pub fn estimated_size(value: &Value) -> usize {
     let heap = match value {
         Value::String(text) => text.len(),
@@ -107,6 +113,10 @@ fn meter(args: &[Value]) -> Result<Value, FuncError> {
     Ok(value.clone())
 }
 
+/// Converts a gtmpl error to a message for the client.
+///
+/// gtmpl formats errors as `template: NAME:LINE:COLUMN:LENGTH:MESSAGE`, followed by the enclosing
+/// nodes. Only the message is kept, because the positions refer to the instrumented source.
 fn template_error(code: u32, error: &impl ToString) -> HttpError {
     let mut message = error.to_string();
     if message.len() > MAX_ERROR {
@@ -115,10 +125,11 @@ fn template_error(code: u32, error: &impl ToString) -> HttpError {
     HttpError::new(code, message)
 }
 
-/// Wraps each use of the dot, a field or a variable in a call of [`METER`]. Refuses deep nesting, and recursion as ntfy does.
+/// Wraps each use of the dot, a field or a variable in a call to [`METER`]. Rejects deep nesting
+/// and, like ntfy, recursion.
 fn instrument(mut rest: &str) -> Result<String, HttpError> {
     let mut out = String::new();
-    // The depth outside of each open block or parenthesis.
+    // `outer` holds the depth to restore at the end of each open block or parenthesis.
     let (mut depth, mut outer) = (0, Vec::new());
     while let Some(start) = rest.find("{{") {
         out.push_str(&rest[..start + 2]);
@@ -156,7 +167,7 @@ fn instrument(mut rest: &str) -> Result<String, HttpError> {
             let is_reference = match token.as_bytes() {
                 [b'$', ..] => !is_declared(),
                 [b'.', b'0'..=b'9', ..] => false,
-                // The field of a result was charged with that result.
+                // A field of a parenthesized result was already charged as part of that result.
                 [b'.', ..] => !out.ends_with(')'),
                 _ => false,
             };
@@ -176,7 +187,8 @@ fn instrument(mut rest: &str) -> Result<String, HttpError> {
 
 /// Rewrites a quoted literal in the subset of Go's syntax that gtmpl reads correctly. Returns `None` if it is malformed.
 ///
-/// gtmpl 1.0 takes `\\"` for an escaped quote, which would hide code from [`instrument`], and loops forever on `"\x"`.
+/// gtmpl 1.0 misreads `\\"` as an escaped quote, which would hide code from [`instrument`], and
+/// loops forever on `"\x"`.
 fn requote(literal: &str) -> Option<String> {
     let (quote, rest) = literal.split_at(1);
     let body = rest.strip_suffix(quote)?;
@@ -219,12 +231,13 @@ fn unescape(mut rest: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// Whether `text` ends with the opening delimiter of an action.
+/// Returns `true` if `text` ends with the opening delimiter of an action.
 fn starts_action(text: &str) -> bool {
     text.trim_end().trim_end_matches('-').ends_with("{{")
 }
 
-/// Returns the bytes of the first token of an action's text: a literal, a comment, a name with its fields, or one character.
+/// Returns the length in bytes of the first token in an action: a literal, a comment, a name with
+/// its fields, or a single character.
 fn token_length(text: &str) -> usize {
     let is_name = |c: char| c.is_alphanumeric() || c == '_';
     let mut chars = text.char_indices();

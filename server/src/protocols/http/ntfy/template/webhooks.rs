@@ -1,19 +1,21 @@
-//! The built-in formats for the webhooks of Alertmanager, Grafana and GitHub. A message says what it leaves out. Pure.
+//! Built-in formats for Alertmanager, Grafana and GitHub webhooks. Truncated messages state how
+//! much was omitted.
 
 use super::super::publication::MAX_TITLE;
 use super::Fields;
 use serde_json::Value;
 
-/// Bytes of a message. Push services take 4 KiB.
+/// The maximum length of a message in bytes. Push services accept up to 4 KiB.
 const MAX_MESSAGE: usize = 4000;
-/// Bytes of one alert in a group, so that a long one does not displace the others.
+/// The maximum bytes for an alert's annotations, and for its labels, so that one alert cannot
+/// displace the rest of its group.
 const MAX_ALERT: usize = 1500;
-/// Bytes that are reserved for a note on what was left out.
+/// The space reserved for the note about omitted content.
 const TRUNCATION_NOTE_BYTES: usize = 64;
-/// Commits of a push that are listed.
+/// The maximum number of commits listed for a push.
 const MAX_COMMITS: usize = 10;
 
-/// The objects that GitHub's events are about, the most specific first.
+/// The JSON keys and display names of the objects that GitHub events refer to, most specific first.
 const SUBJECTS: [(&str, &str); 9] = [
     ("pull_request", "pull request"),
     ("issue", "issue"),
@@ -26,7 +28,7 @@ const SUBJECTS: [(&str, &str); 9] = [
     ("alert", "security alert"),
 ];
 
-/// Formats a notification of Prometheus Alertmanager.
+/// Formats a Prometheus Alertmanager notification.
 pub fn alertmanager(json: &Value) -> Fields {
     let alerts = list(&json["alerts"]);
     let mut names: Vec<&str> = alerts.iter().map(|alert| text(&alert["labels"]["alertname"])).collect();
@@ -45,10 +47,11 @@ pub fn alertmanager(json: &Value) -> Fields {
     build_fields(&format!("{state}: {}", names.join(", ")), &format_alerts(json), text(&json["externalURL"]))
 }
 
-/// Formats a notification of Grafana, from unified or legacy alerting.
+/// Formats a Grafana notification from unified or legacy alerting.
 pub fn grafana(json: &Value) -> Fields {
     let emoji = if is_resolved(json) || json["state"] == "ok" { "✅" } else { "🚨" };
-    // Grafana's own text lists every alert at length. If that is too long, the compact list names more of them.
+    // Grafana's message describes every alert in full. If it is too long, the compact list fits
+    // more alerts.
     let (original, has_alerts) = (text(&json["message"]), !list(&json["alerts"]).is_empty());
     let is_complete = (1..=MAX_MESSAGE).contains(&original.len()) && truncated_alerts(json) == 0;
     let message = if has_alerts && !is_complete { format_alerts(json) } else { original.to_owned() };
@@ -58,7 +61,7 @@ pub fn grafana(json: &Value) -> Fields {
     build_fields(&format!("{emoji} {}", text(&json["title"])), &message, click)
 }
 
-/// Formats an event of GitHub. `event` is the header `X-GitHub-Event`.
+/// Formats a GitHub event. `event` is the value of the `X-GitHub-Event` header.
 pub fn github(json: &Value, event: Option<&str>) -> Fields {
     let (repository, comment, review) = (&json["repository"], &json["comment"], &json["review"]);
     let (action, reference) = (text(&json["action"]), text(&json["ref"]));
@@ -83,7 +86,7 @@ pub fn github(json: &Value, event: Option<&str>) -> Fields {
         }
         _ if json.get("starred_at").is_some() && action == "deleted" => "removed their star".to_owned(),
         _ if json.get("starred_at").is_some() => "starred the repository".to_owned(),
-        // GitHub sends this for a star, despite its name.
+        // Despite its name, GitHub sends this event for a star.
         "watch" => "starred the repository".to_owned(),
         "fork" => format!("forked the repository to {}", text(&json["forkee"]["full_name"])),
         "ping" => "set up this webhook".to_owned(),
@@ -133,7 +136,7 @@ fn format_commits(commits: &[Value]) -> String {
     out
 }
 
-/// Lists the alerts of a group, the firing ones first, and counts those that do not fit.
+/// Lists a group's alerts, firing alerts first, followed by the number that did not fit.
 fn format_alerts(json: &Value) -> String {
     let mut alerts: Vec<&Value> = list(&json["alerts"]).iter().collect();
     alerts.sort_by_key(|alert| is_resolved(alert));
@@ -142,7 +145,7 @@ fn format_alerts(json: &Value) -> String {
     for &alert in &alerts {
         let heading = (is_resolved(alert), &alert["annotations"]);
         let mut lines = Vec::new();
-        // Alerts with the same annotations share them.
+        // Consecutive alerts with identical annotations share one heading.
         if previous != Some(heading) {
             lines.push(String::new());
             if is_resolved(alert) && !is_resolved(json) {
@@ -180,7 +183,7 @@ fn build_fields(title: &str, message: &str, click: &str) -> Fields {
     ])
 }
 
-/// Cuts a text to at most `max` bytes, and notes how much is missing.
+/// Truncates `text` to at most `max` bytes, including a note on how much was omitted.
 fn truncate(text: &str, max: usize) -> String {
     if text.len() <= max {
         return text.to_owned();
@@ -193,7 +196,7 @@ fn pluralize(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Returns the keys of an object, each with the text `key: value`.
+/// Returns each key of an object together with its `key: value` line.
 fn pairs(object: &Value) -> impl Iterator<Item = (&str, String)> {
     object.as_object().into_iter().flatten().map(|(key, value)| {
         let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
@@ -201,7 +204,7 @@ fn pairs(object: &Value) -> impl Iterator<Item = (&str, String)> {
     })
 }
 
-/// Returns how many alerts the sender itself has left out (`max_alerts`).
+/// Returns the number of alerts that the sender omitted because of its `max_alerts` setting.
 fn truncated_alerts(json: &Value) -> usize {
     json["truncatedAlerts"].as_u64().and_then(|count| count.try_into().ok()).unwrap_or(0)
 }
@@ -218,7 +221,6 @@ fn list(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
-/// Returns the first string that is not empty.
 fn first_non_empty<'a>(values: impl IntoIterator<Item = &'a Value>) -> &'a str {
     values.into_iter().map(text).find(|text| !text.is_empty()).unwrap_or_default()
 }

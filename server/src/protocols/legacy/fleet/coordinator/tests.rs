@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A coordinator whose clock stands still unless a test moves it.
+/// A coordinator with a manually advanced clock.
 struct Fleet {
     coordinator: Coordinator,
     now: Now,
@@ -26,7 +26,8 @@ impl Fleet {
         self.coordinator.handle_line(key, line, identity, self.now)
     }
 
-    /// Sends a line for a client. Returns what the coordinator sends, and to whom.
+    /// Handles a line that must be accepted, and returns the lines sent in response with their
+    /// recipients.
     fn send(&mut self, key: u64, line: &str) -> Vec<(u64, String)> {
         assert_eq!(self.handle_line(key, line), LineOutcome::Accepted, "{key} said {line}");
         sent_lines(&self.effects())
@@ -198,8 +199,8 @@ const LINES: [&str; 8] =
     ["get_cid", "ready", "file_stats:10:50", "start", "hb", "send_stats:5:1", "file_roll", "done"];
 
 proptest! {
-    /// For any lines in any order: at most five clients run at once, ids are unique within a run, every client is
-    /// in the report once, and nothing is left when all clients have gone.
+    /// For any sequence of lines, at most five clients are active, ids are unique within a run,
+    /// each client is reported exactly once, and no state remains after all clients disconnect.
     #[test]
     fn every_run_ends(steps in proptest::collection::vec((0..9_u64, 0..9_usize), 0..200)) {
         let mut fleet = Fleet::new();
