@@ -1,5 +1,6 @@
-//! This server's copy of the access control tables, indexed for authorization. Only committed changes reach it, through
-//! [`super::Access`]. Pure.
+//! In-memory copy of the access control tables, indexed for authorization.
+//!
+//! Only committed changes are applied to it, through [`super::AccessControl`].
 
 use super::names::ReservedNames;
 use super::records::{Account, Ban, Changes, Token, Version};
@@ -20,17 +21,17 @@ pub struct AclCache {
     /// The ids of the tokens that each account owns or has issued.
     tokens_by_account: HashMap<String, BTreeSet<String>>,
     tokens_by_expiry: BTreeSet<(i64, String)>,
-    /// The rules of each account and of everyone, in the order of their precedence.
+    /// The rules of each account and of `everyone`, in order of precedence.
     pub(super) rules: HashMap<String, Vec<Rule>>,
     bans: BTreeMap<String, Ban>,
     pub(super) welcome: String,
 }
 
-/// The tokens of one account.
+/// A summary of one account's tokens, for quota checks.
 pub struct TokenUsage {
     /// The number of tokens that are neither expired nor logged out.
     pub usable: usize,
-    /// The memory of all its tokens, in bytes.
+    /// The memory used by all of the account's tokens, in bytes.
     pub bytes: usize,
     /// The ids of the expired and logged-out tokens on which no other token depends, oldest first.
     pub prunable: Vec<String>,
@@ -101,7 +102,7 @@ impl AclCache {
         self.accounts.len() + self.tokens.len() + rules + self.bans.len()
     }
 
-    /// Looks up an account by name, in any case.
+    /// Looks up an account by name, ignoring case.
     pub fn account(&self, name: &str) -> Option<&Account> {
         self.accounts.get(&*fold_case(name))
     }
@@ -158,7 +159,7 @@ impl AclCache {
         self.tokens_by_expiry.range((now_ms + 1, String::new())..).next().map(|(at_ms, _)| *at_ms)
     }
 
-    /// Returns the rules of an account or of everyone, in the order of their precedence.
+    /// Returns the rules of an account or of `everyone`, in order of precedence.
     pub fn rules_of(&self, grantee: &str) -> &[Rule] {
         self.rules.get(&*fold_case(grantee)).map(Vec::as_slice).unwrap_or_default()
     }
@@ -168,7 +169,7 @@ impl AclCache {
         self.rules_of(grantee).iter().find(|rule| rule.subject == *subject).map(|rule| rule.access)
     }
 
-    /// Looks up the ban of an account or an address. It may have ended.
+    /// Looks up the ban of an account or an address. The ban may have expired.
     pub fn ban(&self, target: &str) -> Option<&Ban> {
         self.bans.get(&*fold_case(target))
     }
@@ -178,9 +179,10 @@ impl AclCache {
         self.bans.iter().map(|(target, ban)| (target.as_str(), ban))
     }
 
-    /// Adds the deletion of an account, its rules and its ban to `changes`. The name stays reserved.
+    /// Adds the deletion of an account, its rules and its ban to `changes`. The name remains
+    /// reserved.
     ///
-    /// [`AclCache::revoke_orphans`] adds its tokens.
+    /// Call [`AclCache::revoke_orphans`] to delete the account's tokens as well.
     pub fn delete_account(&self, name: &str, now_ms: i64, changes: &mut Changes) {
         let key: String = fold_case(name).into();
         changes

@@ -1,6 +1,8 @@
-//! Authorization. The database holds the [`records`], every server reads them from its [`AclCache`], and [`rules`] defines
-//! how they are evaluated. Every operation asks here, and no protocol decides by itself. A hub that nobody has set up lets
-//! everybody on its own machine do everything.
+//! Authentication and authorization.
+//!
+//! The database stores the [`records`], each server keeps a copy of them in an [`AclCache`], and
+//! [`rules`] defines how ACLs are evaluated. All permission checks go through [`AccessControl`].
+//! Until access control is configured, a hub that listens on loopback allows everything.
 
 mod cache;
 mod names;
@@ -32,44 +34,47 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::Arc;
 
-/// The most accounts, tokens, rules and bans. A guess at some ten megabytes.
+/// Maximum total number of accounts, tokens, rules and bans (roughly ten megabytes).
 const MAX_RECORDS: usize = 100_000;
 
-/// The rights of anonymous clients before the first account is created. From then on, they have only what rules grant.
+/// The permissions of anonymous clients until the first account is created. Afterwards, they have
+/// only the permissions that rules grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AnonymousPolicy {
-    /// Everything that no rule denies: the hub listens on loopback, or runs with `--insecure`.
+    /// Allow everything that no rule denies. Applies if the hub listens on loopback or runs with
+    /// `--insecure`.
     Open,
-    /// Only what rules grant.
+    /// Deny everything that no rule allows.
     Closed,
 }
 
-/// The rules of one server.
+/// A server's access control state, and the permission checks against it.
 pub struct AccessControl {
     operator: OperatorToken,
-    /// Whether any client of this machine may shut the server down in the persistent protocol.
+    /// Whether any loopback client may shut down the server through the legacy persistent protocol.
     pub allow_shutdown: bool,
     anonymous: AnonymousPolicy,
-    /// What each user may do.
+    /// The resource limits that apply to each tenant.
     pub quota: TenantLimits,
     cache: RwLock<AclCache>,
-    /// Changes whenever somebody's rights may have changed.
+    /// Incremented whenever permissions may have changed.
     version: AtomicU32,
-    /// Whether nothing was ever decided, so that everybody may do everything.
+    /// Whether access control has never been configured, so that every client has full access.
     is_open: AtomicBool,
     last_login_number: AtomicU32,
-    /// Notified after every update of the cache. [`Access::acl_version`] shows whether rights may have changed.
+    /// Notified after every cache update. [`AccessControl::acl_version`] shows whether permissions
+    /// may have changed.
     pub changed: Event,
 }
 
-/// What somebody may do by default.
+/// The rule that grants read and write access to everything.
 static ALLOW_ALL: std::sync::LazyLock<[Rule; 1]> = std::sync::LazyLock::new(|| {
     let subject = Subject { kind: SubjectKind::Channel, pattern: ">".into() };
     [Rule { access: AccessLevel::ReadWrite, subject }]
 });
 
 impl AccessControl {
-    /// Without any accounts.
+    /// Creates an instance without accounts or rules.
     pub fn new(operator: OperatorToken, anonymous: AnonymousPolicy) -> AccessControl {
         AccessControl {
             operator,
@@ -84,12 +89,14 @@ impl AccessControl {
         }
     }
 
-    /// Lets everybody do everything, for hubs in tests.
+    /// Creates an instance that allows everything, for tests.
     pub fn allow_all() -> AccessControl {
         AccessControl::new(OperatorToken::generate().expect("the system has random bytes"), AnonymousPolicy::Open)
     }
 
-    /// Differs whenever a caller's rights may differ. What was allowed under one stamp is allowed while it lasts.
+    /// Returns a value that changes whenever the permissions of `login` may have changed.
+    ///
+    /// An authorization decision can be cached for as long as this value is unchanged.
     #[inline]
     pub fn acl_version(&self, login: Option<&Arc<Login>>) -> u64 {
         let version = u64::from(self.version.load(Ordering::Acquire));
@@ -98,14 +105,15 @@ impl AccessControl {
 
     /// Locks the cache for reading.
     pub fn cache(&self) -> impl std::ops::Deref<Target = AclCache> + '_ {
-        // Recursive, because another thread may be waiting to update it.
+        // Callers nest read locks, which would deadlock with a waiting writer unless the lock is
+        // recursive.
         self.cache.read_recursive()
     }
 
     /// Applies the committed changes that lead from the cached version to `version`.
     pub fn apply(&self, version: Version, changes: Changes) {
         let mut cache = self.cache.write();
-        // A new token changes the rights of no connection.
+        // Creating a token does not affect the permissions of existing connections.
         let affects_permissions = changes.has_acl() || changes.tokens.keys().any(|id| cache.token(id).is_some());
         cache.apply(version, changes);
         if affects_permissions {
@@ -116,10 +124,12 @@ impl AccessControl {
         self.changed.notify(usize::MAX);
     }
 
-    /// Replaces the cache. `has_acl` is whether the database ever had an account, a rule or a ban. Blocks while the old
-    /// cache is freed.
+    /// Replaces the cache, blocking while the old one is freed.
+    ///
+    /// `has_acl` is whether the database has ever contained an account, a rule or a ban.
     pub fn replace(&self, mut cache: AclCache, has_acl: bool) {
-        // Restoring a backup from before the first account must not open a running hub.
+        // Retain known account names, so that restoring a backup from before the first account does
+        // not open up a running hub.
         let is_missing = |(name, _): &(&String, &Option<i64>)| !cache.was_account(name);
         let names =
             self.cache().names.iter().filter(is_missing).map(|(name, deleted_ms)| (name.clone(), *deleted_ms)).collect();
@@ -135,18 +145,20 @@ impl AccessControl {
         self.changed.notify(usize::MAX);
     }
 
-    /// Returns whether there is room for more records. Half of it is reserved for admins.
+    /// Returns `true` if more records can be added. Half of the capacity is reserved for admins.
     pub fn has_capacity(&self, for_admin: bool) -> bool {
         self.cache().row_count() < if for_admin { MAX_RECORDS } else { MAX_RECORDS / 2 }
     }
 
-    /// Returns the text that greets new clients. It is empty if none is set.
+    /// Returns the welcome message for new clients, or an empty string if none is set.
     pub fn welcome(&self) -> String {
         self.cache().welcome.clone()
     }
 
-    /// Whether a caller may read or write a channel, a service or a person. `client` is its connection. While nobody has
-    /// set up anything, this costs nothing.
+    /// Checks that a caller has read or write access to a channel, a service or a user.
+    ///
+    /// `client` is the caller's connection, if it has one. Rules are not evaluated while the hub
+    /// [is open](AccessControl::is_open).
     #[inline]
     pub fn authorize(
         &self,
@@ -173,20 +185,22 @@ impl AccessControl {
             .map_err(|denied_by| self.denial_error(&cache, login, permission, &subject, denied_by))
     }
 
-    /// Whether nobody has set up anything, so that everybody may do everything.
+    /// Returns `true` if access control has never been configured, so that every client has full
+    /// access.
     #[inline]
     pub fn is_open(&self) -> bool {
         self.is_open.load(Ordering::Acquire)
     }
 
-    /// Whether a caller may see something in a list.
+    /// Returns `true` if the caller may see an entry in a list.
     pub fn can_see(&self, login: Option<&Login>, kind: SubjectKind, name: &str) -> bool {
-        // Everybody sees themselves.
+        // An account is always visible to itself.
         let is_self = || login.and_then(Login::account).is_some_and(|account| account.eq_ignore_ascii_case(name));
         self.allows(login, Permission::Read, kind, name) || kind == SubjectKind::Person && is_self()
     }
 
-    /// Like [`Access::authorize`] for a caller without a connection, but skips the slow explanation of a refusal.
+    /// Like [`AccessControl::authorize`] for a caller without a connection, but avoids the cost of
+    /// building an error message.
     pub fn allows(&self, login: Option<&Login>, permission: Permission, kind: SubjectKind, name: &str) -> bool {
         if self.is_open() || is_system_channel(name) {
             return self.authorize(login, None, permission, kind, name).is_ok();
@@ -195,7 +209,8 @@ impl AccessControl {
             .is_ok_and(|subject| self.evaluate(&self.cache(), login, permission, &subject).is_ok())
     }
 
-    /// Returns whether a caller may be able to read some channel of a pattern. Each channel must still be authorized.
+    /// Returns `true` if the caller may be able to read some of the channels that match `pattern`.
+    /// Each channel must still be authorized.
     pub fn can_read_subset(&self, login: Option<&Login>, pattern: &str) -> bool {
         let Ok(subject) = Subject::new(SubjectKind::Channel, pattern) else { return false };
         let cache = self.cache();
@@ -204,7 +219,7 @@ impl AccessControl {
                 || rules::grants_subset(self.effective_rules(&cache, login), Permission::Read, &subject))
     }
 
-    /// The rule by which a caller may do something, or the one by which it may not.
+    /// Returns the rule that allows the access or, as the error, the rule that denies it, if any.
     fn evaluate<'a>(
         &self,
         cache: &'a AclCache,
@@ -221,7 +236,7 @@ impl AccessControl {
         rules::evaluate(self.effective_rules(cache, login), permission, subject)
     }
 
-    /// The rules of a caller, in the order in which they count.
+    /// Returns the rules that apply to a caller, in order of precedence.
     fn effective_rules<'a>(
         &self,
         cache: &'a AclCache,
@@ -232,7 +247,7 @@ impl AccessControl {
         account_rules.unwrap_or_default().iter().chain(lookup(EVERYONE)).chain(self.default_rules(cache))
     }
 
-    /// What everybody may do where no rule says anything.
+    /// Returns the rules that apply to all callers when no configured rule matches.
     fn default_rules(&self, cache: &AclCache) -> &'static [Rule] {
         let everyone = cache.rules.get(EVERYONE).map(Vec::as_slice).unwrap_or_default();
         let allows_all = self.anonymous == AnonymousPolicy::Open
@@ -245,6 +260,7 @@ impl AccessControl {
         }
     }
 
+    /// Builds the error for a denied access, with a hint about what would be allowed.
     fn denial_error(
         &self,
         cache: &AclCache,
@@ -277,7 +293,7 @@ impl AccessControl {
         ProtocolError::new(Code::NotAllowed, message)
     }
 
-    /// The hub's own channels: `$inbox`, `$sys` and `$dead`.
+    /// Authorizes access to the system channels: `$inbox`, `$sys` and `$dead`.
     fn authorize_system_channel(
         &self,
         login: Option<&Login>,
@@ -288,7 +304,7 @@ impl AccessControl {
         let mut tokens = pattern[1..].split('.');
         let first = tokens.next();
         if permission == Permission::Write {
-            // Whoever may read something may answer to it.
+            // A client that may read any messages may also reply to them.
             return match first.filter(|_| tokens.next().is_some()) {
                 Some("inbox") if self.has_any_permission(login, Some(Permission::Read)) => Ok(()),
                 Some("inbox") => not_allowed("you may not publish to inboxes; log in first"),
@@ -321,7 +337,8 @@ impl AccessControl {
         }
     }
 
-    /// Whether a rule below `$dead` grants read access. Other rules, such as `>`, do not cover dead letters.
+    /// Returns `true` if a rule below `$dead` grants read access. Other rules, such as `>`, do not
+    /// cover dead letters.
     fn can_read_dead_letters(&self, cache: &AclCache, login: Option<&Login>, subject: &Subject) -> bool {
         let is_explicit = |rule: &&Rule| is_dead_letter_channel(&rule.subject.pattern);
         cache
@@ -332,7 +349,8 @@ impl AccessControl {
                     .is_ok())
     }
 
-    /// Whether a caller may do anything at all, or read or write anything. Strangers on a hub with accounts may not.
+    /// Returns `true` if some rule grants the caller `permission`, or any permission at all if it
+    /// is `None`.
     pub fn has_any_permission(&self, login: Option<&Login>, permission: Option<Permission>) -> bool {
         if self.is_open() {
             return true;
@@ -346,10 +364,8 @@ impl AccessControl {
             && (cache.has_admin_role(login) || self.effective_rules(&cache, login).any(grants))
     }
 
-    /// Checks that at least one rule grants the caller a right.
-    ///
-    /// # Errors
-    /// `not-allowed` otherwise.
+    /// Checks that at least one rule grants the caller a permission. Fails with `not-allowed`
+    /// otherwise.
     pub fn require_any_permission(&self, login: Option<&Login>) -> Result<(), ProtocolError> {
         if self.has_any_permission(login, None) {
             return Ok(());
@@ -360,7 +376,7 @@ impl AccessControl {
         }
     }
 
-    /// Whether a caller may do `what`, which only admins may.
+    /// Checks that the caller is an admin. `action` describes the operation in the error message.
     pub fn require_admin(&self, login: Option<&Login>, action: &str) -> Result<(), ProtocolError> {
         if self.is_admin(login) {
             return Ok(());
@@ -368,35 +384,38 @@ impl AccessControl {
         not_allowed(format!("{action} is for admins; log in as one, or with the token in operator.token first"))
     }
 
-    /// Whether a caller is an admin.
+    /// Returns `true` if the caller is the operator, or an admin whose token is unrestricted.
     pub fn is_admin(&self, login: Option<&Login>) -> bool {
         login.is_some() && self.cache().is_admin(login)
     }
 
-    /// Whether a caller's token may do less than its account.
+    /// Returns `true` if the caller's token has fewer permissions than its account.
     pub fn is_restricted(&self, login: Option<&Login>) -> bool {
         self.cache().token_restrictions(login).is_some()
     }
 
-    /// Returns a text that is equal for the logins of one account if their tokens restrict them in the same way.
+    /// Returns a key for the restrictions of the caller's token. Logins of one account with the
+    /// same restrictions have equal keys.
     pub fn token_scope(&self, login: Option<&Login>) -> String {
         let cache = self.cache();
         cache.token_restrictions(login).map_or("*".into(), |token_rules| token_rules.iter().map(|rule| format!("{rule}\n")).collect())
     }
 
-    /// Returns whether an account was ever created. Deleting the last account does not open the hub again.
+    /// Returns `true` if an account has ever been created. Deleting the last account does not
+    /// reopen the hub.
     pub fn has_accounts(&self) -> bool {
         self.cache().has_accounts()
     }
 
-    /// Whether there is an admin who is not called this. Otherwise nobody could change anything.
+    /// Returns `true` if an admin account other than `name` exists.
     pub fn has_other_admin(&self, name: &str) -> bool {
         self.cache()
             .accounts()
             .any(|other| other.role == Role::Admin && !other.name.eq_ignore_ascii_case(name))
     }
 
-    /// Whether somebody may do something, and why.
+    /// Returns whether `grantee` has `permission` on `subject`, and the reason in human-readable
+    /// form.
     pub fn explain(&self, grantee: &str, permission: Permission, subject: &Subject) -> (bool, String) {
         let cache = self.cache();
         let login = cache.account(grantee).map(|account| self.login(account.password_principal()));
@@ -413,7 +432,8 @@ impl AccessControl {
         (is_allowed, format!("{rule_owner} has {} on {}", rule.access, rule.subject))
     }
 
-    /// The rules for an account in the order in which they count, or all rules.
+    /// Returns the rules that apply to `grantee` in order of precedence, or all rules if it is
+    /// `None`.
     pub fn list_rules(&self, grantee: Option<&str>) -> Vec<(String, Rule)> {
         let cache = self.cache();
         let mut names: Vec<&str> = match grantee {
@@ -432,8 +452,10 @@ impl AccessControl {
         rules
     }
 
-    /// Whether a client may shut the server down in the persistent protocol: with the operator token, or from this
-    /// machine if an option allows it.
+    /// Checks that a client may shut down the server through the legacy persistent protocol.
+    ///
+    /// The client must present the operator token, or connect over loopback to a server that runs
+    /// with `--allow-shutdown`.
     pub fn authorize_shutdown(&self, client: &Client, token: Option<&str>) -> Result<(), ProtocolError> {
         let is_local = client.addr.ip().to_canonical().is_loopback();
         if token.is_some_and(|token| self.operator.matches(token)) || self.allow_shutdown && is_local {
@@ -459,12 +481,12 @@ impl AccessControl {
         Err(ProtocolError::new(Code::NameTaken, message))
     }
 
-    /// Whether there is an account with this name.
+    /// Returns `true` if an account with this name exists.
     pub fn is_account(&self, name: &str) -> bool {
         !self.is_open() && self.cache().account(name).is_some()
     }
 
-    /// Whether an address may connect.
+    /// Checks that an address is not banned.
     pub fn check_address(&self, addr: IpAddr, now_ms: i64) -> Result<(), ProtocolError> {
         if self.is_open() || is_localhost(addr) {
             return Ok(());
@@ -478,7 +500,7 @@ impl AclCache {
         !self.reserved.is_empty()
     }
 
-    /// Whether the caller is an admin, and its token may do as much as its account.
+    /// Returns `true` if the caller has an admin account and its token is unrestricted.
     fn is_admin(&self, login: Option<&Login>) -> bool {
         self.has_admin_role(login) && self.token_restrictions(login).is_none()
     }
@@ -493,7 +515,8 @@ impl AclCache {
         }
     }
 
-    /// Returns the rules that narrow the rights of the caller's account. A revoked principal has an empty list.
+    /// Returns the rules that restrict the caller's token, or `None` if it is unrestricted. A
+    /// revoked principal has an empty list.
     fn token_restrictions(&self, login: Option<&Login>) -> Option<&[Rule]> {
         let principal = &login?.principal;
         if self.check_current(principal).is_err() {
@@ -513,12 +536,14 @@ impl AclCache {
     }
 }
 
-/// Whether an address is `127.0.0.1` or `::1`. The operator connects from there, so it cannot be banned.
+/// Returns `true` for `127.0.0.1` and `::1`, which cannot be banned because the operator connects
+/// from them.
 pub fn is_localhost(addr: IpAddr) -> bool {
     [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()].contains(&addr.to_canonical())
 }
 
-/// Returns whether MQTT clients take a channel's messages for the broker's own. Bridges publish their state among them.
+/// Returns `true` if a channel maps to an MQTT topic for broker statistics. The state topics of
+/// bridges are exempt.
 #[inline]
 fn is_broker_statistic(channel: &str) -> bool {
     let topic = channel.strip_prefix('#').unwrap_or(channel).strip_prefix("%24SYS.broker.");

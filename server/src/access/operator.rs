@@ -1,6 +1,6 @@
-//! The operator token: a secret that is created at every start and that only users who can read this server's
-//! data folder know. The server checks the argument of `operator TOKEN` here; nothing here counts attempts or
-//! closes connections.
+//! The operator token: a secret that is generated at startup and written to the data directory.
+//!
+//! Any user who can read that file can log in as the operator.
 
 use super::secrets::constant_time_eq;
 use crate::files;
@@ -8,15 +8,17 @@ use hubbub_shared::run::TOKEN_FILE;
 use std::io;
 use std::path::Path;
 
-/// Random bytes in a token. 256 bits cannot be guessed at any rate.
+/// Number of random bytes in a token.
 const TOKEN_BYTES: usize = 32;
 
-/// This run's token. Has no `Debug` or `Display`, so that it cannot end up in a log.
+/// The operator token of this process. Implements neither `Debug` nor `Display`, so that it cannot
+/// be logged by accident.
 pub struct OperatorToken(String);
 
 impl OperatorToken {
-    /// Creates a token and writes it to its file, readable by this user only. Replaces the token of the last
-    /// run and creates the data folder if needed.
+    /// Generates a token and writes it to a file that only the current user can read.
+    ///
+    /// Replaces any previous token, and creates the data directory if needed.
     pub fn create(data_dir: &Path) -> io::Result<OperatorToken> {
         let token = OperatorToken::generate()?;
         files::create_private_dir(data_dir)?;
@@ -24,15 +26,15 @@ impl OperatorToken {
         Ok(token)
     }
 
-    /// A token that is not written anywhere, for a hub without operators (simulations).
+    /// Generates a token without writing it to a file.
     pub fn generate() -> io::Result<OperatorToken> {
         let mut random = [0u8; TOKEN_BYTES];
         getrandom::fill(&mut random).map_err(io::Error::other)?;
         Ok(OperatorToken(random.iter().map(|byte| format!("{byte:02x}")).collect()))
     }
 
-    /// Compares a text with the token in constant time. Ignores surrounding white space, since the text was
-    /// read from a file.
+    /// Compares `candidate` with the token in constant time. Ignores surrounding whitespace, such
+    /// as the file's trailing newline.
     pub fn matches(&self, candidate: &str) -> bool {
         constant_time_eq(&self.0, candidate.trim_ascii())
     }

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
-/// The cache, with uncommitted changes on top of it if there are any.
+/// The cache, optionally overlaid with uncommitted changes.
 #[derive(Clone, Copy)]
 struct Overlay<'a>(&'a AclCache, Option<&'a Changes>);
 
@@ -71,7 +71,7 @@ impl<'a> Overlay<'a> {
 }
 
 impl AclCache {
-    /// Iterates over a principal, the issuer of its token, the issuer of that one's token, and so on.
+    /// Iterates over a principal and the chain of principals that issued its token.
     pub fn issuers(&self, principal: &Principal) -> impl Iterator<Item = Principal> + '_ {
         Overlay(self, None).issuers(principal)
     }
@@ -81,7 +81,8 @@ impl AclCache {
         Overlay(self, None).check_current(principal)
     }
 
-    /// Adds to `changes` the deletion of every token whose account or issuer they revoke.
+    /// Adds to `changes` the deletion of every token whose account or issuer is revoked by
+    /// `changes`.
     pub fn revoke_orphans(&self, changes: &mut Changes) {
         let after = Overlay(self, Some(changes));
         let owners = changes.tokens.keys().filter_map(|id| Some(self.token(id)?.account.as_str()));
@@ -106,12 +107,13 @@ impl AclCache {
 }
 
 impl AccessControl {
-    /// Creates a login for a principal. It does not check that the principal is valid.
+    /// Creates a login for a principal, without checking that the principal is valid.
     pub fn login(&self, principal: Principal) -> Login {
         Login { number: self.last_login_number.fetch_add(1, Ordering::Relaxed) + 1, principal }
     }
 
-    /// Looks up the login for a token's secret. [`AccessControl::validate_login`] checks whether it has expired.
+    /// Returns the login that a token authenticates. Expiry is checked separately, by
+    /// [`AccessControl::validate_login`].
     pub fn authenticate_token(&self, secret: &str) -> Option<Login> {
         if self.operator.matches(secret) {
             return Some(self.login(Principal::Operator));
@@ -132,8 +134,10 @@ impl AccessControl {
         Some((account.password.clone()?, account.password_principal()))
     }
 
-    /// Returns the principal of an older schedule, which has only the sender's name. It belongs to the account that had
-    /// the name then, or else to the operator.
+    /// Returns the principal of a schedule from an earlier version, which stores only the sender's
+    /// name.
+    ///
+    /// Such a schedule belongs to the account that had this name, or otherwise to the operator.
     pub fn legacy_schedule_owner(&self, sender: &str) -> Principal {
         if self.is_open() {
             Principal::Anonymous
@@ -149,11 +153,11 @@ impl AccessControl {
         self.cache().token(principal.token()?)?.expires_ms
     }
 
-    /// Checks that a principal's deferred work may continue.
+    /// Checks that a principal has not been revoked, so that its deferred work may continue.
     ///
     /// # Errors
-    /// `not-allowed` after account deletion, a ban, a password change or token revocation, also those of a token's issuer.
-    /// Logging out and token expiry are not revocations.
+    /// `not-allowed` if the principal, or an issuer of its token, was deleted, banned, revoked or
+    /// had its password changed. Logout and token expiry do not count as revocation.
     pub fn check_not_revoked(&self, principal: &Principal, now_ms: i64) -> Result<(), ProtocolError> {
         let cache = self.cache();
         Overlay(&cache, None).check_chain(principal)?;

@@ -1,5 +1,7 @@
-//! The ACL filter of a wildcard subscription that delivers the permitted subset of its pattern, as those of MQTT and NATS do.
-//! The fan-out consults it for every run of messages, so a changed rule applies from the next message on.
+//! Per-channel ACL filtering for the wildcard subscriptions of MQTT and NATS clients.
+//!
+//! Such a subscription receives the readable subset of its pattern. Fan-out consults the filter for
+//! every message batch, so a rule change applies from the next message.
 
 use super::AccessControl;
 use hubbub_hub::{TurnContext, ChannelFilter, Client, Login};
@@ -8,14 +10,15 @@ use hubbub_shared::names::{is_system_channel, Pattern};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
-/// The cost of one authorization, in the batch's unit of work. A guess at two microseconds.
+/// The turn budget that one authorization consumes (roughly two microseconds).
 pub const AUTHORIZATION_COST: usize = 512;
 
-/// Flags of a cached decision. They fit into the lower half of [`AccessControl::acl_version`], which is 0 without a login.
+/// Flags of a cached decision. They occupy the lower half of [`AccessControl::acl_version`], which
+/// is 0 without a login.
 const FULLY_READABLE: u64 = 1;
 const PARTLY_READABLE: u64 = 2;
 
-/// Passes the channels of a pattern that a login may read.
+/// A channel filter that accepts only the channels that a login may read.
 pub struct ReadFilter {
     access: Arc<AccessControl>,
     login: Option<Arc<Login>>,
@@ -25,9 +28,10 @@ pub struct ReadFilter {
 }
 
 impl ReadFilter {
-    /// Creates the filter for a client whose login does not change any more.
+    /// Creates the filter for a client whose login will not change.
     ///
-    /// Returns `None` for a subscription that must be allowed as a whole: one without wildcards, or to the hub's own channels.
+    /// Returns `None` if the subscription must be authorized as a whole, because it has no
+    /// wildcards or is for system channels.
     pub fn new(access: &Arc<AccessControl>, client: &Client, pattern: &Pattern) -> Option<ReadFilter> {
         (pattern.has_wildcards() && !is_system_channel(pattern.as_str())).then(|| ReadFilter {
             access: access.clone(),

@@ -1,25 +1,27 @@
-//! Accounts, tokens and bans, and the [`Changes`] that one transaction makes to them and to the rules. Pure.
+//! Accounts, tokens and bans, and the [`Changes`] that a transaction makes to them and to the
+//! rules.
 
 use hubbub_hub::{AccountId, Credential, Principal};
 use hubbub_shared::access::{Access, Rule, Subject};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
-/// Who the rules for all others are about, also those who have not logged in. No account can have this name.
+/// The grantee of rules that apply to all clients, including anonymous ones. No account can have
+/// this name.
 pub const EVERYONE: &str = "everyone";
 
-/// What an account may do beside what its rules say.
+/// The role of an account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// Nothing more.
+    /// Has only the permissions that rules grant.
     User,
-    /// Everything.
+    /// Has all permissions.
     Admin,
 }
 
 impl Role {
-    /// Returns its name in commands, replies and the database.
+    /// Returns the role's name as used in commands, replies and the database.
     pub fn as_str(self) -> &'static str {
         match self {
             Role::User => "user",
@@ -32,11 +34,10 @@ impl Role {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Account {
-    /// Its name, as it was spelled at creation.
+    /// The name in its original case.
     pub name: String,
-    /// Its role.
     pub role: Role,
-    /// The Argon2id hash of its password, if it has one.
+    /// The Argon2id hash of the password, if one is set.
     pub password: Option<String>,
     /// See [`AccountId::serial`].
     #[serde(default)]
@@ -44,16 +45,15 @@ pub struct Account {
     /// 0 for the first password, and a random number for each later one.
     #[serde(default)]
     pub password_version: u64,
-    /// When an earlier account of this name was deleted, in milliseconds since the Unix epoch. Older client certificates
-    /// belong to that one.
+    /// When an earlier account with this name was deleted, in milliseconds since the Unix epoch.
+    /// Client certificates issued before then are rejected.
     pub name_reused_ms: Option<i64>,
-    /// When it was created, in milliseconds since the Unix epoch. 0 if that is unknown.
+    /// The creation time in milliseconds since the Unix epoch, or 0 if unknown.
     #[serde(default)]
     pub created_ms: i64,
 }
 
 impl Account {
-    /// Returns the account's id.
     pub fn id(&self) -> AccountId {
         AccountId { name: self.name.as_str().into(), serial: self.serial }
     }
@@ -75,27 +75,28 @@ impl Account {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Token {
-    /// The name of its account, as it was spelled at creation.
+    /// The account's name in its original case.
     pub account: String,
-    /// The SHA-256 of its secret, in hexadecimal.
+    /// The SHA-256 hash of the secret, in hexadecimal.
     pub hash: String,
-    /// A description for lists.
+    /// A description that is shown in token lists.
     pub label: String,
-    /// When it expires, in milliseconds since the Unix epoch.
+    /// The expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: Option<i64>,
-    /// The rules that narrow its account's rights, if any.
+    /// The rules that restrict the token to a subset of its account's permissions, if any.
     #[serde(rename = "can")] pub restrictions: Option<Vec<Rule>>,
-    /// The [`AccountId::serial`] of its account.
+    /// The [`AccountId::serial`] of the account.
     #[serde(default)]
     pub serial: u64,
-    /// The principal that created it. `None` for tokens that predate this field.
+    /// The principal that created the token. `None` for tokens that predate this field.
     #[serde(default)]
     pub issued_by: Option<Principal>,
-    /// Whether it was a login session that has ended. It no longer authenticates, but its schedules, and the tokens
-    /// that it created for other accounts, stay valid until the password changes.
+    /// Whether this is a login session that has ended. The token no longer authenticates, but its
+    /// schedules, and the tokens that it created for other accounts, remain valid until the
+    /// password changes.
     #[serde(default)]
     pub logged_out: bool,
-    /// When it was created, in milliseconds since the Unix epoch.
+    /// The creation time, in milliseconds since the Unix epoch.
     #[serde(default)]
     pub created_ms: i64,
 }
@@ -110,19 +111,21 @@ impl Token {
         Principal::Account(self.account_id(), Credential::Token(id.into()))
     }
 
-    /// Returns the principal that created it. If none was recorded, it counts as derived from the account's password.
+    /// Returns the principal that created the token. Defaults to the account's first password if
+    /// none was recorded.
     pub fn issuer(&self) -> Principal {
         let password = || Principal::Account(self.account_id(), Credential::Password(0));
         self.issued_by.clone().unwrap_or_else(password)
     }
 
-    /// Estimates its size in memory, in bytes.
+    /// Estimates the token's size in memory, in bytes.
     pub fn bytes(&self) -> usize {
         let rules = self.restrictions.iter().flatten().map(|rule| size_of::<Rule>() + rule.subject.pattern.len());
         size_of::<Token>() + self.hash.len() + self.label.len() + rules.sum::<usize>()
     }
 
-    /// Returns whether it is a login session: it has all the rights of its account, and was exchanged for its password.
+    /// Returns `true` if the token is a login session: unrestricted, and obtained with its own
+    /// account's password.
     pub fn is_session(&self) -> bool {
         self.restrictions.is_none()
             && matches!(self.issuer(), Principal::Account(id, Credential::Password(_)) if id == self.account_id())
@@ -132,18 +135,19 @@ impl Token {
 /// The ban of an account or an address.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct Ban {
-    /// When it ends, in milliseconds since the Unix epoch. `None` if it lasts until `unban`.
+    /// The expiry time in milliseconds since the Unix epoch, or `None` if the ban is indefinite.
     pub until_ms: Option<i64>,
-    /// The reason that banned clients are shown.
+    /// The reason, which is shown to banned clients.
     pub reason: String,
 }
 
-/// A position in the database's log of ACL changes. The default is that of a database without any change.
+/// A position in the database's log of ACL changes. The default value represents an empty log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Version {
     /// The number of changes so far.
     pub number: i64,
-    /// A random number. A restored backup repeats the numbers of changes, but not their nonces.
+    /// A random value that distinguishes versions with the same number, which occur after a backup
+    /// is restored.
     pub nonce: i64,
 }
 
@@ -160,7 +164,7 @@ pub struct Changes {
     pub rules: BTreeMap<(String, Subject), Option<Access>>,
     /// Bans, by account name or address.
     pub bans: BTreeMap<String, Option<Ban>>,
-    /// The new server welcome.
+    /// The new welcome message of the hub.
     pub welcome: Option<String>,
 }
 

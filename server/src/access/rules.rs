@@ -1,27 +1,30 @@
-//! Decides by rules. The first rule that is about a subject counts: the account's own come first, then those for
-//! everyone, and among these the more specific one. Pure.
+//! ACL rule evaluation.
+//!
+//! The first matching rule wins. An account's rules precede those for `everyone`, and within each
+//! list more specific rules come first.
 
 use hubbub_shared::access::{Access, Permission, Rule, Subject};
 use std::collections::HashSet;
 
-/// Candidates that [`widest`] evaluates. Each costs a pass over all rules.
+/// Maximum number of candidates that [`widest_allowed`] evaluates. Each costs a pass over all
+/// rules.
 const MAX_SUGGESTIONS: usize = 8;
 
 fn has_wildcard(subject: &Subject) -> bool {
     subject.pattern.contains(['*', '>'])
 }
 
-/// The more specific rules come first, so that [`evaluate`] finds them first.
+/// Returns the sort key that puts more specific rules first.
 fn precedence(subject: &Subject) -> impl Ord + '_ {
     (subject.sort_key(), subject)
 }
 
-/// Sorts the rules of one account.
+/// Sorts the rules of one account by precedence.
 pub fn sort(rules: &mut [Rule]) {
     rules.sort_by(|a, b| precedence(&a.subject).cmp(&precedence(&b.subject)));
 }
 
-/// Sets one of an account's sorted rules, or removes it.
+/// Inserts or replaces a rule in a sorted list, or removes it if `access` is `None`.
 pub fn set(rules: &mut Vec<Rule>, subject: Subject, access: Option<Access>) {
     let found = rules.binary_search_by(|rule| precedence(&rule.subject).cmp(&precedence(&subject)));
     match (found, access) {
@@ -32,8 +35,11 @@ pub fn set(rules: &mut Vec<Rule>, subject: Subject, access: Option<Access>) {
     }
 }
 
-/// The rule that allows something; or the one that forbids it, if any. A pattern must be allowed as a whole: nobody who
-/// subscribes to `team.>` would notice that a part of it is left out.
+/// Returns the rule that grants `permission` on `subject` or, as the error, the rule that denies
+/// it, if any.
+///
+/// A pattern must be allowed in its entirety, because a subscriber to `team.>` could not detect
+/// that some channels are omitted.
 pub fn evaluate<'a>(
     rules: impl Iterator<Item = &'a Rule>,
     permission: Permission,
@@ -59,7 +65,8 @@ pub fn evaluate<'a>(
     Err(None)
 }
 
-/// Returns whether a rule grants a part of a subject before another one denies all of it.
+/// Returns `true` if a rule grants `permission` on part of `subject` before another rule denies all
+/// of it.
 pub fn grants_subset<'a>(rules: impl Iterator<Item = &'a Rule>, permission: Permission, subject: &Subject) -> bool {
     rules
         .filter(|rule| rule.subject.kind == subject.kind && rule.subject.overlaps(subject))
@@ -67,7 +74,7 @@ pub fn grants_subset<'a>(rules: impl Iterator<Item = &'a Rule>, permission: Perm
         .is_some_and(|rule| rule.access.grants(permission))
 }
 
-/// The widest part of a subject that is allowed, to suggest it in place of the whole.
+/// Returns the widest allowed subset of `subject`, as a suggestion for error messages.
 pub fn widest_allowed<'a>(
     rules: impl Iterator<Item = &'a Rule> + Clone,
     permission: Permission,
@@ -77,7 +84,7 @@ pub fn widest_allowed<'a>(
         return None;
     }
     let to_subject = |pattern: String| Subject { pattern: pattern.into(), kind: subject.kind };
-    // A closed part may begin deeper: `*` and `*.*` are parts of `>`.
+    // The denied channels may all be at deeper levels, so also try `*` and `*.*` in place of `>`.
     let shallower = subject.pattern.strip_suffix('>').map(|shallower| [format!("{shallower}*.*"), format!("{shallower}*")]);
     let granted = rules.clone().filter(|rule| rule.access.grants(permission) && subject.covers(&rule.subject));
     let mut candidates: Vec<Subject> = granted.map(|rule| rule.subject.clone()).collect();
@@ -94,7 +101,7 @@ mod tests {
     use hubbub_shared::names::Pattern;
     use proptest::prelude::*;
 
-    /// `own` come before `everyone`.
+    /// Parses an account's rules and those for `everyone`, in order of precedence.
     fn rules(own: &str, everyone: &str) -> Vec<Rule> {
         let parse = |texts: &str| {
             let mut rules: Vec<Rule> =
@@ -160,7 +167,7 @@ mod tests {
     const PATTERN: &str = "(a|b|\\*)(\\.(a|b|\\*)){0,2}(\\.>)?|>";
 
     proptest! {
-        /// Who may read a pattern may read each channel that it covers.
+        /// Read access to a pattern implies read access to every channel that it matches.
         #[test]
         fn readable_pattern_implies_readable_channels(
             own in prop::collection::vec((any::<bool>(), PATTERN), 0..4),
@@ -178,7 +185,7 @@ mod tests {
                 evaluate(rules.iter(), Permission::Read, &Subject::new(SubjectKind::Channel, text).expect(text)).is_ok()
             };
             prop_assert!(!pattern.matches(&channel) || !can_read(&requested) || can_read(&channel));
-            // A pattern with a readable channel is not refused to those who take a subset.
+            // A filtered subscription is accepted if its pattern matches any readable channel.
             let subject = Subject::new(SubjectKind::Channel, &requested).expect("a pattern");
             prop_assert!(!pattern.matches(&channel) || !can_read(&channel) || grants_subset(rules.iter(), Permission::Read, &subject));
         }

@@ -1,30 +1,32 @@
-//! Passwords and tokens. Neither is stored: of a password there is an Argon2id hash, which takes 30 ms to check, and of a
-//! token, which nobody can guess, a SHA-256.
+//! Generation and hashing of secrets.
+//!
+//! Passwords are stored as Argon2id hashes, which take about 30 ms to verify. Tokens are random, so
+//! SHA-256 is sufficient for them.
 
 use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use argon2::Argon2;
 use hubbub_shared::refusal::{Code, ProtocolError};
 use sha2::{Digest, Sha256};
 
-/// Characters of a token after `tk_`.
+/// Length of a token after the `tk_` prefix, in characters.
 const SECRET_LEN: usize = 29;
-/// Characters of the hash that name a token.
+/// Length of the hash prefix that serves as a token's id, in characters.
 const ID_LEN: usize = 12;
 const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 
-/// A new token: `tk_` and 29 characters, 145 random bits.
+/// Generates a token: `tk_` followed by 29 random characters (145 bits).
 pub fn new_token() -> Result<String, ProtocolError> {
     Ok(format!("tk_{}", random_secret()?))
 }
 
-/// 29 characters that nobody can guess.
+/// Generates 29 cryptographically random characters.
 pub fn random_secret() -> Result<String, ProtocolError> {
     let mut random = [0u8; SECRET_LEN];
     getrandom::fill(&mut random).map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))?;
     Ok(random.iter().map(|byte| ALPHABET[usize::from(byte % 32)] as char).collect())
 }
 
-/// The SHA-256 of a token, in hexadecimal.
+/// Returns the SHA-256 hash of a token, in hexadecimal.
 pub fn hash_token(token: &str) -> String {
     Sha256::digest(token).iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -35,12 +37,12 @@ pub fn digest(parts: &[&str]) -> String {
     format!("{:032x}", hash.finalize().iter().fold(0, |id: u128, byte| id << 8 | u128::from(*byte)))
 }
 
-/// The id of a token, by its hash.
+/// Returns the id of the token with this hash.
 pub fn token_id(hash: &str) -> &str {
     &hash[..ID_LEN.min(hash.len())]
 }
 
-/// The id and the hash of a new token.
+/// Returns the id and the hash of a token.
 pub fn token_id_and_hash(token: &str) -> (String, String) {
     let hash = hash_token(token);
     (token_id(&hash).to_owned(), hash)
@@ -53,15 +55,17 @@ pub fn constant_time_eq(left: &str, right: &str) -> bool {
     std::hint::black_box(difference) == 0
 }
 
-/// Hashes a password, which takes a while.
+/// Hashes a password with Argon2id. This is slow, so call it off the executor thread.
 pub fn hash_password(password: &str) -> Result<String, ProtocolError> {
     let hash = Argon2::default().hash_password(password.as_bytes());
     hash.map(|hash| hash.to_string()).map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))
 }
 
-/// Whether a password is right. Takes as long if there is no account, so that nobody can find out which there are.
+/// Returns `true` if `password` matches `hash`.
+///
+/// Takes the same time if `hash` is `None`, so that timing does not reveal which accounts exist.
 pub fn verify_password(password: &str, hash: Option<&str>) -> bool {
-    /// Of a password that nobody has.
+    /// A well-formed hash that no known password matches.
     const DUMMY_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$YWFhYWFhYWFhYWFhYWFhYQ$\
                           AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
     let hash = hash.unwrap_or(DUMMY_HASH);

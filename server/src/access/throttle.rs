@@ -1,15 +1,17 @@
-//! Throttles password guessing, and caches verified passwords. Pure: the caller hashes and supplies the time.
+//! Throttles password guessing and caches verified passwords. The caller does the hashing and
+//! supplies the time.
 //!
-//! Only failures count, and no success resets a counter. Each failure is charged to several scopes:
+//! Only failures count, and a success never resets a counter. Each failure is charged to several scopes:
 //!
-//! | scope | stops |
+//! | scope | defends against |
 //! |---|---|
 //! | address and name | guessing one account's password |
 //! | address, and IPv6 /48 | spraying many names |
-//! | name | guessing from many addresses; it slows logins down but never refuses them |
+//! | name | guessing from many addresses; slows logins down but never rejects them |
 //!
-//! Only the first applies to an address from which the account has logged in before. Repeating a wrong password is not a
-//! new guess and throttles that password alone, so a misconfigured device affects no other client.
+//! Only the first scope applies to an address from which the account has logged in before.
+//! Repeating a wrong password does not count as a new guess and throttles only that password, so a
+//! misconfigured device affects no other client.
 
 use super::secrets::{hash_token, constant_time_eq};
 use hubbub_hub::quota::network;
@@ -19,12 +21,13 @@ use std::hash::BuildHasher;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-/// The backoff starts at one second and doubles up to this.
+/// Maximum backoff. The backoff starts at one second and doubles with each failure.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 const MAX_DOUBLINGS: u32 = 6;
-/// How long a verified password is accepted without hashing. A guess; HTTP clients send it with every request.
+/// How long a verified password is accepted without hashing. HTTP clients send their password with
+/// every request.
 const CACHE_TTL: Duration = Duration::from_secs(600);
-/// Entries per table. A guess: a few megabytes.
+/// Maximum number of entries per table (a few megabytes).
 const MAX_ENTRIES: usize = 50_000;
 
 /// One attempt to log in with a password.
@@ -59,7 +62,8 @@ enum Scope {
 }
 
 impl Scope {
-    /// The failures after which the backoff starts, and the time in which one is forgotten. Guesses.
+    /// Returns the number of failures at which the backoff starts, and the time it takes one
+    /// failure to leak from the bucket.
     fn policy(self) -> (u32, Duration) {
         match self {
             Scope::Password | Scope::AddressAndName => (5, Duration::from_secs(600)),
@@ -81,7 +85,7 @@ struct Verified {
     at: Instant,
 }
 
-/// The recent password logins of one server.
+/// The failure counters and the cache of verified passwords of one server.
 #[derive(Default)]
 pub struct Throttle {
     hasher: RandomState,
@@ -90,10 +94,12 @@ pub struct Throttle {
 }
 
 impl Throttle {
-    /// Returns whether the password is correct, if the cache can tell. Otherwise hash it and call [`Throttle::finish`].
+    /// Returns whether the password is correct, or `None` on a cache miss. After a miss, hash the
+    /// password and call [`Throttle::finish`].
     ///
-    /// Fails with `rate-limited` during a backoff. A mismatch with the cache counts immediately: the lack of an instant
-    /// reply reveals it, even if the client disconnects.
+    /// Fails with `rate-limited` during a backoff. A mismatch with the cache is counted
+    /// immediately, because the absence of an instant reply reveals the result even if the client
+    /// disconnects.
     pub fn begin(&mut self, attempt: &Attempt, now: Instant) -> Result<Option<bool>, ProtocolError> {
         self.check(attempt, now)?;
         let is_current =
@@ -120,7 +126,8 @@ impl Throttle {
         Ok(())
     }
 
-    /// Whether the account is under a distributed attack and has not logged in from this address before.
+    /// Returns `true` if the account is under a distributed attack and has not logged in from this
+    /// address before.
     pub fn is_suspect(&self, attempt: &Attempt, now: Instant) -> bool {
         !self.is_known_address(attempt) && self.failure_count(Scope::Name, attempt, now) >= Scope::Name.policy().0
     }
@@ -175,7 +182,7 @@ impl Throttle {
         bucket
     }
 
-    /// The number of failures that are still remembered.
+    /// Returns the number of failures in a scope's bucket.
     fn failure_count(&self, scope: Scope, attempt: &Attempt, now: Instant) -> u32 {
         let bucket = self.failures.get(&self.key(scope, attempt));
         bucket.map_or(0, |bucket| (bucket.empty_at - now).div_duration_f64(scope.policy().1).ceil() as u32)
@@ -193,7 +200,8 @@ impl Throttle {
     }
 }
 
-/// Drops the lower-ranked half of a full table. Full buckets rank highest, so single failures cannot flush them.
+/// Drops the lower-ranked half of a full table. Full buckets rank highest, so a flood of single
+/// failures cannot evict them.
 fn prune<T>(table: &mut HashMap<u64, T>, rank: impl Fn(&T) -> Instant) {
     if table.len() >= MAX_ENTRIES {
         let mut ranks: Vec<Instant> = table.values().map(&rank).collect();
@@ -210,7 +218,7 @@ mod tests {
         Attempt::new(host.to_be_bytes().into(), name, password, Some("hash"))
     }
 
-    /// `None` if the attempt is throttled.
+    /// Attempts a login, and returns whether it succeeded, or `None` if it was throttled.
     fn login(throttle: &mut Throttle, host: u32, name: &str, password: &str, now: Instant) -> Option<bool> {
         let (attempt, is_correct) = (attempt(host, name, password), password == "right");
         let cached = throttle.begin(&attempt, now).ok()?;

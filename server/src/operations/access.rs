@@ -1,5 +1,7 @@
-//! Commands about accounts, tokens, rules and bans. Each parses its arguments, and returns a plan that [`commit`] validates
-//! and writes in one transaction.
+//! Commands that manage accounts, tokens, rules and bans.
+//!
+//! Each command parses its arguments and builds a plan, which [`commit`] validates and writes in
+//! one transaction.
 
 use super::acl_change::{commit, commit_then, AclContext};
 use super::context::{reply_done, run_incrementally, spawn_then, parse_time, validate_short_text, Call, Caller, Outcome, Result};
@@ -26,14 +28,15 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The longest password. A guess: hashing takes as long for this.
+/// Maximum password length in bytes. Hashing is not noticeably slower at this length.
 const MAX_PASSWORD_BYTES: usize = 1_000;
 
 fn text_reply(text_reply: String) -> Reply {
     Reply::Done(Done { summary: text_reply })
 }
 
-/// Returns the cached state, to refuse a command early. Its transaction checks again.
+/// Returns a context for rejecting a command early, based on the cache. The command's transaction
+/// must repeat the check.
 fn cached_context<'a>(call: &'a Call<'_>) -> AclContext<'a> {
     AclContext { access: &call.server.access, login: call.caller.login.as_deref() }
 }
@@ -52,7 +55,8 @@ fn commit_as_admin(
     })
 }
 
-/// The time that an argument gives, from now on.
+/// Parses an optional argument as a future time or a duration from now, into milliseconds since the
+/// Unix epoch.
 fn parse_expiry(command: &Command<'_>, name: &str, now_ms: i64) -> Result<Option<i64>> {
     let Some(text) = command.text(name)? else { return Ok(None) };
     let invalid = || {
@@ -64,7 +68,7 @@ fn parse_expiry(command: &Command<'_>, name: &str, now_ms: i64) -> Result<Option
     parse_time(&text, now_ms, 1).filter(|at_ms| *at_ms > now_ms).map(Some).ok_or_else(invalid)
 }
 
-/// The rules in `can`: several are separated by commas, or in an array.
+/// Parses the `can` argument, which is a comma-separated list or an array of rules.
 fn parse_rules(command: &Command<'_>, max: usize) -> Result<Option<Vec<Rule>>> {
     let words = match command.value("can") {
         // A channel name may contain spaces.
@@ -77,7 +81,7 @@ fn parse_rules(command: &Command<'_>, max: usize) -> Result<Option<Vec<Rule>>> {
     }
     let mut rules: Vec<Rule> = texts.map(str::parse).collect::<Result<_>>()?;
     if rules.is_empty() && command.value("can").is_some() {
-        // A script may have meant a variable that is not set.
+        // Probably an unset variable in a script. Do not treat it as unrestricted.
         return Err(ProtocolError::bad_argument("can must be one or more rules, such as write=builds.>"));
     }
     sort(&mut rules);
@@ -88,7 +92,8 @@ fn too_many_rules(max: usize) -> ProtocolError {
     ProtocolError::new(Code::TooMany, format!("at most {max} rules are allowed; combine some with * or >"))
 }
 
-/// Checks that `who` stays within [`MAX_ACCOUNT_RULES`] after `changes`, which have rules for nobody else.
+/// Checks that `grantee` has at most [`MAX_ACCOUNT_RULES`] after `changes`, which must contain only
+/// its rules.
 fn check_rule_count(cache: &AclCache, grantee: &str, changes: &Changes) -> Result<()> {
     let is_added = |((_, subject), access): &(&(String, Subject), &Option<Access>)| {
         access.is_some() && cache.rule(grantee, subject).is_none()
@@ -194,7 +199,8 @@ fn new_account(cache: &AclCache, name: &str, now_ms: i64) -> Result<Account> {
     })
 }
 
-/// Hashes a password on the worker pool, and then commits the changes that `plan` makes with the hash.
+/// Hashes a password on the worker pool, and then commits the changes that `plan` builds from the
+/// hash.
 fn commit_with_password(
     password: &str,
     call: Call<'_>,
@@ -212,7 +218,8 @@ fn commit_with_password(
     })
 }
 
-/// Sets an account's password. If it is the caller's own, the tokens that it issued to other accounts stay valid.
+/// Sets an account's password. If the caller changes its own password, the tokens that it issued to
+/// other accounts remain valid.
 fn set_password(context: AclContext<'_>, account: &mut Account, hash: &str, changes: &mut Changes) {
     account.set_password(hash.to_owned());
     if !context.is_own_account(&account.name) {
@@ -226,7 +233,7 @@ fn set_password(context: AclContext<'_>, account: &mut Account, hash: &str, chan
     }
 }
 
-/// The caller's own account.
+/// Returns the name of the caller's account.
 fn account_name(caller: &Caller) -> Option<Arc<str>> {
     Some(caller.principal().account()?.name.as_ref().into())
 }
@@ -251,14 +258,16 @@ pub(super) fn token(call: Call<'_>) -> Result<Outcome> {
     let target = call.command.required("of")?;
     match call.command.choice("action", &["create", "delete"])? {
         Some("create") => create_token(call, &target),
-        // A token can be named by its secret instead of its id.
+        // A token can be identified by its secret instead of its id.
         _ if target.starts_with("tk_") => delete_token(call, token_id_and_hash(&target).0),
         _ => delete_token(call, target.into_owned()),
     }
 }
 
-/// Checks that the caller may create and delete an account's tokens. Narrow tokens, and those of an account without a
-/// password, may not: they belong to scripts.
+/// Checks that the caller may create and delete an account's tokens.
+///
+/// Restricted tokens and accounts without a password are meant for scripts, so they may not manage
+/// even their own tokens.
 fn authorize_token_management(context: AclContext<'_>, account: &str) -> Result<()> {
     let (AclContext { access, login }, is_own) = (context, context.is_own_account(account));
     if is_own && access.password_hash(account).is_some() && !access.is_restricted(login) {
@@ -380,7 +389,7 @@ fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
     })
 }
 
-/// Sets the text that greets new clients on all servers.
+/// Sets the welcome message that new clients receive on all servers.
 pub(super) fn set_server_welcome(call: Call<'_>, text: String, reply: Reply) -> Result<Outcome> {
     call.server.access.require_admin(call.caller.login.as_deref(), "the server's welcome")?;
     commit_as_admin(call, reply, move |_, _, changes| {
@@ -394,7 +403,7 @@ pub(super) fn access(call: Call<'_>) -> Result<Outcome> {
     let login = call.caller.login.as_deref();
     let own_account = account_name(call.caller);
     let grantee = command.text("who")?.or_else(|| match &own_account {
-        // Everybody may see what is said about themselves.
+        // For non-admins, default to the caller's own account.
         Some(account) if !server.access.is_admin(login) => Some(Cow::Owned(account.to_string())),
         _ => None,
     });
@@ -417,7 +426,8 @@ pub(super) fn access(call: Call<'_>) -> Result<Outcome> {
     Ok(Outcome::Reply(Reply::Decision(DecisionReply { allowed, why: reason })))
 }
 
-/// Lists the accounts, tokens, bans and rules of everybody, or of one account.
+/// Lists the accounts, tokens, bans and rules of one account, or all of them if `account` is
+/// `None`.
 fn list(call: Call<'_>, account: Option<String>) -> Result<Outcome> {
     let server = call.server;
     let (engine, acl, access) = (server.engine().ok().cloned(), server.acl.clone(), server.access.clone());
@@ -487,7 +497,7 @@ pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
     reply_done(format!("kicked {name}"))
 }
 
-/// What a ban is about: an address, or an account.
+/// Parses the target of a ban, which is an IP address or an account name.
 fn parse_ban_target(command: &Command<'_>) -> Result<String> {
     let target = command.required("whom")?;
     match target.parse::<IpAddr>() {
@@ -518,7 +528,8 @@ pub(super) fn ban(call: Call<'_>) -> Result<Outcome> {
     let until =
         until_ms.map_or_else(|| "until unban".to_owned(), |at_ms| format!("until {}", Timestamp::from_unix_ms(at_ms)));
     commit_as_admin(call, text_reply(format!("banned {target} {until}")), move |_, cache, changes| {
-        // Only addresses and accounts can be banned: others come back under another name.
+        // Only addresses and accounts can be banned, because an anonymous client could reconnect
+        // under another name.
         if target.parse::<IpAddr>().is_err() {
             find_account(cache, &target)?;
         }

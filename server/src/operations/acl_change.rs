@@ -1,4 +1,4 @@
-//! Runs a command that changes accounts, tokens, rules or bans: commits it, writes the audit trail, and then replies.
+//! Commits changes to accounts, tokens, rules and bans, and writes them to the audit log.
 
 use super::context::{spawn_then, RequestContext, Outcome, Result};
 use crate::access::records::{Account, Changes, Token};
@@ -22,16 +22,17 @@ impl<'a> AclContext<'a> {
         self.login.map_or(&Principal::Anonymous, |login| &login.principal)
     }
 
-    /// Returns whether an account is the caller's own.
+    /// Returns `true` if `account` is the caller's account.
     pub fn is_own_account(self, account: &str) -> bool {
         self.principal().account().is_some_and(|id| id.name.eq_ignore_ascii_case(account))
     }
 }
 
-/// Commits the changes that `plan` returns, and replies when they are enforced.
+/// Commits the changes that `plan` returns, and replies once they are enforced.
 ///
-/// `plan` runs inside the transaction and sees the current state of the database, so it must check the caller's rights and
-/// all other preconditions. The caller's next command waits, so it cannot reach a client that this one has revoked.
+/// `plan` runs inside the transaction against the current state of the database, so it must check
+/// the caller's permissions and all other preconditions. The caller's next command waits, so it
+/// cannot reach a client whose access this change revokes.
 pub(super) fn commit(
     ctx: RequestContext<'_>,
     reply: Reply,
@@ -78,7 +79,8 @@ fn adds_rows(cache: &AclCache, Changes { accounts, tokens, rules, bans, .. }: &C
         || bans.iter().any(|(target, new)| new.is_some() && cache.ban(target).is_none())
 }
 
-/// Moves a connection that has changed its own account's password to the new one.
+/// Updates the login of a connection that has changed its own password, so that the change does not
+/// revoke it.
 fn renew_login(client: &Client, access: &AccessControl, changes: &Changes) {
     let Principal::Account(id, _) = client.principal() else { return };
     let Some(Some(account)) = changes.accounts.get(&*fold_case(&id.name)) else { return };
@@ -88,7 +90,7 @@ fn renew_login(client: &Client, access: &AccessControl, changes: &Changes) {
     }
 }
 
-/// Logs changes that `cache` does not have yet, without secrets.
+/// Writes `changes` to the audit log, omitting secrets. `cache` must still hold the previous state.
 fn audit(client: &Client, cache: &AclCache, changes: &Changes) {
     let log = |object: String, change: &str| audit::access_changed(client, &object, change);
     let until =

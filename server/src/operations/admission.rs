@@ -1,7 +1,8 @@
 //! Admission control: assigns each connection to a tenant and charges it to that tenant's quota.
 //!
-//! A connection's account is unknown until it logs in, so an anonymous connection is never refused outright. If it has no
-//! rights, or its address is over quota, it is *provisional*: it may log in, but times out and may be evicted.
+//! A connection's account is unknown until it logs in, so an anonymous connection is never rejected
+//! outright. If it has no permissions, or its address is over quota, it is *provisional*: it may
+//! log in, but times out and may be evicted.
 
 use super::context::{Caller, Result, Server};
 use hubbub_hub::quota::{self, network, Admission, Lease, Resource, Tenant, Tier};
@@ -13,7 +14,8 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The time to start a login from an address that is over quota. A guess: a TLS handshake on a slow link.
+/// The time allowed to start a login from an address that is over quota. Enough for a TLS handshake
+/// on a slow link.
 const OVER_QUOTA_GRACE: Duration = Duration::from_secs(3);
 
 impl Server {
@@ -26,10 +28,10 @@ impl Server {
         }
     }
 
-    /// Charges a connection to the tenant of `login`, or to its address if that is anonymous.
+    /// Charges a connection to the tenant of `login`, or to its address if it is anonymous.
     ///
-    /// Fails with `too-many` if the tenant is over quota. An anonymous connection then becomes provisional; any other
-    /// keeps its previous assignment.
+    /// Fails with `too-many` if the tenant is over quota. An anonymous connection then becomes
+    /// provisional, and an authenticated one keeps its previous tenant.
     pub fn assign_tenant(&self, client: &Arc<Client>, login: Option<&Login>, now: Instant) -> Result<()> {
         let (login, addr) = (login.filter(|login| login.is_authenticated()), client.ip());
         let quota = self.quotas.for_tenant(self.tenant(login, addr), now);
@@ -101,7 +103,7 @@ impl Server {
             Admission { quota: admission.quota.take(), provisional, is_parked: true, ..Admission::default() };
     }
 
-    /// Closes a provisional connection that has not logged in within its time.
+    /// Closes a provisional connection if its login timeout has elapsed.
     pub fn expire_provisional(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         let (now, timeout_s) = (turn.now.instant, self.hub.limits.idle_timeout_s);
         let is_over_quota = || client.is_over_quota.load(Ordering::Relaxed);
@@ -121,7 +123,7 @@ impl Server {
         }
 
         let reason = if client.format().name == "http" {
-            // An unsolicited response would be taken for the answer to the next request.
+            // An unsolicited response would be mistaken for the response to the next request.
             CloseReason::ByClient("login timeout")
         } else if is_over_quota() {
             CloseReason::Error(quota::exceeded("connections"))
@@ -131,7 +133,8 @@ impl Server {
         self.hub.close(client, reason, turn);
     }
 
-    /// Returns the tenant that a caller is charged as, also for deferred work without a connection.
+    /// Returns the tenant that a caller's usage is charged to, even if the caller has no
+    /// connection.
     pub(super) fn tenant_of(&self, caller: &Caller) -> Tenant {
         match &caller.client {
             Some(client) => client.tenant(),

@@ -1,4 +1,5 @@
-//! The command `channels`: merges the channels in the memory of all servers with those in the database.
+//! The `channels` command, which merges the in-memory channels of all servers with those in the
+//! database.
 
 use super::context::{merge_lists, run_incrementally, spawn_then, RequestContext, Call, Outcome, Result};
 use crate::access::Visibility;
@@ -17,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long `channels` waits for the database, before it replies with the channels of the servers alone. A guess.
+/// How long `channels` waits for the database before it replies with only the in-memory channels.
 const STORE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn channels(call: Call<'_>) -> Result<Outcome> {
@@ -30,7 +31,7 @@ pub(super) fn channels(call: Call<'_>) -> Result<Outcome> {
     })
 }
 
-/// Completes this server's list with those of the database and of the other servers.
+/// Merges the local list with those of the database and the peers.
 fn gather_channels(ctx: RequestContext<'_>, pattern: Option<Pattern>, local: ChannelsReply) -> Result<Outcome> {
     let request = PeerRequest::Channels { matching: pattern.as_ref().map(Pattern::to_string) };
     let finish = move |ctx: RequestContext<'_>, stored: Option<ChannelsReply>| {
@@ -56,7 +57,7 @@ fn gather_channels(ctx: RequestContext<'_>, pattern: Option<Pattern>, local: Cha
     spawn_then(ctx, stored, |ctx, stored| finish(ctx, stored.and_then(Result::ok)))
 }
 
-/// A query for the channels that have stored messages, and that a caller may see.
+/// A query for the channels that have stored messages and are visible to the caller.
 struct StoredQuery {
     pattern: Option<Pattern>,
     visibility: Visibility,
@@ -66,7 +67,7 @@ struct StoredQuery {
 }
 
 impl StoredQuery {
-    /// Reads pages until the list is full. Other tenants get their turn between them.
+    /// Reads pages until the list is full. Queries of other tenants can run between pages.
     async fn run(self: Arc<Self>, store: Arc<Store>, tenant: u64) -> Result<ChannelsReply> {
         let (mut list, mut bytes) = (ChannelsReply::default(), 0);
         let mut next = Some(lists::list_start(self.prefix()).to_owned());
@@ -95,7 +96,7 @@ impl StoredQuery {
         self.pattern.as_ref().map_or("", lists::literal_prefix)
     }
 
-    /// Returns the row of a channel, if the list includes it.
+    /// Converts a stored channel to a row, or returns `None` if it is filtered out.
     fn row(&self, channel: Summary) -> Option<ChannelInfo> {
         let Summary { name, topic, retention, messages, created_ms } = channel;
         let is_match = self.pattern.as_ref().is_none_or(|pattern| pattern.matches(&name));
@@ -117,8 +118,10 @@ impl StoredQuery {
     }
 }
 
-/// Adds the stored channels to those of the servers. Each server counts only the messages that it has accepted, so their
-/// sum is raised to the number of stored messages.
+/// Merges the stored channels into `list`.
+///
+/// Each server counts only the messages that it has accepted, so a channel's count is raised to at
+/// least the number of stored messages.
 fn add_stored(list: &mut ChannelsReply, mut stored: ChannelsReply) {
     if let Some(last) = list.channels.last().filter(|_| list.truncated) {
         // The subscribers of later channels are unknown.

@@ -1,4 +1,4 @@
-//! Commands about channels: who is subscribed, what was published.
+//! The `subscribe`, `unsubscribe`, `who` and `history` commands.
 
 use super::context::{gather_list, run_incrementally, parse_time, reply_after_sync, RequestContext, Call, Caller, Outcome, Result};
 use super::groups::{self, parse_consumer_config};
@@ -18,12 +18,12 @@ use hubbub_shared::reply::{Reply, SubscribedReply};
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// Subscriptions that are made at a time. A guess.
+/// Number of subscriptions that are added between checks of the turn budget.
 const SUBSCRIBE_CHUNK: usize = 32;
-/// The cost of a subscription, in the batch's unit of work. Measured.
+/// The turn budget that adding one subscription consumes, as measured.
 const SUBSCRIBE_COST: usize = 512;
 
-/// The patterns of a `subscribe` or `unsubscribe`. In JSON they are in `channel` or `channels`.
+/// Parses the patterns in the `channel` and `channels` arguments.
 fn parse_patterns(command: &Command<'_>, max: usize) -> Result<Vec<Pattern>> {
     let mut words: Vec<Cow<'_, str>> = command.words("channels")?;
     words.extend(command.words("channel")?);
@@ -34,8 +34,8 @@ fn parse_patterns(command: &Command<'_>, max: usize) -> Result<Vec<Pattern>> {
     words.iter().map(|word| Pattern::parse(word)).collect()
 }
 
-/// Refuses a list of more than `max` or [`MAX_COMMAND_CHANNELS`] channels with `too-many`. Call it before authorizing each of
-/// them.
+/// Fails with `too-many` if `count` exceeds `max` or [`MAX_COMMAND_CHANNELS`]. Call this before
+/// authorizing the individual channels.
 pub fn check_channel_count(count: usize, max: usize) -> Result<()> {
     let max = max.min(MAX_COMMAND_CHANNELS);
     if count > max {
@@ -45,7 +45,8 @@ pub fn check_channel_count(count: usize, max: usize) -> Result<()> {
 }
 
 impl super::Server {
-    /// Checks that a client may read all of these. For a subscription with an ACL filter, a part of its pattern is enough.
+    /// Checks that a client may read every pattern in `subscriptions`. If a subscription has an ACL
+    /// filter, read access to part of its pattern is sufficient.
     pub fn authorize_subscribe(&self, client: &Client, subscriptions: &[Subscription]) -> Result<()> {
         let login = client.login();
         subscriptions.iter().try_for_each(|subscription| {
@@ -64,11 +65,12 @@ impl super::Server {
         })
     }
 
-    /// Subscribes a client to all of these. If one is refused, none of the new subscriptions remains.
+    /// Authorizes and adds subscriptions atomically: if one is rejected, the others are rolled
+    /// back.
     pub fn subscribe(&self, client: &Arc<Client>, subscriptions: &[Subscription], turn: &mut TurnContext) -> Result<()> {
         self.authorize_subscribe(client, subscriptions)?;
         let (channels, max) = (&self.hub.channels, self.hub.limits.max_subscriptions);
-        // If the only one is refused, there is nothing to undo.
+        // A single subscription never needs a rollback.
         let undoable = if subscriptions.len() > 1 { subscriptions } else { &[] };
         let previous: Vec<_> = undoable.iter().filter_map(|subscription| client.replaced_by(subscription)).collect();
         turn.consume_budget(subscriptions.len() * (SUBSCRIBE_COST + client.subscription_count()));
@@ -87,7 +89,7 @@ impl super::Server {
         Ok(())
     }
 
-    /// Undoes some subscriptions.
+    /// Removes the `added` subscriptions, and restores any `previous` ones that they replaced.
     fn roll_back(&self, client: &Arc<Client>, added: &[Subscription], previous: &[Subscription], turn: &TurnContext) {
         let (channels, max) = (&self.hub.channels, self.hub.limits.max_subscriptions);
         for subscription in added {
@@ -125,7 +127,7 @@ pub(super) fn subscribe(call: Call<'_>) -> Result<Outcome> {
         }
         let client = call.caller.client()?;
         for pattern in &patterns {
-            // What it had of this subscription comes again.
+            // Drop any existing subscription, which the replay replaces.
             call.server.hub.channels.unsubscribe(client, pattern);
         }
         let subscriptions = patterns.into_iter().map(Subscription::new).collect();
@@ -167,7 +169,7 @@ fn add_subscriptions(
     })
 }
 
-/// Reads the argument `since` of `subscribe`.
+/// Parses the `since` argument of `subscribe`.
 fn parse_replay_start(command: &Command<'_>, now_ms: i64) -> Result<Option<ReplayStart>> {
     if command.value("since").is_none() {
         return Ok(None);
@@ -185,7 +187,7 @@ fn parse_replay_start(command: &Command<'_>, now_ms: i64) -> Result<Option<Repla
     }
 }
 
-/// The reply to `subscribe`.
+/// Builds the reply to `subscribe`.
 pub(super) fn subscribe_reply<'a>(
     patterns: impl Iterator<Item = &'a Pattern>,
     client: &Client,
@@ -203,7 +205,8 @@ pub(super) fn subscribe_reply<'a>(
 }
 
 impl super::Server {
-    /// Subscribes a caller, and replies when the linked servers know. With `since`, the earlier messages are replayed first.
+    /// Subscribes a caller, and replies once all linked peers have applied the subscriptions. With
+    /// `since`, earlier messages are replayed first.
     pub fn subscribe_and_reply(
         &self,
         caller: &Caller,
@@ -260,7 +263,7 @@ pub(super) fn who(call: Call<'_>) -> Result<Outcome> {
     gather_list(call, PeerRequest::Who { channel: channel.clone() }, |visibility| lists::who(channel, visibility), true, None)
 }
 
-/// Reads the argument `since` or `after`.
+/// Parses a `since` or `after` argument.
 pub(super) fn parse_since(command: &Command<'_>, name: &str, now_ms: i64) -> Result<Since> {
     let Ok(text) = command.text(name) else {
         return Ok(command.number(name)?.map_or(Since::Start, Since::AfterSeq));

@@ -1,4 +1,4 @@
-//! Commands about clients: names, lists, and messages from one client to another.
+//! Commands for client names, client lists and direct messages.
 
 use super::access::set_server_welcome;
 use super::context::{scatter_gather, scatter_gather_then, gather_list, payload, validate_short_text, Call, Caller, Outcome, Result, Server};
@@ -23,10 +23,11 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
-/// How many clients are notified of a rename. It keeps one command from becoming a flood. A guess.
+/// Maximum number of clients that are notified of a rename, so that one command cannot cause a
+/// flood.
 const MAX_NOTIFIED: usize = 1_000;
-/// How many subscribers of its channels are looked at to find them. A guess at half a millisecond: a client may be in
-/// a thousand channels, each covered by many patterns.
+/// Maximum number of subscribers that are scanned to find the clients to notify (roughly half a
+/// millisecond). A client may subscribe to a thousand channels, each matched by many patterns.
 const MAX_SCANNED: usize = 10_000;
 
 pub(super) fn name(call: Call<'_>) -> Result<Outcome> {
@@ -38,7 +39,8 @@ pub(super) fn name(call: Call<'_>) -> Result<Outcome> {
 }
 
 impl Server {
-    /// Renames a client, and notifies the subscribers of its channels, as far as it may write to them.
+    /// Renames a client, and notifies the other subscribers of each subscribed channel that it may
+    /// write to.
     pub fn rename(&self, caller: &mut Caller, name: ClientName, turn: &mut TurnContext) -> Result<()> {
         let (hub, client) = (&self.hub, caller.client()?.clone());
         if name == caller.name {
@@ -50,7 +52,7 @@ impl Server {
         let mut recipients: BTreeMap<u64, Arc<Client>> = BTreeMap::new();
         let mut scan_budget = MAX_SCANNED;
         for subscription in client.subscriptions() {
-            // A notice is a message to the channel's subscribers, which a reader may not send.
+            // A notice reaches the channel's subscribers, so it requires write access.
             let can_notify = |name: &str| {
                 !is_system_channel(name)
                     && self.access.allows(client.login().as_deref(), Permission::Write, SubjectKind::Channel, name)
@@ -96,18 +98,20 @@ pub(super) fn connected(call: Call<'_>) -> Result<Outcome> {
     })))
 }
 
-/// The connections that a name refers to. All belong to one person.
+/// The connections that a name resolves to, all of which belong to the same user.
 struct Connections {
-    /// The name, without a server.
+    /// The name without the `@server` suffix.
     name: String,
-    /// Those on this server, the latest first.
+    /// The connections on this server, newest first.
     local: Vec<Arc<Client>>,
-    /// The other servers that have some.
+    /// The peers that have further connections.
     remote: GatherTargets,
 }
 
-/// Finds somebody by name, with all connections. `bob@alpha` is whoever has the name on that server. `bob` is the one on
-/// this server, otherwise the only one elsewhere.
+/// Resolves a client name to all connections of its user.
+///
+/// `bob@alpha` is the user named `bob` on the server `alpha`. A bare `bob` is the user on this
+/// server if there is one, and must otherwise be unique in the cluster.
 fn resolve_name(call: &Call<'_>, name: &str) -> Result<Connections> {
     let (hub, cluster) = (&call.server.hub, &call.server.cluster);
     let (bare_name, server) = match name.split_once('@') {
@@ -133,7 +137,7 @@ fn resolve_name(call: &Call<'_>, name: &str) -> Result<Connections> {
             };
             match remote.iter().find(|location| location.server.eq_ignore_ascii_case(server)) {
                 Some(location) => location.owner.clone(),
-                // The server may not have told of it yet.
+                // The peer may not have announced the client yet.
                 None => return Ok(Connections { name: bare_name.to_owned(), local: Vec::new(), remote: targets }),
             }
         }
@@ -161,7 +165,8 @@ fn resolve_name(call: &Call<'_>, name: &str) -> Result<Connections> {
     Ok(Connections { name: bare_name.to_owned(), local, remote: GatherTargets { servers, ..GatherTargets::default() } })
 }
 
-/// What several servers answered about somebody: at least one answer, or why there is none.
+/// Combines the local result with the responses of peers. Fails unless at least one of them
+/// succeeded.
 fn collect_successes<T: DeserializeOwned>(local: Option<Result<T>>, gathered: &mut GatheredResponses<'_>) -> Result<Vec<T>> {
     let parse = |response: Result<String>| {
         serde_json::from_str(&response?)
@@ -193,7 +198,7 @@ pub(super) fn whois(call: Call<'_>) -> Result<Outcome> {
     scatter_gather(call.into_context(), &PeerRequest::Whois { name }, remote, move |mut gathered| {
         let mut rows: Vec<ClientInfo> = collect_successes(local, &mut gathered)?;
         let connections = rows.iter().filter_map(|row| row.connections).sum();
-        // That of the server that was asked for comes first.
+        // Prefer the connection on the requested server, and then the newest one.
         let rank = |row: &ClientInfo| {
             let is_requested = server.as_ref().is_some_and(|server| server.eq_ignore_ascii_case(&row.server));
             Reverse((is_requested, row.connected_at.clone()))
@@ -226,13 +231,13 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     check_size(payload, None, &call.server.hub.limits)?;
     let is_offline = |connections: &Result<Connections>| match connections {
         Err(error) => error.code == Code::NoSuchClient,
-        // Neither a phone's stream nor a script shows them.
+        // Some connections, such as HTTP streams and scripts, do not receive direct messages.
         Ok(Connections { local, remote, .. }) => {
             remote.is_empty() && !local.iter().any(|client| client.accepts_direct())
         }
     };
     let connections = resolve_name(&call, &to);
-    // Accounts are the same on all servers: where somebody was last does not matter.
+    // Accounts are cluster-wide, so the server suffix is irrelevant to offline delivery.
     let account = to.split('@').next().unwrap_or_default();
     let idempotency_key = call.server.scoped_key(call.caller, &fold_case(account), call.command.text("once")?)?;
     let is_offline_everywhere = || account == to || is_offline(&resolve_name(&call, account));
@@ -269,7 +274,7 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     };
     let timeout = request.timeout(call.server.cluster.peer_timeout);
     scatter_gather_then(call.into_context(), &request, remote, timeout, collect, move |ctx, result| match result {
-        // The account's connections on other servers have gone, or none of them receives direct messages.
+        // The account's connections on peers have closed, or none of them accepts direct messages.
         Err(error) if matches!(error.code, Code::NotAllowed | Code::NoSuchClient) => {
             offline::store(ctx, &account, payload.get(), idempotency_key)
         }
@@ -277,7 +282,8 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     })
 }
 
-/// The reply to a direct message. A connection or server that cannot take it is no failure if another one can.
+/// Builds the reply to a direct message. Delivery succeeds if at least one connection received the
+/// message.
 fn direct_reply(local: Option<Result<DirectReceipt>>, gathered: &mut GatheredResponses<'_>, client: &Arc<Client>) -> Result<Reply> {
     let deliveries = collect_successes(local, gathered)?;
     if let Some((name, welcome)) = deliveries.iter().find_map(|delivery| Some((&delivery.name, delivery.welcome.as_ref()?))) {

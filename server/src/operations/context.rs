@@ -1,5 +1,7 @@
-//! What every operation works with: the parts of the server, the caller, and collecting a reply from several
-//! servers.
+//! The context in which commands run, and helpers for commands that cannot reply immediately.
+//!
+//! Such a command can run incrementally over several turns, wait for a task, or scatter-gather a
+//! request to peers.
 
 use super::passwords::PasswordVerifier;
 use super::slow::ClientTask;
@@ -28,46 +30,47 @@ use std::future::Future;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// Bytes of a line or frame from a client that may only log in. A guess: the longest password has a thousand.
+/// Maximum size of a line or frame from a client that must still log in, in bytes. Passwords are at
+/// most 1,000 bytes.
 const MAX_PRE_LOGIN_BYTES: usize = 4 << 10;
 
-/// One server, as protocols see it.
+/// The components of a server that protocols and commands operate on.
 pub struct Server {
     /// Clients, channels and subscriptions.
     pub hub: Arc<Hub>,
-    /// The services.
+    /// Registered services and pending requests.
     pub services: Arc<Services>,
-    /// The other servers.
+    /// Cluster membership and links to peers.
     pub cluster: Arc<ServerManager>,
-    /// Who may do what.
+    /// Authentication and authorization.
     pub access: Arc<AccessControl>,
     /// The resources that each tenant holds.
     pub quotas: Arc<Quotas>,
-    /// The tokens that each account has created.
+    /// Limits the number of tokens that each account creates per day.
     pub(super) token_quota: WindowQuota,
-    /// Commits changes to `access`, and follows those of other servers.
+    /// Commits ACL changes, and applies those made by peers.
     pub acl: Arc<AclSync>,
-    /// Commits changes to channel metadata, and follows those of other servers.
+    /// Commits changes to channel metadata, and applies those made by peers.
     pub channel_sync: Arc<ChannelSync>,
     /// Delivers offline direct messages.
     pub inboxes: Arc<Inboxes>,
     /// The password verifier and login throttle.
     pub passwords: PasswordVerifier,
-    /// The thread that renders templates. Notifications wait for it, so it runs nothing else.
+    /// A dedicated thread for rendering templates, so that notifications do not wait behind other
+    /// work.
     pub templates: WorkerPool,
-    /// The disk, unless the server keeps everything in memory.
+    /// The database, or `None` if the server keeps everything in memory.
     pub store: Option<Arc<Store>>,
     engine: Option<Engine>,
     schedules: OnceLock<Schedules>,
     /// Notified when a drain is requested.
     pub drain_requested: Event,
     drain_timeout: Mutex<Option<Duration>>,
-    /// The limits of clients that may do nothing but log in.
+    /// The reduced limits for clients that must log in before they can do anything else.
     pre_login_limits: Limits,
 }
 
 impl Server {
-    /// A server without clients.
     pub fn new(
         hub: Arc<Hub>,
         services: Arc<Services>,
@@ -99,7 +102,8 @@ impl Server {
         }
     }
 
-    /// Makes the store private to this server, which then refuses commands that need shared state.
+    /// Marks the store as private to this server. Commands that need shared state are then
+    /// rejected.
     pub fn without_shared_state(self) -> Server {
         Server { engine: None, ..self }
     }
@@ -120,7 +124,8 @@ impl Server {
         self.engine().map(|engine| self.schedules.get_or_init(|| Schedules::new(engine)))
     }
 
-    /// The limits of a caller. Whoever may do nothing but log in cannot have the server hold much.
+    /// Returns the limits that apply to a caller. Clients that must still log in get smaller
+    /// buffers.
     pub fn limits_for(&self, caller: &Caller) -> &Limits {
         match caller.login.as_ref().is_some_and(|login| login.is_authenticated())
             || self.access.has_any_permission(None, None)
@@ -130,21 +135,23 @@ impl Server {
         }
     }
 
-    /// Requests a drain. The server then stops within this time.
+    /// Requests a drain, after which the server stops within `timeout`.
     pub fn request_drain(&self, timeout: Duration) {
         self.drain_timeout.lock().get_or_insert(timeout);
         self.cluster.set_leaving();
         self.drain_requested.notify(usize::MAX);
     }
 
-    /// The time within which the server must stop, if a drain was requested.
+    /// Returns the time within which the server must stop, if a drain was requested.
     pub fn drain_timeout(&self) -> Option<Duration> {
         *self.drain_timeout.lock()
     }
 
-    /// Closes all clients, with a hint when and where to reconnect. The hints differ, so that clients do not
-    /// reconnect all at once. While `skip_busy`, clients that wait for a reply or owe one stay, and this is called
-    /// again as replies arrive. After that, their pending requests are refused.
+    /// Closes all clients with a hint about when and where to reconnect. The delays are jittered to
+    /// avoid a thundering herd.
+    ///
+    /// If `skip_busy` is set, clients that are waiting for a reply or owe one remain connected, and
+    /// the caller should repeat the call as replies arrive. Otherwise their pending requests fail.
     pub fn drain_clients(&self, skip_busy: bool, turn: &mut TurnContext) {
         let Server { hub, services, cluster, .. } = self;
         hub.begin_drain(turn);
@@ -156,7 +163,7 @@ impl Server {
                 continue;
             }
             let alternatives = cluster.drain_targets();
-            // If there are other servers, clients can reconnect right away, but not all at the same moment.
+            // Clients can reconnect sooner if another server is available.
             let (advice, retry_ms) = match alternatives.first() {
                 Some(addr) => (format!("go on at {addr}"), fastrand::u64(0..200)),
                 None => ("come back in a moment".to_owned(), fastrand::u64(200..1500)),
@@ -168,22 +175,23 @@ impl Server {
     }
 }
 
-/// The client that a command comes from. Messages that were scheduled have no connection.
+/// The identity on whose behalf a command runs.
 pub struct Caller {
-    /// The name that other clients see.
+    /// The display name.
     pub name: ClientName,
-    /// Who has logged in, if anybody.
+    /// The login, if the caller has one.
     pub login: Option<Arc<Login>>,
-    /// The connection, if any.
+    /// The connection, or `None` for deferred work such as a scheduled message.
     pub client: Option<Arc<Client>>,
-    /// The rate limiter that its messages are charged to, if any.
+    /// The rate limiter that the caller's messages are charged to, if any.
     pub rate: Option<Arc<RateLimiter>>,
-    /// Keeps its durable publishes in order across failures, if it has asked for that.
+    /// Preserves the order of the caller's durable publishes across failed commits, if it has opted
+    /// in.
     pub fence: Option<CommitReceipt>,
 }
 
 impl Caller {
-    /// A client that has just connected.
+    /// Creates a caller from the current state of a connection.
     pub fn new(client: Arc<Client>) -> Caller {
         Caller {
             name: client.name(),
@@ -194,9 +202,11 @@ impl Caller {
         }
     }
 
-    /// Creates the caller for deferred work, such as a schedule or an MQTT will, at the time it runs.
+    /// Creates the caller for deferred work, such as a schedule or an MQTT will, when that work
+    /// runs.
     ///
-    /// If an account has reserved `name` in the meantime, the caller gets another one.
+    /// If an account has reserved `name` in the meantime, the caller falls back to its default
+    /// name.
     ///
     /// # Errors
     /// `not-allowed` if the principal was revoked.
@@ -214,12 +224,12 @@ impl Caller {
         self.login.as_ref().map_or(&Principal::Anonymous, |login| &login.principal)
     }
 
-    /// Whether it reads lines of text.
+    /// Returns `true` if the caller uses the native text protocol.
     pub fn uses_text_protocol(&self) -> bool {
         self.client.as_ref().is_some_and(|client| *client.format() == format::TEXT)
     }
 
-    /// Takes over what has become of its connection: somebody may have logged in.
+    /// Reloads the name, login and rate limiter from the connection, for example after a login.
     pub fn refresh(&mut self) {
         if let Some(client) = &self.client {
             (self.name, self.login) = (client.name(), client.login());
@@ -227,7 +237,8 @@ impl Caller {
         }
     }
 
-    /// Counts messages that it is about to send, if its use is limited.
+    /// Charges outgoing messages to the caller's rate limit, if it has one. Fails with
+    /// `rate-limited` if the limit is exceeded.
     #[inline]
     pub fn charge_rate_limit(&self, messages: usize, bytes: impl FnOnce() -> usize, now: Now) -> Result<()> {
         match &self.rate {
@@ -236,18 +247,18 @@ impl Caller {
         }
     }
 
-    /// Returns how many of its messages may be charged to its rate limit at once.
+    /// Returns the largest number of messages that may be charged to the rate limit in one batch.
     #[inline]
     pub(super) fn max_batch_len(&self) -> usize {
         self.rate.as_ref().map_or(usize::MAX, |rate| rate.max_batch_len())
     }
 
-    /// Whether it may read or write something.
+    /// Checks that the caller has `permission` on a channel, a service or a user.
     pub fn authorize(&self, permission: Permission, kind: SubjectKind, name: &str, access: &AccessControl) -> Result<()> {
         access.authorize(self.login.as_deref(), self.client.as_deref(), permission, kind, name)
     }
 
-    /// The connection, for operations that send something later.
+    /// Returns the caller's connection. Fails with `not-allowed` if it has none.
     pub fn client(&self) -> Result<&Arc<Client>> {
         let message = "this needs a connection that stays open";
         self.client.as_ref().ok_or_else(|| ProtocolError::new(Code::NotAllowed, message))
@@ -259,20 +270,16 @@ pub(super) fn default_name(principal: &Principal) -> Option<ClientName> {
     principal.account().map_or_else(random_name, |account| ClientName::parse(&account.name).ok())
 }
 
-/// One command of one caller.
+/// One invocation of a command.
 pub struct Call<'a> {
-    /// The server.
     pub server: &'a Server,
-    /// The caller.
     pub caller: &'a mut Caller,
-    /// The command with its arguments.
     pub command: &'a Command<'a>,
-    /// The batch that the command is part of.
     pub turn: &'a mut TurnContext,
 }
 
 impl<'a> Call<'a> {
-    /// Who gets the reply.
+    /// Drops the command's arguments, keeping only the context that is needed to reply.
     pub fn into_context(self) -> RequestContext<'a> {
         RequestContext { server: self.server, caller: self.caller, id: self.command.id, turn: self.turn }
     }
@@ -284,40 +291,39 @@ impl<'a> From<Call<'a>> for RequestContext<'a> {
     }
 }
 
-/// Who gets the reply to a command, and what is needed to make it.
+/// The context that is needed to continue a command and reply to it.
 pub struct RequestContext<'a> {
-    /// The server.
     pub server: &'a Server,
-    /// The caller.
     pub caller: &'a Caller,
-    /// The id of the command.
+    /// The command's id, which its reply echoes.
     pub id: Option<&'a str>,
-    /// The current batch.
     pub turn: &'a mut TurnContext,
 }
 
 /// The result of a command.
 pub enum Outcome {
-    /// The reply.
+    /// The command is complete.
     Reply(Reply),
-    /// The reply follows later, on the caller's connection.
+    /// The reply will be sent asynchronously on the caller's connection.
     Deferred,
-    /// The command takes longer than a batch. Call this in the next ones, before the caller's next command.
+    /// The command is incomplete. The continuation must be called in later turns until it finishes,
+    /// before the caller's next command runs.
     Suspended(Continuation),
 }
 
-/// The rest of a command. Each call does a part, until the batch is long. The last one returns the result.
+/// The remainder of a suspended command. Returns `None` when it has to yield or wait, and the
+/// result when it completes.
 pub type Continuation = Box<dyn FnMut(RequestContext<'_>) -> Option<Result<Outcome>> + Send + Sync>;
 
-/// The result of an operation, or its refusal.
+/// The result of an operation.
 pub type Result<T> = std::result::Result<T, ProtocolError>;
 
-/// An empty reply, with a text for text clients.
+/// Returns a reply without data. Clients of the text protocol receive `text`.
 pub fn reply_done(text: impl Into<String>) -> Result<Outcome> {
     Ok(Outcome::Reply(Reply::Done(Done { summary: text.into() })))
 }
 
-/// Runs a command that may take longer than a batch.
+/// Runs `work` now and, if it returns `None`, again in later turns until it returns a result.
 pub fn run_incrementally<'a>(
     ctx: impl Into<RequestContext<'a>>,
     mut work: impl FnMut(RequestContext<'_>) -> Option<Result<Outcome>> + Send + Sync + 'static,
@@ -325,10 +331,11 @@ pub fn run_incrementally<'a>(
     work(ctx.into()).unwrap_or_else(|| Ok(Outcome::Suspended(Box::new(work))))
 }
 
-/// Runs `future` as a task, and completes the command by calling `finish` with its output.
+/// Spawns `future`, and completes the command by calling `finish` with its output.
 ///
-/// The caller's next command waits until then. The task runs to its end even if the caller disconnects, but `finish` is
-/// not called then. The caller's rights may have changed by the time it is.
+/// The caller's next command waits until then. If the caller disconnects, the task still runs to
+/// completion, but `finish` is not called. The caller's permissions may have changed by the time
+/// `finish` runs.
 pub fn spawn_then<T: Send + 'static>(
     ctx: RequestContext<'_>,
     future: impl Future<Output = T> + Send + 'static,
@@ -338,7 +345,7 @@ pub fn spawn_then<T: Send + 'static>(
     Ok(suspend_until(move || task.take(), finish))
 }
 
-/// Suspends a command until `take` returns a value, and completes it with `finish`.
+/// Suspends a command until `poll` returns a value, and then completes it with `finish`.
 fn suspend_until<T>(
     poll: impl Fn() -> Option<T> + Send + Sync + 'static,
     finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
@@ -352,7 +359,8 @@ fn suspend_until<T>(
     }))
 }
 
-/// Asks linked servers, and builds the reply from their answers. If there are none, it replies at once.
+/// Sends a request to `targets`, and builds the reply from their responses. Replies immediately if
+/// there are no targets.
 pub fn scatter_gather(
     ctx: RequestContext<'_>,
     request: &PeerRequest,
@@ -372,8 +380,10 @@ pub fn scatter_gather(
     Ok(Outcome::Deferred)
 }
 
-/// Like [`scatter_gather`], for a command that may have more to do: `finish` receives what `collect` makes of the answers that
-/// arrive `within` a time. The caller's next command waits.
+/// Like [`scatter_gather`], for a command that continues afterwards.
+///
+/// `collect` reduces the responses that arrive within `timeout`, and `finish` receives its result.
+/// The caller's next command waits.
 pub fn scatter_gather_then<T: Send + 'static>(
     ctx: RequestContext<'_>,
     request: &PeerRequest,
@@ -407,8 +417,10 @@ fn send_peer_request(
     Ok(())
 }
 
-/// Merges this server's list with those of all others, if it `include_peers`, and with what the disk has. If no server
-/// has the channel of the list, the command is refused.
+/// Replies with the local list, merged with those of all peers if `include_peers` is set, and with
+/// the result of the database `lookup`, if any.
+///
+/// Fails with `no-such-channel` if the list is for a channel that exists on no server.
 pub fn gather_list<L: Merge + Default>(
     call: Call<'_>,
     request: PeerRequest,
@@ -425,7 +437,8 @@ pub fn gather_list<L: Merge + Default>(
     })
 }
 
-/// Like [`gather_list`], when this server's list is complete. `adjust` receives the merged list.
+/// Like [`gather_list`], for a local list that is already complete. `adjust` post-processes the
+/// merged list.
 pub(super) fn merge_lists<L: Merge + Default>(
     ctx: RequestContext<'_>,
     request: PeerRequest,
@@ -439,7 +452,8 @@ pub(super) fn merge_lists<L: Merge + Default>(
     let request = request.filtered(&visibility);
     scatter_gather(ctx, &request, targets, move |mut gathered| {
         let mut errors = gathered.responses.iter().filter_map(|response| response.as_ref().err());
-        // Memory cannot show that it has all messages: the database also has those of earlier runs and of other servers.
+        // A list from memory alone may be incomplete, because the database also holds messages from
+        // earlier incarnations and from peers.
         if let Some(error) = errors.find(|error| error.code == Code::Storage) {
             return Err(error.clone());
         }
@@ -451,7 +465,7 @@ pub(super) fn merge_lists<L: Merge + Default>(
         }
         // This server's ACLs are authoritative: those of another server may lag behind.
         if let Some(list) = &mut list {
-            // Whoever may read a channel may know who else does.
+            // Read access to a channel includes seeing its subscribers.
             let is_subscriber = |kind| kind == SubjectKind::Person && channel.is_some();
             list.retain(&|kind, name| is_subscriber(kind) || visibility.includes(kind, name));
         }
@@ -470,8 +484,10 @@ pub(super) fn merge_lists<L: Merge + Default>(
     })
 }
 
-/// Replies when the linked servers know the new subscription or service, so that the caller can rely on it there.
-/// It does not wait long for slow servers. If they send messages that the caller misses, it gets a notice later.
+/// Sends `reply` once all linked peers have applied the caller's new subscription or service.
+///
+/// The wait for slow peers is bounded. If the caller misses messages from such a peer, it receives
+/// a notice later.
 pub fn reply_after_sync(ctx: RequestContext<'_>, reply: Reply) -> Result<Outcome> {
     let (cluster, client) = (ctx.server.cluster.clone(), ctx.caller.client()?.clone());
     let targets = GatherTargets { missing: Vec::new(), ..cluster.all_targets() };
@@ -484,13 +500,16 @@ pub fn reply_after_sync(ctx: RequestContext<'_>, reply: Reply) -> Result<Outcome
     })
 }
 
-/// The refusal for a channel that exists on no server.
+/// Returns the error for a channel that exists on no server.
 pub fn no_such_channel(name: &str) -> ProtocolError {
     let message = format!("there is no channel {}; subscribe or create makes one", quote(name));
     ProtocolError::new(Code::NoSuchChannel, message)
 }
 
-/// Reads a time, or a length of time, which is added to now or, with -1, subtracted. In milliseconds since 1970.
+/// Parses an RFC 3339 time, or a duration relative to `now_ms`, into milliseconds since the Unix
+/// epoch.
+///
+/// `sign` is 1 if a duration points to the future, and -1 if it points to the past.
 pub(super) fn parse_time(text: &str, now_ms: i64, sign: i64) -> Option<i64> {
     if let Ok(time) = chrono::DateTime::parse_from_rfc3339(text) {
         return Some(time.timestamp_millis());
@@ -499,7 +518,8 @@ pub(super) fn parse_time(text: &str, now_ms: i64, sign: i64) -> Option<i64> {
     Some(now_ms.saturating_add(sign * i64::try_from(offset.as_millis()).unwrap_or(i64::MAX)))
 }
 
-/// Checks the length of a text that is stored: a topic or a welcome.
+/// Trims a short stored string, such as a topic, and checks its length. `field` names it in the
+/// error message.
 pub fn validate_short_text(text: &str, field: &str) -> Result<String> {
     let max = hubbub_shared::limits::MAX_SHORT_TEXT_BYTES;
     let text = text.trim();

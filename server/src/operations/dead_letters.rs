@@ -1,7 +1,8 @@
-//! Dead letters: the jobs of consumer groups that are out of attempts.
+//! Dead letters: consumer group jobs that have exhausted their delivery attempts.
 //!
-//! A failed job is charged to its quotas and moved to a staging queue in one transaction. Any server then publishes it to
-//! `$dead.GROUP`, in the transaction that deletes it. So a failure can neither lose nor repeat a dead letter.
+//! One transaction charges a failed job to its quotas and moves it to a staging queue. Any server
+//! then publishes it to `$dead.GROUP` in the transaction that deletes it, so a crash can neither
+//! lose nor duplicate a dead letter.
 
 use super::context::{Result, Server};
 use super::publish::PublishFuture;
@@ -16,14 +17,14 @@ use hubbub_store::repository::{envelope, groups};
 use hubbub_store::{Error, Sql};
 use std::collections::HashSet;
 
-/// The quotas that limit the dead letters of a group: each is a scope and its bytes per 30 days.
+/// The quotas on a group's dead letters, as pairs of a scope and a limit in bytes per 30 days.
 #[derive(Clone, Default)]
 pub struct DeadLetterQuotas(Vec<(String, u64)>);
 
 /// The result of [`DeadLetterQuotas::stage`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StageOutcome {
-    /// The job waits to be published.
+    /// The job is queued for publishing.
     Queued,
     /// The job exceeded a quota, and was deleted.
     Discarded,
@@ -54,15 +55,17 @@ impl DeadLetterQuotas {
 }
 
 impl Server {
-    /// Returns the owner of a group, unless it has none or is an admin, so that no quota applies.
+    /// Returns the owner that a group's usage is charged to, or `None` if the group has no owner or
+    /// belongs to an admin.
     pub fn charged_owner(&self, group: &ConsumerGroup) -> Option<Principal> {
         group.owner().filter(|owner| !self.access.is_admin(Some(&self.access.login(owner.clone()))))
     }
 
-    /// Returns the quotas of a group's dead letters.
+    /// Returns the quotas on a group's dead letters.
     ///
-    /// An owner that may only read the group's channels has a small quota for all such groups. Owners whose groups have the
-    /// same name share one channel of dead letters, and each gets so little of it that it cannot evict the others' letters.
+    /// An owner with only read access to the group's channels has one small quota for all such
+    /// groups. Groups with the same name share a dead-letter channel, so each of their owners is
+    /// limited to a share that cannot evict the dead letters of the others.
     pub fn dead_letter_quotas(&self, group: &ConsumerGroup) -> DeadLetterQuotas {
         let (pattern, name) = &group.key;
         let Some(owner) = self.charged_owner(group) else {
@@ -77,7 +80,7 @@ impl Server {
         let owners = same_name.map(|other| other.owner()).collect::<HashSet<_>>().len() as u64;
         let retention = self.hub.channels.retention(&format!("$dead.{name}"));
         if let Some(bytes) = retention.and_then(|retention| retention.bytes).filter(|_| owners > 1) {
-            // Halved, because the retained letters can span two windows of the quota.
+            // Halved, because the retained dead letters can span two windows of the quota.
             quotas.push((format!("{}/{name}", owner.namespace()), bytes / owners / 2));
         }
         DeadLetterQuotas(quotas)
@@ -94,7 +97,7 @@ impl Server {
             return Err(ProtocolError::new(Code::Internal, "its row in the database is damaged"));
         };
         if failure.is_cycle(source, &message.headers) {
-            // The message is in that channel already, and a copy would go round again.
+            // The message is already in that channel, and publishing a copy would create a loop.
             return Ok(self.ack_job(None, Some(job.lease)));
         }
         message.headers = failure.add_headers(source, &message.headers);

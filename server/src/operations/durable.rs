@@ -1,5 +1,7 @@
-//! Publishing to durable channels. A run is committed to disk first; then it is delivered, and the publisher gets its
-//! replies. If the disk refuses, nobody receives anything.
+//! Publishing to durable channels.
+//!
+//! A batch is committed to the database before it is delivered and acknowledged. If the commit
+//! fails, no subscriber receives it.
 
 use super::context::Server;
 use super::enqueue::matching_groups;
@@ -24,16 +26,16 @@ use hubbub_store::{self as store, WriteIntent, Error, Transaction};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A reply to one message of a run, with the id of its command.
+/// An acknowledgment that is owed to the publisher for one message of a batch.
 #[derive(Clone)]
 pub struct PublishAck {
-    /// The index of the message.
+    /// The message's index in the batch.
     pub index: usize,
-    /// The id; text commands have none.
+    /// The id of the publish command. Text commands have none.
     pub id: Option<Box<str>>,
 }
 
-/// A run on its way to the disk.
+/// A batch of messages for a durable channel, as a job for the database writer.
 #[derive(Clone)]
 pub struct DurableBatch {
     channel: Arc<Channel>,
@@ -44,36 +46,37 @@ pub struct DurableBatch {
     messages: RecordBuffer,
     keys: Vec<IdempotencyKeys<'static>>,
     acks: Vec<PublishAck>,
-    /// The id of the first message. The transaction assigns it.
+    /// The id of the first message, assigned by the transaction.
     first_id: MessageId,
     at: Timestamp,
-    /// What the disk has made of it.
+    /// The result of the transaction: the batch split into new and duplicate messages.
     segments: Vec<Segment>,
-    /// The consumer groups for which its transaction has enqueued jobs.
+    /// The consumer groups for which the transaction has enqueued jobs.
     groups: Vec<GroupId>,
     /// A job to acknowledge in the same transaction. Nothing is published if its lease is no longer valid.
     job: Option<Lease>,
-    /// Changes of the publisher's MQTT session for the same transaction. The run is refused if the session was taken over.
+    /// Changes to the publisher's MQTT session, applied in the same transaction. The batch is
+    /// rejected if the session was taken over.
     session: Option<(Fence, Vec<Change>)>,
     fence: Option<CommitReceipt>,
-    /// Receives the result of a run with one message.
+    /// Receives the result of a single-message batch.
     result_tx: Option<async_channel::Sender<Result<Option<PublishOutcome>, ProtocolError>>>,
 }
 
-/// Consecutive messages of a run.
+/// Consecutive messages of a batch that are either all new or all duplicates.
 #[derive(Clone)]
 struct Segment {
     messages: Range<usize>,
-    /// Whether they were committed before, under the same keys.
+    /// Whether the messages were already committed under the same idempotency keys.
     is_duplicate: bool,
     first_seq: u64,
     first_id: MessageId,
-    /// The position of the durable message before them.
+    /// The position of the preceding durable message.
     previous_position: u64,
 }
 
 impl DurableBatch {
-    /// Packs a run.
+    /// Copies `items` into a new batch.
     pub fn new(
         channel: &Arc<Channel>,
         publisher: &Publisher<'_>,
@@ -103,17 +106,18 @@ impl DurableBatch {
         }
     }
 
-    /// Makes the run fail if an earlier one with the same fence does.
+    /// Makes the batch fail if an earlier batch with the same fence fails.
     pub fn with_fence(self, fence: Option<CommitReceipt>) -> DurableBatch {
         DurableBatch { fence, ..self }
     }
 
-    /// Commits changes of the publisher's MQTT session together with the run.
+    /// Commits changes to the publisher's MQTT session together with the batch.
     pub fn with_session(self, session: Option<(Fence, Vec<Change>)>) -> DurableBatch {
         DurableBatch { session, ..self }
     }
 
-    /// Queues a run of one message, and returns its receipt after the commit: `None` if the lease `completes` was lost.
+    /// Submits a single-message batch. The future resolves after the commit, to `None` if the lease
+    /// on `job` was lost.
     pub fn commit(
         self,
         job: Option<Lease>,
@@ -127,12 +131,12 @@ impl DurableBatch {
         }
     }
 
-    /// The same without its publisher, who is told that nobody knows what became of it.
+    /// Clones the batch without its reply target, to recover an in-doubt commit.
     pub fn clone_detached(&self) -> DurableBatch {
         DurableBatch { client: None, pending: None, echo: true, acks: Vec::new(), result_tx: None, ..self.clone() }
     }
 
-    /// Queues the run for the database writer.
+    /// Queues the batch for the database writer.
     pub fn submit(self, server: &Server) -> Result<(), ProtocolError> {
         let Some(store) = server.store.as_ref().filter(|_| server.hub.channels.tail.origin().is_some())
         else {
@@ -146,7 +150,7 @@ impl DurableBatch {
         Ok(())
     }
 
-    /// Delivers the messages that are new, and replies to all.
+    /// Delivers the new messages, and acknowledges both new and duplicate ones.
     fn deliver(&self, hub: &Hub, turn: &mut TurnContext) -> Result<(), ProtocolError> {
         if self.session.is_some() && self.segments.is_empty() {
             return Err(ProtocolError::new(Code::NameTaken, "the session was taken over, or deleted"));
@@ -206,7 +210,8 @@ impl DurableBatch {
         }
     }
 
-    /// The messages that are on disk already, by their indexes.
+    /// Returns the index ranges of the messages that are already in the database, with their stored
+    /// keys.
     fn find_duplicates(
         &self,
         transaction: &mut dyn Transaction,
@@ -261,14 +266,16 @@ impl WriteOp for DurableBatch {
             }
         }
         if let Some((fence, changes)) = &self.session {
-            // The new connection has not loaded these packet ids, so it publishes the messages when they are resent.
+            // The session was taken over. The new connection has not loaded these packet ids, so it
+            // will publish the messages when the client resends them.
             if !sessions::apply(transaction, *fence, changes)? {
                 return Ok(());
             }
         }
         let name = &self.channel.name;
         if !transaction.channel_state(name)?.is_durable {
-            // Otherwise a server without the rule would take the channel for an ordinary one, and trim it.
+            // Store the retention, or a server without the rule would treat the channel as
+            // non-durable and trim it.
             if let Some(rule) = hub.channels.rule_retention(name) {
                 channels::set_retention(transaction, &[(name, to_stored_retention(rule))], i64::MAX)?;
             }
@@ -278,7 +285,8 @@ impl WriteOp for DurableBatch {
         let (history, mut previous_position) = (&hub.channels.history, transaction.last_position()?);
         history.observe(previous_position.max(transaction.last_hlc_of(name)?));
         self.first_id = MessageId::durable(history.next_id(Now::read().unix_ms, self.messages.len()).hlc);
-        // A failover may have lost messages that were delivered. Their numbers are not used again.
+        // A failover may have lost messages that were already delivered. Do not reuse their
+        // sequence numbers.
         let min_seq = self.channel.durable_seq();
 
         let mut duplicates = self.find_duplicates(transaction)?.into_iter().peekable();
@@ -370,8 +378,10 @@ impl WriteOp for DurableBatch {
     }
 }
 
-/// Runs whose commit was not confirmed. If they were committed, they are delivered to the groups after all, which only the
-/// accepting server serves.
+/// Batches whose commit was not confirmed.
+///
+/// This job checks whether they were committed and, if so, delivers them to queue groups, which
+/// only the accepting server does.
 pub struct InDoubtCommit(pub Vec<DurableBatch>);
 
 impl WriteOp for InDoubtCommit {
@@ -411,7 +421,8 @@ fn origin(hub: &Hub) -> &str {
     hub.channels.tail.origin().map_or(&hub.origin, |origin| origin)
 }
 
-/// Whether a shared database has all of a channel, so that no other server has to be asked.
+/// Returns `true` if a channel's entire history is in the shared database, so that peers need not
+/// be queried.
 pub fn is_in_shared_database(name: &str, hub: &Hub) -> bool {
     hub.channels.tail.origin().is_some() && hub.channels.retention(name).is_some()
 }

@@ -1,5 +1,5 @@
-//! Makes decisions of admins felt at once: ends what somebody may no longer do. [`crate::app`] calls it for every client
-//! whenever rights have changed.
+//! Re-authorizes connected clients after an ACL change or a login, and revokes whatever is no
+//! longer permitted.
 
 use super::context::{default_name, Caller, Server};
 use crate::access::AUTHORIZATION_COST;
@@ -10,7 +10,7 @@ use hubbub_shared::names::{ClientName, Pattern};
 use std::sync::Arc;
 
 impl Server {
-    /// Re-authorizes a client's subscriptions, and ends those that are denied now.
+    /// Re-authorizes a client's subscriptions, and revokes those that are now denied.
     pub fn enforce_subscriptions(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         for subscription in client.subscriptions() {
             turn.consume_budget(AUTHORIZATION_COST);
@@ -22,13 +22,14 @@ impl Server {
         }
     }
 
-    /// Ends a subscription, and notifies its client.
+    /// Removes a subscription and notifies its client.
     pub(super) fn revoke_subscription(&self, client: &Arc<Client>, pattern: &Pattern, turn: &mut TurnContext) {
         self.hub.channels.unsubscribe(client, pattern);
         self.hub.send(client, &Outgoing::SubscriptionRevoked(pattern.as_str()), 0, turn);
     }
 
-    /// Closes a client that may not stay, and ends its subscriptions and services that are closed to it now.
+    /// Applies an ACL change to a client. Closes it if it is banned or its login is no longer
+    /// valid, and re-authorizes it otherwise.
     pub fn enforce_acl(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         let Server { hub, access, .. } = self;
         let login = client.login();
@@ -45,7 +46,8 @@ impl Server {
         self.reauthorize(client, turn);
     }
 
-    /// Takes from a client the subscriptions, jobs, services and name that its current principal may not have.
+    /// Revokes the subscriptions, jobs, services and display name that a client's current principal
+    /// is not entitled to.
     pub fn reauthorize(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         let Server { hub, services, access, .. } = self;
         let login = client.login();
@@ -74,7 +76,7 @@ impl Server {
         }
     }
 
-    /// Gives a client its account's name or a generated one.
+    /// Renames a client to `name`, or to a generated name if `name` is `None` or unavailable.
     pub(super) fn assign_name(&self, client: &Arc<Client>, name: Option<ClientName>, turn: &mut TurnContext) {
         let mut caller = Caller::new(client.clone());
         // A generated name may be in use.

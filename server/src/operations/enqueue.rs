@@ -1,7 +1,8 @@
-//! Commits the jobs of consumer groups for published messages.
+//! Enqueues consumer group jobs for published messages.
 //!
-//! A durable channel enqueues in the transaction of its messages. A non-durable channel delivers first, and its publisher
-//! then waits for [`EnqueueJobs`].
+//! On a durable channel, the jobs are committed in the same transaction as the messages. On a
+//! non-durable channel, the messages are delivered first, and the publisher then waits for
+//! [`EnqueueJobs`].
 
 use super::context::{Result, Server};
 use super::durable::PublishAck;
@@ -38,14 +39,16 @@ pub(super) fn matching_groups(
         .collect())
 }
 
-/// The jobs of a run that was delivered on a non-durable channel.
+/// A database job that enqueues the consumer group jobs for a batch delivered on a non-durable
+/// channel.
 pub(super) struct EnqueueJobs {
     channel: Arc<str>,
     messages: RecordBuffer,
     receipt: PublishReceipt,
-    /// The id of the first job. The others follow it.
+    /// The id of the first job. The other jobs have consecutive ids.
     first_id: MessageId,
-    /// They are committed with the jobs. A repeated publish thus enqueues exactly if its first attempt has not.
+    /// Committed together with the jobs, so that a retried publish enqueues them only if the first
+    /// attempt did not.
     keys: Vec<IdempotencyKeys<'static>>,
     publisher: Option<PendingCommand>,
     acks: Vec<PublishAck>,
@@ -59,7 +62,7 @@ pub(super) struct EnqueueJobs {
 }
 
 impl EnqueueJobs {
-    /// Packs a run that was published as `taken`, and matched so many `groups`.
+    /// Copies a batch that was published with `receipt` and matched `group_count` groups.
     pub fn new(
         channel: &Arc<str>,
         publisher: &Publisher<'_>,
@@ -87,13 +90,13 @@ impl EnqueueJobs {
         }
     }
 
-    /// Gives the jobs of a repeated run new ids. Those in `taken` are only estimates, and a job is dropped if its group has one
-    /// with the same id.
+    /// Assigns new ids to the jobs of a duplicate batch. The ids in its receipt are only estimates,
+    /// and a job is dropped if its group already has one with the same id.
     pub fn with_new_ids(self, hub: &Hub) -> EnqueueJobs {
         EnqueueJobs { first_id: hub.channels.history.next_id(self.at_ms, self.messages.len()), ..self }
     }
 
-    /// Queues it for the database writer. The publisher gets its replies after the commit.
+    /// Queues the jobs for the database writer. The publisher is acknowledged after the commit.
     pub fn submit(self, server: &Server) -> Result<()> {
         let store = &server.engine()?.store;
         if !store.has_capacity(self.bytes) {
@@ -103,7 +106,7 @@ impl EnqueueJobs {
         Ok(())
     }
 
-    /// Like [`EnqueueJobs::submit`], for a publisher without a connection. Also acknowledges the job `completes`.
+    /// Like [`EnqueueJobs::submit`], for a publisher without a connection. Also acknowledges `job`.
     pub fn commit(
         self,
         job: Option<Lease>,
@@ -117,7 +120,7 @@ impl EnqueueJobs {
         }
     }
 
-    /// Stores the idempotency keys, and returns for each message whether its key was stored before.
+    /// Stores the idempotency keys, and returns for each message whether it is a duplicate.
     fn store_keys(&self, transaction: &mut dyn Transaction) -> std::result::Result<Vec<bool>, Error> {
         let mut is_duplicate = vec![false; self.messages.len()];
         for keys in &self.keys {

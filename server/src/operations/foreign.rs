@@ -1,5 +1,7 @@
-//! Operations for protocols of other brokers, whose clients send no commands of the hub and expect none of its replies.
-//! What takes time counts as a pending command of the client, and the protocol answers when there are none.
+//! Operations for the protocols of other brokers, such as MQTT and NATS.
+//!
+//! Their clients neither send the hub's commands nor expect its replies. Asynchronous work is
+//! counted as a pending command of the client, and the protocol responds once none is pending.
 
 use super::context::{reply_after_sync, RequestContext, Caller, Result, Server};
 use super::logins::PendingLogin;
@@ -16,13 +18,14 @@ use hubbub_store::repository::sessions::{Change, Fence};
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// Consecutive publishes to one channel. They are counted, encoded and queued together.
+/// Accumulates consecutive publishes to one channel, so that they are counted, encoded and queued
+/// together.
 pub struct PublishBatch<'b> {
-    /// The channel, as the client names it.
+    /// The channel's name in the client's protocol.
     pub name: Cow<'b, str>,
-    /// The messages. The protocol clears them when it has answered them.
+    /// The accumulated messages. The protocol clears them after it has acknowledged them.
     pub messages: Vec<Message<'b>>,
-    /// [`Messages::session`] for the next [`PublishBatch::publish`].
+    /// The value of [`Messages::session`] for the next [`PublishBatch::publish`].
     pub session: Option<(Fence, Vec<Change>)>,
     grant: Option<PublishGrant>,
     max_len: usize,
@@ -30,18 +33,19 @@ pub struct PublishBatch<'b> {
 }
 
 impl<'b> PublishBatch<'b> {
-    /// No messages. Their payloads will be in this buffer.
+    /// Creates an empty batch whose payloads will borrow from `receive_buffer`.
     pub fn new(receive_buffer: Option<&'b ReceiveBuffer>) -> Self {
         PublishBatch { name: Cow::Borrowed(""), messages: Vec::new(), session: None, grant: None, max_len: 0, receive_buffer }
     }
 
-    /// Whether a message to this name may be added. If not, publish the run and begin another.
+    /// Returns `true` if a message for `name` can be added. Otherwise, publish this batch and begin
+    /// another.
     #[inline]
     pub fn accepts(&self, name: &str) -> bool {
         self.messages.len() < self.max_len && self.name == name
     }
 
-    /// Begins a run, if the caller may publish there.
+    /// Authorizes the caller to publish to `name`, and begins a batch for it.
     #[inline]
     pub fn begin(
         &mut self,
@@ -56,7 +60,7 @@ impl<'b> PublishBatch<'b> {
         Ok(())
     }
 
-    /// The channel.
+    /// Returns the hub's name for the channel, or an empty string before the first batch.
     pub fn channel(&self) -> &str {
         self.grant.as_ref().map_or("", PublishGrant::name)
     }
@@ -66,7 +70,8 @@ impl<'b> PublishBatch<'b> {
         self.grant.as_ref().is_some_and(PublishGrant::is_durable)
     }
 
-    /// Publishes the messages. There is no result yet if the channel is durable: a later failure goes to `receipt`.
+    /// Publishes the batch. Returns `None` if a commit is pending, in which case any failure is
+    /// recorded in `receipt`.
     #[inline]
     pub fn publish(
         &mut self,
@@ -94,8 +99,10 @@ impl<'b> PublishBatch<'b> {
 }
 
 impl Server {
-    /// Logs a client in with what it has: a certificate, a token in either field, or a name and a password. A hub without
-    /// accounts asks for no proof. [`Server::finish_connect`] follows.
+    /// Authenticates a client by its certificate, a token in either field, or a name and password.
+    /// A hub without accounts requires no credentials.
+    ///
+    /// Call [`Server::finish_connect`] afterwards.
     pub fn authenticate(
         &self,
         client: &Arc<Client>,
@@ -115,7 +122,8 @@ impl Server {
         self.log_in(client, Some(user).filter(|user| !user.is_empty()), secret, turn)
     }
 
-    /// Refuses a stranger who may do nothing. One who stays gets this name, if it is valid and free.
+    /// Completes a handshake. An anonymous client is rejected if it has no permissions, and is
+    /// otherwise renamed to `name` if that is valid and available.
     pub fn finish_connect(&self, caller: &mut Caller, name: &str, turn: &mut TurnContext) -> Result<()> {
         caller.refresh();
         if caller.login.as_ref().is_some_and(|login| login.is_authenticated()) {
@@ -129,7 +137,8 @@ impl Server {
         Ok(())
     }
 
-    /// The caller waits until the linked servers know its subscriptions.
+    /// Starts synchronizing the caller's subscriptions with all linked peers. This counts as a
+    /// pending command until they confirm.
     pub fn sync_subscriptions(&self, caller: &Caller, turn: &mut TurnContext) {
         if self.cluster.peers.has_links() {
             let ctx = RequestContext { server: self, caller, id: None, turn };
@@ -137,17 +146,20 @@ impl Server {
         }
     }
 
-    /// Offers a service. Its requests name it by `alias`.
+    /// Registers the caller as a provider of a service. The requests that it receives refer to the
+    /// service as `alias`.
     pub fn serve(&self, caller: &Caller, service: &str, description: &str, alias: &str) -> Result<()> {
         caller.authorize(Permission::Read, SubjectKind::Service, service, &self.access)?;
         self.services.offer(caller.client()?, service, description, Some(alias))
     }
 
-    /// Returns whether a request to a channel goes to the service of that name.
+    /// Returns `true` if a request to the channel `name` should be routed to the service of that
+    /// name.
     ///
-    /// A subscriber to the exact name takes precedence, as on nats-server. Once there are ACLs, it does so only over
-    /// built-in services and over those described as `endpoint`, which are subscriptions themselves. Otherwise read
-    /// access to a channel would be enough to intercept a service's requests.
+    /// A subscriber to the exact name takes precedence, as on nats-server. Once ACLs are
+    /// configured, that applies only to built-in services and to services with the description
+    /// `endpoint`, which are themselves subscriptions. Otherwise, read access to a channel would be
+    /// enough to intercept a service's requests.
     pub fn is_for_service(&self, name: &str, endpoint: &str) -> bool {
         let is_protected = || {
             !self.access.is_open() && self.services.description(name).is_some_and(|description| description != endpoint)

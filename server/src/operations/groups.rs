@@ -1,4 +1,4 @@
-//! The commands of consumer groups with acknowledgement. [`crate::groups`] dispatches their jobs.
+//! Commands for consumer groups with acknowledgments. [`crate::groups`] dispatches their jobs.
 
 use super::context::{scatter_gather, reply_done, spawn_then, Call, Outcome, Result};
 use super::membership::{JoinFn, PendingJoin};
@@ -19,14 +19,14 @@ use hubbub_store::repository::groups as repository;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// How long a member may take, if it does not say. Protocol.
+/// The default ack timeout, as documented in the protocol.
 const DEFAULT_ACK_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a message is tried, if a member does not say. Protocol.
+/// The default number of delivery attempts, as documented in the protocol.
 const DEFAULT_ATTEMPTS: u64 = 5;
-/// The most attempts. A guess.
+/// The largest allowed value of `attempts`.
 const MAX_ATTEMPTS: u64 = 1_000_000;
 
-/// On which terms a new member acknowledges messages; `None` if it does not.
+/// Parses the consumer options of `subscribe`. Returns `None` unless `ack=on` is set.
 pub(super) fn parse_consumer_config(command: &Command<'_>, has_group: bool) -> Result<Option<ConsumerConfig>> {
     let number = |name: &str, default: u64, max: u64| match command.number(name)? {
         Some(number) if !(1..=max).contains(&number) => {
@@ -73,7 +73,7 @@ pub(super) fn create_and_join(call: Call<'_>, mut keys: Vec<GroupKey>, since_ms:
     PendingJoin { keys, since_ms, join }.run(call.into_context())
 }
 
-/// A length of time, such as `30s`.
+/// Parses an optional duration argument, such as `30s`.
 fn parse_duration(command: &Command<'_>, name: &str) -> Result<Option<Duration>> {
     let Some(text) = command.text(name)? else { return Ok(None) };
     match duration::parse(&text) {
@@ -86,7 +86,8 @@ fn parse_duration(command: &Command<'_>, name: &str) -> Result<Option<Duration>>
     }
 }
 
-/// Ends a delivery, and replies once that is committed. JSON clients may pipeline these, so that they share a commit.
+/// Acks or nacks a delivery, and replies after the commit. JSON clients may pipeline these
+/// commands, so that they share a commit.
 fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Result<Outcome> {
     let (client, delivery) = (call.caller.client()?, call.command.required("delivery")?);
     let on_commit: OnCommit = {
@@ -127,7 +128,8 @@ pub(super) fn working(call: Call<'_>) -> Result<Outcome> {
     reply_done(format!("more time for {delivery}"))
 }
 
-/// Lists the groups and their jobs from the database. Only the members are counted by each server.
+/// Lists the groups and their job counts from the database. Member counts are gathered from all
+/// servers.
 pub(super) fn groups(call: Call<'_>) -> Result<Outcome> {
     let Ok(engine) = call.server.engine() else {
         return Ok(Outcome::Reply(Reply::Groups(GroupsReply::default())));

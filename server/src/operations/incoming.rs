@@ -1,7 +1,9 @@
-//! Publishes what applications have left in the shared database with `hubbub_publish`. [`crate::watch`] finds it.
+//! Publishes the messages that applications insert into PostgreSQL with `hubbub_publish`.
+//! [`crate::watch`] detects them.
 //!
-//! One transaction locks the channels, removes the first of these messages and adds them to the history. So each is published
-//! once and in its order, whichever server does it, and whenever that dies. PostgreSQL has checked the application's rights.
+//! One transaction locks the channels, removes the oldest messages from the `incoming` table and
+//! appends them to the history. Each message is therefore published exactly once and in order, even
+//! if a server crashes. PostgreSQL has already checked the application's privileges.
 
 use super::durable::{InDoubtCommit, DurableBatch};
 use crate::store::WriteOp;
@@ -14,10 +16,10 @@ use hubbub_store::{WriteIntent, Error, Record, Transaction};
 use std::sync::mpsc::Sender;
 use std::sync::Arc;
 
-/// Bytes that are taken at a time. A guess: well within a subscriber's queue.
+/// Maximum bytes per transaction, chosen to be well below the size of a subscriber's outbox.
 const MAX_BYTES: usize = 1 << 20;
 
-/// The next messages of applications, on their way into the history.
+/// A database job that moves messages from the `incoming` table into the history.
 pub struct Incoming {
     channels: Vec<Arc<Channel>>,
     batches: Vec<DurableBatch>,
@@ -25,10 +27,11 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// Messages that are taken at a time. A guess at a millisecond of delivering.
+    /// Maximum messages per transaction (roughly a millisecond of delivery).
     pub const MAX_MESSAGES: usize = 500;
 
-    /// Takes those of these channels. `done` hears whether that was committed.
+    /// Creates a job for the messages of `channels`. `committed_tx` receives whether its
+    /// transaction was committed.
     pub fn new(channels: Vec<Arc<Channel>>, committed_tx: Sender<bool>) -> Incoming {
         Incoming { channels, batches: Vec::new(), committed_tx }
     }
@@ -78,7 +81,7 @@ impl WriteOp for Incoming {
 
 fn item<'a>(record: &Record<'a>) -> Item<'a> {
     let payload = match record.payload {
-        // PostgreSQL nests deeper than clients can read.
+        // PostgreSQL allows more deeply nested JSON than clients can parse.
         Payload::Json(raw) if Scanner::new(&format!("[{raw}]")).value().is_err() => Payload::Text(raw),
         payload => payload,
     };

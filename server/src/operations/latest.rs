@@ -10,7 +10,8 @@ use hubbub_shared::event::Message;
 use hubbub_store::repository::history;
 use hubbub_store::HlcRange;
 
-/// Sends the latest message of each channel in `new`, oldest first, and then replays all later ones. Wildcards have no latest message.
+/// Sends the latest message of each subscribed channel, oldest first, and then replays all later
+/// messages. Wildcard patterns have no latest message.
 ///
 /// # Errors
 /// `not-allowed` if the caller may not read all channels, and `storage` if the database cannot be read.

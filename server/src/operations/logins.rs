@@ -1,4 +1,4 @@
-//! Logging in: with a password, which [`super::passwords`] verifies, with a token, or with a certificate.
+//! Login by password, token or TLS client certificate.
 
 use super::context::{default_name, run_incrementally, Call, Caller, Outcome, Result, Server};
 use super::passwords::Verification;
@@ -10,15 +10,16 @@ use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::{Done, HelloReply, Reply};
 use std::sync::Arc;
 
-/// A password that is being checked.
+/// A login whose password is still being verified.
 pub struct PendingLogin {
     verification: Verification,
-    /// The login as of reading the password hash; `None` if there is no such account.
+    /// The login as of the time the password hash was read, or `None` if the account does not
+    /// exist.
     login: Option<Login>,
 }
 
 impl PendingLogin {
-    /// Whether it was right, when that is known. The client is logged in then.
+    /// Returns the result once verification has finished. On success, the client is logged in.
     pub fn poll(&mut self, server: &Server, client: &Arc<Client>, turn: &mut TurnContext) -> Option<Result<()>> {
         let verified = self.verification.take()?;
         Some(verified.and_then(|()| {
@@ -29,7 +30,9 @@ impl PendingLogin {
 }
 
 impl Server {
-    /// Logs a client in with a token, or begins to check its password.
+    /// Logs a client in with a password if `name` is given, and with a token otherwise.
+    ///
+    /// Returns a [`PendingLogin`] if the password has to be hashed first.
     pub fn log_in(
         &self,
         client: &Arc<Client>,
@@ -46,7 +49,7 @@ impl Server {
             let login = login.expect("only the password of an account is cached");
             return self.accept_audited(client, login, "password", turn).map(|()| None);
         }
-        // Nobody can guess a token, so wrong ones cost only the connection.
+        // Tokens cannot be guessed, so failed attempts are not throttled.
         if let Some(login) = self.access.authenticate_token(secret) {
             return self.accept_audited(client, login, "token", turn).map(|()| None);
         }
@@ -56,7 +59,8 @@ impl Server {
         Err(error)
     }
 
-    /// Accepts a login whose credential is verified, and logs it if it is refused nevertheless.
+    /// Accepts a login whose credential has been verified, and records the outcome in the audit
+    /// log.
     fn accept_audited(
         &self,
         client: &Arc<Client>,
@@ -67,7 +71,7 @@ impl Server {
         let account = login.account().map(str::to_owned);
         self.accept_login(client, login, turn).inspect(|()| audit::login_succeeded(method)).inspect_err(
             |error| {
-                // A full quota is no attack.
+                // An exceeded quota does not indicate an attack.
                 if error.code != Code::TooMany {
                     audit::login_failed(client, method, account.as_deref(), error);
                 }
@@ -75,7 +79,7 @@ impl Server {
         )
     }
 
-    /// Gives a client the name that it wants, and replies to its `hello`.
+    /// Handles `hello`: applies the requested name and builds the reply.
     pub fn hello(
         &self,
         client: &Arc<Client>,
@@ -84,9 +88,9 @@ impl Server {
     ) -> Result<Reply> {
         self.require_admitted(Some(client))?;
         let mut caller = Caller::new(client.clone());
-        // A client without rights keeps its generated name, and can still log in.
+        // A client without permissions keeps its generated name, but can still log in.
         if let Some(name) = name.filter(|_| self.access.has_any_permission(caller.login.as_deref(), None)) {
-            // Only a subscriber's new name is sent to others.
+            // A rename notifies other clients only if this client has subscriptions.
             if client.subscription_count() > 0 {
                 caller.charge_rate_limit(1, || name.as_str().len(), turn.now)?;
             }
@@ -106,7 +110,7 @@ impl Server {
         })))
     }
 
-    /// Logs a client in whose TLS certificate names an account. Returns whether it did.
+    /// Logs a client in if its TLS certificate names an account. Returns `true` on success.
     pub fn log_in_with_certificate(&self, client: &Arc<Client>, turn: &mut TurnContext) -> bool {
         let Some((name, not_before_s)) = client.stream().and_then(Stream::peer_identity) else {
             return false;
@@ -125,7 +129,7 @@ impl Server {
         self.accept_audited(client, login, "certificate", turn).is_ok()
     }
 
-    /// Forgets who has logged in on a connection: the next request on it may be somebody else's.
+    /// Makes a connection anonymous again, because its next request may come from a different user.
     pub fn log_out(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         client.set_login(Arc::new(Login { number: 0, principal: Principal::Anonymous }));
         self.reassign_tenant(client, turn.now.instant);
@@ -165,7 +169,7 @@ impl Server {
 pub(super) fn login(call: Call<'_>) -> Result<Outcome> {
     let [token, password, name] = ["token", "password", "name"].map(|arg| call.command.text(arg));
     let (token, password, name) = (token?, password?, name?);
-    // In text, the first word is a name if there is a second one.
+    // In the text protocol, the first argument is an account name if a second one follows.
     let (name, secret) = match (name, token, password) {
         (Some(name), None, Some(password)) | (None, Some(name), Some(password)) => (Some(name), password),
         (None, Some(token), None) => (None, token),

@@ -15,20 +15,22 @@ use hubbub_store::repository::groups::{self, Backfill, Group};
 use hubbub_store::{repository, Error, Sql};
 use std::time::{Duration, Instant};
 
-/// The time after which every server that reaches the database has loaded a new group.
+/// The time within which every server with database access loads a new group.
 const PROPAGATION_DELAY: Duration = POLL_INTERVAL.saturating_mul(2);
-/// The time that other servers get to load a new group, and to flush their non-durable messages for its backfill.
+/// The time allowed for peers to load a new group and to flush their non-durable messages for its
+/// backfill.
 const BACKFILL_DELAY: Duration = Duration::from_secs(1);
-/// How often the groups are written before a command gives up. Each repetition needs a concurrent change.
+/// Maximum number of attempts to write the groups. Only a concurrent change causes a retry.
 const MAX_ATTEMPTS: usize = 3;
 
-/// Subscribes the caller once its groups exist.
+/// A callback that subscribes the caller once its groups exist.
 pub(super) type JoinFn = Box<dyn FnOnce(RequestContext<'_>) -> Result<Outcome> + Send + Sync>;
 
 /// A pending `subscribe … ack=on`.
 pub(super) struct PendingJoin {
     pub keys: Vec<GroupKey>,
-    /// The time from which a new group gets the history, in milliseconds since the Unix epoch.
+    /// The time from which a new group is backfilled with history, in milliseconds since the Unix
+    /// epoch.
     pub since_ms: Option<i64>,
     pub join: JoinFn,
 }
@@ -45,10 +47,11 @@ struct CreateGroups {
     id_lead_ms: i64,
 }
 
-/// The current rows of a [`CreateGroups`], and the backfills of its new groups.
+/// The current rows of the groups in a [`CreateGroups`], and the backfills of the new ones.
 type GroupRows = (Vec<Group>, Vec<Backfill>);
 
-/// Converts a row of the database. An unreadable owner is replaced by the operator, which grants nothing to others.
+/// Converts a database row. An unparsable owner is replaced by the operator, so that no other
+/// principal gains access.
 pub fn group_definition(Group { queue, name, pattern, owner }: Group) -> GroupDefinition {
     let owner = owner.map(|owner| serde_json::from_str(&owner).unwrap_or(Principal::Operator));
     GroupDefinition { id: queue, pattern, name, owner }
@@ -91,7 +94,7 @@ impl PendingJoin {
         let request = CreateGroups {
             groups: missing,
             owner: owner.map(|owner| owner.to_json()),
-            // The rest is reserved for admins.
+            // The remaining capacity is reserved for admins.
             max_groups: if is_limited { MAX_CONSUMER_GROUPS - MAX_CONSUMER_GROUPS_PER_ACCOUNT } else { MAX_CONSUMER_GROUPS },
             max_owned: if is_limited { MAX_CONSUMER_GROUPS_PER_ACCOUNT } else { usize::MAX },
             since_ms: self.since_ms,
@@ -108,8 +111,8 @@ impl PendingJoin {
         })
     }
 
-    /// Sends recently created groups to the linked servers, so that no later publish misses them. If a server does not
-    /// confirm, waits until it has polled the database.
+    /// Sends recently created groups to the linked peers, so that no later publish misses them. If
+    /// a peer does not confirm, waits until it must have polled the database.
     fn propagate(self, ctx: RequestContext<'_>) -> Result<Outcome> {
         let (server, now) = (ctx.server, ctx.turn.now.instant);
         let groups = self.keys.iter().filter_map(|key| server.hub.groups.find(key));
@@ -140,8 +143,8 @@ fn join_at(deadline: Instant, join: JoinFn, ctx: RequestContext<'_>) -> Result<O
 }
 
 impl CreateGroups {
-    /// Commits the request, and returns the current rows. A new group with `since` gets its first page of history, so
-    /// that its members begin with the oldest messages.
+    /// Commits the groups and returns their current rows. A new group with `since` is backfilled
+    /// with its first page of history, so that its members start with the oldest messages.
     async fn commit(self, engine: Engine, tenant: u64) -> Result<Vec<Group>> {
         let (rows, backfills) = engine.store.transact(move |sql| self.write(sql)).await??;
         engine.hints.announce(Hint::Groups);
@@ -151,7 +154,7 @@ impl CreateGroups {
             engine.store.flush().await;
         }
         for backfill in backfills {
-            // After an error, the maintenance task of any server resumes it.
+            // If this fails, the maintenance task of any server resumes the backfill.
             let _ = engine.advance_backfill(backfill, tenant).await;
         }
         Ok(rows)

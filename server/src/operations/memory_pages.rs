@@ -1,6 +1,7 @@
-//! Pages through the messages that this server has in memory, for a replay.
+//! Pagination of this server's in-memory messages, for replay.
 //!
-//! Collecting them visits every channel that a pattern covers, so one collection serves as many pages as it can.
+//! A scan visits every channel that matches a pattern, so its result is reused for as many pages as
+//! possible.
 
 use crate::cluster::lists::{self, Listing, PAGE_MESSAGES};
 use crate::services::{Page, Services};
@@ -11,20 +12,22 @@ use hubbub_shared::names::Pattern;
 /// A cursor over the messages in memory.
 #[derive(Default)]
 pub struct MemoryPages {
-    /// The collection in progress.
+    /// The scan in progress.
     listing: Option<Listing<Page>>,
-    /// The last collection.
+    /// The result of the last scan.
     collected: Page,
-    /// The place up to which it is complete.
+    /// The hybrid logical clock (HLC) value up to which `collected` is complete.
     until: u64,
-    /// The place after which the last page started.
+    /// The HLC value after which the last page started.
     after: u64,
 }
 
 impl MemoryPages {
-    /// Returns the first messages after a place, or `None` if the batch became long: call it again with the same arguments.
+    /// Returns the next page after `hlc`, or `None` if the turn has to yield. In that case, call it
+    /// again with the same arguments.
     ///
-    /// A page without `until` includes everything that was published before the first call for it.
+    /// A page without `until` includes every message that was published before the page was first
+    /// requested.
     pub fn page_after(
         &mut self,
         patterns: &[Pattern],

@@ -1,6 +1,7 @@
 //! Commands that change a channel: `create`, `topic` and `delete`.
 //!
-//! Each is one transaction. Ownership, and whether the channel is in use, are decided inside it: the cache may be stale.
+//! Each command is one transaction. Ownership and usage are checked inside the transaction, because
+//! the cache may be stale.
 
 use super::context::{
     reply_done, spawn_then, no_such_channel, validate_short_text, RequestContext, Call, Caller, Outcome, Result, Server,
@@ -23,7 +24,7 @@ use std::future::Future;
 /// A request to make a channel permanent, and to change its settings.
 #[derive(Default)]
 pub struct ChannelUpdate {
-    /// The new topic. An empty text removes it.
+    /// The new topic. An empty string removes the topic.
     pub topic: Option<String>,
     /// The new retention. `Some(None)` removes it, unless a rule covers the channel.
     pub retention: Option<Option<Retention>>,
@@ -112,11 +113,14 @@ pub(super) fn delete(call: Call<'_>) -> Result<Outcome> {
 }
 
 impl Server {
-    /// Makes a channel permanent and changes its settings. The future returns its previous state. Without a caller, the hub
-    /// itself acts. The caller's right to write to the channel is not checked here.
+    /// Makes a channel permanent and changes its settings. The future resolves to the channel's
+    /// previous state.
+    ///
+    /// If `caller` is `None`, the hub itself makes the change. Write access to the channel is not
+    /// checked here.
     ///
     /// # Errors
-    /// `not-allowed`, `too-many`, `no-such-channel` or `storage`, at once or from the future.
+    /// `not-allowed`, `too-many`, `no-such-channel` or `storage`, immediately or from the future.
     pub fn update_channel(
         &self,
         caller: Option<&Caller>,
@@ -127,7 +131,7 @@ impl Server {
         let (engine, channels) = (self.engine()?.clone(), &self.hub.channels);
         let tenant = caller.map(|caller| self.tenant_of(caller)).unwrap_or_default();
         if !update.must_exist {
-            // Fails if this server has no room for it.
+            // Fail early if this server has no capacity for the channel.
             channels.open_for_publish(name, 0, || tenant, now)?;
         }
 
@@ -160,19 +164,20 @@ impl Server {
     }
 }
 
-/// A [`ChannelUpdate`], with everything that its transaction needs to know of the server and the caller.
+/// A [`ChannelUpdate`] together with the server and caller state that its transaction needs.
 struct UpdatePlan {
     update: ChannelUpdate,
     privileges: ChannelPrivileges,
     author: String,
     now_ms: i64,
     tenant: Tenant,
-    /// Held until the cache has charged the channel. Only a channel that is not permanent yet needs it.
+    /// Held until the cache has charged the channel to its tenant. Needed only if the channel is
+    /// not yet permanent.
     reservation: Result<Lease>,
     permanent_count: usize,
     is_in_memory: bool,
     rule: Option<Retention>,
-    /// The smallest limit in bytes that a user may set.
+    /// The smallest retention size that a non-admin may set, in bytes.
     min_bytes: u64,
 }
 
@@ -193,7 +198,7 @@ impl UpdatePlan {
         Ok(self.check_quota(usage).and(metadata).map(ChannelChange::Put))
     }
 
-    /// Authorizes the update, and returns the new settings.
+    /// Authorizes the update and returns the channel's new metadata.
     fn updated_metadata(&self, stored: &StoredChannel) -> Result<Metadata> {
         let UpdatePlan { update, privileges, .. } = self;
         if update.must_exist && !self.is_in_memory && !stored.is_used() {
@@ -215,7 +220,7 @@ impl UpdatePlan {
 
         let rule = self.rule.map(to_stored_retention);
         metadata.retention = metadata.retention.or(rule);
-        // Repeating the current retention is no change, so scripts can run `create` every time.
+        // Setting the current retention again is a no-op, so that `create` is idempotent.
         let is_change = |requested: &Option<Retention>| requested.is_none() || requested.map(to_stored_retention) != metadata.retention;
         if let Some(requested) = update.retention.filter(is_change) {
             if !privileges.is_trusted {
@@ -225,7 +230,7 @@ impl UpdatePlan {
                 self.check_minimum(requested.unwrap_or_default())?;
             }
             if privileges.is_admin() {
-                // Otherwise the owner could undo it.
+                // Clear the owner, who could otherwise undo the admin's change.
                 metadata.owner = None;
             }
             metadata.retention = requested.map(to_stored_retention).or(rule);
@@ -233,7 +238,7 @@ impl UpdatePlan {
         Ok(metadata)
     }
 
-    /// Refuses a retention that is so short that it would erase what other users publish.
+    /// Rejects a retention that is short enough to erase the messages of other users.
     fn check_minimum(&self, Retention { seconds, bytes }: Retention) -> Result<()> {
         let min_bytes = self.min_bytes;
         if seconds.is_some_and(|seconds| seconds < MIN_RETENTION.as_secs())
@@ -245,7 +250,8 @@ impl UpdatePlan {
         Ok(())
     }
 
-    /// Checks that the caller may have one more channel. `usage` is that of [`channels::usage`], or `None` for an admin.
+    /// Checks that the caller may create another channel. `usage` is the result of
+    /// [`channels::usage`], or `None` for an admin.
     fn check_quota(&self, usage: Option<(usize, usize)>) -> Result<()> {
         self.reservation.as_ref().map_err(ProtocolError::clone)?;
         let Some((charged, owned)) = usage else { return Ok(()) };
@@ -262,7 +268,7 @@ impl UpdatePlan {
     }
 }
 
-/// Refuses to `what` a channel of the hub.
+/// Rejects system channels. `action` is the verb for the error message.
 fn reject_system_channel(channel: &str, action: &str) -> Result<()> {
     if is_system_channel(channel) {
         let message = format!("channels that start with $ belong to the hub; you cannot {action} them");

@@ -1,5 +1,8 @@
-//! One function per command: it checks the caller's rights, reads the arguments, and calls the hub. Every protocol
-//! comes through here.
+//! The commands of the hub, shared by all protocols.
+//!
+//! Each command is a function that parses its arguments, authorizes the caller and calls into the
+//! hub. [`run`] first checks the permissions that the command table declares. Publishes bypass it,
+//! and are authorized by [`Server::authorize_publish`] in the `publish` module.
 
 mod access;
 mod acl_change;
@@ -58,8 +61,10 @@ use hubbub_shared::command::{ArgKind, RequiredAccess, Value};
 use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::Op;
 
-/// Runs a command. Protocols handle commands about their own connection themselves (`hello`, `quiet`, `close`), and
-/// publish with [`Server::publish`].
+/// Authorizes and runs a command.
+///
+/// Protocols handle connection-level commands (`hello`, `quiet`, `close`) themselves, and publish
+/// with [`Server::publish`].
 pub fn run(call: Call<'_>) -> Result<Outcome> {
     let spec = call.command.spec;
     check_permissions(&call)?;
@@ -122,7 +127,8 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
     operation(call)
 }
 
-/// Refuses a command that its caller may not use. The table of commands says what each needs.
+/// Checks that the caller has the permissions that the command's
+/// [`CommandSpec`](hubbub_shared::command::CommandSpec) requires.
 fn check_permissions(call: &Call<'_>) -> Result<()> {
     let Call { server, caller, command, .. } = call;
     let (access, login) = (&server.access, caller.login.as_deref());
@@ -140,7 +146,7 @@ fn check_permissions(call: &Call<'_>) -> Result<()> {
         };
         check_channel_count(words.len(), server.hub.limits.max_subscriptions)?;
         for word in words {
-            // People may be named with their server.
+            // A client name may be qualified with a server, as in `bob@alpha`.
             let name =
                 if kind == SubjectKind::Person { word.split('@').next().unwrap_or_default() } else { &word };
             caller.authorize(permission, kind, name, access)?;
@@ -149,8 +155,10 @@ fn check_permissions(call: &Call<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Applies the connection quota, and the rate limits if the command stores content or sends it to other clients.
-/// Publishes and requests are counted further down, where all protocols meet.
+/// Applies the connection quota, and the rate limit if the command stores content or sends it to
+/// other clients.
+///
+/// Publishes and requests are charged later, in the code path that all protocols share.
 fn check_quotas(call: &Call<'_>) -> Result<()> {
     let Call { server, caller, command, turn } = call;
     let has_content = match command.spec.op {

@@ -1,4 +1,4 @@
-//! The commands with which admins list and delete the stored state of MQTT.
+//! Admin commands that list and delete MQTT's retained messages and persistent sessions.
 
 use super::context::{reply_done, spawn_then, Call, Outcome, Result, Server};
 use crate::engine::Hint;
@@ -11,7 +11,7 @@ use hubbub_shared::reply::{Reply, RetainedInfo, RetainedReply, SessionInfo, Sess
 use hubbub_store::repository::{retained, sessions};
 use std::sync::Arc;
 
-/// The size of a row of a list in the reply, in bytes, at the most. A guess.
+/// Estimated upper bound on the size of one row in a list reply, in bytes.
 const ROW_BYTES: usize = 512;
 
 pub(super) fn retained(call: Call<'_>) -> Result<Outcome> {
@@ -98,7 +98,8 @@ pub(super) fn discard(call: Call<'_>) -> Result<Outcome> {
     })
 }
 
-/// Returns the store. In a cluster without a shared database, it has the MQTT state of this server.
+/// Returns the store. In a cluster without a shared database, it holds only this server's MQTT
+/// state.
 fn store(server: &Server) -> Result<&Arc<Store>> {
     server.store.as_ref().ok_or_else(|| ProtocolError::new(Code::Storage, "this server has no database"))
 }

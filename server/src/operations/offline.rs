@@ -1,5 +1,5 @@
-//! Stores direct messages for an account that has no connection to receive them. [`crate::engine::Inboxes`] delivers them at
-//! its next login.
+//! Stores direct messages for offline accounts. [`crate::engine::Inboxes`] delivers them at the
+//! next login.
 
 use super::context::{spawn_then, RequestContext, Outcome, Result};
 use crate::cluster::hints::Hint;
@@ -13,18 +13,18 @@ use hubbub_store::repository::inbox::{self, Envelope, Usage};
 use hubbub_store::repository::{lock_hub, queue};
 use std::time::Instant;
 
-/// The largest payload, in bytes.
+/// Maximum payload size, in bytes.
 const MAX_BYTES: usize = 16 << 10;
-/// Stored messages from one sender to one recipient.
+/// Maximum number of stored messages from one sender to one recipient.
 const MAX_PER_CONVERSATION: usize = 100;
-/// Stored messages for one recipient.
+/// Maximum number of stored messages for one recipient.
 const MAX_PER_RECIPIENT: usize = 400;
-/// Stored messages from one sender to all recipients.
+/// Maximum number of stored messages from one sender.
 const MAX_PER_SENDER: usize = 2_000;
-/// Stored messages in total. It bounds the cost of checking the quotas.
+/// Maximum total number of stored messages, which bounds the cost of checking the quotas.
 const MAX_MESSAGES: usize = 25_000;
 
-/// The payloads of all offline messages may take this fraction of `--max-memory` in the database, as a divisor.
+/// The stored payloads may total at most `--max-memory` divided by this value.
 const MEMORY_DIVISOR: usize = 16;
 
 /// Commits a message to the inbox of the account `to`, and then replies.
@@ -52,7 +52,7 @@ pub(super) fn store(
     let transaction = engine.store.transact(move |sql| {
         lock_hub(sql)?;
         let Some(id) = inbox::open(sql, &fold_case(&name), serial)? else { return Ok(Err(account_deleted(&name))) };
-        // Another server, or an earlier run of this one, may have stored it.
+        // A peer, or an earlier incarnation of this server, may have stored the message already.
         if key.as_deref().map(|key| queue::get(sql, id, key)).transpose()?.flatten().is_some() {
             return Ok(Ok(()));
         }

@@ -1,5 +1,4 @@
-//! A client's command that takes longer than a batch: when to go on with it, and its reply. The client's next command waits
-//! for it. Protocols keep one of these for each connection.
+//! Suspension and resumption of commands that span several turns.
 
 use super::context::{RequestContext, Caller, Outcome, Continuation, Server};
 use hubbub_hub::{TurnContext, Client, PendingCommand};
@@ -8,24 +7,26 @@ use hubbub_shared::refusal::ProtocolError;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
-/// The cost of a refusal, not counting its bytes: formatting the message takes a while.
+/// The turn budget that formatting an error consumes, excluding the cost of its bytes.
 const ERROR_COST: usize = 2 << 10;
 
-/// The command that is not finished, if there is one.
+/// A connection's suspended command, if any. The connection's next command must wait until the slot
+/// is empty.
 #[derive(Default)]
 pub struct CommandSlot(Option<Box<SuspendedCommand>>);
 
 struct SuspendedCommand {
     id: Option<Box<str>>,
     continuation: Continuation,
-    /// It goes on when fewer commands than this are pending: one of them was its own question.
+    /// The command can resume once fewer than this many of the client's commands are pending. The
+    /// count includes its own task or peer request.
     resume_threshold: u32,
-    /// A draining server waits for it.
+    /// Delays a drain until the command completes.
     _pending: PendingCommand,
 }
 
 impl Server {
-    /// Refuses a command.
+    /// Sends the error reply to a command.
     pub fn reject(&self, client: &Arc<Client>, id: Option<&str>, error: &ProtocolError, turn: &mut TurnContext) {
         turn.consume_budget(ERROR_COST);
         self.hub.send_error(client, id, error, turn);
@@ -33,21 +34,22 @@ impl Server {
 }
 
 impl CommandSlot {
-    /// Whether there is none.
+    /// Returns `true` if no command is suspended.
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
-    /// Whether it waits for answers, or for room in the outbox.
+    /// Returns `true` if the suspended command is waiting for responses or for outbox capacity.
     pub fn is_blocked(&self, client: &Client) -> bool {
         self.0.as_ref().is_some_and(|command| {
             let pending = client.pending_commands();
-            // `is_drained` arms the wake-up again, which any earlier drain has consumed.
+            // `is_drained` re-arms the wake-up, which an earlier drain of the outbox may have
+            // consumed.
             pending >= command.resume_threshold || !client.is_drained() && client.outbox.is_backlogged()
         })
     }
 
-    /// Replies to a command, now or later.
+    /// Sends a command's reply, or stores its continuation if it was suspended.
     pub fn handle_outcome(
         &mut self,
         client: &Arc<Client>,
@@ -68,7 +70,8 @@ impl CommandSlot {
         }
     }
 
-    /// It has either made the batch long, or waits for answers or for room in the outbox.
+    /// Stores a command that has used up the turn's budget, or is waiting for responses or for
+    /// outbox capacity.
     fn suspend(&mut self, client: &Client, mut command: Box<SuspendedCommand>, turn: &TurnContext) {
         let pending = client.pending_commands();
         command.resume_threshold = if turn.should_yield() { u32::MAX } else { pending.max(2) };
@@ -76,14 +79,14 @@ impl CommandSlot {
         self.0 = Some(command);
     }
 
-    /// Goes on with it.
+    /// Resumes the suspended command, if any.
     pub fn resume(&mut self, caller: &mut Caller, server: &Server, turn: &mut TurnContext) {
         let (Some(mut command), Some(client)) = (self.0.take(), caller.client.clone()) else { return };
         let SuspendedCommand { id, continuation, .. } = &mut *command;
         let Some(result) = continuation(RequestContext { server, caller, id: id.as_deref(), turn }) else {
             return self.suspend(&client, command, turn);
         };
-        // It may have been a login.
+        // The command may have been a login.
         caller.refresh();
         match result {
             Ok(outcome) => self.handle_outcome(&client, id.as_deref(), outcome, server, turn),

@@ -1,7 +1,7 @@
 //! Ownership of channels and consumer groups.
 //!
-//! ACLs grant reading and publishing. Erasing a channel's history, or consuming messages on behalf of other
-//! subscribers, takes more than that, and is authorized here.
+//! ACLs grant reading and publishing. Deleting a channel's history, or consuming messages on behalf
+//! of other subscribers, additionally requires ownership, which is checked here.
 
 use super::context::{scatter_gather_then, RequestContext, Caller, Outcome, Result, Server};
 use crate::access::digest;
@@ -19,9 +19,10 @@ use hubbub_shared::reply::HistoryReply;
 use hubbub_store::repository::channels::Metadata;
 use std::sync::Arc;
 
-/// A caller's standing with regard to one channel, for a transaction that compares it with the stored owner.
+/// A caller's privileges on one channel, captured so that a transaction can compare them with the
+/// stored owner.
 pub(super) struct ChannelPrivileges {
-    /// What is stored as the owner of the caller's channels, or `None` for an admin.
+    /// The value that is stored as the owner of the caller's channels, or `None` for an admin.
     pub identity: Option<String>,
     /// Whether the identity is a connection, not an account.
     pub is_anonymous: bool,
@@ -31,7 +32,7 @@ pub(super) struct ChannelPrivileges {
 }
 
 impl ChannelPrivileges {
-    /// The authority of admins, and of the hub itself.
+    /// The privileges of admins and of the hub itself.
     pub const OPERATOR: ChannelPrivileges =
         ChannelPrivileges { identity: None, is_anonymous: false, is_trusted: true, can_read: true };
 
@@ -69,9 +70,11 @@ impl ChannelPrivileges {
     }
 }
 
-/// Finds out whether no server has messages of a channel in memory, and then runs `finish`.
+/// Checks whether a channel has no messages in the memory of any server, and passes the result to
+/// `finish`.
 ///
-/// The database does not know the unsaved messages of other servers. If one does not answer, the channel counts as used.
+/// The database does not contain the unflushed messages of peers. If a peer does not respond, the
+/// channel counts as used.
 pub(super) fn check_unused_then(
     ctx: RequestContext<'_>,
     channel: String,
@@ -106,7 +109,8 @@ fn has_no_messages(history: Option<HistoryReply>) -> bool {
 }
 
 impl Server {
-    /// Checks that a reader of its pattern may consume the jobs of a group with acknowledgement.
+    /// Checks that a caller may join a group with `ack=on`. Read access to the group's pattern is
+    /// checked separately.
     pub(super) fn authorize_join(&self, login: Option<&Login>, key: &GroupKey) -> Result<()> {
         let (pattern, group) = key;
         if self.access.is_open() || self.access.is_admin(login) {
@@ -142,13 +146,15 @@ impl Server {
         self.hub.groups.find(key)?.owner().filter(|owner| self.access.cache().check_current(owner).is_ok())
     }
 
-    /// Returns the internal name of a group without acknowledgement: a NATS queue group or an MQTT shared subscription.
+    /// Returns the internal name of a group without acknowledgments: a NATS queue group or an MQTT
+    /// shared subscription.
     ///
-    /// A member takes messages away from the other members. So accounts share a group only if they may write to its
-    /// channels, and the groups of other principals are private to them.
+    /// Each member diverts messages from the other members. Accounts therefore share a group only
+    /// if they may write to its channels; any other principal gets a private group.
     ///
-    /// Members that may read only a part of the pattern share a group only with those that have the same rights. Servers are
-    /// chosen without the ACLs of their members, so a message would otherwise be lost for the members that may read it.
+    /// Members that may read only part of the pattern share a group only with members that have the
+    /// same permissions. The server for a message is chosen without regard to ACLs, so the message
+    /// could otherwise be routed to a member that may not read it, and be lost.
     pub fn queue_group_name(&self, login: Option<&Login>, pattern: &Pattern, group: &Arc<str>) -> Arc<str> {
         let principal = login.map_or(&Principal::Anonymous, |login| &login.principal);
         let is_filtered = pattern.has_wildcards() && !is_system_channel(pattern.as_str());
@@ -158,14 +164,16 @@ impl Server {
         if !self.can_share_groups(principal, pattern) {
             return digest(&[&principal.namespace(), group]).into();
         }
-        // No client can spell the name of a private group, because a name of that length is always hashed.
+        // Names as long as a digest are always hashed, so a client cannot forge the name of a
+        // private group.
         if group.len() < MAX_NAME_BYTES {
             return group.clone();
         }
         digest(&["*", group]).into()
     }
 
-    /// Moves a subscription into the group that the client's current rights select, if that is another one.
+    /// Moves a subscription to the queue group that corresponds to the client's current
+    /// permissions, if that has changed.
     pub(super) fn regroup(&self, client: &Arc<Client>, subscription: &Subscription, turn: &mut TurnContext) {
         let (Some(name), Some(current)) = (&subscription.group_name, &subscription.group) else { return };
         let group = self.queue_group_name(client.login().as_deref(), &subscription.pattern, name);

@@ -1,4 +1,4 @@
-//! Verifies passwords under the login throttle, on threads that run nothing else. Called by [`super::logins`].
+//! Password verification on dedicated threads, subject to the login throttle.
 
 use super::slow::BlockingTask;
 use crate::access::verify_password;
@@ -11,17 +11,19 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Concurrent hashes, at most. Each takes 19 MiB.
+/// Maximum number of concurrent hashes. Each uses 19 MiB.
 const MAX_THREADS: usize = 4;
-/// The delay before each suspect attempt, which caps a distributed attack at two guesses a second. A guess.
+/// The delay before each suspect attempt, which caps a distributed attack at two guesses per
+/// second.
 const TARPIT_DELAY: Duration = Duration::from_millis(500);
-/// Bytes of a name or password that are queued. Longer than any valid one, so truncation cannot cause a match.
+/// Names and passwords are truncated to this many bytes. Valid ones are shorter, so truncation
+/// cannot cause a match.
 const MAX_INPUT_BYTES: usize = 2048;
 
 /// A verification in progress.
 pub(super) type Verification = BlockingTask<Result<(), ProtocolError>>;
 
-/// The password verifier of one server.
+/// Verifies passwords off the executor thread.
 pub struct PasswordVerifier {
     throttle: Arc<Mutex<Throttle>>,
     pool: WorkerPool,
@@ -43,7 +45,8 @@ impl PasswordVerifier {
         self.pool.set_max_threads(threads.min(MAX_THREADS));
     }
 
-    /// Starts to verify `password` against `hash`, and logs any failure. Returns `None` if it is cached as correct.
+    /// Starts verifying `password` against `hash`, and logs any failure. Returns `None` if the
+    /// password is cached as correct.
     ///
     /// Fails with `rate-limited` during a backoff, and with `too-many` if the queue is full.
     pub(super) fn verify(
@@ -57,7 +60,8 @@ impl PasswordVerifier {
             [name, password].map(|text| text[..text.floor_char_boundary(MAX_INPUT_BYTES)].to_owned());
         let attempt = Attempt::new(client.ip(), &name, &password, hash.as_deref());
         let (throttle, log_client) = (self.throttle.clone(), client.clone());
-        // Any other name may be a password or a token in the wrong field.
+        // Log only the names of real accounts. Any other name could be a password or token entered
+        // in the wrong field.
         let account = hash.is_some().then_some(name);
         let log_failure =
             move |error: &ProtocolError| audit::login_failed(&log_client, "password", account.as_deref(), error);
@@ -68,7 +72,7 @@ impl PasswordVerifier {
             Some(true) => return Ok(None),
             Some(false) => {
                 log_failure(&wrong_password());
-                // Hash anyway: a quick refusal would reveal that the account exists.
+                // Hash anyway, because a fast rejection would reveal that the account exists.
                 let work = move || {
                     std::hint::black_box(verify_password(&password, None));
                     Err(wrong_password())
@@ -87,7 +91,7 @@ impl PasswordVerifier {
             if is_suspect {
                 std::thread::sleep(TARPIT_DELAY);
             } else if throttle.lock().is_suspect(&attempt, Instant::now()) {
-                // The attack began after this attempt was queued. Its retry goes to the tarpit.
+                // The attack began after this attempt was queued. The retry will use the tarpit.
                 let message = "too many failed logins to this account; try again in a second";
                 return Err(ProtocolError::new(Code::RateLimited, message).retry_after(Duration::from_secs(1)));
             }

@@ -1,4 +1,8 @@
-//! Publishing. The messages of every protocol come through here.
+//! The publish path that all protocols share.
+//!
+//! A protocol obtains a [`PublishGrant`] from [`Server::authorize_publish`] and passes it to
+//! [`Server::publish`], which authorizes the caller again if the ACLs or its login have changed
+//! since.
 
 use super::context::{scatter_gather, payload, RequestContext, Caller, Outcome, Server};
 use super::durable::{PublishAck, DurableBatch};
@@ -23,18 +27,22 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
-/// Permission to publish to a channel. Protocols keep the last one, so that a publish costs one comparison.
+/// Proof that a caller was authorized to publish to a channel.
+///
+/// Protocols cache the most recent grant, so that authorizing a publish usually costs one
+/// comparison.
 #[derive(Clone)]
 pub struct PublishGrant {
     channel: Arc<Channel>,
-    /// The caller's rights then: see [`crate::access::Access::stamp`].
+    /// The caller's [ACL version](crate::access::AccessControl::acl_version) when the grant was
+    /// issued.
     acl_version: u64,
-    /// The longest run that the caller's rate limit allows.
+    /// The largest batch that the caller's rate limit allows.
     max_batch_len: usize,
 }
 
 impl PublishGrant {
-    /// The channel's name.
+    /// Returns the channel's name.
     #[inline]
     pub fn name(&self) -> &str {
         &self.channel.name
@@ -45,53 +53,56 @@ impl PublishGrant {
         self.channel.is_durable()
     }
 
-    /// Whether both are for the same channel.
+    /// Returns `true` if both grants are for the same channel.
     #[inline]
     pub fn is_same_channel(&self, other: &PublishGrant) -> bool {
         Arc::ptr_eq(&self.channel, &other.channel)
     }
 }
 
-/// Messages that a client publishes to one channel together.
+/// A batch of messages for one channel, with its publish options.
 #[derive(Clone, Copy)]
 pub struct Messages<'a> {
-    /// The messages.
     pub items: &'a [Item<'a>],
-    /// Whether the publisher receives them too, if it is subscribed.
+    /// Whether the publisher also receives the messages if it is subscribed.
     pub echo: bool,
-    /// The buffer that contains the payloads, if large ones may be kept without a copy.
+    /// The receive buffer that contains the payloads, if large ones may be retained without
+    /// copying.
     pub receive_buffer: Option<&'a ReceiveBuffer>,
-    /// Receives the failure of any commit that they depend on.
+    /// Records the failure of any commit that the messages depend on.
     pub receipt: Option<&'a CommitReceipt>,
-    /// Changes of the publisher's MQTT session, to commit with the messages. Only a durable channel applies them.
+    /// Changes to the publisher's MQTT session, to be committed with the messages. Applied only on
+    /// a durable channel.
     pub session: Option<&'a (Fence, Vec<Change>)>,
-    /// Who gets them.
     pub delivery_scope: DeliveryScope,
 }
 
 impl<'a> Messages<'a> {
-    /// Messages that their publisher receives too.
+    /// Creates a batch with echo enabled, for delivery to the whole cluster.
     pub fn new(items: &'a [Item<'a>]) -> Messages<'a> {
         Messages { items, echo: true, receive_buffer: None, receipt: None, session: None, delivery_scope: DeliveryScope::Cluster }
     }
 }
 
-/// The pending result of [`Server::publish_message`]: the message's position, or `None` if another consumer has taken over the
-/// job and nothing was published.
+/// The pending result of [`Server::publish_message`].
+///
+/// Resolves to `None` if another consumer has taken over the job, in which case nothing was
+/// published.
 pub type PublishFuture = BoxFuture<'static, Result<Option<PublishOutcome>, ProtocolError>>;
 
-/// The state of a run that was accepted.
+/// The state of an accepted batch.
 enum PublishState {
-    /// It was delivered.
+    /// The batch was delivered.
     Delivered(PublishOutcome),
-    /// It was delivered, and its publisher gets the replies once its jobs are committed.
+    /// The batch was delivered, and will be acknowledged once its consumer group jobs are
+    /// committed.
     Enqueuing(PublishOutcome),
-    /// It is delivered, and its publisher gets the replies, once it is committed.
+    /// The batch will be delivered and acknowledged once it is committed.
     Committing,
 }
 
 impl PublishState {
-    /// Returns the result, if the publisher gets it at once.
+    /// Returns the result if it can be sent to the publisher immediately.
     fn immediate_result(&self) -> Option<PublishOutcome> {
         match self {
             PublishState::Delivered(published) => Some(*published),
@@ -100,15 +111,17 @@ impl PublishState {
     }
 }
 
-/// What became of some messages of a run. Nothing yet, if they are on their way to the disk.
+/// A range of messages in a batch, and its result. The receipt is `None` while the commit is
+/// pending.
 pub type SegmentResult = (Range<usize>, Result<Option<PublishReceipt>, ProtocolError>);
 
 impl Server {
-    /// Checks whether a caller may publish to a channel. The channel is created if it does not exist.
+    /// Checks that a caller may publish to a channel, and creates the channel if it does not exist.
     pub fn authorize_publish(&self, caller: &Caller, name: &str, now: Now) -> Result<PublishGrant, ProtocolError> {
         let bare_name = name.strip_prefix('#').unwrap_or(name);
         let acl_version = self.access.acl_version(caller.login.as_ref());
         if let Err(error) = caller.authorize(Permission::Write, SubjectKind::Channel, bare_name, &self.access) {
+            // An invalid name takes precedence over the permission error.
             validate_channel_name(name)?;
             return Err(error);
         }
@@ -118,8 +131,9 @@ impl Server {
         Ok(PublishGrant { channel, acl_version, max_batch_len: caller.max_batch_len() })
     }
 
-    /// The same for an existing channel, given its exact name. `None` if there is none, or the caller may not
-    /// publish to it.
+    /// Like [`Server::authorize_publish`], for the exact name of an existing channel.
+    ///
+    /// Returns `None` if the channel does not exist or permission is denied.
     #[inline]
     pub fn authorize_publish_existing(&self, caller: &Caller, name: &str) -> Option<PublishGrant> {
         let acl_version = self.access.acl_version(caller.login.as_ref());
@@ -127,19 +141,22 @@ impl Server {
         Some(PublishGrant { channel: self.hub.channels.find(name)?, acl_version, max_batch_len: caller.max_batch_len() })
     }
 
-    /// How many messages may be published together.
+    /// Returns the maximum number of messages that may be published in one batch.
     #[inline]
     pub fn max_batch_len(&self, grant: &PublishGrant) -> usize {
-        /// Bytes that a format adds to a payload at most: channel, sender, origin, id and time.
+        /// Upper bound on the bytes that an encoding adds to a payload: channel, sender, origin, id
+        /// and time.
         const MAX_ENVELOPE_BYTES: usize = 512;
-        // A run is queued whole, and an MQTT publish with a topic alias has only eight bytes.
+        // A batch is queued atomically, and a small input can expand greatly: an MQTT publish with
+        // a topic alias is only eight bytes.
         let outbox_limit = self.hub.limits.max_queue.div_ceil(4 * MAX_ENVELOPE_BYTES);
         self.hub.channels.max_batch_len(&grant.channel).min(outbox_limit).min(grant.max_batch_len)
     }
 
-    /// Publishes a run of messages with keys. Those that were taken before are answered as the first time, and not
-    /// published again. Returns what became of each part of the run. `acks` are the replies that a part needs if it is
-    /// committed to disk first: there is no result yet.
+    /// Publishes a batch with idempotency keys, and returns the result of each segment.
+    ///
+    /// Duplicates are not published again, and get the receipt of the original. A segment that must
+    /// be committed first has no result yet; `acks` supplies the replies to send after the commit.
     pub fn publish_idempotent(
         &self,
         caller: &Caller,
@@ -151,7 +168,8 @@ impl Server {
     ) -> Vec<SegmentResult> {
         let scope = self.key_scope(caller);
         let batch_keys: &[IdempotencyKeys<'_>] = &batch_keys.iter().map(|keys| scope_keys(&scope, keys)).collect::<Vec<_>>();
-        // Held until the messages are published, so that the same key on another thread waits.
+        // Held until the messages are published, so that a concurrent publish with the same key
+        // waits.
         let mut dedup = self.hub.dedup.lock();
         let segments = dedup.partition(grant.name(), batch_keys, messages.items.len(), turn.now.instant);
         let publish = |BatchSegment { messages: range, receipt: duplicate }| {
@@ -199,11 +217,12 @@ impl Server {
         segments.into_iter().map(publish).collect()
     }
 
-    /// Asks the other servers for what they took under a key and those that follow it, before a message is published
-    /// that may have been taken there. The answers go into this server's table. Returns false if there is nobody to
-    /// ask.
+    /// Fetches the peers' receipts for `keys` and later keys into the local deduplication cache.
+    ///
+    /// Call this before publishing a message that a peer may already have accepted. Returns `false`
+    /// if no request was sent.
     pub fn fetch_peer_receipts(&self, caller: &Caller, grant: &PublishGrant, keys: &IdempotencyKeys<'_>, turn: &mut TurnContext) -> bool {
-        // Those that cannot be reached cannot tell either.
+        // Ignore unreachable peers.
         let targets = GatherTargets { missing: Vec::new(), ..self.cluster.all_targets() };
         if targets.servers.is_empty() {
             return false;
@@ -217,7 +236,7 @@ impl Server {
             let responses = gathered.responses.iter().flatten();
             let rows = responses.filter_map(|response| serde_json::from_str::<Vec<RemoteReceipt>>(response).ok());
             let mut rows: Vec<_> = rows.flatten().collect();
-            // Only the server that took a message has counted all of its subscribers.
+            // Only the server that accepted a message has its complete subscriber count.
             rows.sort_by_key(|row| !row.is_own);
             let mut dedup = gathered.hub.dedup.lock();
             for RemoteReceipt { number, count, origin, seq, id, subscribers, .. } in rows {
@@ -232,8 +251,10 @@ impl Server {
         outcome.is_ok()
     }
 
-    /// Publishes a run of messages. If the channel is durable or has a consumer group, there is no result yet: the publisher
-    /// gets the replies in `acks` when the messages or their jobs are on disk.
+    /// Publishes a batch of messages.
+    ///
+    /// Returns `None` if the channel is durable or has a consumer group. The replies in `acks` are
+    /// then sent once the messages or their jobs are committed.
     pub fn publish(
         &self,
         caller: &Caller,
@@ -245,13 +266,15 @@ impl Server {
         self.publish_keyed(caller, grant, messages, &[], acks, turn).map(|accepted| accepted.immediate_result())
     }
 
-    /// Authorizes and publishes one message for a caller that needs no connection.
+    /// Authorizes and publishes one message. The caller does not need a connection.
     ///
-    /// `completes` is a job that this publish completes. On a durable channel it is acknowledged in the same transaction, so
-    /// the message is published exactly once. Otherwise it is acknowledged after delivery.
+    /// `job` is a job that this publish completes. On a durable channel it is acknowledged in the
+    /// same transaction, so the message is published exactly once. Otherwise it is acknowledged
+    /// after delivery.
     ///
     /// # Errors
-    /// Fails at once if the caller may not publish this. The future fails with `storage`.
+    /// Fails immediately if the message is invalid or permission is denied. The future can fail
+    /// with `storage`.
     pub fn publish_message(
         &self,
         caller: &Caller,
@@ -266,7 +289,8 @@ impl Server {
         self.publish_authorized(&grant.channel, &caller.name, item, job, turn)
     }
 
-    /// Like [`Server::publish_message`], for a message of the hub itself or one that is authorized already.
+    /// Like [`Server::publish_message`], for a message that the hub generated or that is already
+    /// authorized.
     pub(super) fn publish_authorized(
         &self,
         channel: &Arc<Channel>,
@@ -295,7 +319,8 @@ impl Server {
         Ok(self.ack_job(Some(published), job))
     }
 
-    /// Returns the receipt of a publish that has no commit of its own. It waits until the job that it `completes` is deleted.
+    /// Returns the result of a publish that needs no commit of its own. The future resolves once
+    /// `job` is acknowledged.
     pub(super) fn ack_job(&self, published: Option<PublishOutcome>, job: Option<Lease>) -> PublishFuture {
         let acked = job
             .zip(self.store.as_ref())
@@ -323,7 +348,8 @@ impl Server {
             let renewed = self.authorize_publish(caller, grant.name(), turn.now)?;
             return self.publish_keyed(caller, &renewed, messages, keys, acks, turn);
         }
-        // Authorizing has a cost too, which only the clock shows.
+        // The cost of authorization is not charged to the budget, so count a command toward the
+        // next clock check.
         turn.record_command();
         let Messages { items, echo, receive_buffer, receipt, session, delivery_scope } = messages;
         items.iter().try_for_each(|item| check_size(item.payload, item.headers, &self.hub.limits))?;
@@ -344,18 +370,19 @@ impl Server {
             commit: None,
         };
         if let Some(client) = client {
-            // Only the client's own task changes it.
+            // Only the client's own task writes this counter, so it needs no atomic increment.
             let count = client.messages_in.load(Ordering::Relaxed);
             client.messages_in.store(count + items.len() as u64, Ordering::Relaxed);
         }
         turn.matched_groups = 0;
         let published = if grant.channel.needs_slow_path() {
-            // It may have been removed, and made again as a durable one.
+            // The channel may have been removed and recreated as a durable channel.
             let tenant = || self.tenant_of(caller);
             let channel = self.hub.channels.open_for_publish(grant.name(), items.len(), tenant, turn.now)?;
             if channel.is_durable() && delivery_scope != DeliveryScope::Transient {
                 let batch = DurableBatch::new(&channel, &publisher, &caller.name, items, acks(), turn.timestamp);
-                // Only publishes with keys are retried, and only a retry opens the fence again.
+                // Only publishes with idempotency keys are retried, and only a retry reopens the
+                // fence.
                 let fence = caller.fence.clone().filter(|_| !keys.is_empty());
                 return batch
                     .with_fence(fence)
@@ -377,7 +404,7 @@ impl Server {
     }
 }
 
-/// Publishes messages whose publisher has the rights for that.
+/// Delivers messages that have already been authorized.
 #[inline]
 pub(super) fn deliver(
     hub: &Hub,
@@ -389,7 +416,7 @@ pub(super) fn deliver(
     hub.publish(channel, publisher, items, turn)
 }
 
-/// Publishes one message, for callers that send one at a time.
+/// Runs a single `publish` command, for protocols that do not batch.
 pub fn publish_one(
     server: &Server,
     caller: &Caller,
@@ -419,7 +446,7 @@ pub fn publish_one(
     }))
 }
 
-/// Validates the arguments `data`, `headers` and `reply` of a command.
+/// Builds a message from a command's `data`, `headers` and `reply` arguments, and validates it.
 pub(super) fn parse_message<'a>(command: &Command<'a>) -> Result<Message<'a>, ProtocolError> {
     let payload = payload(command, "data").ok_or_else(|| command.missing_argument("data"))?;
     let headers = match command.value("headers") {

@@ -1,11 +1,13 @@
-//! `subscribe … since=…`: sends a client the messages that it has missed, and then switches to live delivery.
+//! Replay for `subscribe … since=…`: sends a client the messages that it has missed, and then
+//! switches to live delivery.
 //!
-//! A replay reads pages from the database and from the memory of all servers until there are no more. Then it subscribes with a
-//! [`ReplayBuffer`], and reads once more. Each message is now in a page, in the buffer, or in both. Finally it flushes the buffer
-//! and removes it from the subscription. A poll ends before it would subscribe.
+//! A replay reads pages from the database and from the memory of all servers until it has caught
+//! up. It then subscribes with a [`ReplayBuffer`] and reads once more, so that every message is in
+//! a page, in the buffer, or in both. Finally, it flushes the buffer and detaches it from the
+//! subscription. In poll mode, the replay stops instead of subscribing.
 //!
-//! Durable messages are read by their position, up to the one that this server has delivered. The others are read by their ids,
-//! which are only approximately ordered across servers.
+//! Durable messages are read by position, up to the last position that this server has delivered.
+//! Non-durable messages are read by id, and ids are only approximately ordered across servers.
 
 use super::channels::subscribe_reply;
 use super::context::{run_incrementally, RequestContext, Caller, Outcome, Result};
@@ -34,18 +36,19 @@ use std::sync::Arc;
 
 /// How far the id clocks of linked servers may differ, in milliseconds. They synchronize with each heartbeat, once a second.
 const MAX_SKEW_MS: i64 = 5_000;
-/// How often a page is read before the database counts as unavailable.
+/// Number of attempts to read a page before the database is considered unavailable.
 const MAX_ATTEMPTS: usize = 4;
 
-/// A page, and the servers that have not answered.
+/// A page, and the names of the servers that did not respond.
 type PageResponse = (Page, Vec<String>);
 
 /// Where a replay starts.
 #[derive(Debug, Clone, Copy)]
 pub enum ReplayStart {
-    /// After what a client has received, possibly from another server.
+    /// After the last message that a client received, possibly from another server.
     After(Cursor),
-    /// Exactly after a cursor that this server has just made.
+    /// After a cursor that this server has just created, so that no allowance for clock skew is
+    /// needed.
     Exactly(Cursor),
     /// At a time, in milliseconds since the Unix epoch.
     At(i64),
@@ -60,7 +63,8 @@ impl ReplayStart {
         }
     }
 
-    /// Returns the time from which there are messages after it, in milliseconds since the Unix epoch.
+    /// Returns the earliest time that a replayed message can have, in milliseconds since the Unix
+    /// epoch.
     pub(super) fn unix_ms(self) -> i64 {
         match self {
             ReplayStart::After(Cursor { id, position }) | ReplayStart::Exactly(Cursor { id, position }) => {
@@ -74,13 +78,14 @@ impl ReplayStart {
 /// Whether a replay continues as a live subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplayMode {
-    /// The reply to the subscription, and live messages.
+    /// After the replay, confirm the subscription and deliver live messages.
     Follow,
-    /// Nothing. The client is never subscribed.
+    /// Stop after the replay, without subscribing.
     Poll,
 }
 
-/// Sends the caller the messages since `start`, for subscriptions that it does not have yet.
+/// Sends the caller the messages since `start` that match `subscriptions`, which must not be active
+/// yet.
 ///
 /// # Errors
 /// `too-many` above [`MAX_REPLAYED_PATTERNS`] wildcards, `not-allowed` if the caller may not read all channels, and `storage` if
@@ -101,23 +106,26 @@ struct Replay {
     subscriptions: Vec<Subscription>,
     mode: ReplayMode,
     start: ReplayStart,
-    /// What the client has received, while the retention may pass it without a notice having been sent.
+    /// The client's cursor, for as long as retention could still delete messages after it. Cleared
+    /// once a gap is reported or buffering starts.
     gap_cursor: Option<Cursor>,
-    /// Whether other servers may have accepted messages that the client lacks, with ids shortly before the start.
+    /// Whether peers may have accepted messages that the client lacks, with ids slightly before the
+    /// start.
     has_skew: bool,
-    /// The position up to which the durable messages were sent.
+    /// The position up to which durable messages have been sent.
     position: u64,
     /// This server's position when the current page was requested. Later durable messages are delivered live.
     delivered: u64,
-    /// The database's position at the first read. The replay ends only when it has got there.
+    /// The database's position at the first read. The replay does not finish before it reaches this
+    /// position.
     head: Option<u64>,
     /// The id after which the next page of non-durable messages starts.
     after: MessageId,
-    /// The non-durable messages that were sent, and that a later page or the buffer may repeat.
+    /// The ids of the sent non-durable messages that a later page or the buffer may repeat.
     sent: BTreeSet<MessageId>,
     /// `sent` is pruned below this id, so `after` must not be rewound beyond it.
     floor: MessageId,
-    /// This server's part of the pages.
+    /// The source of this server's in-memory messages.
     local: MemoryPages,
     response: Arc<Mutex<Option<PageResponse>>>,
     is_request_pending: bool,
@@ -168,10 +176,11 @@ impl Replay {
         }
     }
 
-    /// Continues the replay. Returns the reply at its end, and `None` if it has to wait or to yield.
+    /// Continues the replay. Returns the result when it finishes, or `None` if it has to wait or
+    /// yield.
     fn resume(&mut self, mut ctx: RequestContext<'_>) -> Option<Result<Outcome>> {
         let client = ctx.caller.client.clone()?;
-        // Rights may have changed in the meantime.
+        // Permissions may have changed since the last turn.
         let result = ctx
             .server
             .authorize_subscribe(&client, &self.subscriptions)
@@ -196,7 +205,7 @@ impl Replay {
                         continue;
                     }
                     self.skip_database(hub)?;
-                    // The tail cannot get there either.
+                    // Without the database, the tail cannot reach the head either.
                     self.head = None;
                 }
                 self.attempts = 0;
@@ -205,7 +214,8 @@ impl Replay {
                 self.gap_cursor.take_if(|cursor| report_evicted(&page, *cursor, client, hub, ctx.turn));
 
                 if let Some(count) = self.send_page(&page, client, hub, ctx.turn) {
-                    // The rest is kept as far as memory allows: the history may have dropped it by the next read.
+                    // Keep as much of the remainder as memory allows, because the history may drop
+                    // it before the next read.
                     page.messages.drain(..count);
                     page.truncate(usize::MAX, memory::fair_share() / 2);
                     page.messages.shrink_to_fit();
@@ -267,7 +277,8 @@ impl Replay {
         }
     }
 
-    /// Sends a page. If the client's outbox has to drain first, returns how many of its messages are done.
+    /// Sends a page. If the client's outbox fills up, stops and returns the number of messages
+    /// consumed.
     fn send_page(
         &mut self,
         page: &Page,
@@ -283,7 +294,8 @@ impl Replay {
         last.map(|index| index + 1)
     }
 
-    /// Collects this server's part of the next page until the batch is long, and then asks the database and the other servers.
+    /// Collects the local messages for the next page, and then requests the rest from the database
+    /// and the peers. Returns early if the turn has to yield.
     fn request_page(&mut self, client: &Arc<Client>, server: &Server, turn: &mut TurnContext) {
         let hub = &server.hub;
         let patterns: Vec<Pattern> = self.subscriptions.iter().map(|subscription| subscription.pattern.clone()).collect();
@@ -307,7 +319,8 @@ impl Replay {
             return;
         }
 
-        // Each server publishes the events about all servers by itself.
+        // Each server publishes its own events about all servers, so peers are not queried for
+        // those channels.
         let shared = patterns.iter().filter(|pattern| !is_server_local(pattern.as_str()));
         let request = PeerRequest::After { patterns: shared.map(Pattern::to_string).collect(), id: self.after };
         let json = serde_json::to_string(&request).unwrap_or_default();
@@ -327,7 +340,7 @@ impl Replay {
 
     /// Subscribes the client with a buffer, and rewinds to read what was published just before.
     fn start_buffering(&mut self, client: &Arc<Client>, server: &Server, turn: &mut TurnContext) -> Result<()> {
-        // An overflow costs another read, not the connection.
+        // If the buffer overflows, the replay reads again instead of disconnecting the client.
         let buffer = Arc::new(ReplayBuffer { max_bytes: client.outbox.max() / 4, state: Mutex::default() });
         let buffered = |subscription: &Subscription| Subscription { handler: Some(buffer.clone()), ..subscription.clone() };
         server.subscribe(client, &self.subscriptions.iter().map(buffered).collect::<Vec<_>>(), turn)?;
@@ -338,7 +351,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Flushes the buffer and switches to live delivery. Returns false if the buffer has overflowed, so that there is more to read.
+    /// Flushes the buffer and switches to live delivery. Returns `false` if the buffer overflowed,
+    /// in which case more pages must be read.
     fn switch_to_live(&mut self, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) -> bool {
         let Some(buffer) = self.buffer.clone() else { return true };
         // Held throughout, so that the patterns switch at the same position.
@@ -362,7 +376,7 @@ impl Replay {
         true
     }
 
-    /// Sends the notice `gap` if a server or the database has not answered.
+    /// Sends a `gap` notice if a peer or the database did not respond.
     fn report_missing(&self, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) {
         if !self.missing.is_empty() {
             let missing: Vec<&str> = self.missing.iter().map(String::as_str).collect();
@@ -372,7 +386,7 @@ impl Replay {
         }
     }
 
-    /// Sends a message, unless the client has it. Returns whether it was sent.
+    /// Sends a message unless the client has already received it. Returns `true` if it was sent.
     fn send(&mut self, message: &Message, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) -> bool {
         let Some(id) = message.id else { return false };
         match id.position() {
@@ -380,14 +394,14 @@ impl Replay {
             Some(position) => self.position = position,
             None => {
                 let start = self.start.id();
-                // The ids of one server are exactly ordered.
+                // Ids from the same server are totally ordered.
                 let was_received = id <= start && (!self.has_skew || id.server == start.server);
                 if was_received || !self.sent.insert(id) {
                     return false;
                 }
             }
         }
-        // Ids may be ahead of the clock, so for a time they only give a lower bound.
+        // Ids can run ahead of the wall clock, so also filter by timestamp.
         if matches!(self.start, ReplayStart::At(at_ms) if *message.at < *Timestamp::from_unix_ms(at_ms).as_str()) {
             return false;
         }
@@ -402,16 +416,17 @@ impl Replay {
     }
 }
 
-/// Makes a trial read of the database, if there is one. Fails with `storage` if that fails or takes too long.
+/// Probes the database, if there is one. Fails with `storage` if the read fails or times out.
 ///
-/// A replay continues without the database, so a protocol that can report errors only before the first message calls this first.
+/// A replay tolerates an unavailable database, so protocols that can report errors only before the
+/// first message call this first.
 pub async fn check_database(server: &Server, caller: &Caller) -> Result<()> {
     let Ok(engine) = server.engine() else { return Ok(()) };
     let read = engine.store.query(server.tenant_of(caller).id, |sql| history::last_position(sql).map(drop));
     rt::timeout_at(std::time::Instant::now() + DATABASE_TIMEOUT, read).await.unwrap_or_else(|| Err(database_read_error()))
 }
 
-/// Holds the live messages of a subscription until the older ones are sent.
+/// Buffers the live messages of a subscription until the replayed ones have been sent.
 struct ReplayBuffer {
     max_bytes: usize,
     state: Mutex<BufferState>,
@@ -422,7 +437,7 @@ struct BufferState {
     messages: Vec<Message>,
     /// The size of all messages that have arrived, including dropped ones.
     bytes: usize,
-    /// Whether it is being flushed, and so must not drop anything.
+    /// Whether the buffer is being flushed, during which no message may be dropped.
     is_closing: bool,
 }
 
@@ -431,7 +446,8 @@ impl ReplayBuffer {
         self.state.lock().bytes > self.max_bytes
     }
 
-    /// Prepares the flush. If messages were dropped, starts over and returns false instead.
+    /// Prepares the buffer for flushing. If it has overflowed, resets it and returns `false`
+    /// instead.
     fn close(&self) -> bool {
         let mut state = self.state.lock();
         state.is_closing = state.bytes <= self.max_bytes;
@@ -469,7 +485,7 @@ impl Handler for ReplayBuffer {
     }
 }
 
-/// Sends the notice `gap` if the retention has deleted messages after a cursor. Returns whether it has.
+/// Sends a `gap` notice if retention has deleted messages after `cursor`. Returns `true` if it did.
 fn report_evicted(page: &Page, cursor: Cursor, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) -> bool {
     let channels: BTreeSet<&str> = page
         .evicted
@@ -493,12 +509,12 @@ fn is_durable(pattern: &Pattern, hub: &Hub) -> bool {
     !pattern.has_wildcards() && is_in_shared_database(pattern.as_str(), hub)
 }
 
-/// Returns an id before all that other servers have assigned at the same time as `id`.
+/// Returns an id that precedes every id that a peer can have assigned at the same time as `id`.
 fn rewind(id: MessageId) -> MessageId {
     MessageId::before(id.unix_ms() - MAX_SKEW_MS)
 }
 
-/// Queues a message from the history to a client, for its subscription with this number.
+/// Queues a history message for the client's subscription with the given `number`.
 pub(super) fn deliver(
     message: &Message,
     via: Option<&str>,

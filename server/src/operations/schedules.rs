@@ -1,5 +1,7 @@
-//! The commands that schedule, list and cancel messages, and the authorization of a schedule when it is due.
-//! [`crate::engine::schedules`] stores them.
+//! Commands that schedule, list and cancel messages, and the authorization of a schedule when it is
+//! due.
+//!
+//! Schedules are stored by [`crate::engine::schedules`].
 
 use super::context::{reply_done, spawn_then, RequestContext, Call, Caller, Outcome, Result, Server};
 use super::publish::{parse_message, PublishFuture};
@@ -24,9 +26,9 @@ use std::time::Duration;
 /// When a scheduled message is to be published.
 #[derive(Debug, Clone, Copy)]
 pub struct DueTime {
-    /// In milliseconds since the Unix epoch.
+    /// The time in milliseconds since the Unix epoch.
     pub at_ms: i64,
-    /// How long from now, if the time was given that way.
+    /// The delay from now, if the time was given as a duration.
     delay: Option<Duration>,
 }
 
@@ -80,7 +82,7 @@ fn store_schedule(call: Call<'_>, DueTime { at_ms, delay }: DueTime, adds_sequen
     let (schedules, access, tenant) = (server.schedules()?.clone(), server.access.clone(), client.tenant());
     let commit = async move {
         let stored = schedules.put(schedule, delay, tenant).await?;
-        // A revocation that overtook the commit has not seen this schedule.
+        // A revocation that was processed before this commit would have missed the schedule.
         if let Err(error) = check_not_revoked(&sender, &access) {
             schedules.delete_by_senders(&[sender]).await?;
             return Err(error);
@@ -121,7 +123,8 @@ pub fn parse_due(text: &str, now_ms: i64) -> Result<DueTime> {
     Ok(DueTime { at_ms: due_ms, delay })
 }
 
-/// Checks that a principal's token is still valid at `due_ms`. The schedules of a login session outlive it.
+/// Checks that a principal's token will still be valid at `due_ms`. Login sessions are exempt,
+/// because their schedules outlive them.
 fn check_token_outlives(principal: &Principal, due_ms: i64, access: &AccessControl) -> Result<()> {
     let is_session = |id| access.cache().token(id).is_some_and(Token::is_session);
     let expiry = access.token_expiry(principal).filter(|_| !principal.token().is_some_and(is_session));
@@ -161,7 +164,8 @@ pub(super) fn schedules(call: Call<'_>) -> Result<Outcome> {
     spawn_then(call.into_context(), list, |_, list| Ok(Outcome::Reply(Reply::Schedules(list?))))
 }
 
-/// Lists the scheduled messages that subscriptions to `patterns` would receive, in half of the free room of the caller's outbox.
+/// Lists the scheduled messages that subscriptions to `patterns` would receive, using at most half
+/// of the free capacity of the caller's outbox.
 ///
 /// # Errors
 /// `storage` if the database cannot be read.
@@ -170,7 +174,7 @@ pub async fn list_scheduled(
     caller: &Caller,
     patterns: Vec<Pattern>,
 ) -> Result<SchedulesReply> {
-    // A server without a database has none.
+    // A server without a database has no schedules.
     let Ok(schedules) = server.schedules() else { return Ok(SchedulesReply::default()) };
     let (client, access, login) = (caller.client()?, server.access.clone(), caller.login.clone());
     let filter = move |channel: &str| {
@@ -180,7 +184,8 @@ pub async fn list_scheduled(
     list(schedules.clone(), filter, client.outbox.reply_capacity() / 2, client.tenant(), server.hub.name.clone()).await
 }
 
-/// Lists the schedules whose channels `filter` accepts, in at most `room` bytes. Others count towards no limit.
+/// Lists the schedules whose channels pass `filter`, up to a total of `capacity` bytes.
+/// Filtered-out schedules do not count toward any limit.
 async fn list(
     schedules: Schedules,
     filter: impl Fn(&str) -> bool + Clone + Send + 'static,
@@ -188,7 +193,7 @@ async fn list(
     tenant: Tenant,
     server: String,
 ) -> Result<SchedulesReply> {
-    /// The bytes that are converted to rows without yielding. A guess at a millisecond or two.
+    /// Bytes that are converted to rows between yields (roughly a millisecond or two).
     const PAGE_BYTES: usize = 256 << 10;
     let (mut list, mut cursor) = (SchedulesReply::default(), Some((i64::MIN, 0)));
     while let Some(after) = cursor.filter(|_| !list.truncated) {
@@ -255,9 +260,11 @@ pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
     })
 }
 
-/// Cancels the schedule that has the ntfy sequence id `sequence` in a channel, if there is one, and then calls `finish`.
+/// Cancels the schedule that has the ntfy sequence id `sequence` in a channel, if there is one, and
+/// then calls `finish`.
 ///
-/// Its argument is true if no published notification can have this sequence id, because it was the schedule's own id.
+/// `finish` receives `true` if `sequence` was the schedule's own id, in which case no published
+/// notification can have it.
 ///
 /// # Errors
 /// `not-allowed` if the caller may not write to the channel, or the id is that of another sender's schedule.
@@ -281,11 +288,11 @@ pub fn cancel_notification(
     })
 }
 
-/// A client that cancels a schedule.
+/// The state that is needed to cancel a schedule on behalf of a client.
 struct CancelRequest {
     schedules: Schedules,
     access: Arc<AccessControl>,
-    /// Its display name, which only tells anonymous clients apart.
+    /// The client's display name, used only to distinguish anonymous clients.
     name: String,
     ip: IpAddr,
     principal: Principal,
@@ -305,8 +312,10 @@ impl CancelRequest {
         })
     }
 
-    /// Cancels the schedule with a scoped key of the client, or else that with an id, which may be restricted to a channel.
-    /// Returns `None` if there is none, or if it is already being published.
+    /// Cancels the schedule with the scoped `key` or, failing that, the one with `id`. `channel`
+    /// restricts the lookup by id.
+    ///
+    /// Returns `None` if no schedule matches, or if it is already being published.
     async fn cancel(
         self,
         key: Option<String>,
@@ -336,7 +345,8 @@ impl CancelRequest {
             Principal::Anonymous if access.has_accounts() => {
                 matches!(sender, Sender::Address(ip) if network(*ip) == network(self.ip))
             }
-            // A generated name ends with its connection, so any writer may cancel these.
+            // A generated name does not outlive its connection, so any client with write access may
+            // cancel its schedules.
             Principal::Anonymous => from.eq_ignore_ascii_case(&self.name) || from.starts_with(ANONYMOUS_PREFIX),
             owner => owner.namespace() == self.principal.namespace(),
         };
@@ -351,10 +361,11 @@ impl CancelRequest {
 }
 
 impl Server {
-    /// Publishes a schedule with the current rights of its sender, and completes its timer.
+    /// Publishes a schedule with the current permissions of its sender, and completes its timer.
     ///
     /// # Errors
-    /// `not-allowed` if the sender was revoked or may no longer write to the channel, and those of [`Server::publish_message`].
+    /// `not-allowed` if the sender was revoked or may no longer write to the channel, and any error
+    /// of [`Server::publish_message`].
     pub fn publish_scheduled(&self, schedule: &Schedule, lease: Lease, turn: &mut TurnContext) -> Result<PublishFuture> {
         let (access, Envelope { sender, from, .. }) = (&self.access, &schedule.value);
         check_not_revoked(sender, access)?;
@@ -374,7 +385,8 @@ impl Server {
             return Ok(());
         }
 
-        // A credential that this server does not know yet looks revoked.
+        // A credential that is not in the cache yet appears to be revoked, so refresh the cache and
+        // check again.
         self.refresh_acl().await?;
         senders.retain(is_revoked);
         let deleted = schedules.delete_by_senders(&senders).await?;

@@ -1,4 +1,4 @@
-//! Commands about the server itself.
+//! Commands that inspect or control the server itself.
 
 use super::context::{reply_done, run_incrementally, Call, Outcome, Result, Server};
 use hubbub_hub::memory;
@@ -7,9 +7,9 @@ use hubbub_shared::refusal::ProtocolError;
 use hubbub_shared::reply::{HelpReply, CommandHelp, PongReply, Reply, ServersReply, StatsReply};
 use std::time::Duration;
 
-/// How long a drain may take by default. A guess: enough for queues to empty.
+/// The default drain timeout, which leaves time for outboxes to empty.
 pub const DEFAULT_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest drain that an operator may request. A guess.
+/// The longest drain timeout that an operator may request.
 const MAX_DRAIN_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub(super) fn help(call: Call<'_>) -> Result<Outcome> {
@@ -37,9 +37,10 @@ pub(super) fn servers(call: Call<'_>) -> Result<Outcome> {
     Ok(Outcome::Reply(Reply::Servers(ServersReply { servers, store })))
 }
 
-/// The reply says that everything before it is done, so it comes after messages that are on their way to the disk.
+/// Replies once all earlier commands of the connection have completed, including publishes that are
+/// waiting for a commit.
 pub(super) fn ping(call: Call<'_>) -> Result<Outcome> {
-    // When it waits, it is pending itself.
+    // Once suspended, the ping itself counts as a pending command.
     let mut own_pending = 0;
     run_incrementally(call, move |ctx| {
         if ctx.caller.client.as_ref().is_some_and(|client| client.pending_commands() > own_pending) {

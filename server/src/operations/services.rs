@@ -1,4 +1,4 @@
-//! Commands about services: request, offer, respond.
+//! Commands for offering services, sending requests to them and responding.
 
 use super::context::{reply_done, gather_list, payload, reply_after_sync, Call, Caller, Outcome, Result, Server};
 use crate::access::AccessControl;
@@ -37,14 +37,15 @@ pub(super) fn request(call: Call<'_>) -> Result<Outcome> {
 }
 
 impl Server {
-    /// Sends a request to a service, for a protocol without commands. The reply goes to the client.
+    /// Authorizes and sends a service request, for protocols that do not use commands. The response
+    /// is sent to `client`.
     pub fn request(&self, client: &Arc<Client>, request: &NewRequest<'_>, turn: &mut TurnContext) -> Result<()> {
         let caller = Caller::new(client.clone());
         caller.authorize(Permission::Write, SubjectKind::Service, request.service, &self.access)?;
         self.send_request(&caller, request, turn)
     }
 
-    /// Sends a request of a caller who may use the service.
+    /// Sends a request that has already been authorized.
     fn send_request(&self, caller: &Caller, request: &NewRequest<'_>, turn: &mut TurnContext) -> Result<()> {
         self.require_admitted(caller.client.as_ref())?;
         caller.charge_rate_limit(1, || request.payload.len(), turn.now)?;
@@ -52,7 +53,8 @@ impl Server {
     }
 }
 
-/// Returns the check for pending requests, whose caller or provider may have lost a right, or its login, since they were made.
+/// Returns the authorizer for pending requests, whose caller or provider may have lost a permission
+/// or its login in the meantime.
 pub(super) fn authorizer(access: Arc<AccessControl>) -> Authorizer {
     Box::new(move |client, permission, service, now_ms| {
         if access.is_open() {

@@ -1,4 +1,5 @@
-//! Slow work for one client, done by the worker pool while the client's next commands wait. Passwords are hashed this way.
+//! Background work that a client's next command waits for: blocking tasks on a worker pool, and
+//! futures.
 
 use crate::rt;
 use crate::services::fair_queue::Flow;
@@ -12,7 +13,8 @@ use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
-/// Work that somebody waits for. Dropping it cancels the work.
+/// A handle to blocking work, such as password hashing, that runs on a worker pool. Dropping the
+/// handle cancels the work.
 pub struct BlockingTask<T> {
     result: Arc<Mutex<Option<T>>>,
     _ticket: Ticket,
@@ -25,7 +27,7 @@ impl<T: Send + 'static> BlockingTask<T> {
         client: &Arc<Client>,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<BlockingTask<T>, ProtocolError> {
-        /// Far from the numbers of requests.
+        /// Starts high to avoid collisions with the ids of service requests.
         static NEXT_ID: AtomicU64 = AtomicU64::new(1 << 63);
         let scheduling = Flow { caller: client.tenant().id, is_long: false };
         let result = Arc::<Mutex<Option<T>>>::default();
@@ -35,7 +37,7 @@ impl<T: Send + 'static> BlockingTask<T> {
             canceled.set();
             match supervisor::isolate(work) {
                 Some(value) => *slot.lock() = Some(value),
-                // No result will come, so end the connection that waits for it.
+                // The work panicked, so close the connection that is waiting for its result.
                 None => pending.client().outbox.fail(),
             }
             drop(pending);
@@ -44,36 +46,37 @@ impl<T: Send + 'static> BlockingTask<T> {
         Ok(BlockingTask { result, _ticket: ticket })
     }
 
-    /// The result, once it is there.
+    /// Takes the result, or returns `None` if the work has not finished.
     pub fn take(&self) -> Option<T> {
         self.result.lock().take()
     }
 }
 
-/// A future that runs as a task while a client's next commands wait. The client's connection is woken when it ends.
+/// A handle to a spawned future that a client's next command waits for. The connection is woken
+/// when the future completes.
 pub struct ClientTask<T> {
     output: Arc<Mutex<Option<T>>>,
     abort: Option<AbortHandle>,
 }
 
 impl<T: Send + 'static> ClientTask<T> {
-    /// Starts a task that is cancelled when this is dropped.
+    /// Spawns a task that is canceled when the handle is dropped.
     pub fn spawn(client: &Arc<Client>, future: impl Future<Output = T> + Send + 'static) -> ClientTask<T> {
         let (future, abort) = abortable(future);
         ClientTask::start(client, future.map(Result::ok), Some(abort))
     }
 
-    /// Starts a task that runs to its end even if this is dropped.
+    /// Spawns a task that runs to completion even if the handle is dropped.
     pub fn detached(client: &Arc<Client>, future: impl Future<Output = T> + Send + 'static) -> ClientTask<T> {
         ClientTask::start(client, future.map(Some), None)
     }
 
-    /// Returns whether there is an output to take.
+    /// Returns `true` if the output is available.
     pub fn is_ready(&self) -> bool {
         self.output.lock().is_some()
     }
 
-    /// Takes the output, once the task has ended.
+    /// Takes the output, or returns `None` if the task has not finished.
     pub fn take(&self) -> Option<T> {
         self.output.lock().take()
     }

@@ -1,5 +1,7 @@
-//! Channels that move: reads a channel's whole history in pages (`history CHANNEL after=…`), and takes messages of an
-//! earlier time (`import`). `hubbub history --export` and `hubbub import` use them.
+//! Export and import of channel history.
+//!
+//! `hubbub history --export` pages through a channel with `history CHANNEL after=…`, and
+//! `hubbub import` stores the exported messages with `import`.
 
 use super::channels::parse_since;
 use super::context::{scatter_gather, run_incrementally, spawn_then, no_such_channel, RequestContext, Call, Outcome, Result};
@@ -20,14 +22,14 @@ use hubbub_shared::refusal::ProtocolError;
 use hubbub_shared::reply::{HistoryReply, ImportReply, Reply};
 use std::collections::BTreeSet;
 
-/// Bytes of an origin. A guess: a server's name and a number have 40.
+/// Maximum length of an origin, in bytes. A server name with its numeric suffix needs about 40.
 const MAX_ORIGIN_BYTES: usize = 64;
 
-/// The first messages of a channel after an id or a time, at most `limit`, from all servers. If there are more, the reply
-/// says after which id to go on.
+/// Replies with up to `limit` messages of a channel after an id or a time, gathered from all
+/// servers. If more exist, the reply includes the id from which to continue.
 pub(super) fn history_page(call: Call<'_>, channel: String, limit: usize) -> Result<Outcome> {
     let since = parse_since(call.command, "after", call.turn.now.unix_ms)?;
-    // Ids may be ahead of the clock, so for a time they only give a lower bound.
+    // Ids can run ahead of the wall clock, so also filter by timestamp.
     let not_before = Timestamp::from_unix_ms(if let Since::Time(at_ms) = since { at_ms } else { 0 });
     let after = match since {
         Since::AfterId(id) => id,
@@ -58,7 +60,7 @@ pub(super) fn history_page(call: Call<'_>, channel: String, limit: usize) -> Res
             if page.messages.is_empty() && missing.is_empty() && !page.is_known && page.until.is_none() {
                 return Err(no_such_channel(&channel));
             }
-            // The database may have the message of that id itself, from another server.
+            // The database may return the message with id `after` itself, if a peer stored it.
             page.messages.retain(|message| message.id > Some(after) && *message.at >= *not_before.as_str());
             page.truncate(limit, client.map_or(usize::MAX, |client| client.outbox.reply_capacity()));
             let Page { messages, until, .. } = page;
@@ -103,7 +105,7 @@ pub(super) fn import(call: Call<'_>) -> Result<Outcome> {
     })
 }
 
-/// Whether this server could have accepted a message before now.
+/// Checks that an imported message is valid and that its time is not in the future.
 fn validate_imported(message: &Message, max_hlc: u64) -> Result<()> {
     let invalid = |field: &str, text: &str| {
         Err(ProtocolError::bad_argument(format!("{field} of an imported message is wrong: {}", quote(text))))
@@ -121,7 +123,7 @@ fn validate_imported(message: &Message, max_hlc: u64) -> Result<()> {
     message.headers.as_json().map(Headers::parse).transpose()?;
     match store::timestamp_and_hlc(message) {
         None => invalid("the time", &message.at),
-        // The ids of new messages would have to be later still.
+        // A future id would sort after the ids of newly published messages.
         Some((_, hlc)) if hlc >= max_hlc => invalid("the time, which is in the future,", &message.at),
         Some(_) if message.seq > i64::MAX as u64 => invalid("the seq", &message.seq.to_string()),
         Some(_) => Ok(()),
