@@ -1,5 +1,5 @@
-//! The assembly: builds the parts of one server, starts them, and stops them in the right order. Only this file
-//! knows them all.
+//! Server lifecycle: wires the components together, starts their tasks, and shuts them down in
+//! order.
 
 use crate::cluster::discovery::RuntimeDir;
 use crate::cluster::peer_port::{advertised, on_loopback, PeerPort, ROUTE_PROBE_ADDR};
@@ -40,17 +40,18 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// What is left of a drain's time when clients that still wait for replies are told that none will come. A
-/// guess: some round trips, and a busy machine.
+/// How long before the drain deadline to fail pending requests, leaving a few round trips to
+/// deliver the errors.
 const DRAIN_CLOSE_MARGIN: Duration = Duration::from_millis(500);
-/// How long the links have at least to send what waits on them. A guess: some round trips.
+/// The minimum time allowed for each flush during shutdown, even if the drain deadline has passed.
 const MIN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest wait for a time of the wall clock. A guess: somebody may set the clock, or the machine may sleep.
+/// The longest uninterrupted wait. Bounds the error if the wall clock is changed or the machine is
+/// suspended.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 
-/// Serves until it is told to stop, and has stopped.
+/// Runs the server, blocking until it has shut down.
 ///
-/// systemd may have opened sockets already, where clients connect.
+/// `sockets` are the listeners passed by systemd socket activation, if any.
 pub fn run(config: Config, sockets: Vec<TcpListener>, reloader: Reloader) -> anyhow::Result<()> {
     let now = Now::read();
     supervisor::install();
@@ -91,7 +92,8 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
     guards.pid_file.write_ready_info(&ready_info).context("cannot write beside the pid file")?;
     let ready_file = RemoveOnDrop(config.ready_file.clone());
 
-    // This opens the descriptors that it needs. Later there may be none left.
+    // The first call opens a socket pair. Do it now, before clients can exhaust the file
+    // descriptors.
     rt::yield_now().await;
     let mut turn = TurnContext::new(now);
     hub.announce(&SysEvent::ServerJoined { name: &hub.name, origin: &hub.origin }, &mut turn);
@@ -152,7 +154,8 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
         let accepting = pin!(async {
             joining::wait_for_links(&driver, &expected_peers, &config.cluster).await;
             if let Ok(engine) = server.engine() {
-                // Changes did not wait for this server until now. After an error, the next poll repeats this.
+                // Until now, peers committed channel changes without waiting for this server. If
+                // the refresh fails, the next poll retries it.
                 let _ = server.channel_sync.refresh(engine).await;
             }
             protocols.on_linked().await;
@@ -160,7 +163,8 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
                 groups.on_linked().await;
             }
             if let Some(watch) = watch {
-                // Not before the links: queue groups on other servers are to get what applications publish.
+                // Start only once linked, so that messages published through SQL also reach queue
+                // groups on peers.
                 let (store, hub) = (store.clone(), hub.clone());
                 rt::unblock(move || watch::start(watch, &store, &hub))
                     .await
@@ -193,7 +197,7 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
                 config.drain_deadline
             }
         }
-        // The listening sockets close here: new clients are refused by the kernel at once.
+        // The listeners are dropped here, so the kernel refuses new connections from now on.
     };
     systemd::notify(&[NotifyState::Stopping]);
     let deadline = Instant::now() + timeout;
@@ -204,12 +208,12 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
         rt::timeout_at(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT), groups.stop()).await;
     }
     rt::timeout_at(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT), protocols.flush()).await;
-    // Other servers must not lose anything because of a client that does not read.
+    // Allow the links time to flush even if a slow client has used up the deadline.
     driver.leave(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT)).await;
     if let Ok(engine) = server.engine() {
         server.acl.save_token_uses(engine);
     }
-    // Nothing changes any more.
+    // Final flush, now that the state can no longer change.
     rt::timeout_at(Instant::now() + MIN_FLUSH_TIMEOUT, protocols.flush()).await;
     registry::unregister(&store, server.cluster.id);
     let closed = rt::unblock(move || store.close()).await.context("not everything could be saved");
@@ -229,7 +233,7 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
     Ok(())
 }
 
-/// Says that clients are served from now on, in the ready file and in the log.
+/// Writes the ready file and logs that the server is accepting clients.
 fn announce_ready(
     config: &Config,
     ready_info: &ReadyInfo,
@@ -273,7 +277,8 @@ fn announce_ready(
     Ok(())
 }
 
-/// Starts gossip and discovery. Also returns the run ids of the servers that are known to be running.
+/// Starts gossip and discovery. Returns the cluster driver and the run IDs of the peers known to be
+/// running.
 async fn join_cluster(
     server: &Server,
     writer: &Arc<Writer>,
@@ -320,7 +325,7 @@ async fn join_cluster(
     Ok((driver, expected_peers))
 }
 
-/// The address at which others reach a socket.
+/// Returns the address at which other hosts can reach a socket bound to `bound`.
 fn advertised_addr(config: &Config, bound: SocketAddr) -> SocketAddr {
     advertised(bound, Some(config.cluster.join.iter().find_map(JoinAddr::ip).unwrap_or(ROUTE_PROBE_ADDR)))
 }
@@ -335,8 +340,8 @@ async fn wait_for_drain_request(server: &Server) -> Duration {
     }
 }
 
-/// Sends everyone away, clients that wait for a reply or owe one last, and waits until all that was queued is
-/// sent and all sockets are closed.
+/// Disconnects all clients, those with requests in flight last, and waits until their sockets are
+/// flushed and closed or `deadline` passes.
 async fn drain(server: &Server, writer: &Writer, deadline: Instant) {
     let timeout = deadline.saturating_duration_since(Instant::now());
     let (clients, sockets) = (&server.hub.clients, &writer.sockets);
@@ -369,7 +374,7 @@ async fn drain(server: &Server, writer: &Writer, deadline: Instant) {
     }
 }
 
-/// The signals to wait for. After `nohup`, SIGHUP stays without effect.
+/// Returns the signals to handle. Omits SIGHUP if it is ignored, as under `nohup`.
 fn handled_signals() -> Vec<Signal> {
     let ignores_hangup = || -> Option<bool> {
         let status = std::fs::read_to_string("/proc/self/status").ok()?;
@@ -383,8 +388,11 @@ fn handled_signals() -> Vec<Signal> {
     signals
 }
 
-/// SIGHUP reads the configuration again, unless it comes because the terminal was closed. Of SIGTERM, SIGINT and that, the
-/// first asks for a drain, and the second ends the process. SIGUSR2 awaits `lame_duck`, and then asks for a drain.
+/// Handles signals for the lifetime of the process.
+///
+/// - SIGTERM and SIGINT request a drain. A second such signal exits immediately.
+/// - SIGHUP reloads the configuration, or acts as SIGTERM if the terminal was closed.
+/// - SIGUSR2 awaits `lame_duck` and then requests a drain.
 async fn watch_signals(
     mut signals: Signals,
     server: Arc<Server>,
@@ -399,7 +407,7 @@ async fn watch_signals(
         let signal = match rt::timeout_at(Instant::now() + MAX_SLEEP, signals.next()).await {
             Some(Some(Ok(signal))) => signal,
             Some(_) => return,
-            // It may have been closed without a signal.
+            // The terminal may have closed without a SIGHUP.
             None => {
                 had_terminal = has_terminal();
                 continue;
@@ -409,7 +417,8 @@ async fn watch_signals(
             reloader.run().await;
             continue;
         }
-        // The scripts of mosquitto and nats-server send these to save, to rotate the log, and for lame duck mode.
+        // Scripts written for mosquitto and nats-server send SIGUSR1 to save state or rotate the
+        // log, and SIGUSR2 to enter lame duck mode.
         if signal == Signal::Usr1 {
             log::info!(
                 "ignored SIGUSR1: the state is saved continuously, and there is no log file to reopen"
@@ -437,7 +446,7 @@ async fn watch_signals(
     }
 }
 
-/// The end of standard input asks for a drain. Reading it blocks, so a thread of its own does.
+/// Spawns a thread that requests a drain when standard input reaches end of file.
 fn watch_stdin(server: Arc<Server>, timeout: Duration) -> io::Result<()> {
     let watcher = thread::Builder::new().name("stdin".into());
     let watch = move || {
@@ -448,7 +457,7 @@ fn watch_stdin(server: Arc<Server>, timeout: Duration) -> io::Result<()> {
     watcher.spawn(watch).map(drop)
 }
 
-/// Closes connections that do not log in within their time.
+/// Closes provisional connections that do not authenticate in time.
 async fn expire_provisional(server: Arc<Server>, writer: Arc<Writer>) {
     const INTERVAL: Duration = Duration::from_millis(500);
     loop {
@@ -467,7 +476,7 @@ async fn expire_provisional(server: Arc<Server>, writer: Arc<Writer>) {
     }
 }
 
-/// Sends the pool's results to the clients.
+/// Delivers the results of the worker pool to the requesting clients.
 async fn deliver_results(server: Arc<Server>, writer: Arc<Writer>) {
     while let Some(outcome) = server.services.pool.next_outcome().await {
         let mut turn = TurnContext::new(Now::read());
@@ -476,7 +485,7 @@ async fn deliver_results(server: Arc<Server>, writer: Arc<Writer>) {
     }
 }
 
-/// Forwards the hints announced on this server to the linked ones.
+/// Forwards this server's invalidation hints to its peers.
 async fn forward_hints(server: Arc<Server>, writer: Arc<Writer>) {
     let peers = &server.cluster.peers;
     let outgoing = peers.hints.outgoing();
@@ -490,7 +499,8 @@ async fn forward_hints(server: Arc<Server>, writer: Arc<Writer>) {
 
 /// Re-authorizes connected clients after ACL changes and token expiry.
 async fn enforce_acls(server: Arc<Server>, writer: Arc<Writer>) {
-    // The first round always enforces: a crash may have come between a revocation and its cleanup.
+    // The first iteration always runs, in case the server crashed between a revocation and its
+    // cleanup.
     let (mut acl_version, mut next_expiry) = (None, None);
     loop {
         let changed = server.access.changed.listen();
@@ -516,7 +526,7 @@ async fn enforce_acls(server: Arc<Server>, writer: Arc<Writer>) {
     }
 }
 
-/// Ends what is pending at its deadline. The alarm says that there may be an earlier one.
+/// Times out pending requests at their deadlines.
 async fn expire_replies(server: Arc<Server>, writer: Arc<Writer>) {
     let services = &server.services;
     loop {
@@ -535,7 +545,7 @@ async fn expire_replies(server: Arc<Server>, writer: Arc<Writer>) {
     }
 }
 
-/// The ready file goes when the server stops serving.
+/// Removes a file when dropped.
 struct RemoveOnDrop(Option<PathBuf>);
 
 impl Drop for RemoveOnDrop {

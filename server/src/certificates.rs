@@ -1,5 +1,4 @@
-//! The certificates for clients that connect over TLS: reads and checks their files, and makes a self-signed one. Called
-//! at the start, when the files change, and by `hubbubd check`. It holds no connection and starts no task.
+//! Loading and validation of TLS certificates, and generation of a self-signed one.
 
 use crate::files::write_atomic;
 use anyhow::{bail, Context};
@@ -23,34 +22,33 @@ use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::Certificate;
 
-/// The files of the self-signed certificate, in the data folder.
+/// File names of the self-signed certificate and its key in the data directory.
 const SELF_SIGNED_CERT_FILE: &str = "tls-cert.pem";
 const SELF_SIGNED_KEY_FILE: &str = "tls-key.pem";
-/// The longest file, in bytes. The list of all public authorities has some 200 KiB.
+/// The size limit of a PEM file. For comparison, a bundle of all public CAs is about 200 KiB.
 const MAX_FILE_BYTES: u64 = 4 << 20;
 
-/// The files that a server's TLS depends on.
+/// Paths of the PEM files that configure TLS.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TlsFiles {
-    /// The certificate, followed by those of the authorities between it and the root.
+    /// The certificate chain, leaf first.
     pub certificate: PathBuf,
-    /// Its private key.
+    /// The private key of the leaf certificate.
     pub key: PathBuf,
-    /// The authorities whose certificates clients may show.
+    /// The CAs trusted to issue client certificates.
     pub client_ca: Option<PathBuf>,
 }
 
-/// What was read from the files.
+/// A TLS configuration loaded from [`TlsFiles`].
 pub struct LoadedTls {
-    /// How TLS is spoken.
     pub config: ServerConfig,
-    /// The certificate's fingerprint.
+    /// The fingerprint of the leaf certificate.
     pub fingerprint: Fingerprint,
-    /// A problem that does not prevent a start.
+    /// A non-fatal problem, such as an expired certificate.
     pub warning: Option<String>,
 }
 
-/// Which version of the files is there. It changes when one of them is written to or replaced.
+/// The inode, size and ctime of each file. Changes whenever a file is modified or replaced.
 pub type FileVersions = Vec<Option<(u64, u64, i64, i64)>>;
 
 impl TlsFiles {
@@ -58,21 +56,22 @@ impl TlsFiles {
         [&self.certificate, &self.key].into_iter().chain(&self.client_ca)
     }
 
-    /// The version of the files. Reads none of them.
+    /// Returns the current version of the files, from their metadata alone.
     pub fn version(&self) -> FileVersions {
         let look = |path: &PathBuf| fs::metadata(path).ok();
         let version = self.paths().map(look);
         version.map(|it| it.map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec()))).collect()
     }
 
-    /// Reads and checks the files.
+    /// Reads and validates the files, and builds the rustls configuration.
     pub fn load(&self) -> anyhow::Result<LoadedTls> {
         let chain = read_certificates(&self.certificate)?;
         let leaf = chain.first().context("a chain has a first certificate")?;
         let fingerprint = Fingerprint::from_der(leaf);
         let warning = validity_problem(leaf).map(|problem| format!("{}: {problem}", self.certificate.display()));
         let mut provider = default_provider();
-        // The library prefers P-384 to X25519. One thread serves everybody, and X25519 is many times faster.
+        // rustls prefers P-384 to X25519, but X25519 is many times faster, and handshakes run on
+        // the thread that serves all clients.
         provider.kx_groups =
             vec![kx_group::X25519MLKEM768, kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
         let provider = Arc::new(provider);
@@ -102,8 +101,8 @@ impl TlsFiles {
                     anyhow::anyhow!("{} and {}: {error}", self.certificate.display(), self.key.display())
                 }
             })?;
-        // A connection lasts long, and a handshake costs little. So no session is kept for the next one, and a client
-        // certificate is checked each time.
+        // Disable session resumption so that client certificates are verified on every connection.
+        // Connections are long-lived, so full handshakes cost little.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(LoadedTls { config, fingerprint, warning })
@@ -131,7 +130,7 @@ pub fn self_signed(
     if !files.certificate.exists() {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate = certificate_params(server, names)?.self_signed(&key)?;
-        // The certificate comes last: it shows that both are there.
+        // Write the certificate last, because its presence implies that the key exists.
         write(&files.key, key.serialize_pem().as_bytes())?;
         write(&files.certificate, certificate.pem().as_bytes())?;
     } else if let Some(host) = public_host {
@@ -145,7 +144,8 @@ pub fn self_signed(
         let host = host.to_str();
         names.extend(host_names(&parsed));
         let mut params = certificate_params(server, names)?;
-        // OpenSSL finds a trusted certificate by its subject, so each one in the file needs its own.
+        // OpenSSL looks up trusted certificates by subject, so each one in the file needs a
+        // distinct subject.
         params.distinguished_name.push(DnType::OrganizationalUnitName, &*host);
         let certificate = params.self_signed(&KeyPair::try_from(&read_private_key(&files.key)?)?)?;
         write(&files.certificate, &[certificate.pem().into_bytes(), read(&files.certificate)?].concat())?;
@@ -183,12 +183,13 @@ fn host_names(certificate: &Certificate) -> Vec<String> {
     names.0.iter().filter_map(to_string).collect()
 }
 
-/// The fingerprint of the certificate in a file.
+/// Returns the fingerprint of the first certificate in a PEM file.
 pub fn fingerprint(path: &Path) -> anyhow::Result<Fingerprint> {
     Ok(Fingerprint::from_der(&read_certificates(path)?[0]))
 }
 
-/// The name in a client's certificate: the subject's common name, or else the first DNS name or email address.
+/// Returns the identity in a client certificate: the subject's common name, or else its first DNS
+/// name or email address.
 pub fn subject_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let certificate = Certificate::from_der(certificate).ok()?;
     let certificate = certificate.tbs_certificate();
@@ -215,7 +216,7 @@ fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The certificates in a PEM file, at least one.
+/// Reads the certificates in a PEM file. Fails if there are none.
 fn read_certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
     let chain = chain.with_context(|| format!("{} is not a valid PEM file", path.display()))?;
@@ -244,7 +245,8 @@ fn read_private_key(path: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
     })
 }
 
-/// Whether the certificate has expired or is not valid yet. Clients will refuse it, unless they know its fingerprint.
+/// Returns a warning if the certificate has expired or is not yet valid. Clients reject such a
+/// certificate unless they pin its fingerprint.
 fn validity_problem(certificate: &CertificateDer<'_>) -> Option<String> {
     let certificate = Certificate::from_der(certificate).ok()?;
     let validity = certificate.tbs_certificate().validity();

@@ -1,7 +1,8 @@
-//! The server's configuration, decided once before anything starts. [`sources`] collects the raw texts and
-//! where they came from; this file turns them into checked values and reports all errors at once. `main`
-//! calls it. Reads no clock, starts nothing and creates no folders; what it needs to know about the machine
-//! comes in as [`HostInfo`].
+//! Server configuration.
+//!
+//! Loading has two stages: [`sources`] collects raw strings from flags, environment variables and
+//! the configuration file, and [`Resolver`] parses and validates them, collecting all errors. Facts
+//! about the machine are passed in as [`HostInfo`].
 
 mod cluster;
 mod legacy;
@@ -38,16 +39,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use values::{bytes, count, duration, one_of, seconds, format_bytes, format_duration, ParseResult};
 
-/// The default of `--peer-timeout`. A guess: a hundred round trips between machines, and still a wait that people accept.
+/// The default of `--peer-timeout`: about a hundred round trips between machines.
 pub const DEFAULT_PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// File descriptors reserved from clients: for listeners, the log, files and the runtime. Protocol.
+/// File descriptors reserved for listeners, the log, files and the runtime.
 pub const RESERVED_FDS: u64 = 64;
-/// The most clients ever expected. Stands in if the system has no limit. A guess.
+/// The upper bound of `--max-clients`, and its default if file descriptors are unlimited.
 const MAX_CLIENTS: usize = 1 << 20;
 
-/// The highest allowed limit for Fibonacci indexes. A guess: the result has two million digits, which take a
-/// worker several seconds and fill a quarter of a client's queue.
+/// The upper bound of `--max-fibonacci`. The result has two million digits, takes a worker several
+/// seconds, and fills a quarter of a client's outbox.
 const MAX_FIBONACCI: u64 = 10_000_000;
 
 const LOG_LEVELS: &[(&str, LevelFilter)] = &[
@@ -60,127 +61,113 @@ const LOG_LEVELS: &[(&str, LevelFilter)] = &[
 ];
 const LOG_FORMATS: &[(&str, LogFormat)] = &[("text", LogFormat::Text), ("json", LogFormat::Json)];
 
-/// A value that remembers whether it was configured. A configured value is binding; a default may change if
-/// other servers are already running.
+/// An option value that records whether it is the default. Startup may adjust a default to avoid
+/// conflicts with other servers, but never a configured value.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MaybeDefault<T> {
-    /// The value.
     pub value: T,
-    /// Whether it is the default.
     pub is_default: bool,
 }
 
-/// The server's configuration. [`options`] describes each option.
+/// The validated configuration. See [`OPTIONS`] for a description of each option.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Where clients connect.
+    /// The client listen address.
     pub listen: MaybeDefault<SocketAddr>,
-    /// Where other servers connect, over TCP and UDP.
+    /// The peer listen address, for both TCP and UDP.
     pub peer_listen: MaybeDefault<SocketAddr>,
-    /// Listeners for clients of older systems.
+    /// Listeners for legacy protocols.
     pub legacy: legacy::Listeners,
-    /// Whether any client on this machine may shut the server down over the persistent protocol.
+    /// Whether any local client may shut the server down through the legacy persistent protocol.
     pub allow_shutdown: bool,
-    /// Whether the server stops when standard input ends.
+    /// Whether the server stops when standard input is closed.
     pub until_stdin_ends: bool,
     /// The server's name, which follows the rules for client names.
     pub name: MaybeDefault<String>,
-    /// The cluster, and how to find its servers.
     pub cluster: ClusterConfig,
-    /// Executor threads.
+    /// The number of executor threads.
     pub threads: usize,
-    /// Threads for heavy requests.
+    /// The maximum number of threads for CPU-intensive requests.
     pub workers: usize,
-    /// The folder for this server's data.
     pub data_dir: MaybeDefault<PathBuf>,
-    /// The pid file, if it is not in the data folder.
+    /// The pid file, if configured. Defaults to [`PID_FILE`] in the data directory.
     pub pid_file: Option<PathBuf>,
-    /// The ready file, if there is to be one.
     pub ready_file: Option<PathBuf>,
     /// Whether to accept connections from other machines without authentication.
     pub insecure: bool,
-    /// How clients may connect over TLS, if they may.
+    /// `None` if TLS is disabled.
     pub tls: Option<TlsConfig>,
-    /// How HTTP clients reach the hub.
     pub web: WebConfig,
-    /// Ports that speak one protocol alone, with its name.
+    /// Dedicated listeners, as protocol name and address.
     pub ports: Vec<(&'static str, SocketAddr)>,
     /// Where durable state is stored.
     pub store: StoreConfig,
-    /// The directory of the cluster's SQLite file. `None` with `--data-dir`, which then decides.
+    /// The default directory of the cluster's SQLite file. `None` if `--data-dir` is set.
     pub database_dir: Option<PathBuf>,
-    /// How long the messages of some channels are kept on disk. Of the rules that cover a channel, the first one counts.
+    /// The `--keep` rules, which make channels durable. The first matching rule applies.
     pub retention_rules: Vec<(Pattern, Retention)>,
-    /// The limits.
     pub limits: Limits,
-    /// What each user may do.
+    /// Per-tenant quotas.
     pub tenant_limits: TenantLimits,
-    /// The log level.
     pub log_level: LevelFilter,
-    /// The log format.
     pub log_format: LogFormat,
-    /// The longest time that a drain may take.
+    /// The maximum duration of a drain.
     pub drain_deadline: Duration,
-    /// How long a command waits for the answers of other servers.
+    /// How long a command waits for responses from peers.
     pub peer_timeout: Duration,
     /// The options that were set by a flag, the environment or the file.
     pub explicit: Vec<&'static str>,
 }
 
-/// The environment that the configuration depends on.
+/// Properties of the machine and the process that defaults are derived from.
 #[derive(Debug, Clone)]
 pub struct HostInfo {
     /// All environment variables.
     pub environment: Vec<(OsString, OsString)>,
-    /// The machine's host name.
     pub host_name: String,
     /// The system's directory for temporary files.
     pub temp_dir: PathBuf,
-    /// The user's runtime directory, if there is one. The system deletes it at the end of the session.
+    /// `$XDG_RUNTIME_DIR`, if usable. The system deletes it when the user's session ends.
     pub runtime_dir: Option<PathBuf>,
-    /// The user id.
     pub uid: u32,
-    /// Whether people read standard output: on a terminal or in the journal of systemd.
+    /// Whether standard output is a terminal or the systemd journal.
     pub prefers_text_logs: bool,
-    /// The limit on open files; `None` if there is none.
+    /// The limit on open files, or `None` if unlimited.
     pub fd_limit: Option<u64>,
-    /// How many threads can run in parallel.
+    /// The available parallelism.
     pub cores: usize,
     /// The memory of the machine or of the container, in bytes.
     pub memory: usize,
 }
 
-/// The value of one option.
+/// The effective value of one option, for display.
 #[derive(Debug, Clone)]
 pub struct Setting {
-    /// The option.
     pub name: &'static str,
-    /// The value, in a form that the option accepts.
+    /// The value, in the syntax that the option accepts.
     pub value: String,
-    /// Where it came from.
     pub source: Source,
 }
 
-/// A configuration and how it came about.
+/// A configuration together with the sources of its values and any warnings.
 #[derive(Debug)]
 pub struct LoadedConfig {
-    /// What is in force.
     pub config: Config,
-    /// The same values, one row per option.
+    /// The effective value and source of every option.
     pub settings: Vec<Setting>,
-    /// Problems that do not prevent a start.
+    /// Non-fatal problems.
     pub warnings: Vec<String>,
-    /// The default data folder, if it is in the temporary directory, where another user may have created it
-    /// first.
+    /// The default data directory, if it is inside the temporary directory, where another user may
+    /// have created it first.
     pub temporary_dir: Option<PathBuf>,
 }
 
-/// All errors in a configuration, one per line, each with its source.
+/// All errors found in a configuration, each prefixed with its source.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.join("\n"))]
 pub struct ConfigErrors(pub Vec<String>);
 
-/// Reads and checks the configuration.
+/// Loads and validates the configuration.
 pub fn load(matches: &ArgMatches, host: &HostInfo) -> Result<LoadedConfig, ConfigErrors> {
     let raw = sources::collect(matches, &host.environment).map_err(ConfigErrors)?;
     let mut resolver = Resolver::new(raw);
@@ -193,7 +180,7 @@ pub fn load(matches: &ArgMatches, host: &HostInfo) -> Result<LoadedConfig, Confi
     Ok(LoadedConfig { config, settings, warnings: raw.warnings, temporary_dir })
 }
 
-/// The state of the second stage while it goes through the options.
+/// Parses raw option values, accumulating the effective settings and any errors.
 struct Resolver {
     raw: RawConfig,
     settings: Vec<Setting>,
@@ -206,8 +193,8 @@ impl Resolver {
         Resolver { raw, settings: Vec::new(), errors: Vec::new(), temporary_dir: None }
     }
 
-    /// Checks one option and returns its value or default. Notes an error and continues with the default, so
-    /// that the other options are checked too.
+    /// Returns the parsed value of an option, or `default` if it is unset. If the value is invalid,
+    /// records the error and returns `default`, so that the remaining options are still validated.
     fn resolve<T>(
         &mut self,
         name: &'static str,
@@ -229,7 +216,7 @@ impl Resolver {
         value
     }
 
-    /// Like [`Resolver::resolve`], but remembers whether the value was configured.
+    /// Like [`Resolver::resolve`], but also records whether the default was used.
     fn resolve_maybe_default<T>(
         &mut self,
         name: &'static str,
@@ -245,7 +232,7 @@ impl Resolver {
         self.raw.values.contains_key(name)
     }
 
-    /// An option that is an optional path.
+    /// Resolves an optional path.
     fn resolve_path(&mut self, name: &'static str) -> Option<PathBuf> {
         let display = |path: &Option<PathBuf>| path.as_deref().map_or_else(|| "none".into(), format_path);
         self.resolve(name, None, |text| values::path(text).map(Some), display)
@@ -267,7 +254,7 @@ impl Resolver {
         let allow_shutdown = self.resolve("allow-shutdown", false, values::boolean, bool::to_string);
         let until_stdin_ends = self.resolve("until-stdin-ends", false, values::boolean, bool::to_string);
         let threads = self.resolve("threads", 1, count(1..=256), usize::to_string);
-        // Leaves one core to the sockets.
+        // Leave one core for the executor.
         let spare_cores = host.cores.saturating_sub(1).clamp(1, 256);
         let workers = self.resolve("workers", spare_cores, count(1..=256), usize::to_string);
         let Paths { name, data_dir, pid_file } = self.paths(host);
@@ -334,7 +321,8 @@ impl Resolver {
         }
     }
 
-    /// The limits are wide: they catch mistakes (a missing unit, an extra digit), not preferences.
+    /// Resolves the limits. The bounds are wide, and only meant to catch mistakes such as a missing
+    /// unit or an extra digit.
     fn limits(&mut self, host: &HostInfo) -> Limits {
         const KIB: usize = 1 << 10;
         const MIB: usize = 1 << 20;
@@ -343,11 +331,11 @@ impl Resolver {
         let capacity = max_clients_for_fd_limit(host.fd_limit);
         let max_memory = self.resolve("max-memory", host.memory / 4, bytes(32 * MIB..=1024 * GIB), format_bytes);
         let max_clients = self.resolve("max-clients", capacity, count(1..=MAX_CLIENTS), usize::to_string);
-        // 128, so that `operator` and its token still fit. A frame's first byte is at most 8, so its length
-        // stays below 144 MiB.
+        // The minimum of 128 fits an `operator` command with its token. A frame's first byte is at
+        // most 8, so its length must stay below 144 MiB.
         let max_line = self.resolve("max-line", defaults.max_line, bytes(128..=64 * MIB), format_bytes);
         let max_frame = self.resolve("max-frame", defaults.max_frame, bytes(128..=128 * MIB), format_bytes);
-        // An operator who has changed the limit of the other protocols expects it of MQTT too.
+        // A custom `max-frame` also applies to MQTT, unless `max-packet` is set.
         let default_packet = if max_frame == defaults.max_frame { defaults.max_packet } else { max_frame };
         let max_packet = self.resolve("max-packet", default_packet, bytes(128..=128 * MIB), format_bytes);
         let max_queue = self.resolve("max-queue", defaults.max_queue, bytes(KIB..=4 * GIB), format_bytes);
@@ -370,7 +358,7 @@ impl Resolver {
                 as usize;
         let history_disk_bytes =
             self.resolve("history-disk-bytes", defaults.history_disk_bytes, bytes(0..=65_536 * GIB), format_bytes);
-        // The history must leave room for large messages on a small machine.
+        // On a small machine, the history cache must leave memory for large messages.
         let default_total = defaults.history_total_bytes.min(max_memory / 8);
         let history_total_bytes =
             self.resolve("history-total-bytes", default_total, bytes(0..=1024 * GIB), format_bytes);
@@ -420,13 +408,13 @@ impl Resolver {
     }
 }
 
-/// How many clients fit into a limit on file descriptors.
+/// Returns the number of clients that a file descriptor limit allows.
 fn max_clients_for_fd_limit(fd_limit: Option<u64>) -> usize {
     let capacity = fd_limit.map_or(MAX_CLIENTS as u64, |limit| limit.saturating_sub(RESERVED_FDS));
     usize::try_from(capacity).unwrap_or(MAX_CLIENTS).clamp(1, MAX_CLIENTS)
 }
 
-/// Whether other machines can reach the address.
+/// Returns `true` if `addr` is not a loopback address.
 fn is_external(addr: SocketAddr) -> bool {
     !addr.ip().to_canonical().is_loopback()
 }

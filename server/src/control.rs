@@ -1,6 +1,7 @@
-//! What operators do with a hub from outside: the pid file, the ready file, and the commands `status`, `shutdown`,
-//! `check --database`, `backup` and `migrate`. All of it blocks. A running server calls only the short parts (pid file and
-//! ready file), before it serves and when it ends.
+//! Administrative subcommands (`status`, `shutdown`, `check --database`, `backup`, `migrate`,
+//! `rotate-secret`), and the pid and ready files.
+//!
+//! All I/O in this module is blocking. The server itself uses it only during startup and shutdown.
 
 mod database;
 mod find;
@@ -22,7 +23,7 @@ use crate::files;
 use std::io;
 use std::path::Path;
 
-/// Writes the ready file. It appears with its whole content, so programs that wait for it can read it at once.
+/// Writes the ready file atomically, so that a program waiting for it never reads partial content.
 pub fn write_ready_file(path: &Path, ready_info: &ReadyInfo) -> io::Result<()> {
     files::write_atomic(path, &ready_info.to_json(), 0o644)
 }

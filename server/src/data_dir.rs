@@ -1,7 +1,8 @@
-//! The data directory: its permissions, and the marker file that records which database it belongs to.
+//! The data directory: its lock, its permissions, and the marker file that identifies its database.
 //!
-//! An empty database means an open hub. The marker lives outside the database, so that startup can tell a first run from
-//! lost data. Its first line is a [`Location`]. Each further line is a [`Flag`].
+//! A hub with an empty database is open to anonymous clients, so startup must distinguish a first
+//! start from data loss. The marker is stored outside the database for that purpose. Its first line
+//! is a [`Location`], and each further line is a [`Flag`].
 
 use crate::files;
 use anyhow::{bail, Context};
@@ -10,7 +11,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// The name of the SQLite file. Its companion files start with the same name.
+/// The file name of the SQLite database, and the prefix of its companion files.
 pub const SQLITE_FILE: &str = "hubbub.db";
 const MARKER_FILE: &str = "store";
 
@@ -19,9 +20,10 @@ const MARKER_FILE: &str = "store";
 pub enum Location {
     /// `hubbub.db` in the directory itself.
     Own,
-    /// `hubbub.db` in another directory, whose path is absolute. The flags are in the marker there.
+    /// `hubbub.db` in another directory, given by its absolute path. That directory's marker holds
+    /// the flags.
     Shared(PathBuf),
-    /// PostgreSQL, by its address without the password.
+    /// A PostgreSQL database, identified by its URL without the password.
     Postgres(String),
 }
 
@@ -33,7 +35,8 @@ pub fn has_own_database(data_dir: &Path) -> io::Result<bool> {
         .map_or_else(|| ["", "-wal", ".lock"].into_iter().any(exists), |location| location == Location::Own))
 }
 
-/// Follows [`Location::Shared`] from a directory, and returns the one that has the SQLite file.
+/// Follows [`Location::Shared`] references from `data_dir` and returns the directory that contains
+/// the SQLite file.
 pub fn resolve(data_dir: &Path) -> io::Result<PathBuf> {
     let mut visited = Vec::new();
     let mut directory = data_dir.to_owned();
@@ -46,7 +49,9 @@ pub fn resolve(data_dir: &Path) -> io::Result<PathBuf> {
     Ok(directory)
 }
 
-/// Locks a data directory until the result is dropped. Servers share a database, but each has its own operator token.
+/// Locks a data directory until the returned file is dropped.
+///
+/// Servers may share a database but not a data directory, which holds each server's operator token.
 pub fn lock(data_dir: &Path) -> anyhow::Result<File> {
     let context = || format!("cannot lock {}", data_dir.display());
     let directory = File::open(data_dir).with_context(context)?;
@@ -56,7 +61,8 @@ pub fn lock(data_dir: &Path) -> anyhow::Result<File> {
             data_dir.display()
         );
     }
-    // Some network file systems cannot lock a directory. The pid file still protects it.
+    // Ignore other errors: some network file systems cannot lock a directory, and the pid file
+    // still guards it.
     Ok(directory)
 }
 
@@ -65,12 +71,13 @@ pub fn lock(data_dir: &Path) -> anyhow::Result<File> {
 pub enum Flag {
     /// An account, rule or ban has been committed to the database.
     HasAcl,
-    /// The file was created for the cluster whose default directory this is. That of an earlier version may be any cluster's.
+    /// The database is known to belong to the cluster whose default directory contains it. A file
+    /// from an earlier version may belong to any cluster.
     ClusterKnown,
 }
 
 impl Flag {
-    /// Returns its line in the marker.
+    /// Returns the flag's line in the marker file.
     pub fn as_str(self) -> &'static str {
         match self {
             Flag::HasAcl => "has-acl",
@@ -84,12 +91,11 @@ impl Flag {
 pub struct Marker(PathBuf);
 
 impl Marker {
-    /// Locates the marker of a data directory.
+    /// Creates a handle to the marker in `data_dir` without accessing the file.
     pub fn new(data_dir: &Path) -> Marker {
         Marker(data_dir.join(MARKER_FILE))
     }
 
-    /// Returns the path of the file.
     pub fn path(&self) -> &Path {
         &self.0
     }
@@ -143,8 +149,11 @@ impl Marker {
     }
 }
 
-/// Removes the access of other users to the server's files, such as a restored backup or those of an earlier version.
-/// Leaves the directory itself and unrelated files alone, because the operator may have chosen a shared one.
+/// Removes group and world access from the server's files, such as a restored backup or files from
+/// an earlier version.
+///
+/// The directory itself and unrelated files are left unchanged, because the directory may be shared
+/// with other programs.
 pub fn restrict_permissions(data_dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(data_dir)? {
         let path = entry?.path();
@@ -153,7 +162,7 @@ pub fn restrict_permissions(data_dir: &Path) -> io::Result<()> {
             name.starts_with(SQLITE_FILE) || [MARKER_FILE, "files", "fleet", "tls-key.pem"].contains(&name);
         let mode = path.metadata().map_or(0, |metadata| metadata.permissions().mode());
         if is_data && mode & 0o077 != 0 {
-            // Some volumes have no modes, or belong to another user.
+            // Not fatal: some volumes do not support modes or belong to another user.
             if let Err(error) = fs::set_permissions(&path, Permissions::from_mode(mode & 0o700)) {
                 log::warn!("other users can access {}: {error}; run chmod go= on it", path.display());
             }

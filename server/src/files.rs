@@ -1,5 +1,4 @@
-//! Writes files that other processes read: each appears with its whole content or not at all. Called for the
-//! pid file, the ready file, the run folder and the operator token; never decides what a file contains.
+//! File system helpers: atomic writes and private directories.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -7,17 +6,17 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// The suffix of a temporary file, which is not complete yet.
+/// The suffix of a file that is still being written.
 pub const TEMPORARY_SUFFIX: &str = ".tmp";
 
-/// Writes a temporary file next to the path, syncs it, and renames it: readers see either the old or the new
-/// content, never a part. `mode` applies from the first byte.
+/// Replaces a file atomically by writing, syncing and renaming a temporary file, which is created
+/// with `mode`.
 pub fn write_atomic(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     write_atomic_with(path, content, mode, |_| Ok(())).map(drop)
 }
 
-/// Like [`write_atomic`], but first calls `before_rename` with the open file, for example to lock it before it has its
-/// name. The path names the returned file.
+/// Like [`write_atomic`], but calls `before_rename` on the temporary file, for example to lock it
+/// before it becomes visible. Returns the open file.
 pub fn write_atomic_with(
     path: &Path,
     content: &[u8],
@@ -25,7 +24,8 @@ pub fn write_atomic_with(
     before_rename: impl FnOnce(&File) -> io::Result<()>,
 ) -> io::Result<File> {
     let temporary = with_suffix(path, &format!(".{}{TEMPORARY_SUFFIX}", std::process::id()));
-    // A file with this name can only be left from a crashed run that had our process id.
+    // An existing file with this name can only be left over from a crashed process with the same
+    // pid.
     let _ = fs::remove_file(&temporary);
     let result = (|| {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
@@ -41,13 +41,14 @@ pub fn write_atomic_with(
     result
 }
 
-/// Creates a folder and its parents, accessible only to this user. Does not change an existing folder.
+/// Creates a directory and its parents with mode 0700. Existing directories are left unchanged.
 pub fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Like [`create_private_dir`], for places such as the temporary directory, where another user may have
-/// created the folder first: refuses a folder that is not private to this user.
+/// Like [`create_private_dir`], but fails if the directory exists and is not private to this user.
+/// Use it in shared locations such as `/tmp`, where another user may have created the directory
+/// first.
 pub fn ensure_private_dir(path: &Path) -> io::Result<()> {
     create_private_dir(path)?;
     let metadata = fs::symlink_metadata(path)?;
@@ -60,7 +61,7 @@ pub fn ensure_private_dir(path: &Path) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::PermissionDenied, message))
 }
 
-/// Appends a suffix to the whole name: `hubbubd.pid` and `.json` make `hubbubd.pid.json`.
+/// Appends a suffix without replacing the extension, turning `hubbubd.pid` into `hubbubd.pid.json`.
 pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = OsString::from(path);
     name.push(suffix);
@@ -87,7 +88,7 @@ mod tests {
     #[test]
     fn failed_write_removes_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
-        // A folder is in the way of the file, so the rename fails after the write.
+        // The target is a directory, so the write succeeds and the rename fails.
         let path = dir.path().join("taken");
         fs::create_dir_all(path.join("inside")).unwrap();
         assert!(write_atomic(&path, b"x", 0o600).is_err());

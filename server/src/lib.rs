@@ -1,7 +1,8 @@
-//! The Hubbub server as a library: the binary `hubbubd` is a thin shell around [`app::run`], and
-//! the benchmarks reach its parts from here. Not an interface for other programs.
+//! The Hubbub server. The `hubbubd` binary is a thin wrapper around [`app::run`].
+//!
+//! This library exists for the binary, tests and benchmarks, and is not a stable API.
 
-#![allow(rustdoc::private_intra_doc_links)] // whoever reads these documents reads the code
+#![allow(rustdoc::private_intra_doc_links)] // these docs are for contributors
 
 pub mod access;
 pub mod app;

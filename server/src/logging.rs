@@ -1,16 +1,16 @@
-//! The hub's log: the `log` macros, femme, and an output that can neither fail nor block. `main` starts it
-//! first and finishes it last; nothing else uses standard output while the server runs.
+//! Non-blocking logging to standard output.
 //!
-//! femme prints to standard output from the thread that logs. There it blocks if nobody reads, and panics if
-//! the output is closed (`hubbubd | head -1`). So standard output is replaced by a pipe within this process:
+//! The femme logger prints to standard output on the calling thread, so it blocks if the consumer
+//! stalls and panics if the output is closed (`hubbubd | head -1`). To avoid both, this module
+//! redirects standard output to an in-process pipe:
 //!
 //! ```text
 //! log::info!(…) → femme → pipe → reader thread: one event, one line
 //!               → bounded queue → writer thread → real output
 //! ```
 //!
-//! The reader never stops reading. Lines that the writer cannot pass on are dropped and counted, and one line
-//! reports the count.
+//! The reader thread never blocks on the queue. Lines that cannot be queued or written are dropped,
+//! and their count is logged later.
 
 pub mod audit;
 mod render;
@@ -31,25 +31,23 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-/// Lines that may wait for the real output. A guess: a few seconds of a busy log. Together with [`MAX_LINE_BYTES`],
-/// it bounds the memory.
+/// The maximum number of queued lines, enough for a few seconds of heavy logging.
 const QUEUE_CAPACITY: usize = 1024;
-/// The most bytes of one event in femme's format; longer ones are cut. A guess: data from outside is quoted
-/// and shortened where it is logged.
+/// The maximum size of an event in femme's format. Longer events are truncated.
 const MAX_LINE_BYTES: usize = 16 << 10;
-/// The most bytes to write at once when many lines wait. A pipe accepts this much without blocking.
+/// The target size of one write when lines are queued. Matches the default capacity of a pipe.
 const BATCH_BYTES: usize = 64 << 10;
-/// How long the last lines may take to be written. Longer than any disk needs, and short for anyone who waits.
+/// How long [`finish`] waits for the remaining lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
-/// Pause before retrying if the real output is non-blocking and full.
+/// The retry delay when the output is non-blocking and full.
 const WOULD_BLOCK_DELAY: Duration = Duration::from_millis(10);
 
-/// Signals that the log's last line is written. Global, as the log and standard output are, so that any code
-/// that ends the process can call [`finish`] first.
+/// Receives a message when the writer thread exits. Global so that any code that exits the process
+/// can call [`finish`] first.
 static WRITER_DONE: Mutex<Option<Receiver<()>>> = Mutex::new(None);
 
-/// Starts the log. Call it once, before any other thread runs and before anything is printed. Call [`finish`]
-/// before the process ends, or the last lines are lost.
+/// Initializes logging. Must be called once, before any other thread starts or anything is printed.
+/// Call [`finish`] before exiting, or the last lines are lost.
 pub fn start(level: LevelFilter, format: LogFormat) -> io::Result<()> {
     let output = File::from(rustix::io::fcntl_dupfd_cloexec(io::stdout(), 3)?);
     let is_journal = format == LogFormat::Text && is_journal(&output);
@@ -76,14 +74,15 @@ pub fn start(level: LevelFilter, format: LogFormat) -> io::Result<()> {
     Ok(())
 }
 
-/// Ends the log. Writes the lines logged so far, within half a second, and discards later ones. Does nothing
-/// if the log is not running.
+/// Flushes the log, waiting up to [`FLUSH_TIMEOUT`], and discards all later events. Does nothing if
+/// logging is not running.
 pub fn finish() {
     let Some(done_rx) = WRITER_DONE.lock().take() else { return };
     log::set_max_level(LevelFilter::Off);
-    // Standard output is the last writing end of the pipe. Closing it ends the reader, and then the writer.
+    // Standard output is the pipe's only write end. Replacing it stops the reader thread, which in
+    // turn stops the writer.
     let closed = File::options().write(true).open("/dev/null").and_then(|null| {
-        // Take the lock, so that no other thread's line is cut in two.
+        // Hold the lock so that another thread's line is not split.
         let _guard = io::stdout().lock();
         rustix::stdio::dup2_stdout(&null).map_err(io::Error::from)
     });
@@ -93,12 +92,13 @@ pub fn finish() {
 }
 
 fn use_color(output: &File) -> bool {
-    // https://no-color.org: any value but an empty one.
+    // Any non-empty value disables color (https://no-color.org).
     let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     output.is_terminal() && !no_color && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
 }
 
-/// Whether systemd has connected the output to its journal (systemd.exec(5)).
+/// Returns `true` if `output` is connected to the systemd journal. See `$JOURNAL_STREAM` in
+/// systemd.exec(5).
 pub fn is_journal(output: impl AsFd) -> bool {
     let Ok(stream) = std::env::var("JOURNAL_STREAM") else { return false };
     rustix::fs::fstat(output).is_ok_and(|stat| stream == format!("{}:{}", stat.st_dev, stat.st_ino))
@@ -123,14 +123,14 @@ fn now_ms() -> i64 {
     Utc::now().timestamp_millis()
 }
 
-/// The reader thread: turns events into lines and queues them. Never waits for the queue.
+/// Runs the reader thread, which renders events and queues the lines without blocking.
 fn read_events(source: impl Read, lines: &SyncSender<String>, dropped: &AtomicU64, style: Style) {
     let mut source = BufReader::with_capacity(BATCH_BYTES, source);
     let mut raw = Vec::new();
     loop {
         match read_event(&mut source, &mut raw) {
-            // An error here can only be a bug of ours. Returning would close the pipe while femme still
-            // writes to it.
+            // Reading from our own pipe is not expected to fail, so an error is treated as end of
+            // file.
             Ok(None) | Err(_) => return,
             Ok(Some(event)) => match lines.try_send(event.render(style)) {
                 Ok(()) => {}
@@ -142,7 +142,7 @@ fn read_events(source: impl Read, lines: &SyncSender<String>, dropped: &AtomicU6
     }
 }
 
-/// The next event, or `None` at the end. `raw` is a buffer to reuse.
+/// Reads the next event, or returns `None` at end of file. `raw` is a reusable buffer.
 fn read_event(source: &mut impl BufRead, raw: &mut Vec<u8>) -> io::Result<Option<Event>> {
     raw.clear();
     if source.by_ref().take(MAX_LINE_BYTES as u64).read_until(b'\n', raw)? == 0 {
@@ -158,8 +158,8 @@ fn read_event(source: &mut impl BufRead, raw: &mut Vec<u8>) -> io::Result<Option
     Ok(Some(Event::new(now_ms(), Level::Warn, message, vec![("start".into(), start.into())])))
 }
 
-/// The writer thread: passes lines from the queue to the real output, many at once if many wait. Only this
-/// thread waits for a slow reader. If the output is closed, it drops the lines.
+/// Runs the writer thread, which writes queued lines to the real output in batches. Only this
+/// thread blocks on a slow consumer. Lines are dropped while the output is closed.
 fn write_lines(queue: &Receiver<String>, mut output: impl Write, dropped: &AtomicU64, style: Style) {
     let mut torn = false;
     while let Ok(first) = queue.recv() {
@@ -181,8 +181,8 @@ fn write_lines(queue: &Receiver<String>, mut output: impl Write, dropped: &Atomi
     }
 }
 
-/// Writes lines, or counts them as dropped if that fails. `torn` remembers that a line was written in part,
-/// so that the next one starts on a new line.
+/// Writes `lines`, or counts them as dropped on failure. `torn` tracks whether the previous write
+/// may have ended mid-line, in which case a newline is written first.
 fn write_or_count(output: &mut impl Write, lines: &str, count: u64, dropped: &AtomicU64, torn: &mut bool) {
     let separator = if *torn { "\n" } else { "" };
     match write_all_blocking(output, separator.as_bytes()).and_then(|()| write_all_blocking(output, lines.as_bytes())) {
@@ -194,8 +194,8 @@ fn write_or_count(output: &mut impl Write, lines: &str, count: u64, dropped: &At
     }
 }
 
-/// Like `write_all`, but also waits for a non-blocking output. A terminal may be non-blocking because another
-/// program that shares it made it so.
+/// Like `write_all`, but retries on `WouldBlock`. Another program that shares the terminal may have
+/// made it non-blocking.
 fn write_all_blocking(output: &mut impl Write, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         match output.write(bytes) {
@@ -220,7 +220,7 @@ mod tests {
         format!("{{\"level\":30,\"time\":0,\"msg\":\"{message}\"}}\n")
     }
 
-    /// An output that the test can read, and that fails on request.
+    /// A writer that records its output and returns injected errors.
     #[derive(Clone, Default)]
     struct MockOutput {
         written: Arc<Mutex<String>>,
@@ -265,7 +265,8 @@ mod tests {
         let (lines, queue) = mpsc::sync_channel(9);
         let output = MockOutput::default();
         use io::ErrorKind::{BrokenPipe, Interrupted, StorageFull, WouldBlock};
-        // Popped from the end: the batch fails, then the notice, then writing works, but slowly.
+        // Errors are popped from the end: the batch fails, the drop notice fails, and then writes
+        // succeed after two retries.
         *output.errors.lock() = vec![WouldBlock, Interrupted, BrokenPipe, StorageFull];
         let writer_output = output.clone();
         let writer = thread::spawn(move || write_lines(&queue, writer_output, &AtomicU64::new(0), TEXT));

@@ -1,5 +1,4 @@
-//! `hubbubd`, the server's command line: turns flags into a [`config::Config`], calls [`app::run`], and
-//! returns the exit code. Decides nothing about clients or channels.
+//! The `hubbubd` binary: parses the command line, then runs the server or a subcommand.
 
 use anyhow::Context;
 use clap::ArgMatches;
@@ -15,12 +14,12 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Exit code: the hub could not start, or ended with an error.
+/// The server failed to start or stopped with an error.
 const EXIT_FAILURE: u8 = 1;
-/// Exit code: wrong usage or configuration, as in the command line parser.
+/// Invalid usage or configuration. Matches clap's exit code.
 const EXIT_USAGE: u8 = 2;
 
-/// The most open files to allocate space for at the start: half a megabyte of kernel memory. A guess.
+/// The most file descriptors to preallocate at startup, which takes 512 KiB of kernel memory.
 const MAX_PREALLOCATED_FDS: u64 = 64 << 10;
 
 fn main() -> ExitCode {
@@ -44,7 +43,7 @@ fn main() -> ExitCode {
     match result {
         Ok(code) => ExitCode::from(code),
         Err(error) => {
-            // One prefix per line, so that a list of errors is easy to read and search.
+            // Prefix every line, because a configuration error may have several.
             for line in format!("{error:#}").lines() {
                 let _ = writeln!(io::stderr(), "hubbubd: {line}");
             }
@@ -55,8 +54,8 @@ fn main() -> ExitCode {
 
 fn serve(matches: ArgMatches, host: HostInfo) -> anyhow::Result<u8> {
     let loaded = config::load(&matches, &host)?;
-    // People already see the error in the log. Elsewhere the log may go to a file, so print it here
-    // too.
+    // A fatal error is also printed to standard error, unless the log already goes to a terminal or
+    // the journal.
     let log_is_visible = host.prefers_text_logs && loaded.config.log_level != LevelFilter::Off;
     let reloader = Reloader::new(Arc::new(move || config::load(&matches, &host)), loaded.settings.clone());
     let result = start(loaded, reloader);
@@ -77,8 +76,8 @@ fn serve(matches: ArgMatches, host: HostInfo) -> anyhow::Result<u8> {
 
 fn start(loaded: LoadedConfig, reloader: Reloader) -> anyhow::Result<()> {
     let LoadedConfig { config, warnings, temporary_dir, .. } = loaded;
-    // async-std reads this on first use. Set before any thread starts, because the environment is not
-    // thread-safe.
+    // async-std reads this on first use. It must be set before any thread starts, because `set_var`
+    // is not thread-safe.
     std::env::set_var("ASYNC_STD_THREAD_COUNT", config.threads.to_string());
     let sockets = systemd::take_listeners().context("cannot use the sockets of systemd")?;
     preallocate_fd_table(config.limits.max_clients);
@@ -116,7 +115,8 @@ fn check(matches: &ArgMatches, host: &HostInfo, json: bool) -> anyhow::Result<u8
     Ok(0)
 }
 
-/// Returns the configured store, or the default if any option is wrong: that must not prevent a backup.
+/// Returns the configured store, or the default if the configuration is invalid, so that a bad
+/// option cannot prevent a backup.
 fn store_or_default(matches: &ArgMatches, host: &HostInfo) -> config::StoreConfig {
     config::load(matches, host).map_or(config::StoreConfig::Sqlite, |loaded| loaded.config.store)
 }
@@ -137,7 +137,7 @@ fn backup(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow
 
 fn migrate(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow::Result<u8> {
     let (selector, out) = (config::load_selector(matches, host)?, &mut io::stdout().lock());
-    // Not by the command line parser, whose errors would show the password.
+    // Parsed here rather than by clap, whose errors would echo the password.
     let address = |flag| {
         let address = options.get_one::<String>(flag).map(|url| url.parse());
         address.transpose().map_err(|error| anyhow::anyhow!("--{flag}: {error}"))
@@ -171,7 +171,7 @@ fn shutdown(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyh
     )
 }
 
-/// Prints a manual page: the server's, or that of one of its commands.
+/// Prints the man page of `hubbubd` or of one of its subcommands.
 fn man(options: &ArgMatches) -> anyhow::Result<u8> {
     let mut command = config::command();
     command.build();
@@ -193,13 +193,14 @@ fn completions(options: &ArgMatches) -> anyhow::Result<u8> {
 
 fn print(text: &[u8]) -> anyhow::Result<u8> {
     match io::stdout().write_all(text) {
-        // `| head` has seen enough.
+        // A broken pipe, as with `| head`, is not an error.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
         _ => Ok(0),
     }
 }
 
-/// Raises the limit on open files as far as this process may, and returns it. Every client needs one.
+/// Raises the soft limit on open files to the hard limit. Returns the limit in effect, or `None` if
+/// unlimited.
 fn raise_fd_limit() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
@@ -209,17 +210,17 @@ fn raise_fd_limit() -> Option<u64> {
     }
 }
 
-/// Makes the kernel's table of open files large enough for all clients. Otherwise it grows as they connect,
-/// which stops a multi-threaded process for 10 to 20 ms each time.
+/// Grows the kernel's file descriptor table to fit `clients`. Growing it on demand stalls a
+/// multi-threaded process for 10 to 20 ms each time.
 fn preallocate_fd_table(clients: usize) {
     let max_fds = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).min(MAX_PREALLOCATED_FDS);
     let highest = max_fds.min(clients as u64 + RESERVED_FDS).saturating_sub(1);
-    // If this fails, the table grows later.
+    // On failure, the table just grows on demand.
     drop(i32::try_from(highest).map(|highest| rustix::io::fcntl_dupfd_cloexec(io::stderr(), highest)));
 }
 
-/// The user's runtime directory. After `su`, the variable may name another user's directory or one that does
-/// not exist.
+/// Returns `$XDG_RUNTIME_DIR` if it is a directory owned by this user, which may not be the case
+/// after `su`.
 fn runtime_dir() -> Option<PathBuf> {
     let path = PathBuf::from(std::env::var_os("XDG_RUNTIME_DIR")?);
     let metadata = std::fs::metadata(&path).ok()?;
@@ -240,7 +241,7 @@ fn host_info(fd_limit: Option<u64>) -> HostInfo {
     }
 }
 
-/// The memory that this process may use: the machine's, or less in a container or service with a limit.
+/// Returns the physical memory in bytes, or the cgroup v2 limit if that is lower.
 fn memory_limit() -> usize {
     let sysinfo = rustix::system::sysinfo();
     let total = (sysinfo.totalram as u64).saturating_mul(u64::from(sysinfo.mem_unit.max(1)));

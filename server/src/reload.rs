@@ -1,5 +1,7 @@
-//! What SIGHUP and `systemctl reload` do: the server reads its configuration again, and applies what can change while it
-//! runs. Certificates and the rules of access need no reload.
+//! Configuration reload on SIGHUP or `systemctl reload`.
+//!
+//! Only the log level can change at run time. Certificates and ACLs are updated automatically and
+//! need no reload.
 
 use crate::config::{LoadedConfig, Setting, ConfigErrors};
 use crate::rt;
@@ -7,25 +9,25 @@ use crate::systemd;
 use sd_notify::NotifyState;
 use std::sync::Arc;
 
-/// Reads the configuration from where the server's came from.
+/// Loads the configuration from the same sources as at startup.
 pub type ConfigLoader = Arc<dyn Fn() -> Result<LoadedConfig, ConfigErrors> + Send + Sync>;
 
-/// The only option that takes effect at once.
+/// The only option that can change without a restart.
 const LOG_LEVEL: &str = "log-level";
 
-/// What a running server was started with.
+/// Reloads the configuration and compares it with the settings at startup.
 pub struct Reloader {
     loader: ConfigLoader,
     settings: Vec<Setting>,
 }
 
 impl Reloader {
-    /// To be called with the settings in force.
+    /// Creates a reloader for a server that was started with `settings`.
     pub fn new(loader: ConfigLoader, settings: Vec<Setting>) -> Reloader {
         Reloader { loader, settings }
     }
 
-    /// Reads the configuration again, and tells in the log what came of it.
+    /// Reloads the configuration and logs the outcome.
     pub async fn run(&self) {
         let timestamp = NotifyState::monotonic_usec_now().ok();
         let states: Vec<_> = [NotifyState::Reloading].into_iter().chain(timestamp).collect();

@@ -1,5 +1,7 @@
-//! How people write for how long a durable channel keeps its messages: `30d`, `forever`, or either with a limit in bytes,
-//! such as `30d/1GiB`. In the configuration, a rule gives that to the channels that a pattern covers.
+//! The text syntax of retention settings.
+//!
+//! A retention is a duration or `forever`, optionally followed by a size limit: `30d`, `30d/1GiB`.
+//! A rule assigns a retention to the channels that match a pattern: `alerts.>=30d`.
 
 use bytesize::ByteSize;
 use hubbub_hub::Retention;
@@ -8,7 +10,7 @@ use hubbub_shared::limits::Limits;
 use hubbub_shared::names::{quote, Pattern};
 use std::time::Duration;
 
-/// Reads a time and a limit.
+/// Parses a retention such as `30d`, `forever` or `30d/1GiB`.
 pub fn parse(text: &str) -> Result<Retention, String> {
     let invalid =
         || format!("{}: a time such as 30d or forever, perhaps with a limit, such as 30d/1GiB", quote(text));
@@ -21,10 +23,10 @@ pub fn parse(text: &str) -> Result<Retention, String> {
     Ok(Retention { seconds, bytes: bytes.map_err(|_| invalid())? })
 }
 
-/// Reads rules such as `alerts.>=30d,audit=forever/1GiB`.
+/// Parses comma-separated rules such as `alerts.>=30d,audit=forever/1GiB`.
 pub fn parse_rules(text: &str) -> Result<Vec<(Pattern, Retention)>, String> {
     let parse_rule = |rule: &str| {
-        // The names of channels may contain `=` too.
+        // Split at the last `=`, because channel names may contain one.
         let (pattern, time) = rule
             .rsplit_once('=')
             .ok_or_else(|| format!("{}: a rule is CHANNEL=TIME, such as alerts.>=30d", quote(rule)))?;
@@ -33,7 +35,7 @@ pub fn parse_rules(text: &str) -> Result<Vec<(Pattern, Retention)>, String> {
     text.split(',').map(str::trim).filter(|part| !part.is_empty() && *part != "none").map(parse_rule).collect()
 }
 
-/// Formats a retention as [`parse`] reads it.
+/// Formats a retention in the syntax that [`parse`] accepts.
 pub fn format(Retention { seconds, bytes }: Retention) -> String {
     let time =
         seconds.map_or("forever".into(), |s| humantime::format_duration(Duration::from_secs(s)).to_string());
@@ -48,7 +50,7 @@ pub fn format_default(limits: &Limits) -> String {
     format!("{}/{}msgs", format(retention), limits.history_messages)
 }
 
-/// Writes rules so that they can be read again.
+/// Formats rules in the syntax that [`parse_rules`] accepts.
 pub fn format_rules(rules: &[(Pattern, Retention)]) -> String {
     if rules.is_empty() {
         return "none".into();

@@ -1,5 +1,5 @@
-//! The border to the async runtime. Everything that the server uses from async-std and async-io comes through this
-//! file, so another runtime would be a change of this file only.
+//! The async runtime facade. All use of async-std and async-io goes through this module, so that
+//! the runtime can be replaced in one place.
 
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)] // the only place where they are allowed
 
@@ -29,8 +29,10 @@ pub fn spawn(future: impl Future<Output = ()> + Send + 'static) {
     drop(async_std::task::spawn(future));
 }
 
-/// Runs a future on the executor's threads and blocks until it is done. The future must not run on the calling
-/// thread: that thread would poll the reactor, and hand every readiness event to another thread.
+/// Runs a future on the executor and blocks until it completes.
+///
+/// The future is spawned rather than polled here. Otherwise the calling thread would drive the
+/// reactor and have to hand every readiness event to another thread.
 pub fn run<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> T {
     futures::executor::block_on(async_std::task::spawn(future))
 }
@@ -45,24 +47,24 @@ pub async fn resolve(host_and_port: String) -> io::Result<Vec<SocketAddr>> {
     unblock(move || host_and_port.to_socket_addrs().map(Iterator::collect)).await
 }
 
-/// Runs blocking work on a thread for that purpose.
+/// Runs `work` on the blocking pool.
 pub async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     async_std::task::spawn_blocking(work).await
 }
 
-/// Frees a large value on a thread for blocking work.
+/// Drops a large value on the blocking pool.
 pub fn drop_in_background(value: impl Send + 'static) {
     drop(async_std::task::spawn_blocking(move || drop(value)));
 }
 
-/// Sleeps.
 pub async fn sleep(duration: Duration) {
     async_io::Timer::after(duration).await;
 }
 
-/// Lets all other ready tasks run first, including those whose sockets are ready: it waits for a socket that is
-/// always readable, which takes one turn of the reactor. (A plain yield lets only tasks run that are already awake,
-/// and a timer of zero length does not wait at all.)
+/// Yields to all ready tasks, including those with pending I/O events.
+///
+/// Waits on a socket that is always readable, which takes one iteration of the reactor. A plain
+/// yield only runs tasks that are already awake, and a zero-length timer does not yield at all.
 pub async fn yield_now() {
     type Pair = (async_io::Async<UnixStream>, UnixStream);
     static ALWAYS_READABLE: OnceLock<Option<Pair>> = OnceLock::new();
@@ -77,12 +79,13 @@ pub async fn yield_now() {
     }
 }
 
-/// Waits until a task may do its next piece of long work, of about a millisecond. All long work on this server takes
-/// turns: after some pieces, everything that is ready runs first, however many tasks have long work.
+/// Waits until the caller may run its next slice, about a millisecond, of a long computation.
+///
+/// All long-running tasks share one queue, which periodically yields to the other tasks. The
+/// latency that they add is therefore bounded regardless of their number.
 pub async fn acquire_time_slice() {
-    /// How long pieces run one after the other. It delays everybody else. A guess.
+    /// How long slices may run back to back, delaying all other tasks.
     const YIELD_INTERVAL: Duration = Duration::from_millis(5);
-    /// When the other tasks had their last turn.
     static LAST_YIELD: OnceLock<async_std::sync::Mutex<Instant>> = OnceLock::new();
     let last_yield = LAST_YIELD.get_or_init(|| async_std::sync::Mutex::new(Instant::now()));
     let mut last_yield = last_yield.lock().await;
@@ -92,13 +95,15 @@ pub async fn acquire_time_slice() {
     }
 }
 
-/// A timer for a deadline that moves on all the time. To set a timer wakes the reactor, so this one is set again only when
-/// it has rung too early, or would ring too late.
+/// A timer for a deadline that changes frequently.
+///
+/// Arming a timer wakes the reactor, so the inner timer is only re-armed when it has fired early or
+/// would fire late.
 #[derive(Default)]
 pub struct LazyTimer(Option<Box<(Instant, async_io::Timer)>>);
 
 impl LazyTimer {
-    /// Ready when the deadline has come.
+    /// Returns `Poll::Ready` once `deadline` has passed. `None` disarms the timer.
     pub fn poll(&mut self, deadline: Option<Instant>, context: &mut Context<'_>) -> Poll<()> {
         let Some(deadline) = deadline else {
             self.0 = None;
@@ -118,7 +123,7 @@ impl LazyTimer {
     }
 }
 
-/// Waits for a future until a deadline; `None` if the deadline came first.
+/// Awaits `future`, or returns `None` if `deadline` passes first.
 pub async fn timeout_at<T>(deadline: Instant, future: impl Future<Output = T>) -> Option<T> {
     let future = std::pin::pin!(future);
     match futures::future::select(future, async_io::Timer::at(deadline)).await {

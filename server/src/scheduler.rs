@@ -1,5 +1,5 @@
-//! The tasks that publish scheduled messages when they are due, and delete those of revoked senders. Every server runs
-//! them, started by [`crate::app`].
+//! Tasks that publish scheduled messages when they are due and delete the schedules of revoked
+//! senders. They run on every server.
 //!
 //! A message for a durable channel is committed together with the deletion of its timer, so it is published exactly once.
 //! Any other message is published again if its server fails before the deletion.
@@ -19,16 +19,16 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a starting server waits for its subscribers before it publishes overdue messages. A guess: clients reconnect
-/// within seconds.
+/// How long to delay overdue messages after startup, so that subscribers can reconnect first.
 const STARTUP_GRACE: Duration = Duration::from_secs(5);
-/// The rate at which a server publishes messages that are due together. A guess at what a subscriber can read.
+/// The rate limit for messages that fall due together, chosen so that subscribers can keep up.
 const BYTES_PER_SECOND: f64 = 10e6;
-/// Even with sixfold expansion by escaping, one claim is published in a fraction of its lease.
+/// The limits of one claim. Small enough to publish well within the lease, even if escaping expands
+/// the payloads sixfold.
 const CLAIM: Claim = Claim { jobs: 256, bytes: 1 << 20, lease: Duration::from_secs(10) };
-/// The delay before another attempt if there is no room for the message or its channel. A guess.
+/// The retry delay when a capacity limit rejects the message or its channel.
 const RETRY_WHEN_FULL: Duration = Duration::from_secs(60);
-/// The delay before another attempt if the database has failed. A guess.
+/// The retry delay after a database error.
 const RETRY_AFTER_FAILURE: Duration = Duration::from_secs(5);
 
 /// Publishes messages when they are due, until `stop` completes.
@@ -59,7 +59,7 @@ pub async fn delete_revoked(server: Arc<Server>, waiters: impl Send) {
     }
 }
 
-/// Publishes the schedules of one claim, with pauses in which subscribers can empty their queues.
+/// Publishes the claimed schedules, pausing so that subscribers can drain their outboxes.
 async fn publish(server: &Server, writer: &Writer, consumer: &Consumer, due: Vec<Job>) {
     let decode = |job: Job| {
         let lease = job.lease;

@@ -1,6 +1,8 @@
-//! The start of a server, until it listens: chooses its name, folders and ports, so that several servers on
-//! one machine need no configuration. Configured values are binding; defaults change if other servers already
-//! use them. Called once by [`crate::app`], before any task runs.
+//! The blocking phase of startup: chooses the server's name, data directory and ports, opens the
+//! database and binds the listeners.
+//!
+//! Configured values are used as given. Defaults are adjusted to avoid other running servers, so
+//! that several servers can share a machine without configuration.
 
 mod database;
 mod locate;
@@ -31,47 +33,41 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// A server that listens but does not serve yet.
+/// A server whose listeners are bound but not yet accepting connections.
 pub struct BoundServer {
-    /// The cluster as this server sees it.
     pub cluster: Arc<ServerManager>,
-    /// The services that it offers.
     pub services: Arc<Services>,
-    /// Where clients connect.
+    /// The main client listener.
     pub listener: Listener,
-    /// Listeners for one protocol or one older system, with its name.
+    /// Dedicated and legacy listeners, each with its protocol name.
     pub extra_listeners: Vec<(&'static str, Listener)>,
-    /// Where other servers connect.
     pub peer_port: PeerPort,
-    /// The run folder, where servers on this machine find each other.
     pub runtime_dir: RuntimeDir,
-    /// The data folder.
     pub data_dir: PathBuf,
-    /// The database.
     pub database: OpenDatabase,
-    /// What it publishes about itself.
     pub ready_info: ReadyInfo,
-    /// What it holds until it ends.
     pub guards: Guards,
 }
 
-/// Dropped at the end, in this order: first the run file, so that nobody finds the server any more, and last
-/// the pid file.
+/// Locks and files held for the lifetime of the server.
+///
+/// Field order is drop order: the server is unregistered first, so that it can no longer be
+/// discovered, and its pid file is removed last.
 pub struct Guards {
-    /// The file in the run folder.
+    /// The entry in the runtime directory.
     _registration: Registration,
     /// The lock on the data directory.
     _data_dir: std::fs::File,
-    /// The pid file.
     pub pid_file: PidFile,
 }
 
-/// Chooses and takes everything that the server needs, and starts to listen.
+/// Acquires the server's name, directories, database and listeners. `sockets` are those passed by
+/// systemd.
 pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Result<BoundServer> {
     let runtime_dir = RuntimeDir::open(&config.cluster.run_dir)
         .with_context(|| format!("cannot use the run folder {}", config.cluster.run_dir.display()))?;
     let context = || format!("cannot use the run folder {}", config.cluster.run_dir.display());
-    // Held until this server has its name and ports, so that servers starting at the same time wait.
+    // Serializes concurrent startups until this server has registered its name and ports.
     let guard = runtime_dir.lock().with_context(context)?;
     runtime_dir.remove_stale(&guard).with_context(context)?;
     let running = runtime_dir.running().with_context(context)?;
@@ -126,7 +122,8 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
         bail!("systemd listens on {addr} for this server, but no option has that address, such as --listen {addr}");
     }
 
-    // Only now: a start that fails above must not replace the token of a server that uses this directory.
+    // Create the token last, so that a failed start cannot replace the token of a server that uses
+    // this directory.
     let token = OperatorToken::create(&data_dir)
         .with_context(|| format!("cannot write the operator token in {}", data_dir.display()))?;
 
@@ -169,7 +166,7 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
     Ok(BoundServer { cluster, services, listener, extra_listeners, peer_port, runtime_dir, data_dir, database, ready_info, guards })
 }
 
-/// Has a listener speak TLS too. Returns the file with the certificate.
+/// Enables TLS on `listener` and returns the path of the certificate file.
 fn enable_tls(
     tls: &TlsConfig,
     listener: &mut Listener,
@@ -200,8 +197,9 @@ fn enable_tls(
     Ok(certificate)
 }
 
-/// The server's name: the configured one, if it is free in the cluster; else the host's, with the first free
-/// number if it is taken. The name is unique among all clusters on this machine, and so is the data folder.
+/// Chooses the server's name. A configured name must be unique within the cluster. The default name
+/// gets a numeric suffix if any server on this machine uses it, because the data directory is
+/// derived from the name.
 fn choose_name(preferred: &MaybeDefault<String>, cluster: &str, running: &[RunFile]) -> anyhow::Result<String> {
     let servers_named = |name: &str| running.iter().filter(|server| server.ready.name.eq_ignore_ascii_case(name)).collect();
     let conflicts: Vec<&RunFile> = servers_named(&preferred.value);
@@ -231,7 +229,7 @@ fn choose_name(preferred: &MaybeDefault<String>, cluster: &str, running: &[RunFi
     Ok(name)
 }
 
-/// Appends a number to the name, and shortens the name if the result is too long.
+/// Appends `-{number}` to `name`, truncating `name` if the result would be too long.
 fn with_number(name: &str, number: usize) -> String {
     let suffix = format!("-{number}");
     // Names are ASCII, so every byte is a character boundary.
@@ -239,8 +237,9 @@ fn with_number(name: &str, number: usize) -> String {
     format!("{}{suffix}", &name[..name.len().min(max_len)])
 }
 
-/// The server's data folder: the configured one; the one for its configured name, which the configuration
-/// already contains; else the default one for the first server, and a subfolder for any other.
+/// Chooses the data directory. If `--data-dir` or `--name` is set, the configuration already has
+/// the final path. Otherwise the first server uses the default directory, and later servers use a
+/// subdirectory.
 fn choose_data_dir(config: &Config, name: &str, running: &[RunFile]) -> anyhow::Result<PathBuf> {
     let MaybeDefault { value: base, is_default } = &config.data_dir;
     if !is_default || !config.name.is_default {
@@ -251,6 +250,7 @@ fn choose_data_dir(config: &Config, name: &str, running: &[RunFile]) -> anyhow::
     Ok(if is_first { base.clone() } else { base.join(name) })
 }
 
+/// Logs that the server listens on `addr` because its default port was in use.
 fn log_fallback_port(purpose: &str, addr: SocketAddr, busy_ports: &[u16], running: &[RunFile]) {
     let Some(usual) = busy_ports.first() else { return };
     let uses_port = |server: &&RunFile| {
@@ -269,8 +269,8 @@ fn log_fallback_port(purpose: &str, addr: SocketAddr, busy_ports: &[u16], runnin
     }
 }
 
-/// Clients of an older system expect its port, so there is no alternative. The error names the program that
-/// occupies it.
+/// Builds the error for a legacy listener that failed to bind, naming the process that holds the
+/// port. There is no fallback port, because legacy clients expect a fixed one.
 fn legacy_bind_error(protocol: &LegacyProtocol, addr: SocketAddr, error: io::Error, running: &[RunFile]) -> anyhow::Error {
     let name = protocol.name;
     let context = format!("cannot listen for clients of the {name} system at {addr}");
@@ -287,13 +287,14 @@ fn legacy_bind_error(protocol: &LegacyProtocol, addr: SocketAddr, error: io::Err
     )
 }
 
-/// Takes the socket that systemd holds for an address.
+/// Removes and returns the socket for `addr` from those passed by systemd.
 fn take_inherited(sockets: &mut Vec<TcpListener>, addr: SocketAddr) -> Option<TcpListener> {
     let index = sockets.iter().position(|socket| socket.local_addr().is_ok_and(|bound| bound == addr))?;
     Some(sockets.swap_remove(index))
 }
 
-/// An absolute path for other processes. It is published as JSON, so they cannot find one that is not UTF-8.
+/// Returns an absolute path for publishing as JSON. Invalid UTF-8 is replaced, so other processes
+/// cannot use such a path.
 fn absolute_utf8(path: &Path) -> anyhow::Result<PathBuf> {
     let absolute = std::path::absolute(path).with_context(|| format!("cannot find {}", path.display()))?;
     Ok(absolute.to_string_lossy().into_owned().into())

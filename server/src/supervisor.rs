@@ -1,6 +1,8 @@
-//! The panic policy. A panic inside [`isolate`] or [`isolate_task`] fails one connection or request. Any other panic,
-//! in any task or thread, ends the process with a failure, so that the service manager restarts it: a server without
-//! its writer, its timers or its ACL enforcement must not keep accepting clients.
+//! The panic policy.
+//!
+//! A panic inside [`isolate`] or [`isolate_task`] fails one connection or request. Any other panic
+//! exits the process so that the service manager can restart it, because a server that has lost its
+//! writer, timers or ACL enforcement must not keep accepting clients.
 
 use crate::logging;
 use std::cell::Cell;
@@ -10,7 +12,8 @@ use std::task::Poll;
 use std::time::Duration;
 use std::{process, thread};
 
-/// How long a fatal panic waits for the log, whose own thread may be the one that panicked.
+/// How long a fatal panic waits for the log to flush. The panicking thread may be one of the
+/// logger's own.
 const LOG_TIMEOUT: Duration = Duration::from_secs(2);
 
 thread_local! {

@@ -1,5 +1,5 @@
-//! What systemd and the server tell each other: the sockets that systemd holds, whether the server is ready, and that it
-//! still runs. Without systemd, all of it does nothing.
+//! systemd integration: socket activation, readiness notification and the watchdog. Does nothing
+//! when not running under systemd.
 
 use crate::rt;
 use chrono::Utc;
@@ -11,25 +11,24 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the status changes that `systemctl status` shows. A guess.
+/// How often the status line of `systemctl status` is updated.
 const STATUS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Takes the sockets that systemd has opened for this process. Call it before any thread starts, because it reads the
-/// environment and removes what it has read.
+/// Takes the listeners passed by socket activation. Modifies the environment, so it must be called
+/// before any thread starts.
 pub fn take_listeners() -> io::Result<Vec<TcpListener>> {
     let mut fds = ListenFd::from_env();
     (0..fds.len()).filter_map(|index| fds.take_tcp_listener(index).transpose()).collect()
 }
 
-/// Tells systemd something, if it has started this process.
+/// Sends a notification to systemd, if it started this process.
 pub fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         log::warn!(error:% = error; "cannot reach systemd");
     }
 }
 
-/// Tells that the server is ready or has ended a reload, what it is doing from time to time, and that it still runs as
-/// often as systemd's watchdog wants to hear it.
+/// Periodically sends a status line and a watchdog keep-alive to systemd.
 pub async fn report_status(hub: Arc<Hub>) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;

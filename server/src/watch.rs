@@ -1,4 +1,5 @@
-//! Watches a shared database for messages that applications have published, and for the state of its replicas.
+//! A thread that watches the database for messages published through SQL and for changes in
+//! replication status.
 
 use crate::operations::Incoming;
 use crate::store::Store;
@@ -9,15 +10,15 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How often the replicas are checked. A guess.
 const REPLICATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The delay after the database has failed. A guess.
+/// The delay after a database error.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// Starts the thread that watches the database. It ends when the server drains.
+/// Spawns the watcher thread, which exits when the server starts draining.
 pub fn start(watch: Box<dyn Watch>, store: &Arc<Store>, hub: &Arc<Hub>) -> std::io::Result<()> {
     let mut watcher = Watcher { watch, store: store.clone(), hub: hub.clone(), in_flight: None };
-    // The first client may ask for the promise.
+    // Check once up front, so that the replication status is known before the first client
+    // connects.
     watcher.check_replication();
     thread::Builder::new().name("watch".to_owned()).spawn(|| watcher.run()).map(drop)
 }
@@ -26,7 +27,7 @@ struct Watcher {
     watch: Box<dyn Watch>,
     store: Arc<Store>,
     hub: Arc<Hub>,
-    /// Tells when the writer has taken the messages of applications.
+    /// Receives the outcome of the [`Incoming`] job in flight, if any.
     in_flight: Option<Receiver<bool>>,
 }
 
@@ -47,7 +48,8 @@ impl Watcher {
         }
     }
 
-    /// Has the next messages of applications published, or waits so long for that, or for new ones.
+    /// Submits the next batch of incoming messages to the database writer. Waits up to `timeout`
+    /// for the previous batch to finish or for new messages to arrive.
     fn poll_incoming(&mut self, timeout: Duration) -> Result<(), Error> {
         match self.in_flight.as_ref().map(|in_flight| in_flight.recv_timeout(timeout)) {
             Some(Err(RecvTimeoutError::Timeout)) => return Ok(()),
@@ -56,7 +58,8 @@ impl Watcher {
         }
         self.in_flight = None;
         let names = self.watch.incoming(Incoming::MAX_MESSAGES)?;
-        // Messages wait while there is no room for their channel.
+        // Messages stay queued in the database while their channel cannot be opened for lack of
+        // capacity.
         let open = |name: &String| self.hub.channels.open(name, Now::read()).ok();
         let channels: Vec<_> = names.iter().filter_map(open).collect();
         if channels.is_empty() {
@@ -68,7 +71,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Records what a commit survives right now.
+    /// Updates the store's replication status.
     fn check_replication(&mut self) {
         self.store.set_replication(self.watch.replication().unwrap_or(Replication::Unavailable));
     }

@@ -1,6 +1,4 @@
-//! The cluster's options: its name, its secrets, where to look for its servers, and where this one listens
-//! for them. Called by the parent module. Resolves and connects to nothing, and reads no file but that of the
-//! secrets.
+//! Cluster options: name, secrets, seed addresses and the peer listen address.
 
 use super::{is_external, format_path, values, MaybeDefault, Resolver};
 use crate::config::values::ParseResult;
@@ -12,39 +10,36 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The default port for connections between servers. Protocol.
+/// The default port for connections between servers.
 pub const DEFAULT_PEER_PORT: u16 = 7412;
-/// The default cluster. Protocol.
+/// The default cluster name.
 pub const DEFAULT_CLUSTER: &str = "hubbub";
-/// The shortest secret: 16 random letters cannot be guessed. A guess at what people accept.
+/// The minimum length of a secret. Sixteen random letters are enough to resist brute force.
 const MIN_SECRET_CHARS: usize = 16;
-/// The most secrets in a file. Each one is tried on every message that no other opens. A cluster needs a
-/// current, a new and an old one; a guess, with room.
+/// The maximum number of secrets in a file. Decryption tries each in turn, and a rotation needs
+/// only three.
 const MAX_SECRETS: usize = 16;
-/// The largest file of secrets, in bytes. A guess: fifty times the longest sensible one.
 const MAX_SECRET_FILE_BYTES: u64 = 64 << 10;
-/// The most addresses to join. One is enough for most clusters; a guess, with room.
 const MAX_JOIN_ADDRS: usize = 64;
-/// The longest host name (RFC 1035, section 2.3.4) and the longest of its labels, in bytes.
+/// Length limits of a host name and of each of its labels (RFC 1035 §2.3.4).
 const MAX_HOST_BYTES: usize = 253;
 const MAX_LABEL_BYTES: usize = 63;
 
-/// The server's cluster.
+/// The cluster to join and how to discover its servers.
 #[derive(Debug, Clone)]
 pub struct ClusterConfig {
-    /// Its name.
     pub name: String,
-    /// Its servers on other machines.
+    /// Seed addresses, from `--join`.
     pub join: Vec<JoinAddr>,
-    /// The first one encrypts, and any of them decrypts. Without secrets, all peers are on this machine.
+    /// The shared secrets. The first is used to encrypt, and all are tried to decrypt.
     pub secrets: Vec<Secret>,
-    /// Whether to look for servers by multicast.
+    /// Whether multicast discovery is enabled.
     pub lan: bool,
-    /// The folder where servers on this machine find each other.
+    /// The runtime directory, through which servers on this machine discover each other.
     pub run_dir: PathBuf,
 }
 
-/// An address where a server of the cluster may be: a name, which is resolved on each use, or an IP address.
+/// A seed address. A host name is resolved on each use.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct JoinAddr {
     /// A host name, or an IP address without brackets.
@@ -54,12 +49,12 @@ pub struct JoinAddr {
 }
 
 impl JoinAddr {
-    /// The address, unless the host is a name.
+    /// Returns the socket address, or `None` if the host is a name.
     pub fn ip(&self) -> Option<SocketAddr> {
         self.host.parse().ok().map(|ip: IpAddr| SocketAddr::new(ip, self.port))
     }
 
-    /// Whether it may be on another machine.
+    /// Returns `true` if the host may be another machine.
     pub(super) fn is_remote(&self) -> bool {
         self.ip().map_or_else(|| !self.host.eq_ignore_ascii_case("localhost"), is_external)
     }
@@ -74,12 +69,12 @@ impl fmt::Display for JoinAddr {
     }
 }
 
-/// A secret of the cluster. `Debug` does not show it.
+/// A cluster secret, redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
 impl Secret {
-    /// The secret itself, for deriving keys.
+    /// Returns the plaintext, for key derivation.
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -104,7 +99,7 @@ impl fmt::Debug for Secret {
 }
 
 impl Resolver {
-    /// The cluster's name. `status` and `shutdown` also use it to find a running server.
+    /// Resolves only the cluster name, which `status` and `shutdown` also need.
     pub(super) fn cluster_name(&mut self) -> MaybeDefault<String> {
         self.resolve_maybe_default("cluster", DEFAULT_CLUSTER.to_owned(), values::name, String::clone)
     }
@@ -115,7 +110,7 @@ impl Resolver {
         let secrets = self.secrets();
         let lan = self.resolve("lan", false, values::boolean, bool::to_string);
         let remote_seed = join.iter().find(|addr| addr.is_remote()).cloned();
-        // To find servers on other machines, this one must be reachable from there.
+        // Peers on other machines must be able to connect back to this server.
         let ip = if lan || remote_seed.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
         let default_addr = SocketAddr::from((ip, DEFAULT_PEER_PORT));
         let parse = values::listen(DEFAULT_PEER_PORT);
@@ -210,7 +205,8 @@ fn parse_join_addr(text: &str) -> ParseResult<JoinAddr> {
     Ok(JoinAddr { host: host.to_owned(), port })
 }
 
-/// Whether the text is a valid host name. A last label of digits only would be a mistyped IP address.
+/// Returns `true` if `host` is a valid host name. An all-digit last label is rejected as a mistyped
+/// IP address.
 fn is_host_name(host: &str) -> bool {
     let is_label = |label: &str| {
         (1..=MAX_LABEL_BYTES).contains(&label.len())
@@ -222,11 +218,11 @@ fn is_host_name(host: &str) -> bool {
     name.len() <= MAX_HOST_BYTES && name.split('.').all(is_label) && !last.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// One secret per line. Ignores blank lines and lines that start with `#`.
+/// Reads one secret per line, skipping blank lines and lines that start with `#`.
 fn read_secrets(path: &Path) -> ParseResult<Vec<Secret>> {
     let path_text = path.display();
     let read_error = |error: std::io::Error| format!("cannot read {path_text}: {error}");
-    // Check before opening: opening a pipe would block until its other end is opened.
+    // Check before opening, because opening a FIFO blocks until it has a writer.
     if !std::fs::metadata(path).map_err(read_error)?.is_file() {
         return Err(format!("{path_text} is not a file"));
     }

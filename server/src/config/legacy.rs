@@ -1,5 +1,4 @@
-//! The option `legacy`: which older systems get a listener, and where. Called by the parent module; opens
-//! nothing.
+//! The `--legacy` option, which enables listeners for legacy protocols.
 
 use super::values::{self, ParseResult};
 use super::{is_external, Resolver};
@@ -7,7 +6,7 @@ use hubbub_shared::legacy::{LegacyProtocol, LEGACY_PROTOCOLS};
 use hubbub_shared::names::quote;
 use std::net::{Ipv4Addr, SocketAddr};
 
-/// Older systems and the addresses of their listeners.
+/// The enabled legacy protocols and their listen addresses.
 pub type Listeners = Vec<(&'static LegacyProtocol, SocketAddr)>;
 
 impl Resolver {
@@ -27,8 +26,8 @@ impl Resolver {
     }
 }
 
-/// Parses names with or without addresses, separated by commas. `all` stands for every system that is not
-/// listed.
+/// Parses a comma-separated list of `NAME[=ADDR]`. `all` enables the unlisted protocols at their
+/// default addresses.
 fn parse_listeners(text: &str) -> ParseResult<Listeners> {
     let mut listeners = Listeners::new();
     let mut all = false;
@@ -54,7 +53,7 @@ fn parse_listeners(text: &str) -> ParseResult<Listeners> {
     Ok(listeners)
 }
 
-/// Parses `NAME` or `NAME=ADDR`. A bare port means one on loopback.
+/// Parses `NAME` or `NAME=ADDR`. A bare port implies the loopback address.
 fn parse_listener(text: &str) -> ParseResult<(&'static LegacyProtocol, SocketAddr)> {
     let (name, addr) = text.split_once('=').map_or((text, None), |(name, addr)| (name, Some(addr)));
     let protocol = LEGACY_PROTOCOLS.iter().find(|protocol| protocol.name == name.trim()).ok_or_else(|| {

@@ -1,16 +1,17 @@
-//! The table of options and the command line built from it. One row defines an option's flag, environment
-//! variable, key in the configuration file, and help text. The parent module decides what the values mean.
+//! The option table and the command line generated from it.
+//!
+//! Each row defines an option's flag, environment variable, configuration file key and help text.
 
 use clap::{Arg, ArgAction, Command};
 use hubbub_shared::encoding::text::wrap_words;
 
-/// One option, for all sources.
+/// The definition of one option.
 pub struct OptionSpec {
-    /// The flag without its dashes; also the key in the file.
+    /// The flag without its leading dashes, and the key in the configuration file.
     pub name: &'static str,
     /// The placeholder for the value in `--help`.
     pub value: &'static str,
-    /// What the option does, and what goes wrong at either extreme.
+    /// The help text, without a final period.
     pub about: &'static str,
     /// The default, as shown in `--help`.
     pub default: &'static str,
@@ -25,18 +26,18 @@ pub struct OptionSpec {
 }
 
 impl OptionSpec {
-    /// The environment variable.
+    /// Returns the name of the option's environment variable.
     pub fn env_var(&self) -> String {
         env_var(self.name)
     }
 }
 
-/// The environment variable for a flag.
+/// Returns the name of the environment variable for the option `name`.
 pub fn env_var(name: &str) -> String {
     format!("HUBBUB_{}", name.to_ascii_uppercase().replace('-', "_"))
 }
 
-/// Current names of renamed options, with their old names, which still work.
+/// Renamed options, as pairs of current name and former name. Former names are still accepted.
 pub const FORMER_NAMES: &[(&str, &str)] = &[("legacy", "door"), ("legacy", "doors")];
 
 /// The option that names the configuration file. It cannot be set in the file itself.
@@ -238,10 +239,10 @@ Examples:
 
 Exit codes: 0 stopped on request, 1 failed, 2 invalid usage or configuration.";
 
-/// The id of the flag `--database` of `check`. The server's option of that name can stand before `check`.
+/// The clap ID of `check --database`, distinct from that of the server option `--database`.
 pub const CHECK_DATABASE: &str = "check-database";
 
-/// The command line.
+/// Builds the clap definition of the `hubbubd` command line.
 pub fn command() -> Command {
     Command::new("hubbubd")
         .version(env!("CARGO_PKG_VERSION"))
@@ -367,6 +368,7 @@ pub fn command() -> Command {
         )
 }
 
+/// Returns the arguments for `--config` and for the options that `include` accepts.
 fn args(include: impl Fn(&OptionSpec) -> bool) -> Vec<Arg> {
     let file = Arg::new(CONFIG)
         .long(CONFIG)
@@ -395,14 +397,15 @@ fn args(include: impl Fn(&OptionSpec) -> bool) -> Vec<Arg> {
         } else if option.many {
             arg.allow_hyphen_values(true).action(ArgAction::Append)
         } else {
-            // Accept values such as `-1`, so that the error explains the value instead of an unknown flag.
+            // Accept values such as `-1`, so that they are reported as invalid values rather than
+            // unknown flags.
             arg.allow_hyphen_values(true)
         }
     });
     std::iter::once(file).chain(options).collect()
 }
 
-/// A configuration file with every option and its default, commented out.
+/// Returns a configuration file that lists every option with its default, commented out.
 pub fn example() -> String {
     let mut file = String::from("# hubbubd configuration. Uncomment an option to set it.\n");
     let first_legacy = OPTIONS.iter().position(|option| option.is_legacy);
@@ -412,7 +415,7 @@ pub fn example() -> String {
         }
 
         let about = wrap_words(option.about, 98).join("\n# ");
-        // Some defaults are described, not written.
+        // Use the placeholder if there is no default, or if the default is a description.
         let is_literal = option.default != "none" && !option.default.contains(' ');
         let value = if is_literal { option.default } else { option.value };
         let is_bare = value.parse::<u64>().is_ok() || value.parse::<bool>().is_ok();

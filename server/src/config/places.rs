@@ -1,6 +1,6 @@
-//! The server's name, and where to find its files: data folder, pid file and run folder. Called by the parent
-//! module; `status` and `shutdown` also ask here where to look. Whether a default has to change because other
-//! servers are running is decided in `crate::start`.
+//! Options for the server's name, data directory, pid file and runtime directory.
+//!
+//! Startup may later adjust the defaults to avoid conflicts with other running servers.
 
 use super::cluster::DEFAULT_CLUSTER;
 use super::sources;
@@ -10,38 +10,38 @@ use hubbub_shared::names::ClientName;
 use hubbub_shared::run;
 use std::path::PathBuf;
 
-/// The name of the pid file in the data folder. Protocol.
+/// The name of the pid file in the data directory.
 pub const PID_FILE: &str = "hubbubd.pid";
 
-/// Where to look for a hub: all that `status`, `shutdown` and the commands for the database need. They work even if other options of
-/// the server are wrong.
+/// The options that select a server for `status`, `shutdown` and the database subcommands. Loaded
+/// separately from [`super::Config`], so that these commands work even if other options are
+/// invalid.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ServerSelector {
-    /// The configured pid file, or the one in the configured or default data folder.
+    /// The configured pid file, or the default one in `data_dir`.
     pub pid_file: PathBuf,
-    /// The configured or default data folder.
     pub data_dir: PathBuf,
-    /// The directory of the cluster's SQLite file. `None` with `--data-dir`, which then decides.
+    /// The default directory of the cluster's SQLite file. `None` if `--data-dir` is set.
     pub database_dir: Option<PathBuf>,
-    /// Whether a pid file or data folder was configured. Then no other hub is considered.
+    /// Whether `--pid-file` or `--data-dir` is set, in which case no other server is considered.
     pub is_exact: bool,
-    /// The configured name.
+    /// The value of `--name`, if set.
     pub name: Option<String>,
-    /// The configured cluster.
+    /// The value of `--cluster`, if set.
     pub cluster: Option<String>,
-    /// The run folder.
+    /// The runtime directory, in which running servers register.
     pub run_dir: MaybeDefault<PathBuf>,
 }
 
-/// The result of [`Resolver::paths`].
+/// The server's name and the paths that depend on it.
 pub(super) struct Paths {
     pub name: MaybeDefault<String>,
     pub data_dir: MaybeDefault<PathBuf>,
-    /// The configured pid file.
+    /// The value of `--pid-file`, if set.
     pub pid_file: Option<PathBuf>,
 }
 
-/// Reads the options that say where the running hub is.
+/// Loads only the options that select a server.
 pub fn load_selector(matches: &ArgMatches, host: &HostInfo) -> Result<ServerSelector, ConfigErrors> {
     let raw = sources::collect(matches, &host.environment).map_err(ConfigErrors)?;
     let mut resolver = Resolver::new(raw);
@@ -74,8 +74,8 @@ impl Resolver {
             ));
             self.temporary_dir = Some(base.clone());
         }
-        // A server with a configured name has its own folder, so it finds its data whichever server starts
-        // first.
+        // A named server gets its own subdirectory, so that it finds its data regardless of start
+        // order.
         let default_dir = if name.is_default { base } else { base.join(&name.value) };
         let data_dir = self.resolve_maybe_default("data-dir", default_dir, values::path, |path| format_path(path));
         let in_data_dir = data_dir.value.join(PID_FILE);
@@ -97,13 +97,13 @@ pub(super) fn database_dir(
 ) -> Option<PathBuf> {
     let (base, _) = default_data_dir(host);
     let cluster = cluster.to_ascii_lowercase();
-    // No server name contains `@`.
+    // Server names cannot contain `@`, so this cannot collide with a server's subdirectory.
     let directory = if cluster == DEFAULT_CLUSTER { base } else { base.join(format!("@{cluster}")) };
     data_dir.is_default.then_some(directory)
 }
 
-/// Turns a host name into a server name: replaces invalid characters by `-`, and drops the domain of a long
-/// name.
+/// Derives a server name from a host name, replacing invalid characters with `-` and dropping the
+/// domain if the name is too long.
 fn server_name(host_name: &str) -> String {
     let short = if host_name.len() > 32 { host_name.split('.').next().unwrap_or(host_name) } else { host_name };
     let sanitized: String =
@@ -118,8 +118,8 @@ fn server_name(host_name: &str) -> String {
     }
 }
 
-/// The default data folder, and whether it is only temporary. The XDG Base Directory Specification says to
-/// ignore relative paths.
+/// Returns the default data directory and whether it is temporary. Relative paths are ignored, as
+/// the XDG Base Directory Specification requires.
 fn default_data_dir(host: &HostInfo) -> (PathBuf, bool) {
     let absolute = |key: &str| {
         let value = host.environment.iter().find(|(name, _)| name == key).map(|(_, value)| value);

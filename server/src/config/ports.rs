@@ -1,14 +1,15 @@
-//! The options for ports that speak one protocol alone. Called by the parent module; opens nothing.
+//! Options for dedicated HTTP, MQTT and NATS listeners.
 
 use super::web::{split_list, format_list};
 use super::{is_external, values, Resolver};
 use std::net::SocketAddr;
 
-/// Each protocol's option, and its usual port.
+/// Each protocol's option name and well-known port.
 const PROTOCOLS: &[(&str, u16)] = &[("http", 80), ("mqtt", 1883), ("nats", 4222)];
 
 impl Resolver {
-    /// `allow_external` says whether other machines may connect: over TLS, or because the network is trusted.
+    /// Resolves the dedicated listeners. Non-loopback addresses are rejected unless
+    /// `allow_external` is set.
     pub(super) fn ports(&mut self, allow_external: bool) -> Vec<(&'static str, SocketAddr)> {
         let mut ports = Vec::new();
         for &(protocol, well_known_port) in PROTOCOLS {

@@ -1,6 +1,5 @@
-//! The first stage of configuration: collects raw texts from flags, environment and file, each with its
-//! source, and picks the first. Called by the parent module, which checks the values; this file knows only
-//! the names.
+//! Collects raw option values from flags, environment variables and the configuration file, in that
+//! order of precedence.
 
 use super::options::{env_var, CONFIG, FORMER_NAMES, OPTIONS};
 use clap::ArgMatches;
@@ -12,26 +11,22 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use toml::de::DeValue;
 
-/// The prefix of the hub's environment variables.
+/// The prefix of Hubbub's environment variables.
 const PREFIX: &str = "HUBBUB_";
 
-/// Where a value came from.
+/// The source of an option's value.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Source {
-    /// The command line.
     Flag,
-    /// The environment.
     Environment,
-    /// The configuration file.
     File {
-        /// The file's path.
         path: PathBuf,
-        /// The line, counted from 1.
+        /// One-based.
         line: usize,
-        /// The column in characters, counted from 1.
+        /// One-based, in characters.
         column: usize,
     },
-    /// No source: the default.
+    /// The option is not set.
     Default,
 }
 
@@ -46,17 +41,15 @@ impl fmt::Display for Source {
     }
 }
 
-/// A value that has not been checked yet.
+/// An option value before parsing.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RawValue {
-    /// The text as given.
     pub text: String,
-    /// Where it came from.
     pub source: Source,
 }
 
 impl RawValue {
-    /// The place of an option's value, for errors.
+    /// Describes where the option `name` was set, as a prefix for error messages.
     pub fn location(&self, name: &str) -> String {
         match &self.source {
             Source::Flag => format!("--{name}"),
@@ -67,17 +60,16 @@ impl RawValue {
     }
 }
 
-/// The raw values by option, and warnings.
+/// The unparsed values of all options that are set.
 #[derive(Debug, Default)]
 pub struct RawConfig {
-    /// One for each configured option.
+    /// Keyed by option name.
     pub values: BTreeMap<&'static str, RawValue>,
-    /// Warnings for the log.
     pub warnings: Vec<String>,
 }
 
-/// Collects the values: flags win over the environment, which wins over the file. Returns all errors, one per
-/// line.
+/// Collects the raw values. Flags take precedence over the environment, and the environment over
+/// the file. On failure, returns all errors.
 pub fn collect(matches: &ArgMatches, environment: &[(OsString, OsString)]) -> Result<RawConfig, Vec<String>> {
     let (mut raw, mut errors) = (RawConfig::default(), Vec::new());
     let mut config = None;
@@ -116,7 +108,7 @@ pub fn collect(matches: &ArgMatches, environment: &[(OsString, OsString)]) -> Re
     }
 }
 
-/// Flags may stand before or after a subcommand; those after it win.
+/// Returns the value of a flag. A flag after the subcommand overrides one before it.
 fn from_flags(matches: &ArgMatches, name: &str) -> Option<String> {
     let value_in = |matches: &ArgMatches| -> Option<String> {
         let values = matches.try_get_many::<String>(name).ok().flatten()?;
@@ -140,13 +132,14 @@ fn from_environment(environment: &[(OsString, OsString)], name: &str) -> Result<
     }
 }
 
-/// Other programs may use variables with this prefix, so warns only about probable typos.
+/// Returns a warning if `key` looks like a misspelled option. Other unknown variables are ignored,
+/// because other programs may use the prefix.
 fn typo_warning(key: &str) -> Option<String> {
     let rest = key.strip_prefix(PREFIX)?;
     let former = || FORMER_NAMES.iter().map(|(_, former)| *former);
     let names = || OPTIONS.iter().map(|option| option.name).chain([CONFIG]).chain(former());
     let as_name = rest.to_ascii_lowercase().replace('_', "-");
-    // These belong to the client. `HUBBUB_SERVER` names the hub that it connects to.
+    // The listed names are read by the command-line client.
     if names().any(|name| env_var(name) == key)
         || ["server", "timeout", "json", "cert", "key", "fingerprint"].contains(&&*as_name)
     {
@@ -156,7 +149,7 @@ fn typo_warning(key: &str) -> Option<String> {
     Some(format!("{key} is not read; is {} meant?", env_var(suggestion)))
 }
 
-/// The options in a file, and its errors.
+/// Parses a configuration file, returning its options and any errors.
 fn from_file(path: &Path, text: &str) -> (BTreeMap<&'static str, RawValue>, Vec<String>) {
     let source_at = |byte: usize| {
         let (line, column) = position(text, byte);

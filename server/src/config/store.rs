@@ -1,4 +1,4 @@
-//! The options that select the database, and the combinations with cluster options that cannot work.
+//! The `--store` option and its validation against the cluster options.
 
 use super::{is_external, values, MaybeDefault, ClusterConfig, Resolver};
 use hubbub_store::PostgresUrl;
@@ -13,7 +13,7 @@ pub enum StoreConfig {
     Sqlite,
     /// A PostgreSQL database, shared by the servers of any number of machines.
     Postgres(Box<PostgresUrl>),
-    /// An SQLite database in memory, for a server that links with no other.
+    /// An in-memory SQLite database, for a standalone server.
     Memory,
     /// No shared database: the servers link for live traffic only.
     MemoryCluster,
@@ -63,7 +63,7 @@ impl Resolver {
         }
         let store = self.resolve("store", default, str::parse, StoreConfig::to_string);
 
-        // The options that involve other machines, with the reason.
+        // The options that imply peers on other machines, each with an explanation.
         let mut remote = Vec::new();
         if !peer_listen.is_default && is_external(peer_listen.value) {
             remote.push(("peer-listen", format!("{} can be reached from other machines", peer_listen.value)));

@@ -1,4 +1,4 @@
-//! The configuration as a whole: each source, their precedence, and the place of each error.
+//! Tests of configuration loading: sources, precedence and error locations.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -103,7 +103,8 @@ fn flags_override_environment_which_overrides_file() {
     assert_eq!(source("max-queue"), format!("{file}:3:13"));
     assert_eq!(source("max-line"), "default");
 
-    // A flag after a subcommand wins over one before it, and --config is a flag too.
+    // A flag after the subcommand overrides one before it, and `--config` overrides
+    // `HUBBUB_CONFIG`.
     let absent = [("HUBBUB_CONFIG", "/absent.toml")];
     let config =
         load_with(&["--name", "far", "check", "--name", "near", "--config", file], &absent).unwrap().config;
@@ -178,7 +179,7 @@ fn every_option_reports_errors_from_each_source() {
     for (name, value) in invalid {
         let errors = load_errors(&[&format!("--{name}={value}")], &[("HOME", "/h")]);
         assert_eq!(errors.len(), 1, "{errors:?}");
-        // Secrets are never shown, not even invalid ones.
+        // Errors must not echo secrets, even invalid ones.
         let expected = match name {
             "cluster-secret" => "a secret of 4 ".into(),
             "store" => "it must be hubbub.db, memory or like postgres://".into(),
@@ -240,7 +241,7 @@ fn data_dir_follows_xdg_and_server_name() {
     let dir = |variables: &[(&str, &str)]| load_with(&[], variables).unwrap().config.data_dir.value;
     assert_eq!(dir(&[("HOME", "/h"), ("XDG_DATA_HOME", "/x")]), Path::new("/x/hubbub"));
     assert_eq!(dir(&[("HOME", "/h"), ("XDG_DATA_HOME", "relative")]), Path::new("/h/.local/share/hubbub"));
-    // A configured name has its own folder.
+    // A named server gets its own subdirectory.
     assert_eq!(dir(&[("HOME", "/h"), ("HUBBUB_NAME", "beta")]), Path::new("/h/.local/share/hubbub/beta"));
     let LoadedConfig { config, warnings, temporary_dir, .. } = load_with(&["--name", "beta"], &[]).unwrap();
     assert_eq!(config.data_dir.value, Path::new("/tmp/hubbub-1000/beta"));

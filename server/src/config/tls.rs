@@ -1,4 +1,4 @@
-//! The options for TLS: which certificate, and who must use it. Called by the parent module; reads no file.
+//! TLS options.
 
 use super::values::ParseResult;
 use super::Resolver;
@@ -6,26 +6,26 @@ use crate::certificates::TlsFiles;
 use hubbub_shared::names::quote;
 use std::path::PathBuf;
 
-/// The words of the option `tls`.
+/// Keywords of the `--tls` option.
 const SELF_SIGNED: &str = "self-signed";
 const REQUIRED: &str = "required";
 const NATS_FIRST: &str = "nats-first";
 
-/// How clients may connect over TLS.
+/// TLS settings for client connections.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TlsConfig {
-    /// The files of the certificate; `None` if the server makes its own.
+    /// The certificate files, or `None` to use a self-signed certificate.
     pub files: Option<TlsFiles>,
-    /// The authorities whose certificates clients may show.
+    /// The CAs trusted to issue client certificates.
     pub client_ca: Option<PathBuf>,
-    /// Whether clients of other machines must use TLS.
+    /// Whether clients on other machines must use TLS.
     pub is_required: bool,
     /// Whether NATS clients begin with the TLS handshake, instead of waiting for `INFO`.
     pub is_nats_first: bool,
 }
 
 impl Resolver {
-    /// `None` if clients connect without TLS only.
+    /// Resolves the TLS options. Returns `None` if TLS is disabled.
     pub(super) fn tls(&mut self) -> Option<TlsConfig> {
         let keywords = self.resolve("tls", Vec::new(), parse_keywords, |keywords| match keywords.as_slice() {
             [] => "none".into(),
@@ -59,7 +59,7 @@ impl Resolver {
             return None;
         }
         let files = certificate.map(|certificate| TlsFiles {
-            // Many tools write both into one file.
+            // Without `--tls-key`, the certificate file must also contain the key.
             key: key.unwrap_or_else(|| certificate.clone()),
             certificate,
             client_ca: client_ca.clone(),

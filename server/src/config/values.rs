@@ -1,5 +1,6 @@
-//! Parsers for option values, one for each kind, each with its bounds. An error says what is wrong and what
-//! would be right; the caller adds where the value came from. Called by the modules of [`super`].
+//! Parsers and formatters for option values.
+//!
+//! Errors describe the expected syntax or range. The caller prefixes the source of the value.
 
 use bytesize::ByteSize;
 use hubbub_shared::duration;
@@ -9,10 +10,10 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The result of a parser.
+/// A parsed value, or an error message for the user.
 pub type ParseResult<T> = Result<T, String>;
 
-/// Parses a whole number within bounds.
+/// Returns a parser for integers within `bounds`.
 pub fn count(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResult<usize> {
     move |text| {
         let invalid = || format!("{}: a whole number from {} to {}", quote(text), bounds.start(), bounds.end());
@@ -20,7 +21,7 @@ pub fn count(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResult<usiz
     }
 }
 
-/// Parses a size in bytes within bounds: `65536`, `64KiB`, `64 kB`.
+/// Returns a parser for byte sizes within `bounds`, such as `65536`, `64KiB` or `64 kB`.
 pub fn bytes(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResult<usize> {
     move |text| {
         let expected = || {
@@ -37,7 +38,7 @@ pub fn bytes(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResult<usiz
     }
 }
 
-/// Parses a duration within bounds: `10s`, `500ms`, `1h 30m`.
+/// Returns a parser for durations within `bounds`, such as `10s`, `500ms` or `1h 30m`.
 pub fn duration(bounds: RangeInclusive<Duration>) -> impl Fn(&str) -> ParseResult<Duration> {
     move |text| {
         let time = unbounded_duration(text)?;
@@ -49,7 +50,7 @@ pub fn duration(bounds: RangeInclusive<Duration>) -> impl Fn(&str) -> ParseResul
     }
 }
 
-/// Parses a duration of whole seconds within bounds.
+/// Returns a parser for durations of whole seconds within `bounds`.
 pub fn seconds(bounds: RangeInclusive<u64>) -> impl Fn(&str) -> ParseResult<u64> {
     let parse = duration(Duration::from_secs(*bounds.start())..=Duration::from_secs(*bounds.end()));
     move |text| {
@@ -59,7 +60,6 @@ pub fn seconds(bounds: RangeInclusive<u64>) -> impl Fn(&str) -> ParseResult<u64>
     }
 }
 
-/// Parses a duration without bounds.
 pub fn unbounded_duration(text: &str) -> ParseResult<Duration> {
     duration::parse(text.trim()).map_err(|_| {
         let hint = match text.trim().parse::<u64>() {
@@ -70,8 +70,9 @@ pub fn unbounded_duration(text: &str) -> ParseResult<Duration> {
     })
 }
 
-/// Parses an address to listen on. Does not resolve names, because they may have several addresses;
-/// `localhost` is the exception. `usual` is the port that errors suggest.
+/// Returns a parser for listen addresses. Errors use `example_port` in their examples.
+///
+/// Host names other than `localhost` are rejected, because they may resolve to several addresses.
 pub fn listen(example_port: u16) -> impl Fn(&str) -> ParseResult<SocketAddr> {
     move |text| {
         let text = text.trim();
@@ -106,7 +107,7 @@ pub fn path(text: &str) -> ParseResult<PathBuf> {
     Ok(text.into())
 }
 
-/// Parses a boolean.
+/// Parses `true`, `yes`, `on` or `1`, or their opposites, ignoring case.
 pub fn boolean(text: &str) -> ParseResult<bool> {
     match text.trim().to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
@@ -115,7 +116,7 @@ pub fn boolean(text: &str) -> ParseResult<bool> {
     }
 }
 
-/// Parses one of several words.
+/// Returns a case-insensitive parser for a fixed set of keywords.
 pub fn one_of<T: Copy>(words: &'static [(&'static str, T)]) -> impl Fn(&str) -> ParseResult<T> {
     move |text| {
         let input = text.trim();
@@ -130,7 +131,7 @@ pub fn one_of<T: Copy>(words: &'static [(&'static str, T)]) -> impl Fn(&str) -> 
     }
 }
 
-/// A size in the largest unit that represents it exactly.
+/// Formats a size in the largest unit that represents it exactly.
 pub fn format_bytes(bytes: &usize) -> String {
     let units = [(1usize << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
     match units.iter().find(|(unit, _)| *bytes > 0 && bytes.is_multiple_of(*unit)) {
@@ -139,7 +140,7 @@ pub fn format_bytes(bytes: &usize) -> String {
     }
 }
 
-/// A duration in a form that the option accepts.
+/// Formats a duration in the syntax that [`duration()`] accepts.
 pub fn format_duration(time: &Duration) -> String {
     humantime::format_duration(*time).to_string()
 }

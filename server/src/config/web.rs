@@ -1,5 +1,4 @@
-//! The options for HTTP: the address for the outside, and which web pages may use the hub. Called by the
-//! parent module; opens nothing.
+//! HTTP options: the public URL, allowed origins, trusted proxies and the attachment budget.
 
 use super::values::{self, ParseResult};
 use super::Resolver;
@@ -7,16 +6,16 @@ use hubbub_shared::names::quote;
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// How browsers and other HTTP clients reach the hub, besides its client port.
+/// Settings for HTTP clients and browsers.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct WebConfig {
-    /// The hub's address for the outside, without a slash at the end.
+    /// The hub's public URL, without a trailing slash.
     pub base_url: Option<String>,
-    /// Pages of these origins may use the hub; `*` means all.
+    /// The origins allowed to make cross-origin requests. `*` allows all.
     pub allow_origin: Vec<String>,
-    /// The peers whose `X-Forwarded-For` header is trusted.
+    /// The networks whose `X-Forwarded-For` header is trusted.
     pub trusted_proxies: Vec<IpNet>,
-    /// The bytes that files of messages may have together; 0 if there are none.
+    /// The total size limit of all attachments. Zero disables attachments.
     pub max_attachment_bytes: usize,
 }
 
@@ -30,7 +29,8 @@ impl WebConfig {
         }
     }
 
-    /// Whether people on other machines are meant to reach the hub, whatever it listens on.
+    /// Returns `true` if the base URL names a non-loopback host. The hub is then assumed to be
+    /// reachable from other machines, even if it listens on loopback.
     pub fn is_public(&self) -> bool {
         self.host().is_some_and(|name| {
             let addr = name.parse::<IpAddr>();
@@ -76,7 +76,7 @@ fn parse_network(text: &str) -> ParseResult<IpNet> {
     parsed.map_err(|_| format!("{}: an IP address, or a network such as 10.0.0.0/24", quote(text)))
 }
 
-/// An address without a path. Clients of ntfy take no other.
+/// Parses a URL without a path, the only form that ntfy clients accept.
 fn parse_origin(text: &str) -> ParseResult<String> {
     let bare = text.trim().trim_end_matches('/');
     let host = bare.strip_prefix("https://").or_else(|| bare.strip_prefix("http://"));

@@ -1,4 +1,5 @@
-//! `hubbubd check --database`, `backup` and `rotate-secret`: work on the database of a hub, also while it runs. Called by `main`.
+//! The `check --database`, `backup` and `rotate-secret` subcommands. All of them work while the
+//! server is running.
 
 use super::find::{database_dir, IN_MEMORY_ERROR};
 use crate::config::{ServerSelector, StoreConfig};
@@ -11,12 +12,10 @@ use serde_json::json;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-/// Exit code: the database is good, or the copy is complete.
 const EXIT_SUCCESS: u8 = 0;
-/// Exit code: the database is damaged.
 const EXIT_DAMAGED: u8 = 1;
 
-/// Reads the whole database, prints what is in it and what is wrong with it, and returns the exit code.
+/// Checks the integrity of the database, prints a report and returns the exit code.
 pub fn check_database(
     selector: &ServerSelector,
     store: &StoreConfig,
@@ -69,7 +68,7 @@ pub fn backup(selector: &ServerSelector, store: &StoreConfig, destination: &Path
     Ok(EXIT_SUCCESS)
 }
 
-/// Replaces the cluster secret in the database. Running servers adopt the new one by themselves.
+/// Replaces the cluster secret in the database. Running servers adopt the new secret automatically.
 pub fn rotate_secret(selector: &ServerSelector, store: &StoreConfig, out: &mut impl Write) -> anyhow::Result<u8> {
     let mut database: Box<dyn Database> = match store.postgres() {
         Some(address) => Box::new(Postgres::open_existing(address.clone(), "hubbubd-rotate-secret")?),
@@ -86,7 +85,8 @@ pub fn rotate_secret(selector: &ServerSelector, store: &StoreConfig, out: &mut i
     Ok(EXIT_SUCCESS)
 }
 
-/// Returns the directory of the SQLite file that the options select. `advice` ends the error if they select PostgreSQL.
+/// Returns the directory of the selected SQLite file. If the hub uses PostgreSQL, fails with an
+/// error that ends in `postgres_hint`.
 fn sqlite_dir(selector: &ServerSelector, store: &StoreConfig, postgres_hint: &str) -> anyhow::Result<PathBuf> {
     if matches!(store, StoreConfig::Memory | StoreConfig::MemoryCluster) {
         bail!(IN_MEMORY_ERROR);

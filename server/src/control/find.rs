@@ -1,6 +1,7 @@
-//! Finds the running hub that a command is about: the one behind the configured pid file or data
-//! folder; else the one that holds the default pid file; else those in the run folder; else the service of this machine.
-//! Never contacts a hub.
+//! Finds the server that a subcommand applies to, without connecting to it.
+//!
+//! The candidates are, in order: the configured pid file or data directory, the default pid file,
+//! the servers registered in the runtime directory, and the system service.
 
 use super::pid_file::{self, PidFileState};
 use crate::cluster::discovery::RuntimeDir;
@@ -10,19 +11,19 @@ use anyhow::{bail, Context};
 use hubbub_shared::run::{RunFile, ReadyInfo, SERVICE_DATA_DIR};
 use std::path::{Path, PathBuf};
 
-/// The error of a command that needs the database of a hub that has none.
+/// The error for a database subcommand on a hub that has no database file.
 pub const IN_MEMORY_ERROR: &str =
     "a hub with --store memory has no database file, and takes its secret from --cluster-secret-file";
 
-/// The hubs that were found.
+/// The result of [`find`].
 pub enum Target {
-    /// The hub that holds this pid file, if one does.
+    /// A single server, identified by its pid file. It may not be running.
     PidFile(PathBuf),
-    /// Several hubs match.
+    /// More than one running server matches.
     Several(Vec<RunFile>),
 }
 
-/// Finds the hubs that match the options.
+/// Finds the servers that match `selector`.
 pub fn find(selector: &ServerSelector) -> anyhow::Result<Target> {
     let has_filter = selector.name.is_some() || selector.cluster.is_some() || !selector.run_dir.is_default;
     let default_target = || {
@@ -49,10 +50,11 @@ pub fn find(selector: &ServerSelector) -> anyhow::Result<Target> {
     })
 }
 
-/// Returns the directory that has, or points to, the database of the hub that the options mean, whether it runs or not.
+/// Returns the directory that contains or references the selected hub's database. The hub need not
+/// be running.
 ///
 /// # Errors
-/// Fails if several hubs match, or the hub runs with `--store memory`.
+/// Fails if the matching servers use different databases, or if the hub runs with `--store memory`.
 pub fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf> {
     let directory = |server: &RunFile| {
         let file = Path::new(server.ready.database.as_deref().unwrap_or_default());
@@ -72,7 +74,8 @@ pub fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf> {
         (Some(server), _) if server.ready.database == Some(StoreConfig::Memory.to_string()) => bail!(IN_MEMORY_ERROR),
         (Some(server), _) => directory(server),
         _ if !selector.is_exact && pid_file.starts_with(SERVICE_DATA_DIR) => SERVICE_DATA_DIR.into(),
-        // A default data directory has a marker of its own only for PostgreSQL or an earlier version.
+        // A default data directory has its own marker only with PostgreSQL or after an upgrade from
+        // an earlier version.
         (None, Some(shared))
             if selector.name.is_none() || Marker::new(&selector.data_dir).location()?.is_none() =>
         {
@@ -82,7 +85,8 @@ pub fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf> {
     })
 }
 
-/// Returns all servers in the run folder. An unreadable one is no error if the options name a pid file or data folder.
+/// Returns all servers registered in the runtime directory. Failure to open it is ignored if
+/// `--pid-file` or `--data-dir` is set.
 pub fn running_servers(selector: &ServerSelector) -> anyhow::Result<Vec<RunFile>> {
     Ok(match RuntimeDir::open_existing(&selector.run_dir.value) {
         Ok(Some(run_dir)) => run_dir.running()?,
@@ -91,7 +95,7 @@ pub fn running_servers(selector: &ServerSelector) -> anyhow::Result<Vec<RunFile>
     })
 }
 
-/// The error if several hubs match, and a command is for one.
+/// Returns the error message for a command that needs one server when several match.
 pub fn ambiguity_message(running: &[RunFile], selector: &ServerSelector) -> String {
     let names: Vec<String> = running
         .iter()

@@ -1,6 +1,6 @@
-//! `hubbubd migrate`: merges the files of several servers into one, and copies a hub to PostgreSQL or back.
+//! The `migrate` subcommand: merges per-server SQLite files, and copies data to or from PostgreSQL.
 //!
-//! All servers must be stopped. No source is deleted, nor a file that is replaced.
+//! All servers must be stopped. Source databases and replaced files are never deleted.
 
 use crate::config::ServerSelector;
 use crate::data_dir::{has_own_database, resolve, Flag, Location, Marker, SQLITE_FILE};
@@ -13,11 +13,11 @@ use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
-/// The characters of the progress bar.
 const PROGRESS_BAR_WIDTH: usize = 40;
 
-/// Merges the files in `sources` into the database that the options select. Without `sources` and `--data-dir`, these are
-/// the files in the default data directories. Returns the directory of the database.
+/// Merges the SQLite files in `sources` into the selected database and returns its directory. If
+/// `sources` is empty and `--data-dir` is not set, merges the files in the default data
+/// directories.
 pub fn merge(selector: &ServerSelector, sources: &[PathBuf], out: &mut impl Write) -> anyhow::Result<PathBuf> {
     let db_dir = target_dir(selector)?;
     if let Some(Location::Postgres(address)) = Marker::new(&db_dir).location()? {
@@ -28,7 +28,8 @@ pub fn merge(selector: &ServerSelector, sources: &[PathBuf], out: &mut impl Writ
         sources = upgrade::unmerged_directories(&db_dir)?;
     }
     if sources.is_empty() || has_own_database(&db_dir)? {
-        // Opening it to write would create an empty one.
+        // Open the database read-only first, because opening it for writing would create it if
+        // missing.
         SqliteReader::open(&db_dir)?;
     }
 
@@ -53,7 +54,8 @@ pub fn merge(selector: &ServerSelector, sources: &[PathBuf], out: &mut impl Writ
         let verb = if is_new { "merged" } else { "had already merged" };
         writeln!(out, "{verb} {} into {}", source.display(), db_dir.join(SQLITE_FILE).display())?;
     }
-    // Only now, so that the deletions in each file apply to all others.
+    // Import only after all files are merged, so that deletions recorded in one file apply to the
+    // others.
     upgrade::run(&mut database)?;
     upgrade::import_files(&mut database, &db_dir)?;
     for source in &sources {
@@ -68,7 +70,7 @@ pub fn merge(selector: &ServerSelector, sources: &[PathBuf], out: &mut impl Writ
     Ok(db_dir)
 }
 
-/// Copies the file in `home` to an empty PostgreSQL database.
+/// Copies the SQLite database in `db_dir` to an empty PostgreSQL database.
 pub fn migrate_to(
     selector: &ServerSelector,
     db_dir: &Path,
@@ -84,11 +86,12 @@ pub fn migrate_to(
     Ok(())
 }
 
-/// Copies a PostgreSQL database to a new file, and moves an existing one aside. Points the data directories of the other
-/// servers to that file: the default ones, and `directories`.
+/// Copies a PostgreSQL database to a new SQLite file, renaming any existing file. Then points the
+/// default data directories and `directories` to the new file.
 ///
 /// # Errors
-/// Refuses to replace a file that the same hub has gone back to, because that is newer than the database.
+/// Fails if the hub has already switched back to the existing file, which may then be newer than
+/// the PostgreSQL database.
 pub fn migrate_from(
     selector: &ServerSelector,
     store: &PostgresUrl,
@@ -107,7 +110,8 @@ pub fn migrate_from(
     }
     if old.as_ref().is_some_and(|old| old.origin() == postgres.origin()) && has_own_database(&db_dir)? {
         let file = path.display();
-        // The file may also be stale, if the servers have returned to PostgreSQL. So none is linked unless it is named.
+        // The file may instead be stale, if the servers later returned to PostgreSQL. Only link
+        // directories to it when the user has listed them explicitly.
         if other_dirs.is_empty() || directories.is_empty() {
             bail!("this hub already uses {file}, which may be newer than {store}. To replace it anyway, move {file}* away");
         }
@@ -120,7 +124,7 @@ pub fn migrate_from(
     upgrade::run(&mut postgres)?;
 
     let write_context = || format!("cannot write in {}", db_dir.display());
-    // It exists if the last attempt was interrupted.
+    // Remove any leftovers from an interrupted attempt.
     let _ = fs::remove_dir_all(&staging_dir);
     files::create_private_dir(&staging_dir).with_context(write_context)?;
     let copied = copy(&postgres, &mut open(&staging_dir)?)?;
@@ -139,7 +143,7 @@ pub fn migrate_from(
     link_directories(&other_dirs, &db_dir, out)
 }
 
-/// Returns the data directories besides `home` that belong to the PostgreSQL database.
+/// Returns the data directories other than `db_dir` that use the PostgreSQL database.
 fn other_directories(
     selector: &ServerSelector,
     db_dir: &Path,
@@ -156,13 +160,14 @@ fn other_directories(
         }
     }
 
-    // Default directories may belong to any cluster, so their address must match. The servers may spell it differently.
+    // A default directory may belong to any cluster, so its recorded address must match. Also
+    // accept the address in the marker of `db_dir`, which may be spelled differently from `store`.
     let addresses = [Some(Location::Postgres(store.to_string())), Marker::new(db_dir).location()?];
     let base = if selector.name.is_some() { selector.data_dir.parent() } else { Some(&*selector.data_dir) };
     if let Some(base) = base.filter(|base| selector.database_dir.is_some() && base.exists()) {
         for entry in fs::read_dir(base)? {
             let entry = entry?;
-            // Those with `@` have the files of clusters.
+            // Directories that start with `@` belong to clusters, not servers.
             if entry.path().is_dir() && !entry.file_name().to_string_lossy().starts_with(['@', '.']) {
                 let location = Marker::new(&entry.path()).location()?;
                 if matches!(location, Some(Location::Postgres(_))) && addresses.contains(&location) {
@@ -179,7 +184,7 @@ fn other_directories(
     Ok(found)
 }
 
-/// Records in data directories that they use the file in `home`.
+/// Points the marker of each directory to the SQLite file in `db_dir`.
 fn link_directories(directories: &[PathBuf], db_dir: &Path, out: &mut impl Write) -> anyhow::Result<()> {
     for directory in directories {
         Marker::new(directory)
@@ -216,7 +221,8 @@ fn add_shutdown_hint(error: hubbub_store::Error) -> anyhow::Error {
     }
 }
 
-/// Copies, and shows the progress on standard error: a bar on a terminal, and elsewhere a line for every tenth.
+/// Copies a database and returns a summary. Reports progress on standard error, as a bar on a
+/// terminal and otherwise as one line per 10%.
 fn copy(from: &dyn Database, to: &mut dyn Database) -> anyhow::Result<String> {
     let (is_terminal, mut last_step) = (io::stderr().is_terminal(), None);
     let copied = hubbub_store::copy(from, to, &mut |done, total| {

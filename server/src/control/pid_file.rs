@@ -1,9 +1,9 @@
-//! The pid file: proves that a hub is running with this data folder, and helps to find it. The server takes
-//! it at the start; `status` and `shutdown` read it.
+//! The pid file, which shows that a server is running and where to reach it.
 //!
-//! The file contains only the process id, for scripts that run `kill $(cat …)`. Next to it, `….json` has the
-//! [`ReadyInfo`] of a hub that serves. The proof is the lock (`flock`) on the pid file, which the kernel
-//! releases with the process: a file without a lock is left from a crash and is ignored.
+//! The file contains only the process ID, so that `kill $(cat …)` works. Once the server is ready,
+//! a `.json` file next to it holds its [`ReadyInfo`]. Liveness is determined by an exclusive
+//! `flock` on the pid file, which the kernel releases when the process exits. An unlocked file is
+//! stale and is ignored.
 
 use super::ReadyInfo;
 use crate::files;
@@ -17,50 +17,48 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// How long a starting hub waits for another hub to release the lock. A guess at the last moments of a process.
+/// How long a starting server waits for an exiting one to release the lock.
 const HOLDER_EXIT_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long another process may take for a check ([`probe`]), or to write its process id after locking. Both take
-/// microseconds unless the process is descheduled.
+/// How long to wait for another process to finish a [`probe`], or to write its pid after locking.
+/// Both take microseconds unless the process is descheduled.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause between attempts to take the lock.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
-/// How much of a pid file to read: a process id has at most ten digits.
+/// The read limit for a pid file. A process ID has at most ten digits.
 const MAX_PID_FILE_BYTES: u64 = 64;
 
-/// This process's pid file. Dropping it removes the files, but the lock lasts until the process has ended, so
-/// that [`Holder::wait_for_exit`] really waits for the end.
+/// This process's pid file. Dropping it removes the files, but the lock is held until the process
+/// exits, which [`Holder::wait_for_exit`] relies on.
 pub struct PidFile {
     path: PathBuf,
-    // Never closed, see above. Costs one descriptor in the last moments of the process.
+    // Never closed, so that the lock is held until the process exits.
     _locked: ManuallyDrop<File>,
 }
 
-/// What a pid file says.
-#[allow(clippy::large_enum_variant)] // there is one, for a moment
+/// The result of [`probe`].
+#[allow(clippy::large_enum_variant)] // only one short-lived value exists
 pub enum PidFileState {
-    /// No hub is running. `stale` if a crashed run left the file.
+    /// No server holds the lock.
     NotRunning {
-        /// Whether the file exists.
+        /// Whether a crashed server has left the file behind.
         stale: bool,
     },
-    /// A hub holds the lock.
+    /// A server holds the lock.
     Running(Holder),
 }
 
-/// A running hub.
+/// The running server that holds a pid file.
 pub struct Holder {
-    /// Its process id.
     pub pid: u32,
-    /// The user who owns the pid file.
+    /// The user ID of the pid file's owner.
     pub owner: u32,
-    /// What it reports about itself; `None` until it serves.
+    /// `None` until the server is ready.
     pub ready_info: Option<ReadyInfo>,
     file: File,
 }
 
 impl PidFile {
-    /// Takes the pid file for this process and creates its folder. If another hub holds the file, the error
-    /// says which.
+    /// Locks and writes the pid file, creating its directory if needed. If another server holds the
+    /// lock, the error identifies that server.
     pub fn acquire(path: &Path) -> anyhow::Result<PidFile> {
         if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
             files::create_private_dir(dir)
@@ -71,7 +69,7 @@ impl PidFile {
         loop {
             let file = open_to_lock(path).with_context(context)?;
             match flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from) {
-                // The last holder may have removed the file between our opening and locking it.
+                // The previous holder may have removed the file between our `open` and `flock`.
                 Ok(()) if !is_same_file(&file, path) => continue,
                 Ok(()) => return Self::initialize(path, file).with_context(context),
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
@@ -80,7 +78,7 @@ impl PidFile {
                 Err(_) => {}
             }
 
-            // A hub holds the lock exclusively, while checks share it.
+            // A server holds the lock exclusively, whereas a probe holds it shared.
             let is_probed = flock(&file, FlockOperation::NonBlockingLockShared).is_ok();
             if started.elapsed() >= if is_probed { PROBE_TIMEOUT } else { HOLDER_EXIT_TIMEOUT } {
                 bail!(conflict_message(path, &file));
@@ -98,7 +96,7 @@ impl PidFile {
                 "the file contains something other than a process id; choose another file, or remove this one",
             ));
         }
-        // The address of a crashed run must not pass for ours.
+        // Remove stale addresses left by a crashed server.
         let _ = fs::remove_file(ready_info_path(path));
         file.set_len(0)?;
         io::Seek::rewind(&mut file)?;
@@ -106,7 +104,8 @@ impl PidFile {
         Ok(PidFile { path: path.into(), _locked: ManuallyDrop::new(file) })
     }
 
-    /// Publishes this hub's addresses, for `status` and for servers that want the same pid file.
+    /// Writes the server's addresses next to the pid file, for `status` and for the error message
+    /// of a competing server.
     pub fn write_ready_info(&self, ready_info: &ReadyInfo) -> io::Result<()> {
         files::write_atomic(&ready_info_path(&self.path), &ready_info.to_json(), 0o644)
     }
@@ -119,7 +118,7 @@ impl Drop for PidFile {
     }
 }
 
-/// Checks whether a hub holds the pid file, without disturbing it.
+/// Checks whether a server holds the pid file.
 pub fn probe(path: &Path) -> io::Result<PidFileState> {
     let deadline = Instant::now() + PROBE_TIMEOUT;
     loop {
@@ -134,7 +133,7 @@ pub fn probe(path: &Path) -> io::Result<PidFileState> {
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
             Err(_) => {}
         }
-        // A hub that has just taken the lock writes its process id a moment later.
+        // A server that has just acquired the lock may not have written its pid yet.
         if let Some(pid) = read_pid(&mut file) {
             let owner = file.metadata()?.uid();
             return Ok(PidFileState::Running(Holder { pid, owner, ready_info: read_ready_info(path, pid), file }));
@@ -148,13 +147,13 @@ pub fn probe(path: &Path) -> io::Result<PidFileState> {
 }
 
 impl Holder {
-    /// Waits until the process has ended, and calls `tick` regularly meanwhile. Returns false if it is still
-    /// running at the time limit.
+    /// Waits for the process to exit, calling `tick` every `interval`. Returns `false` if it is
+    /// still running after `timeout`.
     pub fn wait_for_exit(self, timeout: Duration, interval: Duration, mut tick: impl FnMut()) -> io::Result<bool> {
         let deadline = Instant::now() + timeout;
         let (sender, receiver) = mpsc::channel();
-        // The kernel grants the lock when the process ends. Taking a lock has no timeout, so a thread waits
-        // for it; after the limit, that thread is abandoned and ends with this process.
+        // The lock becomes available when the process exits. `flock` has no timeout, so wait on a
+        // separate thread, which is abandoned on timeout.
         std::thread::Builder::new().name("wait".into()).spawn(move || {
             let result = loop {
                 match flock(&self.file, FlockOperation::LockShared) {
@@ -175,7 +174,8 @@ impl Holder {
     }
 }
 
-/// Only the owner may read it: whoever can read a file can lock it, and a hub would not start.
+/// Opens or creates the pid file with mode 0600. Any user who can read the file could lock it and
+/// prevent the server from starting.
 fn open_to_lock(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
 }
@@ -184,7 +184,7 @@ fn ready_info_path(path: &Path) -> PathBuf {
     files::with_suffix(path, ".json")
 }
 
-/// Whether the path still names the open file.
+/// Returns `true` if `path` still refers to the open `file`.
 fn is_same_file(file: &File, path: &Path) -> bool {
     match (file.metadata(), fs::metadata(path)) {
         (Ok(opened), Ok(current)) => (opened.dev(), opened.ino()) == (current.dev(), current.ino()),
@@ -199,7 +199,8 @@ fn read_pid(file: &mut impl Read) -> Option<u32> {
 }
 
 fn parse_pid(text: &str) -> Option<u32> {
-    // Must be positive in the kernel's signed type: `kill` takes 0 and negative numbers for process groups.
+    // The pid must be a positive `pid_t`, because `kill` interprets zero and negative values as
+    // process groups.
     text.trim_ascii().parse().ok().filter(|pid| (1..=i32::MAX as u32).contains(pid))
 }
 
@@ -238,6 +239,7 @@ mod tests {
         }
     }
 
+    /// Returns whether the pid file is stale, or `None` if a server holds it.
     fn staleness(path: &Path) -> Option<bool> {
         match probe(path).unwrap() {
             PidFileState::Running(_) => None,
@@ -262,7 +264,7 @@ mod tests {
         drop(pid_file);
         assert_eq!(staleness(&path), Some(false));
         assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 0);
-        // The next hub may start although the removed file is still locked.
+        // Another server can start even though the removed file is still locked.
         PidFile::acquire(&path).unwrap();
     }
 
@@ -305,7 +307,7 @@ mod tests {
         assert_eq!(staleness(&path), Some(true));
         let _pid_file = PidFile::acquire(&path).unwrap();
         assert_eq!(expect_running(&path).pid, std::process::id());
-        // In this test, the crashed run had the same pid. Its address must be gone all the same.
+        // The stale addresses must be removed even though they carry the same pid.
         assert!(expect_running(&path).ready_info.is_none());
     }
 
@@ -326,7 +328,7 @@ mod tests {
     fn wait_for_exit_returns_on_unlock_or_timeout() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("hubbubd.pid");
-        // Not a PidFile: its lock would last as long as this process.
+        // Lock the file directly, because a `PidFile` holds its lock until this process exits.
         let file = open_to_lock(&path).unwrap();
         flock(&file, FlockOperation::LockExclusive).unwrap();
         fs::write(&path, "4711\n").unwrap();

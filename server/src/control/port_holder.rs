@@ -1,12 +1,11 @@
-//! Finds out which program occupies a port, for a clear error message at the start. Reads only what this
-//! machine reports.
+//! Identifies the process that occupies a port, for use in startup errors.
 
 use procfs::net::{tcp, tcp6, TcpNetEntry, TcpState};
 use procfs::process::{all_processes, FDTarget, Process};
 use std::net::SocketAddr;
 
-/// The program that listens on an address or in its way. `None` if the system does not say, for example for
-/// other users' programs.
+/// Describes the process whose listener conflicts with `addr`. Returns `None` if `/proc` does not
+/// reveal it, as with other users' processes.
 pub fn port_holder(addr: SocketAddr) -> Option<String> {
     let listening =
         |entry: &TcpNetEntry| entry.state == TcpState::Listen && conflicts(entry.local_address, addr);
@@ -26,7 +25,7 @@ pub fn port_holder(addr: SocketAddr) -> Option<String> {
     Some(format!("{} (pid {})", hubbub_shared::encoding::escape::escape_text(&name), process.pid))
 }
 
-/// Whether two sockets cannot both listen.
+/// Returns `true` if listeners on the two addresses would conflict.
 fn conflicts(one: SocketAddr, other: SocketAddr) -> bool {
     let (a, b) = (one.ip().to_canonical(), other.ip().to_canonical());
     one.port() == other.port() && (a == b || a.is_unspecified() || b.is_unspecified())

@@ -1,4 +1,4 @@
-//! `hubbubd shutdown`: signals the running hub and waits until it has ended. Called by `main`.
+//! The `shutdown` subcommand: signals a running server and waits for it to exit.
 
 use super::find::{self, ambiguity_message, Target};
 use super::pid_file::{self, PidFileState, Holder};
@@ -12,20 +12,18 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Exit code: the hub has ended.
 const EXIT_STOPPED: u8 = 0;
-/// Exit code: no hub was running.
 const EXIT_NOT_RUNNING: u8 = 1;
-/// Exit code: it was still running at the time limit.
 const EXIT_STILL_RUNNING: u8 = 4;
 /// How often to update the progress line on a terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Stops the server that matches the options, or with `all` every server of its cluster on this machine, one after the
-/// other. Waits up to `limit` for each, and returns the exit code.
+/// Stops the selected server or, with `all`, each server of its cluster on this machine in turn.
+/// Waits up to `timeout` for each, and returns the exit code.
 ///
 /// # Errors
-/// Stops nothing if several servers match, or with `all`, several clusters.
+/// Fails without stopping anything if several servers match or, with `all`, if several clusters
+/// match.
 pub fn shutdown(selector: &ServerSelector, all: bool, timeout: Duration, out: &mut impl Write) -> anyhow::Result<u8> {
     let running = find::running_servers(selector)?;
     let pid_file = match find::find(selector)? {
@@ -49,7 +47,8 @@ pub fn shutdown(selector: &ServerSelector, all: bool, timeout: Duration, out: &m
     let mut code = stop_server(&pid_file, timeout, out)?;
     let cluster = match selected {
         Some(server) => &server.cluster,
-        // The named server has already stopped, but others of its cluster may still use its database.
+        // The selected server has already stopped, but others in its cluster may still be using its
+        // database.
         None if all && code == EXIT_NOT_RUNNING => match &selector.cluster {
             Some(cluster) => cluster,
             None if !selector.is_exact && selector.name.is_none() => DEFAULT_CLUSTER,
@@ -85,7 +84,7 @@ fn in_cluster(server: &RunFile, cluster: &str) -> bool {
     server.cluster.eq_ignore_ascii_case(cluster)
 }
 
-/// Sends SIGTERM to the hub behind a pid file and waits for its end.
+/// Sends SIGTERM to the server that holds `pid_file` and waits for it to exit.
 fn stop_server(pid_file: &Path, timeout: Duration, out: &mut impl Write) -> anyhow::Result<u8> {
     let holder = match pid_file::probe(pid_file)? {
         PidFileState::Running(holder) => holder,
@@ -124,14 +123,14 @@ fn signal(holder: &Holder, pid_file: &Path) -> anyhow::Result<()> {
     let pid = i32::try_from(holder.pid).ok().and_then(Pid::from_raw);
     let pid = pid.context("the pid file contains no process id")?;
     match kill_process(pid, Signal::TERM) {
-        // The process ended between the check and the signal.
+        // `ESRCH` means that the process exited after the probe.
         Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
         Err(error) => Err(error).with_context(|| format!("cannot signal the hub, pid {}", holder.pid)),
     }
 }
 
-/// Whether to signal the process named in a pid file. Whoever writes the file chooses that process, so the
-/// file's owner must be root, the caller, or the owner of the process.
+/// Returns `true` if it is safe to signal the process named in a pid file. The file's owner
+/// controls that pid, and so must be root, the caller or the owner of the process.
 fn is_trusted(owner: u32, caller: u32, process: Option<u32>) -> bool {
     owner == 0 || owner == caller || Some(owner) == process
 }
@@ -142,9 +141,10 @@ mod tests {
     use super::*;
     use std::process::{Child, Command, Stdio};
 
-    /// A process that locks its own pid file, as a hub does, and ends on request.
+    /// Spawns a process that locks its pid file as a server does. `setup` is shell code to run
+    /// first.
     fn spawn_holder(pid_file: &Path, setup: &str) -> Child {
-        // The shell's builtin `read` waits without a child process, which would inherit the lock.
+        // The builtin `read` blocks without forking a child, which would inherit the lock.
         let script = format!("{setup} exec 9>{}; flock 9; echo $$ >&9; read line", pid_file.display());
         let child = Command::new("bash").args(["-c", &script]).stdin(Stdio::piped()).spawn().unwrap();
         let deadline = Instant::now() + Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! `hubbubd status`: finds the running hub and asks it for its state. Called by `main`; changes nothing.
+//! The `status` subcommand: finds the running servers and queries their statistics.
 
 use super::find::{self, Target};
 use super::pid_file::{self, PidFileState};
@@ -18,16 +18,12 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Exit code: it is running and answers.
 const EXIT_RUNNING: u8 = 0;
-/// Exit code: no hub is running.
 const EXIT_NOT_RUNNING: u8 = 1;
-/// Exit code: it is running but does not answer.
 const EXIT_NOT_RESPONDING: u8 = 3;
-/// How long the hub may take to answer. A healthy one takes a millisecond; two seconds is also how long a
-/// person will wait.
+/// How long to wait for the response. A healthy server needs about a millisecond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The most bytes to read while looking for the answer. Some hundred are expected, including the greeting.
+/// The read limit. The greeting and the response normally total a few hundred bytes.
 const MAX_RESPONSE_BYTES: u64 = 64 << 10;
 
 /// The output of `--json`.
@@ -46,14 +42,14 @@ struct Report {
     problem: Option<String>,
 }
 
-/// The output of `--json` for several hubs.
+/// The output of `--json` for several servers.
 #[derive(Serialize)]
 struct Reports<'a> {
     running: bool,
     servers: Vec<&'a Report>,
 }
 
-/// Prints the state of all hubs that match the options, and returns the exit code.
+/// Prints the status of every server that matches `selector`, and returns the exit code.
 pub fn status(selector: &ServerSelector, json: bool, out: &mut impl Write) -> anyhow::Result<u8> {
     match find::find(selector)? {
         Target::PidFile(pid_file) => print_status(&pid_file, json, out),
@@ -74,7 +70,7 @@ pub fn status(selector: &ServerSelector, json: bool, out: &mut impl Write) -> an
     }
 }
 
-/// Prints the state of the hub behind a pid file.
+/// Prints the status of the server that holds `pid_file`.
 fn print_status(pid_file: &Path, json: bool, out: &mut impl Write) -> anyhow::Result<u8> {
     let ServerStatus { report, text, code } = query_status(pid_file)?;
     if json {
@@ -90,7 +86,7 @@ fn print_json(out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
     writeln!(out)
 }
 
-/// A hub's state, for programs and for people.
+/// The status of one server as a JSON report, as text and as an exit code.
 struct ServerStatus {
     report: Report,
     text: String,
@@ -111,7 +107,8 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
     let response = match &holder.ready_info {
         None => Err(anyhow!("it does not serve yet")),
         Some(info) => {
-            // It lies beside the pid file, unless that was put elsewhere. Users who may not read it see less.
+            // The operator token is next to the pid file unless `--pid-file` is set. Without the
+            // token, the server may withhold its statistics.
             let token = std::fs::read_to_string(pid_file.with_file_name(TOKEN_FILE)).ok();
             request_stats(info.client_addr, token.as_deref().map(str::trim))
         }
@@ -125,7 +122,7 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
         if let Some(database) = &info.database {
             text += &format!("database  {}\n", escape_text(database));
         }
-        // If this user may not read it, the log has the fingerprint too.
+        // Omitted if this user cannot read the certificate. The server also logs the fingerprint.
         if let Some(Ok(fingerprint)) = info.tls.as_deref().map(certificates::fingerprint) {
             text += &format!("tls       {fingerprint}\n");
         }
@@ -161,10 +158,10 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
     Ok(ServerStatus { report, text, code })
 }
 
-/// Sends one `stats` command to the client port, as any client would. On a hub with accounts, that needs a login. `None` if the
-/// hub answers, but not to this user.
+/// Sends a `stats` command to the client port, after logging in with `token` if there is one.
+/// Returns `None` if the server responds but denies permission.
 fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option<StatsReply>> {
-    /// The one reply that we need, among everything else that a client receives.
+    /// The fields of a reply line that are needed here.
     #[derive(Deserialize)]
     struct Reply {
         re: Option<u64>,
@@ -179,7 +176,7 @@ fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option
 
     let deadline = Instant::now() + RESPONSE_TIMEOUT;
     let no_response = |error: io::Error| match error.kind() {
-        // A socket timeout has one of two error kinds, depending on the system.
+        // The error kind of a socket timeout depends on the platform.
         ErrorKind::WouldBlock | ErrorKind::TimedOut => {
             anyhow!("{addr} does not answer within {} s", RESPONSE_TIMEOUT.as_secs())
         }
@@ -207,7 +204,8 @@ fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option
             Ok(Reply { re: Some(1), error: Some(error), .. }) => {
                 bail!("it refuses: {}", escape_text(&error.message))
             }
-            // A greeting or a notice, unless the hub is full.
+            // Skip greetings and notices, but report a closing error, for example from a full
+            // server.
             _ => {
                 if let Some(error) = ProtocolError::from_closing_line(line.as_bytes()) {
                     if error.code == Code::NotAllowed {
@@ -220,7 +218,8 @@ fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option
     }
 }
 
-/// A stream with one deadline for all reads together, so that a slow trickle of bytes does not extend it.
+/// A reader with one deadline for all reads, so that a slow trickle of bytes cannot extend the
+/// timeout.
 struct DeadlineReader<'a> {
     stream: &'a TcpStream,
     deadline: Instant,
@@ -251,7 +250,8 @@ mod tests {
         (code, String::from_utf8(out).unwrap())
     }
 
-    /// A locked pid file that points at a listener, which answers one connection with `script`.
+    /// Locks a pid file that points to a listener, which responds to one connection with `script`.
+    /// The thread returns the request that it received.
     fn fake_server(dir: &Path, script: &'static str) -> (PidFile, thread::JoinHandle<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let guard = PidFile::acquire(&dir.join("hubbubd.pid")).unwrap();
@@ -261,7 +261,7 @@ mod tests {
             let mut request = String::new();
             BufReader::new(&stream).read_line(&mut request).unwrap();
             stream.write_all(script.as_bytes()).unwrap();
-            // If the script does not answer, stay silent until the other side gives up.
+            // Keep the connection open until the client closes it or times out.
             let _ = stream.read(&mut [0]);
             request
         });

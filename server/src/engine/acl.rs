@@ -1,4 +1,4 @@
-//! Commits changes to access control, and keeps this server's cache in step with the database.
+//! Commits access control changes and keeps this server's ACL cache in sync with the database.
 
 use super::poller::SYNC_TIMEOUT;
 use super::{Barrier, Engine, Hint, RefreshTrigger};
@@ -17,24 +17,26 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// How long a change waits for the earlier changes of this server. A guess: the database is down after that.
+/// How long a change waits for this server's earlier changes before the database is presumed
+/// unavailable.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A server stores the use of a token once in this time, in milliseconds.
+/// Minimum interval at which a server stores a token's last-used time, in milliseconds.
 const TOKEN_USE_INTERVAL_MS: i64 = 60_000;
 
-/// Connects a server's [`AccessControl`] with the database.
+/// Synchronizes a server's [`AccessControl`] cache with the database.
 pub struct AclSync {
     cluster: Arc<ServerManager>,
-    /// Held while the cache is updated, and from the start of a change until the cache has it. True while reads fail.
+    /// Serializes cache updates. A commit holds it until its change is in the cache. The value is
+    /// `true` while reads are failing.
     update_lock: rt::Mutex<bool>,
-    /// The changes that wait until connected clients are re-authorized.
+    /// Commits that are waiting for connected clients to be re-authorized.
     enforcement_waiters: Mutex<Vec<oneshot::Sender<()>>>,
-    /// Makes the linked servers update their caches and re-authorize their clients.
+    /// Makes peers refresh their caches and re-authorize their clients.
     barrier: OnceLock<Arc<Barrier>>,
     token_uses: Mutex<TokenUses>,
 }
 
-/// The times at which tokens were used on this server, in milliseconds since the Unix epoch.
+/// Last-used times of tokens on this server, by token ID, in Unix milliseconds.
 #[derive(Default)]
 struct TokenUses {
     recent: HashMap<String, i64>,
@@ -42,7 +44,8 @@ struct TokenUses {
 }
 
 impl AclSync {
-    /// Creates it for the cache of `cluster`. [`AclSync::start`] starts the updates.
+    /// Creates a synchronizer for the ACL cache of `cluster`. Updates begin with
+    /// [`AclSync::start`].
     pub fn new(cluster: Arc<ServerManager>) -> AclSync {
         AclSync {
             cluster,
@@ -53,14 +56,16 @@ impl AclSync {
         }
     }
 
-    /// Commits the changes that `plan` returns, together with the deletion of the tokens that they revoke.
+    /// Commits the changes returned by `plan` and deletes the tokens that they revoke.
     ///
-    /// `plan` runs on the writer thread, possibly more than once, while the cache equals the database and no other server
-    /// can change it. `committed` runs just before the cache is updated. The future completes when this server has
-    /// re-authorized its clients, and linked servers have done so or timed out. It must not be cancelled.
+    /// `plan` runs on the writer thread, possibly more than once, with the cache up to date and
+    /// other servers locked out. `on_commit` runs just before the cache is updated. The future
+    /// completes once this server has re-authorized its clients and each peer has done so or timed
+    /// out. It must not be canceled.
     ///
     /// # Errors
-    /// The refusal of `plan`, or `storage`.
+    ///
+    /// Returns the error from `plan`, or `storage` if the commit fails.
     pub async fn commit(
         &self,
         engine: &Engine,
@@ -97,10 +102,7 @@ impl AclSync {
         Ok(())
     }
 
-    /// Updates the cache from the database.
-    ///
-    /// # Errors
-    /// `storage`.
+    /// Updates the cache from the database. Fails with `storage` if it cannot be read.
     pub async fn refresh(&self, engine: &Engine) -> Result<(), ProtocolError> {
         let mut is_failing = self.update_lock.lock().await;
         let access = self.cluster.access.clone();
@@ -113,20 +115,24 @@ impl AclSync {
         error.map_or(Ok(()), |_| Err(ProtocolError::new(Code::Storage, "cannot read accounts and rules")))
     }
 
-    /// Starts to apply the changes of other servers: at once if they are linked, and otherwise by polling. Call it before
-    /// the first link and the first [`AclSync::commit`].
+    /// Starts applying changes made by other servers: immediately for linked peers, otherwise by
+    /// polling.
+    ///
+    /// Must be called before the first link is established and before the first
+    /// [`AclSync::commit`].
     pub fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) {
         let (this, engine) = (self.clone(), engine.clone());
         let refresh = move |trigger| this.clone().handle_refresh(engine.clone(), trigger);
         self.barrier.get_or_init(|| Barrier::for_cache("acl", &self.cluster, writer, refresh));
     }
 
-    /// Takes the changes that wait for re-authorization. Dropping the result lets them continue.
+    /// Takes the senders of commits that are waiting for re-authorization. Dropping them resumes
+    /// the commits.
     pub fn take_enforcement_waiters(&self) -> Vec<oneshot::Sender<()>> {
         std::mem::take(&mut self.enforcement_waiters.lock())
     }
 
-    /// Records that a token was used, unless its previous use was recent.
+    /// Records a use of a token, unless one was recorded recently.
     pub fn record_token_use(&self, id: &str, now_ms: i64) {
         let mut uses = self.token_uses.lock();
         if !uses.recent.contains_key(id) {
@@ -135,7 +141,7 @@ impl AclSync {
         }
     }
 
-    /// Queues the unsaved uses of tokens for the database writer. They are lost if that fails.
+    /// Queues unsaved last-used times for the database writer. They are lost if the write fails.
     pub fn save_token_uses(&self, engine: &Engine) {
         let (mut uses, now_ms) = (self.token_uses.lock(), Now::read().unix_ms);
         uses.recent.retain(|_, at_ms| (now_ms - *at_ms).abs() < TOKEN_USE_INTERVAL_MS);
@@ -145,8 +151,8 @@ impl AclSync {
         }
     }
 
-    /// Returns when the tokens of one account or of all were last used, by id. While the database is unavailable, only the
-    /// recent uses on this server are known.
+    /// Returns the last-used time of each token by ID, optionally for one account only. While the
+    /// database is unavailable, returns only this server's recent uses.
     pub async fn last_used(&self, engine: &Engine, tenant: u64, account: Option<String>) -> HashMap<String, i64> {
         let stored = engine.store.query(tenant, move |sql| acl::token_uses(sql, account.as_deref()));
         let stored = rt::timeout_at(Instant::now() + SYNC_TIMEOUT, stored).await;

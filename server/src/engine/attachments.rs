@@ -1,4 +1,6 @@
-//! Attachments in the database: uploads within a budget, reads in chunks, and expiry. Callers authorize.
+//! Attachment storage: chunked uploads and reads, quotas, eviction and expiry.
+//!
+//! Authorization is the caller's responsibility.
 
 use super::Engine;
 use crate::rt;
@@ -19,39 +21,41 @@ pub use hubbub_store::repository::attachment::{StoredAttachment, CHUNK_BYTES};
 
 /// How long an attachment is stored unless it is evicted, in milliseconds.
 pub const RETENTION_MS: i64 = 7 * 86_400_000;
-/// The bytes that an attachment is charged at least: one database page.
+/// Minimum quota charge per attachment, in bytes (one database page).
 pub const MIN_CHARGE: usize = 4 << 10;
-/// The time without a new chunk after which an incomplete attachment is an orphan, in milliseconds. That is 437 bytes a second.
+/// Time without a new chunk after which an incomplete upload is considered abandoned, in
+/// milliseconds. This implies a minimum rate of 437 bytes per second.
 pub const MAX_UPLOAD_MS: i64 = 10 * 60_000;
-/// How often expired attachments are looked for. A guess.
+/// Interval between scans for expired attachments.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The attachments of the hub. All methods fail with `storage` if the database is unavailable.
+/// The hub's attachment store. All methods fail with `storage` if the database is unavailable.
 pub struct Attachments {
-    /// The bytes that all attachments may have together.
+    /// Maximum total size of all attachments, in bytes.
     pub budget: usize,
     store: Arc<Store>,
-    /// Held while a chunk is written or purged, so that concurrent uploads do not make one group commit long.
+    /// Serializes chunk writes and purges, so that concurrent uploads do not inflate a single group
+    /// commit.
     write_lock: futures::lock::Mutex<()>,
-    /// The bytes that the incomplete uploads of this server have written, by the id of their tenant.
+    /// Bytes written by this server's incomplete uploads, by tenant ID.
     in_flight_bytes: Mutex<HashMap<u64, usize>>,
 }
 
-/// An attachment that is being written. Dropping it deletes it; after a crash, it expires.
+/// An upload in progress. It is deleted if dropped before completion, and expires after a crash.
 ///
-/// It evicts others only when it is complete, so an upload that is aborted costs nobody a file.
+/// Eviction happens only on completion, so an aborted upload never displaces another file.
 pub struct Upload {
     attachments: Arc<Attachments>,
     name: String,
     tenant: Tenant,
     id: i64,
-    /// The bytes that count in [`Attachments::in_flight_bytes`].
+    /// Bytes reserved in [`Attachments::in_flight_bytes`].
     written: usize,
     is_complete: bool,
 }
 
 impl Attachments {
-    /// Returns the attachments in an engine's database.
+    /// Creates an attachment store of at most `budget` bytes in the engine's database.
     pub fn new(engine: &Engine, budget: usize) -> Attachments {
         Attachments {
             budget,
@@ -71,7 +75,7 @@ impl Attachments {
         fits.await?.then_some(()).ok_or_else(over_quota_error)
     }
 
-    /// Begins an attachment with a unique name.
+    /// Starts an upload. `name` must be unique.
     pub async fn begin(
         self: &Arc<Self>,
         name: String,
@@ -79,7 +83,7 @@ impl Attachments {
         channel: Option<String>,
         tenant: Tenant,
     ) -> Result<Upload, ProtocolError> {
-        // It exists first, so that the row is deleted even if this future is dropped.
+        // Create the guard first, so that the row is deleted even if this future is dropped.
         let mut upload = Upload {
             attachments: self.clone(),
             name: name.clone(),
@@ -103,7 +107,7 @@ impl Attachments {
         let (id, needs_purge) = create.await?;
         upload.id = id;
 
-        // Deleted attachments count towards no quota, so they go first.
+        // Deleted attachments occupy space but count toward no quota, so purge them first.
         if needs_purge {
             self.purge().await?;
         }
@@ -121,12 +125,13 @@ impl Attachments {
         });
     }
 
-    /// Looks an attachment up for the tenant with this id.
+    /// Looks up an attachment by name. The query is charged to `tenant`.
     pub async fn find(&self, name: String, tenant: u64) -> Result<Option<StoredAttachment>, ProtocolError> {
         self.store.query(tenant, move |sql| attachment::find(sql, &name, RETENTION_MS)).await
     }
 
-    /// Reads from `offset` to the end of its chunk for the tenant with this id. Returns `None` if there is no such byte.
+    /// Reads from `offset` to the end of the chunk that contains it. Returns `None` if `offset` is
+    /// past the end. The query is charged to `tenant`.
     pub async fn read(&self, id: i64, offset: usize, tenant: u64) -> Result<Option<Bytes>, ProtocolError> {
         let skipped = offset % CHUNK_BYTES;
         let chunk =
@@ -134,7 +139,8 @@ impl Attachments {
         Ok(chunk.filter(|chunk| skipped < chunk.len()).map(|chunk| Bytes::from(chunk).slice(skipped..)))
     }
 
-    /// Removes expired, orphaned and deleted attachments for as long as the server runs. Writes only if there are any.
+    /// Periodically removes expired, abandoned and deleted attachments. Performs no writes if there
+    /// are none. Never returns.
     pub async fn run_cleanup(&self) {
         let mut clock = None;
         loop {
@@ -143,13 +149,14 @@ impl Attachments {
                 Ok((expired, attachment::needs_purge(sql)?, repository::now_ms(sql)?))
             });
             if let Ok((mut expired, needs_purge, now_ms)) = read.await {
-                // The database's clock decides, and it may be on another machine.
+                // Expiry uses the database's clock, which may be on another machine.
                 let now = Now { instant: Instant::now(), unix_ms: now_ms };
                 if !clock.get_or_insert_with(|| ClockMonitor::new(now)).is_steady(now) {
                     expired.clear();
                 }
                 if (needs_purge || !expired.is_empty()) && self.remove(expired).await.is_ok() {
-                    // There may be more. The pause also lets another server finish with the rows that it has locked.
+                    // More may remain. The pause also lets other servers release the rows that they
+                    // have locked.
                     rt::sleep(Duration::from_millis(100)).await;
                     continue;
                 }
@@ -177,7 +184,9 @@ impl Upload {
     /// Appends exactly [`CHUNK_BYTES`] bytes.
     ///
     /// # Errors
-    /// `too-large` if the attachment exceeds the tenant's quota, and `too-many` if the incomplete uploads do.
+    ///
+    /// Fails with `too-large` if the attachment exceeds the tenant's quota, and with `too-many` if
+    /// concurrent uploads exceed their limit.
     pub async fn write(&mut self, chunk: Bytes) -> Result<(), ProtocolError> {
         debug_assert_eq!(chunk.len(), CHUNK_BYTES);
         let Upload { id, tenant, written: offset, .. } = *self;
@@ -195,18 +204,20 @@ impl Upload {
         write.await?
     }
 
-    /// Appends the last bytes, at most [`CHUNK_BYTES`], and makes the attachment visible. It evicts the tenant's oldest attachments if
-    /// necessary. Returns when it expires, in milliseconds since the Unix epoch.
+    /// Appends the final chunk of at most [`CHUNK_BYTES`] bytes and makes the attachment visible,
+    /// evicting the tenant's oldest attachments if necessary. Returns the expiry time in Unix
+    /// milliseconds.
     ///
     /// # Errors
-    /// `too-large` if it exceeds the tenant's quota.
+    ///
+    /// Fails with `too-large` if the attachment exceeds the tenant's quota.
     pub async fn finish(mut self, last_chunk: Bytes) -> Result<i64, ProtocolError> {
         let Upload { id, tenant, written: offset, .. } = self;
         let Attachments { budget, ref store, ref write_lock, .. } = *self.attachments;
         let size = offset + last_chunk.len();
         if !last_chunk.is_empty() {
             let _guard = write_lock.lock().await;
-            // The usage is locked before any attachment, as in a deletion.
+            // Lock the usage before the attachment, in the same order as a deletion.
             let write = move |sql: &mut dyn Transaction| {
                 attachment::lock_usage(sql)?;
                 attachment::write_chunk(sql, id, offset, &last_chunk)
@@ -227,22 +238,22 @@ impl Upload {
         let (created_ms, has_evicted) = complete.await??;
         self.is_complete = true;
         if has_evicted {
-            // If this fails, the next upload or cleanup does it.
+            // On failure, the next upload or cleanup purges instead.
             let _ = self.attachments.purge().await;
         }
         Ok(created_ms + RETENTION_MS)
     }
 
-    /// Takes `bytes` of the tenant's share of [`MAX_INCOMPLETE_UPLOAD_BYTES`].
+    /// Reserves `bytes` from the tenant's share of [`MAX_INCOMPLETE_UPLOAD_BYTES`].
     fn reserve(&mut self, bytes: usize) -> Result<(), ProtocolError> {
         let Attachments { budget, in_flight_bytes, .. } = &*self.attachments;
         let (mut in_flight_bytes, capacity) = (in_flight_bytes.lock(), MAX_INCOMPLETE_UPLOAD_BYTES.min(*budget));
         let used: usize = in_flight_bytes.values().sum();
         let tenant_total = in_flight_bytes.get(&self.tenant.id).unwrap_or(&0) + bytes;
-        // What the tenant holds is left out, so that one file can have all of its quota.
+        // Exclude the tenant's own usage, so that a single file can use its entire quota.
         let other_tenants = used + bytes - tenant_total;
         if used + bytes > capacity || !self.tenant.may_hold(tenant_total, other_tenants, capacity) {
-            // An upload that is too large by itself would fail again.
+            // If this is the only upload, a retry would fail as well.
             return Err(if used == self.written {
                 over_quota_error()
             } else {
@@ -285,7 +296,7 @@ pub fn owner(tenant: Tenant) -> String {
     if tenant.is_limited() { tenant } else { Tenant::default() }.to_string()
 }
 
-/// The charged bytes of one tenant's attachments (`held`), and of all (`used`).
+/// Attachment quota usage of one tenant and of the whole hub.
 #[derive(Clone, Copy)]
 struct Usage {
     tenant: Tenant,
@@ -299,32 +310,36 @@ impl Usage {
         Ok(Usage { tenant, tenant_bytes: attachment::usage(sql, &owner(tenant))?, total_bytes, budget })
     }
 
-    /// Reads it, and locks it until the transaction ends.
+    /// Reads the usage and locks it until the transaction ends.
     fn lock(sql: &mut dyn Sql, tenant: Tenant, budget: usize) -> Result<Usage, Error> {
         let total_bytes = attachment::lock_usage(sql)?;
         Usage::read(sql, tenant, total_bytes, budget)
     }
 
-    /// Returns the bytes that an attachment of this size is charged.
+    /// Returns the quota charge for an attachment of `size` bytes.
     fn charge(self, size: usize) -> usize {
         size.max(MIN_CHARGE.min(self.budget))
     }
 
-    /// Returns whether an attachment fits once so many bytes are evicted.
+    /// Returns `true` if an attachment of `size` bytes fits after `freed` bytes are evicted.
     fn fits(self, size: usize, freed: usize) -> bool {
         let (bytes, used) = (self.charge(size), self.total_bytes.saturating_sub(freed));
         used + bytes <= self.budget
             && self.tenant.may_hold(self.tenant_bytes.saturating_sub(freed) + bytes, used, self.budget)
     }
 
-    /// Returns whether an attachment fits once everything is evicted that the tenant may evict.
+    /// Returns `true` if an attachment of `size` bytes fits after all eligible attachments are
+    /// evicted.
     fn fits_after_eviction(self, size: usize) -> bool {
         self.fits(size, if self.tenant.is_limited() { self.tenant_bytes } else { self.total_bytes })
     }
 }
 
-/// Selects the oldest attachments of a tenant whose eviction makes room for one of `size` bytes. Only unlimited tenants go on to
-/// those of others. Returns `None` if that would not be enough.
+/// Selects the attachments to evict, oldest first, so that `size` bytes fit. Returns `None` if
+/// eviction cannot free enough.
+///
+/// The tenant's own attachments are selected first. Only unlimited tenants may evict those of other
+/// tenants.
 fn select_victims(sql: &mut dyn Sql, usage: Usage, size: usize) -> Result<Option<Vec<i64>>, Error> {
     if !usage.fits_after_eviction(size) {
         return Ok(None);

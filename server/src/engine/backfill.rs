@@ -1,6 +1,8 @@
-//! Copies stored messages into the queue of a consumer group: history for `since`, and dead letters for a retry.
+//! Enqueues stored messages for a consumer group: history for `since`, and dead letters that are
+//! retried.
 //!
-//! Each page is committed with a compare-and-swap of its cursor, so any server can resume a copy, and none repeats a page.
+//! Each page is committed with a compare-and-swap on its cursor, so any server can resume the copy
+//! and no page is enqueued twice.
 
 use super::group_job::{Failure, GroupJob};
 use super::{Engine, HistoryEntry, Seek};
@@ -12,7 +14,7 @@ use hubbub_shared::refusal::ProtocolError;
 use hubbub_store::repository::groups::{self, Backfill};
 use std::sync::Arc;
 
-/// Messages per transaction. A guess at a few milliseconds.
+/// Messages per transaction, roughly a few milliseconds of work.
 const PAGE_SIZE: usize = 1_000;
 
 impl Engine {
@@ -30,7 +32,8 @@ impl Engine {
         for HistoryEntry { channel, envelope, message } in entries {
             if envelope.id.hlc <= until && server.is_none_or(|required| required == envelope.id.server) {
                 let mut job = GroupJob::encode(&channel, &envelope, message.item());
-                // History precedes the jobs that were published after the group was created.
+                // Backdate the job so that history is delivered before messages published after the
+                // group was created.
                 job.due_ms = Some(envelope.at_ms.min(now_ms));
                 jobs.push(job);
             }
@@ -47,11 +50,11 @@ impl Engine {
         Ok(())
     }
 
-    /// Enqueues the dead letters of a group that were not retried before, and returns their number. They also remain in
-    /// the history of `$dead.GROUP`.
+    /// Re-enqueues a group's dead letters that have not been retried yet, and returns their count.
+    /// They remain in the history of `$dead.GROUP`.
     pub async fn retry_dead_letters(&self, group: Arc<ConsumerGroup>, tenant: u64) -> Result<usize, ProtocolError> {
         let (id, channel) = (group.id, Pattern::parse(&format!("$dead.{}", group.key.1))?);
-        // Jobs that fail again in the meantime must not prolong the loop.
+        // Fix the end position up front, so that jobs that fail again do not prolong the loop.
         let (newest, _) = self.read(channel.clone(), Seek::NEWEST, 1, tenant).await?;
         let (until, mut retried) = (newest.first().map_or(0, |letter| letter.envelope.id.hlc), 0);
 
@@ -75,8 +78,8 @@ impl Engine {
     }
 }
 
-/// Converts a dead letter back to a job. Returns `None` if its channel is outside of `pattern`: groups with the same name
-/// share one channel of dead letters.
+/// Converts a dead letter back to a job. Returns `None` if its original channel does not match
+/// `pattern`, which is possible because groups with the same name share a dead-letter channel.
 fn dead_letter_to_job(HistoryEntry { envelope, mut message, .. }: HistoryEntry, pattern: &Pattern) -> Option<GroupJob> {
     let (channel, headers) =
         Failure::remove_headers(&message.headers).filter(|(channel, _)| pattern.matches(channel))?;

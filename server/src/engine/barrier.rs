@@ -1,4 +1,4 @@
-//! Requests that linked servers confirm over the mesh, and a barrier across all of them.
+//! Simple RPCs to peers, and a cluster-wide barrier built on them.
 
 use crate::cluster::ServerManager;
 use crate::net::writer::Writer;
@@ -15,11 +15,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A barrier: each linked server completes a step, such as flushing its write-behind buffer, and confirms it.
+/// A cluster-wide barrier: each peer performs a step, such as flushing its write-behind buffer, and
+/// acknowledges it.
 pub struct Barrier(Arc<Rpc>);
 
 impl Barrier {
-    /// Starts to serve the requests of other servers. `step` is called for each, and awaited before it is confirmed.
+    /// Starts serving barrier requests from peers. Each request is acknowledged once `step`
+    /// completes.
     pub fn start<F: Future + Send + 'static>(
         topic: &'static str,
         cluster: &Arc<ServerManager>,
@@ -29,7 +31,7 @@ impl Barrier {
         Arc::new(Barrier(Rpc::start(topic, cluster, writer, move |(), _| step().map(|_| true))))
     }
 
-    /// Waits until every linked server has completed the step or lost its link, but no longer than `timeout`.
+    /// Waits up to `timeout` until every peer has completed the step or lost its link.
     pub async fn wait(&self, timeout: Duration) {
         join_all(self.0.cluster.peers.origins().into_iter().map(|to| self.0.call(to, (), timeout))).await;
     }
@@ -41,7 +43,7 @@ enum RpcMessage<T> {
     Reply(u64, bool),
 }
 
-/// Both sides of one kind of request, whose reply is success or failure.
+/// The client and server side of an RPC whose response is success or failure.
 pub struct Rpc {
     topic: &'static str,
     cluster: Arc<ServerManager>,
@@ -51,7 +53,8 @@ pub struct Rpc {
 }
 
 impl Rpc {
-    /// Starts to serve the requests of other servers. `serve` is called for each in order, and must not block.
+    /// Starts serving requests from peers. `handler` is called for each request in order and must
+    /// not block.
     pub fn start<T: DeserializeOwned, F: Future<Output = bool> + Send + 'static>(
         topic: &'static str,
         cluster: &Arc<ServerManager>,
@@ -80,8 +83,8 @@ impl Rpc {
         rpc
     }
 
-    /// Sends a request at once to the server with the origin `to`. The future returns its reply, or false if the link is lost
-    /// or `timeout` passes.
+    /// Sends a request immediately to the peer whose origin is `to`. The future resolves to the
+    /// response, or to `false` on link loss or timeout.
     pub fn call(
         self: &Arc<Self>,
         to: Arc<str>,

@@ -1,4 +1,4 @@
-//! Commits changes to channel metadata, and keeps this server's cache in step with the database.
+//! Commits channel metadata changes and keeps this server's cache in sync with the database.
 
 use super::poller::SYNC_TIMEOUT;
 use super::{Barrier, Engine, Hint};
@@ -19,36 +19,41 @@ use std::time::Instant;
 
 /// A change to one channel.
 pub enum ChannelChange {
-    /// Replaces its settings.
+    /// Replaces the channel's settings.
     Put(Metadata),
-    /// Deletes it, with everything that belongs to it.
+    /// Deletes the channel and all its data.
     Delete,
 }
 
-/// Connects a server's channels with their metadata in the database.
+/// Synchronizes a server's channel metadata with the database.
 pub struct ChannelSync {
     hub: Arc<Hub>,
     cluster: Arc<ServerManager>,
     quotas: Arc<Quotas>,
-    /// How far the cache has followed the database, once it is loaded. Locked while the cache is updated.
+    /// The cache's position in the change feed, or `None` before the first load. Locked during
+    /// updates.
     cursor: Mutex<Option<FeedCursor>>,
-    /// Makes the linked servers update their caches.
+    /// Makes peers refresh their caches.
     barrier: OnceLock<Arc<Barrier>>,
 }
 
 impl ChannelSync {
-    /// Creates it for the channels of `hub`. The first [`ChannelSync::refresh`] loads the cache.
+    /// Creates a synchronizer for the channels of `hub`. The first [`ChannelSync::refresh`] loads
+    /// the cache.
     pub fn new(hub: Arc<Hub>, cluster: Arc<ServerManager>, quotas: Arc<Quotas>) -> ChannelSync {
         ChannelSync { hub, cluster, quotas, cursor: Mutex::default(), barrier: OnceLock::new() }
     }
 
-    /// Commits the change that `plan` returns for the stored state of a channel, and returns that earlier state.
+    /// Commits the change that `plan` derives from a channel's stored state, and returns the
+    /// previous state.
     ///
-    /// `plan` runs several times, the last time while the channel is locked. The future completes when this server has
-    /// applied the change, and the others have done so or timed out. The reads are charged to `tenant`.
+    /// `plan` runs more than once, the last time with the channel locked. The future completes once
+    /// this server has applied the change and each peer has done so or timed out. Reads are charged
+    /// to `tenant`.
     ///
     /// # Errors
-    /// The refusal of `plan`, or `storage`.
+    ///
+    /// Returns the error from `plan`, or `storage` if the commit fails.
     pub async fn commit(
         self: Arc<Self>,
         engine: Engine,
@@ -64,12 +69,13 @@ impl ChannelSync {
             let previous = channels::get(sql, &channel)?;
             Ok(plan(sql, &previous)?.map(|change| (previous, change)))
         });
-        // A dry run, so that a refused command takes no lock. On PostgreSQL, locking a channel creates its row.
+        // Do a dry run first, so that a rejected command takes no lock. On PostgreSQL, locking a
+        // channel creates its row.
         let dry_run = plan.clone();
         engine.store.query(tenant, move |sql| dry_run(sql)).await??;
 
         let transaction = engine.store.transact_channels(vec![name.clone()], move |sql| {
-            // Staged messages count as use.
+            // Flush staged messages so that `plan` can tell whether the channel has been used.
             sql.flush_channel(&name)?;
             let planned = plan(sql)?;
             match &planned {
@@ -111,8 +117,11 @@ impl ChannelSync {
         engine.store.query(Tenant::default().id, move |sql| this.update(sql))
     }
 
-    /// Starts to apply the changes of other servers: at once if they are linked, and otherwise by polling. Call it before
-    /// the first link and the first [`ChannelSync::commit`].
+    /// Starts applying changes made by other servers: immediately for linked peers, otherwise by
+    /// polling.
+    ///
+    /// Must be called before the first link is established and before the first
+    /// [`ChannelSync::commit`].
     pub fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) {
         let (this, engine) = (self.clone(), engine.clone());
         self.barrier.get_or_init(|| {
@@ -122,7 +131,8 @@ impl ChannelSync {
 
     fn update(&self, sql: &mut dyn Reader) -> Result<(), Error> {
         let (cache, mut cached) = (&self.hub.channels, self.cursor.lock());
-        // The cursor is read first: rows that are newer are applied again the next time.
+        // Read the cursor before the rows. Any newer rows are simply applied again on the next
+        // update.
         let cursor = channels::cursor(sql)?;
         if *cached == Some(cursor) {
             return Ok(());
@@ -136,7 +146,8 @@ impl ChannelSync {
                     .into_iter()
                     .for_each(|channel| self.apply(channel));
             }
-            // The server starts, or the database may have lost commits and used their versions again.
+            // Reload everything at startup, or if the database may have lost commits and reused
+            // their versions.
             _ => {
                 let mut stale = cache.metadata.names();
                 channels::for_each(sql, |channel| {

@@ -1,4 +1,4 @@
-//! Encodes channel messages as the jobs of consumer groups. A job's key is the id of its message.
+//! Encodes channel messages as consumer group jobs, keyed by message ID.
 
 use hubbub_shared::message::{Headers, Item};
 use hubbub_shared::message_id::MessageId;
@@ -9,41 +9,40 @@ use hubbub_store::{Error, Record, Transaction};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-/// The fields that the hub adds to a message when it accepts it. They are the [`envelope`] of its jobs.
+/// The metadata that the hub assigns to an accepted message, stored as the [`envelope`] of its
+/// jobs.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Envelope {
-    /// The id of the message.
     pub id: MessageId,
-    /// The origin that numbered it.
+    /// The origin that assigned `seq`.
     pub origin: String,
-    /// Its sequence number.
+    /// The sequence number within the channel and origin.
     pub seq: u64,
-    /// When it was published, in milliseconds since the Unix epoch.
+    /// Publish time, in Unix milliseconds.
     pub at_ms: i64,
-    /// The name of its publisher.
+    /// The publisher's name.
     pub from: String,
-    /// Set once the job is out of attempts.
+    /// Set when the job is dead-lettered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Failure>,
 }
 
-/// The cause of a dead letter.
+/// The reason that a job was dead-lettered.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Failure {
-    /// The name of the group.
     pub group: String,
     /// Why the last attempt failed.
     pub reason: String,
-    /// The number of attempts.
     pub attempts: u32,
 }
 
-/// The headers that a dead letter gets. A publisher's header of such a name moves aside with [`ORIGINAL_PREFIX`].
+/// The headers added to a dead letter. Conflicting publisher headers are renamed with
+/// [`ORIGINAL_PREFIX`].
 const FAILURE_HEADERS: [&str; 3] = ["attempts", "channel", "reason"];
 const ORIGINAL_PREFIX: &str = "original-";
 
 impl Failure {
-    /// Returns the headers of the dead letter of a job from `channel`.
+    /// Returns the dead-letter headers for a job from `channel`.
     pub fn add_headers(&self, channel: &str, job_headers: &Headers<'_>) -> Headers<'static> {
         let mut dead_letter_headers = Headers::default();
         job_headers.for_each(|name, value| {
@@ -58,10 +57,11 @@ impl Failure {
         dead_letter_headers
     }
 
-    /// Returns whether a job from `channel` has passed through this group's dead letters before.
+    /// Returns `true` if this group has already dead-lettered the job.
     ///
-    /// Each dead letter displaces the header `channel` of the previous one, so these form its path. That ends at the first
-    /// ordinary channel: the headers beyond it are the publisher's.
+    /// Each dead-lettering renames the previous `channel` header, so these headers record the job's
+    /// path. The path ends at the first ordinary channel, since any further headers were set by the
+    /// publisher.
     pub fn is_cycle(&self, channel: &str, job_headers: &Headers<'_>) -> bool {
         let earlier = (0..).map_while(|depth| job_headers.get(&format!("{}channel", ORIGINAL_PREFIX.repeat(depth))));
         let mut path =
@@ -69,7 +69,7 @@ impl Failure {
         path.any(|channel| channel.strip_prefix("$dead.") == Some(self.group.as_str()))
     }
 
-    /// Reverses [`Failure::add_headers`], and returns the job's channel and headers.
+    /// Reverses [`Failure::add_headers`], returning the job's original channel and headers.
     pub fn remove_headers(dead_letter_headers: &Headers<'_>) -> Option<(String, Headers<'static>)> {
         let mut job_headers = Headers::default();
         dead_letter_headers.for_each(|name, value| {
@@ -88,7 +88,8 @@ fn is_reserved(header: &str) -> bool {
 }
 
 impl Envelope {
-    /// Returns that of a stored message. `server` completes its id, unless the record names another server.
+    /// Builds the envelope of a stored message. `server` is used in the ID if the record has no
+    /// server number.
     pub fn new(record: &Record<'_>, server: u16) -> Envelope {
         Envelope {
             id: MessageId { hlc: record.hlc, server: record.server.unwrap_or(server) },
@@ -101,7 +102,7 @@ impl Envelope {
     }
 }
 
-/// A message that is ready to be enqueued for any number of groups.
+/// An encoded message that can be enqueued for any number of groups.
 pub struct GroupJob {
     key: String,
     channel: String,
@@ -114,14 +115,14 @@ pub struct GroupJob {
 }
 
 impl GroupJob {
-    /// Encodes a stored message. `server` is that of [`Envelope::new`].
+    /// Encodes a stored message. See [`Envelope::new`] for `server`.
     pub fn new(channel: &str, record: &Record<'_>, server: u16) -> GroupJob {
         GroupJob::encode(channel, &Envelope::new(record, server), record.item())
     }
 
-    /// Encodes a message.
+    /// Encodes a message with an explicit envelope.
     pub fn encode(channel: &str, envelope: &Envelope, item: Item<'_>) -> GroupJob {
-        // It may come from the history of an earlier version.
+        // Normalize the reply channel, since the message may have been stored by an older version.
         let item = Item { reply: item.reply.as_deref().map(migrate_spelling), ..item };
         GroupJob {
             key: envelope.id.to_string(),
@@ -133,7 +134,7 @@ impl GroupJob {
         }
     }
 
-    /// Enqueues the jobs for each of the groups, except for those that a group still has.
+    /// Enqueues `jobs` for each of `groups`, skipping jobs that are already in a group's queue.
     pub fn enqueue(
         transaction: &mut dyn Transaction,
         groups: &[QueueId],

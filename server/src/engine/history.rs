@@ -1,4 +1,6 @@
-//! Reads stored messages in pages, forwards or backwards. Callers authorize.
+//! Paginated reads of stored messages, forward or backward.
+//!
+//! Authorization is the caller's responsibility.
 
 use super::{Engine, Envelope};
 use hubbub_shared::cursor::Cursor;
@@ -9,49 +11,51 @@ use hubbub_shared::refusal::ProtocolError;
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::{Error, HlcRange, Reader};
 
-/// The bytes at which a page ends. A guess at a few milliseconds.
+/// Page size limit in bytes, roughly a few milliseconds of work.
 const PAGE_BYTES: usize = 2 << 20;
 
-/// Where a read starts, and its direction.
+/// The starting point and direction of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Seek {
     /// After a cursor, oldest first.
     After(Cursor),
-    /// Before an id, newest first.
+    /// Before a message ID, newest first.
     Before(MessageId),
 }
 
 impl Seek {
-    /// Backwards from the newest message.
+    /// Reads backward from the newest message.
     pub const NEWEST: Seek = Seek::Before(MessageId::durable(u64::MAX));
 
-    /// Forwards from the first message after a [`MessageId::hlc`].
+    /// Reads forward from the first message after the given [`MessageId::hlc`].
     pub fn after_hlc(hlc: u64) -> Seek {
         Seek::After(Cursor { id: MessageId { hlc, server: u16::MAX }, position: Some(hlc) })
     }
 }
 
-/// A message in the history.
+/// A message read from the history.
 #[derive(Debug)]
 pub struct HistoryEntry {
-    /// Its channel.
     pub channel: String,
-    /// Its id, time and publisher.
     pub envelope: Envelope,
-    /// The message.
     pub message: Message<'static>,
 }
 
-/// Entries, and where the next page starts if there is one. A page may be empty without being the last.
+/// A page of entries and the start of the next page, if any. An empty page is not necessarily the
+/// last.
 pub type Page = (Vec<HistoryEntry>, Option<Seek>);
 
 impl Engine {
-    /// Reads about `limit` messages of the channels that match `filter`, for the tenant with this id.
+    /// Reads about `limit` messages from the channels that match `filter`. The query is charged to
+    /// `tenant`.
     ///
-    /// Paging never skips a durable message. Other messages are found only once they are saved, which takes up to two seconds.
+    /// Pagination never skips a durable message. Non-durable messages appear only after they are
+    /// flushed, which takes up to two seconds.
     ///
     /// # Errors
-    /// `bad-argument` for a wildcard with [`Seek::Before`], and `storage` if the database cannot be read.
+    ///
+    /// Fails with `bad-argument` for a wildcard with [`Seek::Before`], and with `storage` if the
+    /// database cannot be read.
     pub async fn read(
         &self,
         filter: Pattern,
@@ -79,11 +83,12 @@ fn read_after(
     limit: usize,
     server: u16,
 ) -> Result<Page, Error> {
-    // Several servers may have used the cursor's place.
+    // Include the cursor's own clock value, since other servers may have IDs with the same one.
     let after = cursor.id.hlc.saturating_sub(u64::from(cursor.id.server < u16::MAX));
     let (position, name) = (cursor.position.unwrap_or(after), [filter.as_str()]);
     let (names, accept) = ((!filter.has_wildcards()).then_some(&name[..]), &|name: &str| filter.matches(name));
-    // Read first: a durable message that is committed later may still sort before the end of the page.
+    // Read the head first, because a durable message committed later may still sort before the end
+    // of the page.
     let head = history::last_position(reader)?;
     let query = Query { after: Some(after), position, names, accept, max_messages: limit, max_bytes: PAGE_BYTES };
     let page = history::read(reader, &query)?;
@@ -108,7 +113,8 @@ fn read_before(
     let mut page = history::newest(reader, channel, HlcRange { after: 0, before }, limit, PAGE_BYTES)?;
     let oldest = page.iter().next().map(|(_, record)| record.hlc).filter(|_| page.has_more());
     if let Some(hlc) = oldest {
-        // The limit may have come between the messages of several servers at that place.
+        // Read again without a limit, in case it split messages from several servers with the same
+        // clock value.
         page = history::newest(
             reader,
             channel,

@@ -1,8 +1,9 @@
 //! Delivers offline direct messages from an account's inbox to one of its connections.
 //!
-//! The protocol has no acknowledgement for direct messages, so TCP stands in for it: a client that closes its socket
-//! before it has read everything resets the connection. A message is deleted once it was written, and the connection has
-//! lasted for [`CONFIRMATION_DELAY`] or ended without a reset. Until then it is leased, so no other connection receives it.
+//! The protocol does not acknowledge direct messages, so delivery is inferred from TCP: closing a
+//! socket with unread data resets the connection. A message is deleted once it has been written and
+//! the connection has either stayed open for [`CONFIRMATION_DELAY`] or closed without a reset.
+//! Until then the message is leased, so no other connection receives it.
 
 use super::{ClaimOutcome, Engine, POLL_INTERVAL};
 use crate::cluster::hints::Hint;
@@ -23,25 +24,26 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-/// How long a connection must outlast the write of a message. A guess: a client that works has read it by then.
+/// How long a connection must stay open after a write for the message to count as delivered.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(5);
-/// How long after a write the reset of a closed connection may arrive. A guess at a slow round trip.
+/// How long to wait for a reset from a closed connection. Covers a slow round trip.
 const RESET_GRACE: Duration = Duration::from_millis(500);
-/// How long messages stay hidden if their server crashes. It covers a renewal and a confirmation, with time to spare.
+/// How long messages stay leased if their server crashes. Must exceed one renewal interval plus
+/// [`CONFIRMATION_DELAY`].
 const LEASE_DURATION: Duration = Duration::from_secs(15);
-/// How often a connection with unconfirmed messages is checked. A guess.
+/// Polling interval for a connection with unconfirmed messages.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// The pause after the database has failed. A guess.
+/// Delay before retrying after a database error.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
-/// The most messages of one claim. A guess at a millisecond of encoding.
+/// Maximum messages per claim, roughly a millisecond of encoding.
 const MAX_CLAIM: usize = 100;
 
-/// The connections whose inboxes have not been found empty since they logged in.
+/// Tracks the logged-in connections that may still have offline messages to receive.
 #[derive(Default)]
 pub struct Inboxes {
-    /// The connections of each account that has a delivery task, or is about to get one, in the order of their logins.
+    /// The connections of each account with a running or scheduled delivery task, in login order.
     readers: Mutex<HashMap<AccountId, Readers>>,
-    /// The accounts that need a task.
+    /// Accounts whose delivery task has not been spawned yet.
     new_accounts: Mutex<Vec<AccountId>>,
     account_added: Event,
 }
@@ -49,12 +51,14 @@ pub struct Inboxes {
 #[derive(Default)]
 struct Readers {
     clients: Vec<Weak<Client>>,
-    /// Whether the inbox must be read again, because a login or a hint came after the last read began.
+    /// Whether the inbox must be read again because a login or hint arrived after the last read
+    /// began.
     is_stale: bool,
 }
 
 impl Inboxes {
-    /// Schedules the delivery of the offline messages of a client's account, if the client receives direct messages.
+    /// Schedules delivery of offline messages to `client`, if it is logged in to an account and
+    /// accepts direct messages.
     pub fn deliver_to(&self, client: &Arc<Client>) {
         let principal = client.principal();
         let Some(account) = principal.account().filter(|_| client.accepts_direct()) else { return };
@@ -92,7 +96,7 @@ impl Inboxes {
         }
     }
 
-    /// Delivers until the inbox is empty or the account has no connection here.
+    /// Delivers messages until the inbox is empty or the account has no local connection.
     async fn drain(self: Arc<Self>, account: AccountId, engine: Engine, writer: Arc<Writer>) {
         let mut is_empty = false;
         while let Some(client) = self.next_reader(&account, is_empty) {
@@ -104,7 +108,7 @@ impl Inboxes {
                     send(&engine, &writer, &account, client, jobs).await;
                     continue;
                 }
-                // The connection that has leased them may still fail.
+                // The messages are leased to another connection, which may still fail.
                 Ok(ClaimOutcome::NotDue(_)) => POLL_INTERVAL,
                 Err(_) => RETRY_DELAY,
             };
@@ -113,7 +117,8 @@ impl Inboxes {
         }
     }
 
-    /// Returns the account's latest connection, or ends its task.
+    /// Returns the account's most recent eligible connection, or unregisters the account and
+    /// returns `None` if delivery is finished.
     fn next_reader(&self, account: &AccountId, is_empty: bool) -> Option<Arc<Client>> {
         let clients = {
             let mut accounts = self.readers.lock();
@@ -136,12 +141,12 @@ fn can_receive(client: &Client, account: &AccountId) -> bool {
 /// Leases as many messages as fit into the client's outbox.
 async fn claim(engine: &Engine, account: &AccountId, client: &Client) -> Result<ClaimOutcome, ProtocolError> {
     let (name, serial) = (fold_case(&account.name), account.serial);
-    // JSON escapes take up to six bytes each.
+    // JSON escaping can expand each byte to six.
     let claim = Claim { jobs: MAX_CLAIM, bytes: client.outbox.reply_capacity() / 6, lease: LEASE_DURATION };
     engine.try_claim(client.tenant().id, move |sql| inbox::find(sql, &name, serial), claim).await
 }
 
-/// Writes messages to a client, and leaves their confirmation to another task.
+/// Writes messages to a client and spawns a task to confirm their delivery.
 async fn send(engine: &Engine, writer: &Writer, account: &AccountId, client: Arc<Client>, jobs: Vec<Job>) {
     let (hub, mut turn) = (&writer.hub, TurnContext::new(Now::read()));
     let is_queued = can_receive(&client, account)
@@ -167,7 +172,8 @@ async fn send(engine: &Engine, writer: &Writer, account: &AccountId, client: Arc
     }
 }
 
-/// Waits until the client's outbox is empty, and returns whether all of it was written.
+/// Waits until the client's outbox is empty, renewing the leases meanwhile. Returns `false` if any
+/// output was discarded.
 async fn wait_until_written(engine: &Engine, client: &Client, leases: &[Lease]) -> bool {
     let mut renewed_at = Instant::now();
     while client.outbox.queued() > 0 {
@@ -192,7 +198,8 @@ async fn confirm(engine: Engine, client: Arc<Client>, leases: Vec<Lease>) {
         rt::sleep(CHECK_INTERVAL).await;
     };
 
-    // The client keeps its socket open, so a server that stops waits for the first attempt.
+    // Holding the client keeps its socket open, which makes a stopping server wait for the first
+    // attempt.
     let mut client = Some(client);
     let complete = if is_reset { queue::release } else { queue::ack };
     loop {

@@ -1,4 +1,4 @@
-//! The typed, asynchronous interface to durable state. Nothing here needs a client connection.
+//! The typed, asynchronous interface to durable state, independent of client connections.
 
 mod acl;
 pub mod attachments;
@@ -35,21 +35,21 @@ use hubbub_hub::{TurnContext, Now};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a cache or a consumer reads the database if no hint arrives.
+/// Interval at which caches and consumers poll the database in case an invalidation hint was lost.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A handle to the database that all servers of the hub share. Cloning it is cheap.
+/// A cheaply cloneable handle to the database shared by all servers of the hub.
 ///
 /// All methods fail with `storage` if the database is unavailable.
 #[derive(Clone)]
 pub struct Engine {
     /// Runs transactions and queries.
     pub store: Arc<Store>,
-    /// Notifies this server and the others of changes.
+    /// Distributes invalidation hints locally and to peers.
     pub hints: Arc<Hints>,
 }
 
-/// Runs the continuations of finished database work on the executor, until the store is closed.
+/// Runs the callbacks of completed database operations on the executor until the store is closed.
 pub async fn run_store_callbacks(store: Arc<Store>, writer: Arc<Writer>) {
     while let Some(callbacks) = store.next_callbacks().await {
         let mut turn = TurnContext::new(Now::read());

@@ -1,4 +1,5 @@
-//! Decides when a cache reads the database: after a hint, and at an interval in case a hint was lost.
+//! Schedules cache refreshes: after each invalidation hint, and periodically in case a hint was
+//! lost.
 
 use super::{Barrier, Engine, POLL_INTERVAL};
 use crate::cluster::hints::{Hint, HintSubscription};
@@ -12,26 +13,27 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The longest wait for other servers to refresh a cache: two polls, after which even one without a link has done so.
+/// Maximum wait for peers to refresh a cache. After two poll intervals, even an unlinked server has
+/// refreshed.
 pub(super) const SYNC_TIMEOUT: Duration = POLL_INTERVAL.saturating_mul(2);
 
-/// Why a cache must be refreshed.
+/// The event that triggered a cache refresh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefreshTrigger {
-    /// A hint has arrived.
+    /// An invalidation hint arrived.
     Hint,
     /// [`POLL_INTERVAL`] has passed since the last poll.
     Poll,
 }
 
-/// The schedule of one cache's refreshes.
+/// The refresh schedule of one cache.
 pub struct Poller {
     hints: HintSubscription,
     poll_at: Instant,
 }
 
 impl Poller {
-    /// Subscribes to a hint.
+    /// Creates a poller that also wakes on `hint`.
     pub fn new(engine: &Engine, hint: Hint) -> Poller {
         Poller {
             hints: engine.hints.subscribe(move |received| *received == hint),
@@ -39,7 +41,8 @@ impl Poller {
         }
     }
 
-    /// Waits until a refresh is due. Returns `None` if `deadline` or `other` comes first.
+    /// Waits until a refresh is due. Returns `None` if `deadline` passes or `interrupt` completes
+    /// first.
     pub async fn wait(&mut self, deadline: Option<Instant>, interrupt: impl Future) -> Option<RefreshTrigger> {
         let deadline = deadline.map_or(self.poll_at, |at| at.min(self.poll_at));
         let is_hinted = matches!(
@@ -57,7 +60,8 @@ impl Poller {
 }
 
 impl Barrier {
-    /// Starts to keep a cache in step with the database: `refresh` is the step of the barrier, and is also called at each poll.
+    /// Starts a barrier that keeps a cache in sync with the database. `refresh` runs for each
+    /// barrier request and on every poll.
     pub(super) fn for_cache<F: Future<Output = Result<(), ProtocolError>> + Send + 'static>(
         topic: &'static str,
         cluster: &Arc<ServerManager>,
@@ -74,7 +78,8 @@ impl Barrier {
             let refreshed = refresh(RefreshTrigger::Hint);
             async move {
                 if refreshed.await.is_err() {
-                    // The change is not confirmed early, because the next poll may still apply it in time.
+                    // Delay the acknowledgment, since the next poll may still apply the change in
+                    // time.
                     rt::sleep(SYNC_TIMEOUT).await;
                 }
             }

@@ -9,7 +9,7 @@ use hubbub_store::repository::queue::{self, Claim, Job, Lease, QueueId};
 use hubbub_store::{Error, Sql};
 use std::time::{Duration, Instant};
 
-/// The pause after another server has claimed the due jobs first. A guess at the length of its transaction.
+/// Delay after losing a claim to another server, roughly the duration of its transaction.
 const CONTENTION_PAUSE: Duration = Duration::from_millis(10);
 
 /// The result of one attempt to claim jobs.
@@ -17,19 +17,21 @@ const CONTENTION_PAUSE: Duration = Duration::from_millis(10);
 pub enum ClaimOutcome {
     /// At least one job was leased.
     Jobs(Vec<Job>),
-    /// The next job is due after this time.
+    /// The next job is due after this delay.
     NotDue(Duration),
     /// The queue is empty, or does not exist.
     Empty,
 }
 
 impl Engine {
-    /// Returns the queue with this name. Its first transaction creates it, so an unused queue causes no writes.
+    /// Returns a handle to the named queue. The queue is created by its first transaction, so an
+    /// unused queue causes no writes.
     pub fn queue(&self, name: &'static str) -> Queue {
         Queue { engine: self.clone(), name }
     }
 
-    /// Leases the due jobs of the queue that `find` returns. Takes the write lock only if there are any.
+    /// Leases the due jobs of the queue returned by `find`. Takes the write lock only if jobs are
+    /// due.
     pub(super) async fn try_claim(
         &self,
         tenant: u64,
@@ -50,7 +52,7 @@ impl Engine {
     }
 }
 
-/// A named durable queue. All methods that return a result fail with `storage` if the database is unavailable.
+/// A named durable queue. All methods fail with `storage` if the database is unavailable.
 #[derive(Clone)]
 pub struct Queue {
     engine: Engine,
@@ -73,7 +75,8 @@ impl Queue {
         transaction.await.inspect(|_| self.wake_consumers())
     }
 
-    /// Runs `work` on the reader thread for the tenant with this id. Returns `None` if the queue was never written.
+    /// Runs `work` on the reader thread, charged to `tenant`. Returns `None` if the queue does not
+    /// exist yet.
     pub async fn query<R: Send + 'static>(
         &self,
         tenant: u64,
@@ -97,15 +100,18 @@ impl Queue {
         Consumer { queue: self.clone(), wakeups, is_expiry: false }
     }
 
-    /// Returns a consumer of timers that delete data. It claims none for an hour after the wall clock has jumped.
+    /// Returns a consumer for timers that delete data. It pauses for an hour after a wall-clock
+    /// jump.
     pub fn expiry_consumer(&self) -> Consumer {
         Consumer { is_expiry: true, ..self.consumer() }
     }
 }
 
-/// A consumer of a durable queue. Delivery is at least once: a job whose lease expires is claimed again.
+/// A consumer of a durable queue. Delivery is at least once: a job whose lease expires is
+/// redelivered.
 ///
-/// Claims and acknowledgements are committed without an fsync, so a power failure can repeat a job.
+/// Claims and acknowledgments are committed without an fsync, so a power failure can also cause
+/// redelivery.
 pub struct Consumer {
     queue: Queue,
     wakeups: HintSubscription,
@@ -115,7 +121,7 @@ pub struct Consumer {
 impl Consumer {
     /// Waits until jobs are due, and leases at least one. Retries while the database is unavailable.
     ///
-    /// If the future is dropped, jobs that it has leased become due again when their leases expire.
+    /// If the future is dropped, any jobs already leased become due again when their leases expire.
     pub async fn claim(&self, claim: Claim) -> Vec<Job> {
         loop {
             let pause = match self.try_claim(claim).await {
@@ -127,7 +133,7 @@ impl Consumer {
         }
     }
 
-    /// Leases the jobs that are due now, in the order of their due times. Fails with `storage`.
+    /// Leases the jobs that are due now, earliest first. Fails with `storage`.
     pub async fn try_claim(&self, claim: Claim) -> Result<ClaimOutcome, ProtocolError> {
         let Queue { ref engine, name } = self.queue;
         if self.is_expiry && !engine.store.may_expire() {
@@ -136,7 +142,7 @@ impl Consumer {
         engine.try_claim(Tenant::default().id, move |sql| queue::find(sql, name), claim).await
     }
 
-    /// Deletes completed jobs. Returns for each lease whether it was still valid, or fails with `storage`.
+    /// Deletes completed jobs. Returns whether each lease was still valid, or fails with `storage`.
     pub async fn ack(&self, leases: Vec<Lease>) -> Result<Vec<bool>, ProtocolError> {
         if leases.is_empty() {
             return Ok(Vec::new());
@@ -144,8 +150,8 @@ impl Consumer {
         self.queue.engine.store.transact_relaxed(move |sql| queue::ack(sql, &leases)).await
     }
 
-    /// Makes failed jobs due again after `delay`. Returns for each lease whether it was still valid, or fails with
-    /// `storage`.
+    /// Schedules failed jobs for a retry after `delay`. Returns whether each lease was still valid,
+    /// or fails with `storage`.
     pub async fn nack(&self, leases: Vec<Lease>, delay: Duration) -> Result<Vec<bool>, ProtocolError> {
         if leases.is_empty() {
             return Ok(Vec::new());

@@ -1,4 +1,5 @@
-//! Discovery through the database: registers this server, and follows the others and the cluster secret.
+//! Peer discovery through the database: registers this server and tracks the other servers and the
+//! cluster secret.
 
 use crate::cluster::sealed::KeyRing;
 use crate::cluster::shell::Driver;
@@ -13,33 +14,37 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
-/// How often the registry is read. A new server does not wait for this: its first packet causes a read.
+/// Interval between registry reads. A packet from an unregistered server triggers an earlier read.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The shortest time between two reads, whatever packets arrive.
+/// Minimum interval between reads, which rate-limits those triggered by packets.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
-/// How often a server renews its row. One that is alone does not, so that an idle hub writes nothing.
+/// Interval at which a server renews its row. A server without peers skips renewal, so an idle hub
+/// performs no writes.
 const RENEW_INTERVAL: Duration = Duration::from_secs(20);
-/// How long a run stays admitted after its row has gone. Its last packets follow the deletion, and a restored backup
-/// lacks the rows of running servers until they register again.
+/// How long a run ID is still accepted after its row disappears. A server sends its last packets
+/// after deleting its row, and a restored backup lacks the rows of running servers until they
+/// register again.
 const GRACE_PERIOD: Duration = Duration::from_secs(600);
 
-/// This server's registration, and its view of the others.
+/// This server's registration and its view of the registered peers.
 pub struct PeerRegistry {
     store: Arc<Store>,
     keys: KeyRing,
     local: Peer,
     /// The other servers, as of the last read.
     peers: Vec<Peer>,
-    /// When each run was last registered.
+    /// When each run ID was last seen in the registry.
     last_seen: HashMap<Uuid, Instant>,
     is_registered: bool,
 }
 
 impl PeerRegistry {
-    /// Registers a server, and reads the secret and the other servers.
+    /// Registers this server and reads the cluster secret and the registered peers.
     ///
     /// # Errors
-    /// `storage` if the database cannot be read. If it cannot be written, [`PeerRegistry::run`] retries.
+    ///
+    /// Fails with `storage` if the database cannot be read. A failed registration is retried by
+    /// [`PeerRegistry::run`].
     pub async fn join(store: Arc<Store>, cluster: &str, member: &Member) -> Result<PeerRegistry, ProtocolError> {
         let local = Peer {
             id: member.id.to_string(),
@@ -47,7 +52,7 @@ impl PeerRegistry {
             address: member.peer_addr.to_string(),
             renewed_ms: 0,
         };
-        // The first read replaces this secret.
+        // A random placeholder, replaced by the first read.
         let keys = KeyRing::new(cluster, &[crate::access::new_token()?]);
         let mut registry = PeerRegistry {
             store,
@@ -58,18 +63,19 @@ impl PeerRegistry {
             is_registered: false,
         };
 
-        // In this order, of two servers that start together at least one sees the other.
+        // Register before reading, so that when two servers start concurrently, at least one
+        // discovers the other.
         registry.register(false).await;
         registry.refresh().await?;
         Ok(registry)
     }
 
-    /// Returns the keys, which follow the database.
+    /// Returns the key ring, which is kept in sync with the database.
     pub fn keys(&self) -> KeyRing {
         self.keys.clone()
     }
 
-    /// Returns the run ids of the other registered servers.
+    /// Returns the run IDs of the other registered servers.
     pub fn peer_run_ids(&self) -> Vec<String> {
         self.peers.iter().map(|peer| peer.id.clone()).collect()
     }
@@ -90,7 +96,8 @@ impl PeerRegistry {
                 next_renewal = Instant::now() + RENEW_INTERVAL;
             }
             if !self.is_registered || is_due && !self.peers.is_empty() {
-                // A write may block for seconds, and new servers must be admitted meanwhile.
+                // Do not wait for the write, which may block for seconds while new servers need to
+                // be admitted.
                 rt::timeout_at(Instant::now() + MIN_INTERVAL, self.register(self.is_registered)).await;
             }
 
@@ -136,7 +143,8 @@ impl PeerRegistry {
         Ok(())
     }
 
-    /// Logs the servers that have just renewed their rows, and so are running, but have no link to this one.
+    /// Logs a warning for each server that is renewing its registration but has no link to this
+    /// one.
     fn warn_about_unlinked_peers(&self, previous: &[Peer], driver: &Driver) {
         for peer in &self.peers {
             let has_renewed = previous.iter().any(|old| old.id == peer.id && old.renewed_ms != peer.renewed_ms);
@@ -151,7 +159,7 @@ impl PeerRegistry {
     }
 }
 
-/// Queues the deletion of a server's row. Call it when the server has left the cluster.
+/// Queues the deletion of a server's registration. Call it after the server has left the cluster.
 pub fn unregister(store: &Store, run_id: Uuid) {
     drop(store.transact_relaxed(move |sql| peers::unregister(sql, &run_id.to_string())));
 }

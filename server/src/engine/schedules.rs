@@ -1,4 +1,6 @@
-//! Storage of scheduled messages as durable timers, with their quotas. Callers authorize; `crate::scheduler` publishes.
+//! Stores scheduled messages as durable timers and enforces their quotas.
+//!
+//! Authorization is the caller's responsibility. Due messages are published by `crate::scheduler`.
 
 use super::{Engine, Queue, Timer, POLL_INTERVAL};
 use hubbub_hub::quota::{exceeded, network, Tenant};
@@ -16,43 +18,41 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The rows that one query of a listing examines. A guess at a millisecond or two.
+/// Rows scanned per listing query, roughly 1–2 ms of work.
 const PAGE_SIZE: usize = 1_000;
 
 /// A scheduled message.
 pub type Schedule = Timer<Envelope>;
 
-/// The sender and the times of a scheduled message.
+/// The metadata of a scheduled message.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Envelope {
-    /// The id of the schedule. The message gets another one when it is published.
+    /// The schedule's ID. The message receives a new ID when it is published.
     pub id: MessageId,
-    /// The key that its sender chose.
+    /// The key chosen by the sender, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// When to publish it, in milliseconds since the Unix epoch. Leases and retries do not change it.
+    /// Requested publish time, in Unix milliseconds. Unaffected by leases and retries.
     pub at_ms: i64,
-    /// When it was scheduled, in milliseconds since the Unix epoch.
+    /// Creation time, in Unix milliseconds.
     pub created_ms: i64,
     /// The sender's display name.
     pub from: String,
-    /// The identity that it is authorized with.
     pub sender: Sender,
 }
 
-/// The identity that a schedule is authorized with.
+/// The identity under which a scheduled message is authorized.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Sender {
-    /// An anonymous client, by its address. The ban of an address affects only these.
+    /// An anonymous client, identified by its address. Address bans affect only this variant.
     Address(IpAddr),
-    /// A principal.
     Principal(Principal),
-    /// A display name, which is all that version 0.2.0 stored.
+    /// A display name, the only identity stored by version 0.2.0.
     Name(String),
 }
 
 impl Sender {
-    /// Returns the owner whose quota its schedules count towards.
+    /// Returns the owner to which this sender's schedules are charged.
     pub fn owner(&self) -> Option<String> {
         match self {
             Sender::Address(ip) => Some(format!("@{}", network(*ip))),
@@ -67,7 +67,8 @@ impl Sender {
 }
 
 impl Schedule {
-    /// Creates a schedule. `scope` is the namespace of the sender's keys; without a key, the id serves as one.
+    /// Creates a schedule. `scope` is the namespace of the sender's keys. The ID is used if the
+    /// envelope has no key.
     pub fn new(scope: &str, channel: &str, envelope: Envelope, message: Message<'_>) -> Schedule {
         let key = envelope.key.clone().unwrap_or_else(|| envelope.id.to_string());
         Timer {
@@ -85,7 +86,7 @@ impl Schedule {
         self.channel.as_deref().unwrap_or_default()
     }
 
-    /// Writes the schedule without checking quotas, and replaces the one with the same key.
+    /// Writes the schedule without checking quotas, replacing any with the same key.
     pub fn write(&self, sql: &mut dyn Sql, queue: QueueId) -> Result<(), Error> {
         let (id, sender) = (self.value.id.to_string(), self.value.sender.to_json());
         self.with_job(|job| schedule::put(sql, queue, &id, &sender, job))
@@ -101,28 +102,32 @@ pub fn scoped_key(scope: &str, channel: &str, key: &str) -> String {
     format!("{scope}\t{channel}\t{key}")
 }
 
-/// The schedules of the hub. All methods fail with `storage` if the database is unavailable.
+/// The hub's scheduled messages. All methods fail with `storage` if the database is unavailable.
 #[derive(Clone)]
 pub struct Schedules {
-    /// Their timers.
+    /// The queue that holds the schedules.
     pub timers: Queue,
     engine: Engine,
-    /// When the size of all schedules was last summed, and that sum adjusted by this server's changes since.
+    /// When the total size of all schedules was last computed, and that total in bytes, adjusted
+    /// for local changes since.
     cached_total: Arc<Mutex<Option<(Instant, usize)>>>,
 }
 
 impl Schedules {
-    /// Returns the schedules in an engine's database.
+    /// Creates a handle to the schedules in the engine's database.
     pub fn new(engine: &Engine) -> Schedules {
         Schedules { timers: engine.queue(schedule::QUEUE), engine: engine.clone(), cached_total: Arc::default() }
     }
 
-    /// Commits a schedule, and returns its id and due time. If it replaces one with the same key, it inherits the id.
+    /// Commits a schedule and returns its ID and due time. A schedule that replaces one with the
+    /// same key inherits its ID.
     ///
-    /// `delay` overrides the due time with one relative to the database clock, which this server's clock may differ from.
+    /// If set, `delay` overrides the due time. It is relative to the database clock, which may
+    /// differ from this server's.
     ///
     /// # Errors
-    /// `too-many` if it exceeds the quota of `tenant` or the hub's capacity.
+    ///
+    /// Fails with `too-many` if the schedule exceeds the quota of `tenant` or the hub's capacity.
     pub async fn put(
         &self,
         mut new_schedule: Schedule,
@@ -158,14 +163,14 @@ impl Schedules {
             }
 
             new_schedule.write(sql, queue)?;
-            // After a rollback, the estimate is wrong until the next sum.
+            // A rollback leaves the cached total wrong until it is next recomputed.
             *cached_total.lock() = Some((computed_at, total + bytes));
             Ok(Ok((new_schedule.value.id, new_schedule.due_ms)))
         });
         transaction.await?
     }
 
-    /// Returns the schedule with this id.
+    /// Looks up a schedule by ID.
     pub async fn by_id(&self, id: MessageId, tenant: Tenant) -> Result<Option<Schedule>, ProtocolError> {
         let find = move |sql: &mut dyn Sql, _| {
             schedule::get(sql, &id.to_string())?.map(Schedule::from_job).transpose()
@@ -173,14 +178,14 @@ impl Schedules {
         Ok(self.timers.query(tenant.id, find).await?.flatten())
     }
 
-    /// Returns the schedule with this [`scoped_key`].
+    /// Looks up a schedule by its [`scoped_key`].
     pub async fn by_key(&self, key: String, tenant: Tenant) -> Result<Option<Schedule>, ProtocolError> {
         let find =
             move |sql: &mut dyn Sql, queue| queue::get(sql, queue, &key)?.map(Schedule::from_job).transpose();
         Ok(self.timers.query(tenant.id, find).await?.flatten())
     }
 
-    /// Deletes a schedule. Returns false if it is gone, or if a server is already publishing it.
+    /// Deletes a schedule. Returns `false` if it no longer exists or is already being published.
     pub async fn cancel(&self, schedule: &Schedule) -> Result<bool, ProtocolError> {
         let key = schedule.key.clone();
         let is_deleted =
@@ -192,8 +197,11 @@ impl Schedules {
         Ok(is_deleted)
     }
 
-    /// Returns the next schedules after `cursor` whose channels `filter` accepts, the first due first, and the cursor to
-    /// continue with unless the end was reached. The page ends with the schedule that exceeds `max_bytes`, and may be empty.
+    /// Returns a page of schedules after `cursor` whose channels pass `filter`, ordered by due
+    /// time, and the next cursor if more may follow.
+    ///
+    /// The page may be empty. It ends with the first schedule that brings its size above
+    /// `max_bytes`.
     pub async fn page(
         &self,
         cursor: (i64, i64),
@@ -228,14 +236,14 @@ impl Schedules {
         read.await
     }
 
-    /// Deletes the schedules of these senders, and returns their number.
+    /// Deletes all schedules of `senders` and returns how many were deleted.
     pub async fn delete_by_senders(&self, senders: &[Sender]) -> Result<u64, ProtocolError> {
         let senders: Vec<String> = senders.iter().map(Sender::to_json).collect();
         self.engine.store.transact(move |sql| schedule::delete_by_senders(sql, &senders)).await
     }
 }
 
-/// Checks that a tenant who holds `held` of `total` bytes may schedule `bytes` more.
+/// Checks that a tenant using `tenant_bytes` of `total` may schedule another `bytes`.
 fn check_quota(bytes: usize, tenant_bytes: usize, total: usize, tenant: Tenant) -> Result<(), ProtocolError> {
     let too_many = |message: String| Err(ProtocolError::new(Code::TooMany, message));
     if tenant_bytes + bytes > MAX_SCHEDULED_BYTES_PER_TENANT {

@@ -1,4 +1,4 @@
-//! Reads the durable messages that have not arrived in order ([`hubbub_hub::tail`]), and delivers them.
+//! Catch-up reads for durable messages that did not arrive in order. See [`hubbub_hub::tail`].
 
 use super::POLL_INTERVAL;
 use crate::net::writer::Writer;
@@ -14,15 +14,17 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Messages per read, and their bytes. A guess at a few milliseconds.
+/// Page limits in messages and bytes, roughly a few milliseconds of work.
 const PAGE_SIZE: usize = 1_000;
 const PAGE_BYTES: usize = 2 << 20;
-/// The delay after a failed read. A guess.
+/// Delay before retrying a failed read.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// How often [`await_commits`] checks the position, so that deliveries need not notify anybody. A guess at one read.
+/// Polling interval of [`await_commits`], roughly the duration of one read. Polling keeps
+/// notifications off the delivery path.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Reads the database whenever the server is behind, and periodically in case it has missed the last commit.
+/// Reads and delivers committed messages whenever this server is behind, and periodically in case
+/// it missed the latest commit.
 pub async fn follow_commits(store: Arc<Store>, writer: Arc<Writer>) {
     let tail = &writer.hub.channels.tail;
     loop {
@@ -30,7 +32,7 @@ pub async fn follow_commits(store: Arc<Store>, writer: Arc<Writer>) {
 
         let after = tail.lock().position();
         let read = store.query(Tenant::default().id, move |reader| {
-            // Read first, so that the page covers all positions up to it.
+            // Read the head first, so that the page covers all positions up to it.
             let head = history::last_position(reader)?;
             if head <= after {
                 return Ok((head, Page::default()));
@@ -52,8 +54,10 @@ pub async fn follow_commits(store: Arc<Store>, writer: Arc<Writer>) {
     }
 }
 
-/// Waits until this server has delivered the durable messages that are committed now. Returns at once if the database cannot
-/// be read, but callers need a timeout in case it fails later.
+/// Waits until this server has delivered all durable messages committed so far.
+///
+/// Returns immediately if the first read fails. Later failures are retried indefinitely, so callers
+/// need a timeout.
 pub async fn await_commits(store: &Store, hub: &Hub) {
     let tail = &hub.channels.tail;
     if tail.origin().is_none() {
@@ -70,14 +74,14 @@ pub async fn await_commits(store: &Store, hub: &Hub) {
     }
 }
 
-/// Delivers the messages that follow the position `previous`. `head` is the last position in the database.
+/// Delivers the messages after position `previous`. `head` is the last position in the database.
 async fn deliver(writer: &Writer, mut previous: u64, head: u64, page: &Page) {
     let (hub, mut turn) = (&writer.hub, TurnContext::new(Now::read()));
     let tail = &hub.channels.tail;
     let Some(origin) = tail.origin() else { return };
     close_lagging(hub, &mut turn);
 
-    // Imported messages of other hubs are only history.
+    // Messages imported from other hubs are not delivered live.
     let messages: Vec<_> = page.iter().filter(|(_, record)| record.origin == &**origin).collect();
     let is_same_batch = |(channel, a): &(&str, Record<'_>), (other, b): &(&str, Record<'_>)| {
         (channel, a.from, a.at_ms, a.seq + 1, a.hlc + 1) == (other, b.from, b.at_ms, b.seq, b.hlc)
@@ -85,7 +89,8 @@ async fn deliver(writer: &Writer, mut previous: u64, head: u64, page: &Page) {
     for mut remaining in messages.chunk_by(is_same_batch) {
         while let Some((channel, first)) = remaining.first() {
             writer.yield_if_needed(&mut turn).await;
-            // Two connections may publish under the same name.
+            // Split at the original batch boundary, since two connections may publish under the
+            // same name.
             let boundary = tail.lock().batch_boundary(first.hlc);
             let length = boundary.map_or(remaining.len(), |end| remaining.len().min((end - first.hlc) as usize));
             let items: Vec<_> = remaining[..length].iter().map(|(_, record)| record.item()).collect();
@@ -114,7 +119,8 @@ async fn deliver(writer: &Writer, mut previous: u64, head: u64, page: &Page) {
     writer.finish_turn(turn).await;
 }
 
-/// Closes the clients that have missed messages while the database was unavailable, so that they resume from their cursors.
+/// Disconnects clients that missed messages during a database outage, so that they resume from
+/// their cursors.
 fn close_lagging(hub: &Hub, turn: &mut TurnContext) {
     let lagging = hub.channels.tail.lock().lagging();
     for (key, client) in lagging {

@@ -1,4 +1,4 @@
-//! Durable timers: jobs of the durable queue with a key and a due time, which fire on any one server.
+//! Durable timers: queue jobs with a key and a due time. Each fires on one server.
 
 use hubbub_shared::message::Message;
 use hubbub_store::repository::envelope;
@@ -12,16 +12,16 @@ use serde::Serialize;
 pub struct Timer<T> {
     /// Identifies the timer within its [`Queue`](super::Queue). Setting a timer replaces the one with the same key.
     pub key: String,
-    /// The tenant that it is charged to. Deleting an account deletes the timers owned by its `Principal::namespace`.
+    /// The tenant charged for the timer. Deleting an account deletes the timers owned by its
+    /// `Principal::namespace`.
     pub owner: Option<String>,
-    /// The channel whose deletion deletes it.
+    /// The associated channel. Deleting the channel deletes the timer.
     pub channel: Option<String>,
-    /// When it fires by the database clock, in milliseconds since the Unix epoch. For a timer that has fired, this is when
-    /// its lease expires.
+    /// Due time by the database clock, in Unix milliseconds. After the timer fires, this is the
+    /// expiry of its lease.
     pub due_ms: i64,
-    /// The envelope.
+    /// The metadata stored in the envelope.
     pub value: T,
-    /// The message.
     pub message: Message<'static>,
 }
 

@@ -1,7 +1,11 @@
-//! Moves jobs between the durable queue and the members on this server.
+//! Dispatches jobs to local group members, and commits their acknowledgments, retries and dead
+//! letters.
 //!
-//! Each round is one transaction without an fsync: it commits the members' answers, renews the leases of the jobs that
-//! they hold, and claims as many jobs as they can take. Work that arrives meanwhile forms the next batch.
+//! Each round is one transaction without an fsync. It applies the outcomes of finished deliveries,
+//! renews the leases of jobs in flight, and claims as many jobs as the members have capacity for.
+//!
+//! A retried job returns to the queue with a delay and may then be claimed by any server. The
+//! choice between retrying and dead-lettering is made in [`hubbub_hub::groups`].
 
 use crate::cluster::hints::{Hint, HintSubscription};
 use crate::engine::{Engine, Envelope, Failure};
@@ -20,31 +24,33 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The duration of a lease in the database. It bounds how long a killed server keeps jobs, whatever `wait` its members have.
+/// Duration of a lease in the database. It bounds how long a crashed server holds jobs,
+/// independently of the ack timeout.
 pub(super) const LEASE_DURATION: Duration = Duration::from_secs(5);
-/// How often leases are renewed.
 pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a failed transaction. A guess.
+/// Delay after a failed transaction.
 const COMMIT_RETRY_DELAY: Duration = Duration::from_millis(500);
-/// How often a member's full outbox is checked, and the pause after another server has locked the due jobs. A guess.
+/// Delay before checking a group again when a member's outbox is full or another server has locked
+/// the due jobs.
 const RECHECK_DELAY: Duration = Duration::from_millis(20);
-/// The limits of one round. Guesses at some milliseconds of holding the write lock.
+/// Per-round limits, chosen so that the write lock is held for only a few milliseconds.
 const MAX_COMPLETIONS: usize = 1_000;
 const MAX_GROUPS: usize = 16;
 const MAX_JOBS_PER_GROUP: usize = 256;
 const MAX_BYTES_PER_GROUP: usize = 512 << 10;
 
-/// The dispatcher of one server.
+/// Dispatches the jobs of all consumer groups that have members on this server.
 pub(super) struct Dispatcher {
     server: Arc<Server>,
     writer: Arc<Writer>,
     engine: Engine,
     hints: HintSubscription,
-    /// When each group may have a due job. Groups that are known to be empty have no entry.
+    /// The earliest time at which each group may have a due job. Groups known to be empty have no
+    /// entry.
     due: HashMap<GroupId, Instant>,
     renew_at: Option<Instant>,
-    /// Whether the last transaction has failed. The next one then claims nothing, because a full disk may still accept
-    /// acknowledgements.
+    /// Whether the last transaction failed. If so, the next one omits claims, because a full disk
+    /// may still accept acknowledgments.
     has_failed: bool,
 }
 
@@ -56,14 +62,16 @@ struct Round {
     claims: Vec<(GroupId, Claim)>,
 }
 
+/// The database update for a finished delivery.
 enum JobUpdate {
     Ack,
+    /// Makes the job due again after the delay.
     Retry(Duration),
     Release,
     DeadLetter(Failure, DeadLetterQuotas),
 }
 
-/// The results of a [`Round`], in its order.
+/// The results of a [`Round`], in the order of its entries.
 struct RoundResult {
     /// For each completion, whether its lease was valid.
     lease_valid: Vec<bool>,
@@ -79,7 +87,7 @@ impl Dispatcher {
         Dispatcher { server, writer, engine, hints, due: HashMap::new(), renew_at: None, has_failed: false }
     }
 
-    /// Dispatches until `stop` is closed and all completions are committed, or cannot be.
+    /// Runs until `stop` is closed and all completions are committed, or a commit fails after that.
     pub async fn run(mut self, stop: async_channel::Receiver<()>) {
         let hub = self.server.hub.clone();
         loop {
@@ -129,7 +137,7 @@ impl Dispatcher {
         let now = Instant::now();
         for hint in hints {
             if let Hint::Queue(group) = hint {
-                // An earlier time keeps the group's position in the round-robin.
+                // Keep an earlier time, which preserves the group's round-robin position.
                 self.due.entry(group).and_modify(|at| *at = now.min(*at)).or_insert(now);
             }
         }
@@ -174,8 +182,8 @@ impl Dispatcher {
         completions.iter().map(to_update).collect()
     }
 
-    /// Adds a claim for the groups that have been due longest, if their members have capacity. Returns these groups, and
-    /// when to plan again.
+    /// Adds claims for the longest-waiting groups whose members have capacity. Returns those groups
+    /// and the time at which to plan again.
     fn plan_claims(&mut self, round: &mut Round, now: Instant) -> (Vec<Arc<ConsumerGroup>>, Option<Instant>) {
         let hub = &self.server.hub;
         if hub.is_draining() {
@@ -311,7 +319,8 @@ impl Round {
             }
         }
 
-        // Before the claims, which would take back jobs whose leases have expired during an outage.
+        // Renew before claiming. Otherwise in-flight jobs whose leases expired during an outage
+        // would be claimed again.
         queue::extend(sql, &self.renewals, LEASE_DURATION)?;
 
         let mut claimed = Vec::new();

@@ -1,5 +1,7 @@
-//! The background tasks of consumer groups: they keep the cache of groups current, dispatch jobs, publish dead letters,
-//! backfill new groups, and remove unused ones. Every server runs them; [`crate::app`] starts them.
+//! Background tasks for consumer groups, run by every server.
+//!
+//! The tasks refresh the group cache, dispatch and retry jobs, publish dead letters, backfill new
+//! groups, enforce quotas and delete unused groups.
 
 mod dispatcher;
 mod quota;
@@ -24,11 +26,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often the last use of a group is stored, and unused groups are deleted.
+/// Interval for storing each group's last use and for deleting unused groups.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3_600);
-/// Jobs of a deleted group that one transaction purges. A guess at ten milliseconds.
+/// Jobs of a deleted group purged per transaction, roughly 10 ms of work.
 const PURGE_BATCH: usize = 1_000;
-/// The dead letters of one commit. A guess at a millisecond of delivering.
+/// Limits for one batch of dead letters, roughly a millisecond of delivery work.
 const DEAD_LETTER_CLAIM: Claim = Claim { jobs: 256, bytes: 1 << 20, lease: LEASE_DURATION };
 
 /// A handle to the running tasks.
@@ -46,10 +48,11 @@ struct TaskContext {
 }
 
 impl GroupTasks {
-    /// Loads the groups and starts the tasks. Call it before anything is published. Returns `None` without a shared database.
+    /// Loads the groups and starts the tasks. Must be called before anything is published. Returns
+    /// `None` without a shared database.
     ///
     /// # Errors
-    /// `storage` if the groups cannot be read.
+    /// Fails with `storage` if the groups cannot be read.
     pub async fn start(server: &Arc<Server>, writer: &Arc<Writer>) -> Result<Option<GroupTasks>> {
         let Ok(engine) = server.engine() else { return Ok(None) };
         let context = TaskContext { server: server.clone(), writer: writer.clone(), engine: engine.clone() };
@@ -69,23 +72,26 @@ impl GroupTasks {
         Ok(Some(GroupTasks { context, stop, stopped }))
     }
 
-    /// Catches up with the cluster. Call it once this server is linked, before it accepts clients.
+    /// Catches up with the cluster. Call it after this server is linked and before it accepts
+    /// clients.
     pub async fn on_linked(&self) {
         let TaskContext { server, engine, .. } = &self.context;
-        // Hints were lost until now. After an error, the next poll repeats this.
+        // Hints sent before linking were missed. On error, the next poll reloads instead.
         let _ = self.context.reload().await;
-        // Only now can dead letters reach the subscribers on other servers.
+        // Dead letters could not reach subscribers on other servers before linking.
         rt::spawn(self.context.clone().relay_dead_letters());
 
         let peers = server.cluster.all_targets();
         if peers.servers.is_empty() && peers.missing.is_empty() && !server.hub.groups.all().is_empty() {
-            // Running leases are probably those of a crashed server. A live one renews them in time.
+            // Without peers, any active leases probably belong to a crashed server. A live holder
+            // still has time to renew them.
             let reduction = LEASE_DURATION - RENEWAL_INTERVAL.mul_f32(1.5);
             drop(engine.store.transact_relaxed(move |sql| groups::shorten_leases(sql, reduction)));
         }
     }
 
-    /// Commits the results of the last deliveries, and publishes their dead letters. Call it once all clients are closed.
+    /// Commits the outcomes of the remaining deliveries and publishes their dead letters. Call it
+    /// after all clients are closed.
     pub async fn stop(self) {
         self.stop.close();
         let _ = self.stopped.await;
@@ -103,10 +109,10 @@ impl GroupTasks {
 }
 
 impl TaskContext {
-    /// Replaces the cache of groups, and re-authorizes the members of groups whose owner has changed.
+    /// Reloads the group cache and re-authorizes the members of groups whose owner changed.
     async fn reload(&self) -> Result<()> {
         let read_at = Instant::now();
-        // The version is read first: if the rows are newer, the next poll reloads them.
+        // Read the version first. If the rows are newer, the next poll reloads them.
         let read = self.engine.store.query(Tenant::default().id, |sql| {
             Ok((groups::version(sql)?, groups::all(sql)?.into_iter().map(group_definition).collect()))
         });
@@ -125,7 +131,8 @@ impl TaskContext {
         Ok(())
     }
 
-    /// Polls the database, in place of lost hints and for expired leases. Stores when groups were last used.
+    /// Polls the database to detect expired leases and changes whose hints were lost. Also stores
+    /// each group's last use.
     async fn poll_database(self, wake_maintenance: async_channel::Sender<()>) {
         let (Engine { store, hints }, cache) = (&self.engine, &self.server.hub.groups);
         let mut poller = Poller::new(&self.engine, Hint::Groups);
@@ -139,7 +146,8 @@ impl TaskContext {
             if let Ok((status, due)) = poll.await {
                 if cache.version() != Some(status.version) {
                     let _ = self.reload().await;
-                    // The backfill of a new group reads only the database.
+                    // Flush buffered messages, because a new group's backfill reads only from the
+                    // database.
                     if status.needs_maintenance {
                         store.flush().await;
                     }
@@ -171,7 +179,8 @@ impl TaskContext {
         }
     }
 
-    /// Does one page of each piece of maintenance. Returns whether there was any.
+    /// Advances each backfill by one page and purges one batch of jobs. Returns `true` if there was
+    /// any work.
     async fn maintain_once(&self) -> Result<bool> {
         let (store, tenant) = (&self.engine.store, Tenant::default().id);
         let now = MessageId::hlc_at(self.server.hub.channels.history.clock_ms(Now::read().unix_ms));
@@ -190,7 +199,7 @@ impl TaskContext {
         }
     }
 
-    /// Publishes staged dead letters. Returns false if some must be retried.
+    /// Publishes staged dead letters. Returns `false` if any must be retried.
     async fn publish_dead_letters(&self, consumer: &Consumer, jobs: Vec<Job>) -> bool {
         let (mut receipts, mut turn) = (Vec::new(), TurnContext::new(Now::read()));
         for job in &jobs {
@@ -212,14 +221,15 @@ impl TaskContext {
             }
         }
 
-        // If either fails, the leases expire.
+        // If the ack or nack fails, the leases expire instead.
         let is_complete = failed.is_empty();
         let _ = consumer.ack(corrupt).await;
         let _ = consumer.nack(failed, POLL_INTERVAL).await;
         is_complete
     }
 
-    /// Deletes unused groups. The first round comes after an interval, so that workers can return after a long downtime.
+    /// Periodically deletes unused groups. The first pass is delayed by one interval, so that
+    /// workers can reconnect after a long downtime.
     async fn expire_unused_groups(self) {
         loop {
             rt::sleep(EXPIRY_INTERVAL).await;

@@ -1,7 +1,9 @@
-//! Enforces `--max-job-bytes`: the oldest waiting jobs of a group that exceeds its share become dead letters.
+//! Enforces `--max-job-bytes` by dead-lettering the oldest waiting jobs of a group that exceeds its
+//! share.
 //!
-//! Refusing the publish instead would let a reader block the publishers of a channel. Every server runs this in the background.
-//! They agree on the jobs to keep, so two of them evict no more than one.
+//! Rejecting the publish instead would let a consumer block a channel's publishers. Every server
+//! runs this task. All of them select the same jobs to retain, so concurrent passes do not evict
+//! too much.
 
 use super::TaskContext;
 use crate::engine::{Failure, Hint, POLL_INTERVAL};
@@ -12,14 +14,14 @@ use hubbub_hub::quota::Tenant;
 use hubbub_store::repository::groups::{self, JobOrder, DEAD_LETTER_QUEUE};
 use std::time::Duration;
 
-/// Jobs whose sizes one query reads. A guess at five milliseconds, a tenth of the pause before each query.
+/// Job sizes read per query, roughly 5 ms of work or a tenth of [`QUERY_PAUSE`].
 const PAGE_SIZE: usize = 5_000;
 const QUERY_PAUSE: Duration = Duration::from_millis(50);
-/// Jobs that one transaction evicts. A guess at ten milliseconds.
+/// Jobs evicted per transaction, roughly 10 ms of work.
 const EVICTION_BATCH: usize = 256;
 
 impl TaskContext {
-    /// Checks one group after the other. Never returns.
+    /// Checks each group in sequence. Never returns.
     pub(super) async fn enforce_quota(self) {
         loop {
             rt::sleep(POLL_INTERVAL).await;
@@ -29,7 +31,7 @@ impl TaskContext {
             for (owner, group) in &charged {
                 let share = self.server.hub.limits.max_job_bytes
                     / charged.iter().filter(|(other, _)| other == owner).count();
-                // After an error, the next round repeats this.
+                // Errors are retried on the next pass.
                 if let Ok(Some(last)) = self.last_excess_job(group.id, share).await {
                     let _ = self.evict(group, last).await;
                 }
@@ -37,7 +39,7 @@ impl TaskContext {
         }
     }
 
-    /// Returns the last job that does not fit into `share` bytes together with the later ones.
+    /// Returns the newest job that must be evicted for the group to fit into `share` bytes.
     async fn last_excess_job(&self, group: GroupId, share: usize) -> Result<Option<JobOrder>> {
         let (mut before, mut total) = ((i64::MAX, i64::MAX), 0);
         loop {

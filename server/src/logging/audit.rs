@@ -1,4 +1,4 @@
-//! The audit trail: log events for failed logins and access changes. Secrets never reach it.
+//! Audit logging of failed logins and access control changes. Secrets are never logged.
 
 use hubbub_hub::{Client, LogLimit};
 use hubbub_shared::refusal::{Code, ProtocolError};
@@ -8,13 +8,14 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::time::Instant;
 
-/// The seconds of log lines that a burst of failed logins may use at once.
+/// The burst size for failed logins, in seconds' worth of the log rate limit.
 const BURST_S: u32 = 60;
 
-/// One limit per method, and per method for throttled attempts, so that cheap failures cannot mask password guesses.
+/// Rate limits keyed by login method and by whether the attempt was throttled, so that a flood of
+/// cheap failures cannot hide password guesses.
 static LIMITS: Mutex<BTreeMap<(&str, bool), LogLimit>> = Mutex::new(BTreeMap::new());
 
-/// The logins of this process, by `method` and `result`.
+/// Login counters, labeled by `method` and `result`.
 pub static LOGINS: LazyLock<Family<[(&str, &str); 2], Counter>> = LazyLock::new(Family::default);
 
 /// Counts a successful login. `method` is as for [`login_failed`].

@@ -1,5 +1,5 @@
-//! Renders one log event as one line. Called by the log's threads. Pure: no clock, no output. Whatever the
-//! event contains, the line has no line breaks and no control sequences for a terminal.
+//! Renders log events as single lines. Line breaks and terminal control sequences in an event are
+//! always escaped.
 
 use chrono::{DateTime, SecondsFormat};
 use hubbub_shared::encoding::escape::{needs_escape, escape_text};
@@ -11,24 +11,24 @@ use std::fmt::{self, Write};
 /// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people: time, level, message, then `key=value`.
+    /// Human-readable: time, level, message, then `key=value` fields.
     Text,
-    /// For programs: one JSON object with `time`, `level`, `msg`, then the fields.
+    /// One JSON object per line: `time`, `level`, `msg`, then the fields.
     Json,
-    /// For systemd's journal, which notes the time itself: the level as a prefix that it removes, message, fields.
+    /// Text for the systemd journal: a priority prefix, the message and the fields. The journal
+    /// adds the time.
     Journal,
 }
 
-/// A format, with or without colour.
+/// Rendering options.
 #[derive(Debug, Clone, Copy)]
 pub struct Style {
-    /// The format.
     pub format: LogFormat,
-    /// Whether to use ANSI colours. Only for text on a terminal.
+    /// Whether to use ANSI colors. Applies only to [`LogFormat::Text`].
     pub color: bool,
 }
 
-/// One event in femme's format: `level` (10 to 50), `time` (milliseconds since 1970), `msg`, and fields.
+/// A log event, as parsed from femme's JSON output.
 #[derive(Debug, PartialEq)]
 pub struct Event {
     time_ms: i64,
@@ -37,9 +37,8 @@ pub struct Event {
     fields: Vec<(String, Value)>,
 }
 
-/// The level of an event.
 #[derive(Debug, Clone, Copy, PartialEq)]
-#[allow(missing_docs)] // the names of the `log` crate
+#[allow(missing_docs)] // mirrors `log::Level`
 pub enum Level {
     Trace,
     Debug,
@@ -49,7 +48,8 @@ pub enum Level {
 }
 
 impl Level {
-    /// femme's number, name, ANSI colour, the journal's prefix (sd-daemon(3)).
+    /// For each level: femme's number, the name, the ANSI color and the journal prefix
+    /// (sd-daemon(3)).
     const TABLE: [(Level, u64, &'static str, &'static str, &'static str); 5] = [
         (Level::Trace, 10, "trace", "\x1b[2m", "<7>"),
         (Level::Debug, 20, "debug", "\x1b[34m", "<7>"),
@@ -70,16 +70,15 @@ impl Level {
 
 const RESET: &str = "\x1b[0m";
 const DIM: &str = "\x1b[2m";
-/// The keys of every event. A field with one of these names gets a `_` appended.
+/// The keys of every JSON event. A field with one of these names gets a `_` suffix.
 const RESERVED_KEYS: [&str; 3] = ["time", "level", "msg"];
 
 impl Event {
-    /// An event from the log itself.
     pub fn new(now_ms: i64, level: Level, message: String, fields: Vec<(String, Value)>) -> Event {
         Event { time_ms: now_ms, level, message, fields }
     }
 
-    /// Parses a line of femme. Anything else that was printed becomes the message of a new event.
+    /// Parses a line of femme's output. Any other line becomes the message of an info event.
     pub fn parse(line: &[u8], now_ms: i64) -> Event {
         Self::parse_femme(line).unwrap_or_else(|| {
             let message = String::from_utf8_lossy(line).trim_end().to_owned();
@@ -90,8 +89,8 @@ impl Event {
     fn parse_femme(line: &[u8]) -> Option<Event> {
         let Pairs(pairs) = serde_json::from_slice(line).ok()?;
         let mut pairs = pairs.into_iter();
-        // Expects femme's order, so that a field with one of these names does not pass for the event's own
-        // key.
+        // Require femme's key order, so that a field with a reserved name cannot override the real
+        // value.
         let mut next_key = |key: &str| pairs.next().filter(|(name, _)| name == key).map(|(_, value)| value);
         let level = Level::from_number(next_key("level")?.as_u64()?)?;
         let time_ms = next_key("time")?.as_i64()?;
@@ -99,7 +98,7 @@ impl Event {
         Some(Event { time_ms, level, message, fields: pairs.collect() })
     }
 
-    /// The rendered line, including its line break.
+    /// Renders the event as one line, including the trailing newline.
     pub fn render(&self, style: Style) -> String {
         let mut line = match style.format {
             LogFormat::Json => self.render_json(),
@@ -162,7 +161,7 @@ impl Event {
     }
 }
 
-/// Whether a value after `key=` is unambiguous without quotes.
+/// Returns `true` if `text` is unambiguous after `key=` without quotes.
 fn is_bare_value(text: &str) -> bool {
     !text.is_empty() && !text.chars().any(|ch| needs_escape(ch) || ch.is_whitespace() || "\"=\\".contains(ch))
 }
@@ -171,8 +170,8 @@ fn quoted(text: &str) -> String {
     Value::from(text).to_string()
 }
 
-/// Also escapes the JSON characters that serde_json leaves raw: DEL, C1, bidi overrides, line separators.
-/// They occur only inside strings, where `\uNNNN` means the same.
+/// Escapes the control characters that serde_json leaves as is: DEL, C1, bidi overrides and line
+/// separators. They only occur inside strings, where `\uNNNN` is equivalent.
 fn escape_controls(json: &str) -> String {
     if !json.chars().any(needs_escape) {
         return json.to_owned();
@@ -188,7 +187,7 @@ fn escape_controls(json: &str) -> String {
     out
 }
 
-/// A JSON object that keeps its order and duplicate keys.
+/// A JSON object that preserves key order and duplicate keys.
 struct Pairs(Vec<(String, Value)>);
 
 impl<'de> Deserialize<'de> for Pairs {

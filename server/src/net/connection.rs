@@ -1,6 +1,8 @@
-//! The connection handler: one task per client. It reads from the client's stream, passes the bytes to its
-//! [`Protocol`], and waits until the subscribers are written to. An idle connection costs a suspended read and no
-//! buffer.
+//! The per-client connection task and the [`Protocol`] trait that it drives.
+//!
+//! A [`ConnectionHandler`] reads from the client's stream, passes the bytes to the protocol, and
+//! waits for the resulting output to be flushed before it reads again. An idle connection holds no
+//! read buffer.
 
 use super::listener::Port;
 use super::writer::{PendingFlush, Writer};
@@ -20,53 +22,59 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-/// Bytes per read. Measured: reads of 4 KiB cost 3.4 times as much on fan-out.
+/// Bytes per read. With 4 KiB reads, fan-out was measured to cost 3.4 times as much.
 const READ_SIZE: usize = 64 << 10;
-/// Up to this many unread bytes are copied in front of the next read. A longer unit is collected in a buffer of its
-/// own.
+/// Maximum number of unread bytes that are copied in front of the next read. A longer partial frame
+/// accumulates in a per-connection buffer.
 const MAX_CARRY_OVER: usize = 4 << 10;
-/// An input buffer of up to this many bytes, one read, is not charged to a quota.
+/// Input buffers up to this size in bytes, enough for one read, are not charged to a quota.
 const UNCHARGED_INPUT: usize = MAX_CARRY_OVER + READ_SIZE;
-/// Bytes per read of a long unit.
+/// Bytes per read while receiving a large frame.
 const LARGE_READ_SIZE: usize = 256 << 10;
-/// From this length on, the connection's next read uses a buffer of its own. Shorter texts could not be kept by
-/// reference anyway.
+/// Frame size in bytes from which the next read uses a per-connection buffer. Smaller payloads are
+/// always copied, so they would not benefit.
 pub const LARGE_FRAME_THRESHOLD: usize = (LARGE_READ_SIZE + READ_SIZE) / MAX_PINNED_RATIO;
 
-/// How long a publisher waits before its next read if a subscriber's queue is more than half full. It slows down
-/// publishers that are faster than their subscribers, and costs little if a subscriber has stopped reading (64
-/// reads until its queue is full). NATS stalls its publishers for as long.
+/// Delay before a publisher's next read when a subscriber's outbox is more than half full.
+///
+/// This throttles publishers that outpace their subscribers. It costs little if a subscriber has
+/// stopped reading, because its outbox overflows after 64 reads. NATS stalls publishers for the
+/// same time.
 pub const PUBLISHER_PAUSE: Duration = Duration::from_millis(10);
-/// How long a connection is still read after the hub closed it, so that a reset does not destroy the last message.
-/// A guess: some round trips on a bad line.
+/// How long to keep reading after the hub closes a connection, so that a TCP reset does not discard
+/// the final message. Covers several round trips on a slow network.
 const LINGER: Duration = Duration::from_secs(2);
-/// The same while the server stops.
+/// Replaces [`LINGER`] while the server is draining.
 const DRAIN_LINGER: Duration = Duration::from_millis(500);
-/// How often a client that has closed its side and waits for replies gets a keepalive. If the client is gone, that
-/// breaks the connection and cancels its requests. A guess.
+/// Interval between keepalives to a half-closed client with pending replies. If the client no
+/// longer exists, the keepalive breaks the connection, which cancels its requests.
 const HALF_CLOSE_KEEPALIVE: Duration = Duration::from_secs(1);
 
-/// A client with more subscriptions takes some time to remove. A guess at 30 µs.
+/// Removing a client with more subscriptions than this (roughly 30 µs of work) is scheduled as
+/// long-running work.
 const MAX_INLINE_UNSUBSCRIBES: usize = 16;
 
-/// The reason that is recorded when a client has ended its connection in good order.
+/// The close reason recorded when a client closes its connection cleanly.
 pub const CLOSED_BY_CLIENT: &str = "closed by client";
 
-/// The protocol of one client, without I/O: it gets bytes and the time, and leaves in the batch what must be
-/// written.
+/// A sans-I/O protocol state machine for one client.
+///
+/// Implementations receive bytes and the current time, and queue their output through the
+/// [`TurnContext`].
 pub trait Protocol: Send + Sync {
-    /// Handles received bytes, and returns how many it used.
+    /// Processes received bytes and returns the number consumed.
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize;
 
-    /// Whether the connection is done, so that nothing more is read.
+    /// Returns `true` if the handler should stop reading and close the connection.
     fn is_finished(&self) -> bool;
 
-    /// The protocol that follows, if the client has asked for another one.
+    /// Returns the protocol to switch to, if the client requested a switch.
     fn successor(&mut self) -> Option<Box<dyn Protocol>> {
         None
     }
 
-    /// Returns a future that does the connection's I/O by itself, starting with the bytes in `unread`.
+    /// Returns a future that performs the connection's I/O in place of the handler, starting with
+    /// the bytes in `unread`.
     fn take_over(
         &mut self,
         _writer: &Arc<Writer>,
@@ -75,70 +83,73 @@ pub trait Protocol: Send + Sync {
         None
     }
 
-    /// When to call [`Protocol::on_deadline`] if no data arrives before.
+    /// Returns the time at which to call [`Protocol::on_deadline`] unless data arrives first.
     fn deadline(&self) -> Option<Instant> {
         None
     }
 
-    /// No data arrived before the deadline.
+    /// Called when the deadline passes before any data arrives.
     fn on_deadline(&mut self, _turn: &mut TurnContext) {}
 
-    /// The client closed its side, possibly in the middle of a unit.
+    /// Called when the client half-closes the connection, possibly in the middle of a frame.
     fn on_eof(&mut self, _unread: &[u8], _turn: &mut TurnContext) {}
 
-    /// The connection is lost. The client is removed from the hub after this call.
+    /// Called when the connection closes, just before the client is removed from the hub.
     fn on_disconnect(&mut self, _reason: &'static str, _turn: &mut TurnContext) {}
 
-    /// Whether to stop reading until a reply wakes the task.
+    /// Returns `true` if reading is suspended until a reply wakes the task.
     fn is_blocked(&self) -> bool {
         false
     }
 
-    /// Whether there is work without new data, because a reply has arrived.
+    /// Returns `true` if a reply has arrived, so that the protocol can make progress without new
+    /// input.
     fn has_work(&self) -> bool {
         false
     }
 
-    /// Whether units are long enough that keeping parts by reference pays off.
+    /// Returns `true` if frames are large enough that retaining payloads by reference is cheaper
+    /// than copying them.
     fn sends_large_frames(&self) -> bool {
         false
     }
 
-    /// Whether the client may wait for an acknowledgement in the middle of a unit. That happens if it writes a
-    /// length and its body separately, because operating systems delay acknowledgements by 40 ms.
+    /// Returns `true` if partial frames should be acknowledged immediately (`TCP_QUICKACK`).
+    ///
+    /// A client that writes a length prefix and its body separately would otherwise stall for the
+    /// 40 ms delayed ACK.
     fn needs_quick_ack(&self) -> bool {
         false
     }
 
-    /// How long to wait for pending replies after the client closed its side. A client that is gone looks the same
-    /// until something is sent to it.
+    /// Returns how long to wait for pending replies after a half-close, which is indistinguishable
+    /// from a full close until data is sent.
     fn half_close_timeout(&self) -> Duration {
         Duration::MAX
     }
 
-    /// Sends something to a client that has closed its side, to find out whether it is still there.
+    /// Sends a probe to a half-closed client to detect whether it is still connected.
     fn send_keepalive(&mut self, _turn: &mut TurnContext) {}
 }
 
 /// The result of [`Protocol::take_over`].
 pub enum TakeoverOutcome {
-    /// The connection has ended for this reason.
+    /// The connection closed for the given reason.
     Closed(&'static str),
-    /// The connection continues with this protocol, and these bytes that were read for it.
+    /// The connection continues with the given protocol and the bytes already read for it.
     Switched(Box<dyn Protocol>, Vec<u8>),
 }
 
 /// The unread bytes of a connection.
 #[derive(Clone, Copy)]
 pub enum Input<'a> {
-    /// In the thread's shared buffer.
+    /// Bytes in the thread-local read buffer, which must be copied to be retained.
     Borrowed(&'a [u8]),
-    /// In a buffer of its own, parts of which may be kept.
+    /// Bytes in a per-connection buffer, which may be retained by reference.
     Owned(&'a ReceiveBuffer),
 }
 
 impl<'a> Input<'a> {
-    /// The bytes.
     pub fn unread(self) -> &'a [u8] {
         match self {
             Input::Borrowed(bytes) => bytes,
@@ -146,7 +157,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// The buffer, if parts of it may be kept.
+    /// Returns the underlying buffer if slices of it may be retained.
     pub fn received(self) -> Option<&'a ReceiveBuffer> {
         match self {
             Input::Borrowed(_) => None,
@@ -155,41 +166,42 @@ impl<'a> Input<'a> {
     }
 }
 
-/// Whether the first bytes of a connection belong to a protocol.
+/// The result of matching a connection's first bytes against a protocol.
 pub enum Detection {
-    /// They do not.
+    /// The bytes do not belong to this protocol.
     No,
     /// More bytes are needed to decide.
     Incomplete,
-    /// They do. This protocol gets all bytes from the first one on.
+    /// The bytes match. The given protocol receives the input from the first byte.
     Yes(Box<dyn Protocol>),
 }
 
-/// The result of a read.
+/// The state of the connection after a read.
 enum ReadStatus {
     Open,
     Closed(&'static str),
 }
 
-/// Why the connection's task continues.
+/// The event that woke the connection's task.
 enum WakeReason {
     Readable,
-    /// Commands that were read before are left.
+    /// Buffered commands or replies are waiting to be processed.
     Resume,
     Deadline,
 }
 
+/// Serves one client: reads its stream and drives its [`Protocol`].
 struct ConnectionHandler {
     writer: Arc<Writer>,
     client: Arc<Client>,
     protocol: Box<dyn Protocol>,
-    /// The port that it came in on, until its protocol is detected.
+    /// The port that accepted the connection. `None` once the protocol has been detected.
     detection_port: Option<Arc<Port>>,
-    /// The beginning of an incomplete unit.
+    /// Input that the protocol has not consumed yet.
     unread: Vec<u8>,
-    /// Whether `unread` may contain complete units.
+    /// Whether processing stopped early, so that `unread` may contain complete frames.
     is_paused: bool,
-    /// Whether the last read was left for later, because there is much to do.
+    /// Whether processing of the last read was postponed because the server is overloaded.
     is_deferred: bool,
     /// Whether [`Protocol::on_disconnect`] was called.
     is_disconnected: bool,
@@ -216,7 +228,7 @@ fn internal_error() -> CloseReason {
     CloseReason::Error(ProtocolError::new(Code::Internal, "the connection handler failed; see the hub's log"))
 }
 
-/// Registers a client and serves it until its connection ends.
+/// Registers a client with the hub and spawns its [`ConnectionHandler`].
 pub fn start(writer: &Arc<Writer>, port: &Arc<Port>, stream: Box<dyn Stream>, addr: SocketAddr) {
     let mut turn = TurnContext::new(Now::read());
     let client = writer.hub.open(addr, Some(stream), port.format, &mut turn);
@@ -241,8 +253,10 @@ pub fn start(writer: &Arc<Writer>, port: &Arc<Port>, stream: Box<dyn Stream>, ad
 }
 
 impl ConnectionHandler {
-    /// The task of one client. Every future awaited here adds to the size of an idle connection, so all but the
-    /// plain wait for data are boxed.
+    /// Runs the connection to completion.
+    ///
+    /// Every future awaited here adds to the size of an idle connection, so all are boxed except
+    /// the wait for input.
     #[expect(clippy::manual_async_fn, reason = "an async fn stores its arguments twice")]
     fn serve(mut self, flush: PendingFlush) -> impl Future<Output = ()> {
         async move {
@@ -261,7 +275,7 @@ impl ConnectionHandler {
         &self.writer.hub
     }
 
-    /// Returns whether the client has closed its side, so that nothing more can come.
+    /// Runs the read loop. Returns `true` if the input reached EOF.
     async fn run(&mut self) -> bool {
         loop {
             if let Some(takeover) = self.protocol.take_over(&self.writer, &mut self.unread) {
@@ -301,12 +315,12 @@ impl ConnectionHandler {
                 Box::pin(rt::sleep(PUBLISHER_PAUSE)).await;
             }
         }
-        // If the writer found the connection broken, the hub does not know yet.
+        // The hub has not been notified yet if it was the writer that detected the failure.
         Box::pin(self.disconnect("connection reset")).await;
         false
     }
 
-    /// Waits for a protocol that has taken the connection over.
+    /// Awaits the future returned by [`Protocol::take_over`] and applies its outcome.
     async fn await_takeover(&mut self, takeover: BoxFuture<'static, TakeoverOutcome>) {
         self.detection_port = None;
         match takeover.await {
@@ -317,7 +331,8 @@ impl ConnectionHandler {
         }
     }
 
-    /// True when there is data, an error or work, or the hub has closed the connection; false at the protocol's deadline.
+    /// Resolves to `true` on input, an error, pending work or closure by the hub, and to `false` at
+    /// the protocol's deadline.
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         let client = &self.client;
         client.waker.register(context.waker());
@@ -330,11 +345,11 @@ impl ConnectionHandler {
         self.alarm.poll(self.protocol.deadline(), context).map(|()| false)
     }
 
-    /// Runs one batch of commands. Returns how it ended, whether the publisher must be slowed down, and the turn in
-    /// which the subscribers are written to.
+    /// Runs one turn. Returns the connection's status, whether to apply backpressure, and the flush
+    /// of the turn's output.
     fn run_turn(&mut self, wake_reason: WakeReason) -> (ReadStatus, bool, PendingFlush) {
         let mut turn = match wake_reason {
-            // This is its turn for long work.
+            // The task has already waited to be scheduled, so it receives a full budget.
             WakeReason::Resume => TurnContext::new(Now::read()),
             _ => self.writer.begin_turn(),
         };
@@ -353,7 +368,7 @@ impl ConnectionHandler {
             let is_deferred = std::mem::take(&mut this.is_deferred);
             this.is_paused = turn.should_yield() || is_deferred || this.protocol.is_blocked();
         });
-        // Only clients that send much at once are slowed down: their messages fill the queues.
+        // Throttle only bulk senders, since their messages are what fills the outboxes.
         let congested = flush.congested && (self.is_paused || bytes_read >= READ_SIZE / 2);
         (status, congested, flush)
     }
@@ -362,12 +377,13 @@ impl ConnectionHandler {
         self.writer.clone().run_turn(turn, |turn| work(self, turn)).1
     }
 
-    /// Runs `work` in a new batch, and waits until its output is written.
+    /// Runs `work` in a new turn and waits until its output is flushed.
     async fn write_with(&mut self, work: impl FnOnce(&mut Self, &mut TurnContext)) {
         self.with_turn(TurnContext::new(Now::read()), work).wait(&self.writer).await;
     }
 
-    /// Charges the input buffer to the client's memory quota, and closes the connection if that is used up.
+    /// Charges the input buffer to the client's memory quota, closing the connection if the quota
+    /// is exhausted.
     fn charge_input(&mut self, turn: &mut TurnContext) {
         self.client.admission.lock().input = Lease::default();
         match lease_input(&self.client, self.unread.capacity()) {
@@ -379,7 +395,7 @@ impl ConnectionHandler {
         }
     }
 
-    /// Runs commands that were read before, but had to wait for other clients' turns.
+    /// Processes commands that were left buffered by an earlier turn.
     fn resume(&mut self, turn: &mut TurnContext) -> ReadStatus {
         let received = ReceiveBuffer::new(std::mem::take(&mut self.unread));
         let consumed = self.handle(turn, Input::Owned(&received));
@@ -387,7 +403,7 @@ impl ConnectionHandler {
         ReadStatus::Open
     }
 
-    /// Reads once, and runs the commands in it.
+    /// Reads from the stream once and processes the commands received.
     fn read(&mut self, turn: &mut TurnContext, bytes_read: &mut usize) -> ReadStatus {
         let carried_over = self.unread.len();
         let (result, unread) = if carried_over <= MAX_CARRY_OVER && !self.protocol.sends_large_frames() {
@@ -399,7 +415,7 @@ impl ConnectionHandler {
             return_read_buffer(buffer);
             (result, unread)
         } else {
-            // A long unit is collected in place, so that it is not copied with each read.
+            // Accumulate a large frame in place to avoid copying it on every read.
             let mut buffer = std::mem::take(&mut self.unread);
             if buffer.capacity() - carried_over < READ_SIZE {
                 buffer.reserve(LARGE_READ_SIZE);
@@ -414,7 +430,8 @@ impl ConnectionHandler {
             self.client.stream().into_iter().for_each(Stream::quick_ack);
         }
         self.store_unread(unread);
-        // Complete commands that wait for their turn are as long as a read. A command that is not complete grows.
+        // Deferred commands are bounded by the read size. Only an incomplete command can keep
+        // growing.
         if !turn.should_yield() && !self.is_deferred && !memory::may_hold(self.unread.capacity()) {
             self.unread = Vec::new();
             self.hub().close(&self.client, CloseReason::Error(memory::exhausted_error()), turn);
@@ -437,16 +454,17 @@ impl ConnectionHandler {
         }
         self.hub().counters.bytes_in.add(bytes_read as u64);
         if turn.is_limited() && input.unread().len() > MAX_CARRY_OVER {
-            // Short commands are still run at once.
+            // Under overload, only short inputs are processed immediately.
             self.is_deferred = true;
             return 0;
         }
         self.handle(turn, input)
     }
 
-    /// Passes the bytes to the protocol, after detecting which one it is.
+    /// Passes input to the protocol, detecting the protocol first if necessary. Returns the number
+    /// of bytes consumed.
     fn handle(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
-        // A line end alone shows nothing: people press Enter to see whether anybody is there.
+        // Whitespace does not identify a protocol, and interactive users often press Enter first.
         if let Some(port) = self.detection_port.take_if(|_| !input.unread().trim_ascii().is_empty()) {
             for detect in &port.detectors {
                 match detect(&self.client, input.unread()) {
@@ -471,7 +489,8 @@ impl ConnectionHandler {
         }
     }
 
-    /// Keeps the beginning of a unit. An oversized buffer is shrunk, because the rest may take long.
+    /// Stores unconsumed input. Shrinks a mostly empty buffer, since the rest of the frame may be
+    /// slow to arrive.
     fn store_unread(&mut self, mut unread: Vec<u8>) {
         if unread.len() <= unread.capacity() / 4 {
             unread.shrink_to_fit();
@@ -479,7 +498,8 @@ impl ConnectionHandler {
         self.unread = unread;
     }
 
-    /// The client has closed its side. It still gets the replies that it waits for.
+    /// Disconnects the client after its input ends. After a clean half-close, pending replies are
+    /// delivered first.
     async fn handle_read_closed(&mut self, reason: &'static str) {
         if reason == CLOSED_BY_CLIENT {
             self.write_with(|this, turn| this.protocol.on_eof(&this.unread, turn)).await;
@@ -497,12 +517,13 @@ impl ConnectionHandler {
     }
 
     async fn disconnect(&mut self, reason: &'static str) {
-        // Many clients may leave at once, and each may leave much behind.
+        // Yield first if cleanup may be expensive, since many clients can disconnect
+        // simultaneously.
         if self.writer.is_overloaded() || self.client.subscription_count() > MAX_INLINE_UNSUBSCRIBES {
             rt::acquire_time_slice().await;
         }
         self.write_with(|this, turn| {
-            // Its queue may have overflowed since this task last looked. Then that is why it leaves.
+            // If the outbox overflowed since the last check, report that as the close reason.
             if this.client.outbox.is_overflowed() {
                 this.hub().close_overflowed(&this.client, turn);
             }
@@ -514,8 +535,8 @@ impl ConnectionHandler {
     }
 }
 
-/// Charges a buffer of `bytes` to a client's memory quota, unless it is no larger than one read. Fails with `too-many` if the quota
-/// is used up.
+/// Charges a buffer of `bytes` to the client's memory quota, unless it is no larger than one read.
+/// Fails with `too-many` if the quota is exhausted.
 pub fn lease_input(client: &Client, bytes: usize) -> Result<Lease, ProtocolError> {
     if bytes <= UNCHARGED_INPUT {
         return Ok(Lease::default());
@@ -523,7 +544,8 @@ pub fn lease_input(client: &Client, bytes: usize) -> Result<Lease, ProtocolError
     client.lease_memory(bytes)
 }
 
-/// Returns why a connection has ended, or `None` if the read can be retried. Audits a rejected client certificate.
+/// Maps a read error to a close reason, or to `None` if the read can be retried. Records a rejected
+/// client certificate in the audit log.
 pub fn classify_read_error(error: &io::Error, client: &Arc<Client>) -> Option<&'static str> {
     Some(match error.kind() {
         ErrorKind::WouldBlock | ErrorKind::Interrupted => return None,
@@ -540,11 +562,12 @@ pub fn classify_read_error(error: &io::Error, client: &Arc<Client>) -> Option<&'
 }
 
 thread_local! {
-    /// The buffer that the thread's connections share. Each uses it for one batch.
+    /// The read buffer shared by this thread's connections, each of which borrows it for one turn.
     static READ_BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The thread's buffer, empty, with room for one read. Pass it to [`return_read_buffer`] afterwards.
+/// Takes the thread-local read buffer, empty and with capacity for one read. Pass it to
+/// [`return_read_buffer`] afterwards.
 pub fn take_read_buffer() -> Vec<u8> {
     let mut buffer = READ_BUFFER.take();
     buffer.clear();
@@ -554,12 +577,13 @@ pub fn take_read_buffer() -> Vec<u8> {
     buffer
 }
 
-/// Returns the buffer of [`take_read_buffer`].
+/// Puts back the buffer obtained from [`take_read_buffer`].
 pub fn return_read_buffer(buffer: Vec<u8>) {
     READ_BUFFER.set(buffer);
 }
 
-/// Waits until the client has its replies, or the hub has closed the connection.
+/// Waits until `condition` holds or the hub closes the connection. Rechecks whenever the client's
+/// task is woken.
 pub async fn wait_until(client: &Client, condition: impl Fn() -> bool) {
     poll_fn(|context| {
         client.waker.register(context.waker());
@@ -572,8 +596,8 @@ pub async fn wait_until(client: &Client, condition: impl Fn() -> bool) {
     .await;
 }
 
-/// Reads and ignores input until the client has closed too. Closing a socket with unread input would reset the
-/// connection and destroy the last message.
+/// Discards input until the client closes its side or `deadline` passes. Closing a socket with
+/// unread input would reset the connection and could discard the final message.
 async fn linger(client: &Client, deadline: Instant) {
     let Some(stream) = client.stream() else { return };
     while rt::timeout_at(deadline, poll_fn(|context| stream.poll_readable(context))).await.is_some() {

@@ -1,5 +1,5 @@
-//! The accept loop: it passes each client to a connection handler, and rejects clients politely when the server is
-//! full. It never spins, whatever error the kernel returns.
+//! The accept loop, which starts a connection handler for each client or rejects it if the server
+//! is full.
 
 use super::connection::{self, Detection, Protocol};
 use super::stream::Tcp;
@@ -17,43 +17,46 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Connections that the kernel completes before they are accepted. Measured: with the usual 128, ten thousand
-/// clients that connect at once need 6 s instead of 1 s.
+/// The listen backlog. With the usual 128, 10,000 simultaneous connects were measured to take 6 s
+/// instead of 1 s.
 const BACKLOG: i32 = 4096;
-/// Dead peers are detected within 90 s: after a minute of silence there are two probes, 15 s apart. Unacknowledged
-/// data times out after the same time.
+/// Idle time before TCP keepalive starts. With two probes 15 s apart, a dead connection is detected
+/// within 90 s, which matches [`USER_TIMEOUT`] for unacknowledged data.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const KEEPALIVE_PROBES: u32 = 2;
 const USER_TIMEOUT: Duration = Duration::from_secs(90);
-/// How many connections are accepted before other tasks get their turn. A guess at a millisecond.
+/// Connections accepted before yielding to other tasks, roughly a millisecond of work.
 const ACCEPTS_PER_YIELD: u64 = 16;
-/// The pause after the kernel could not accept a connection for lack of descriptors or memory.
+/// Delay after `accept` fails for lack of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-/// How many rejected clients at once get time to read the reason, and how long. A guess.
+/// Maximum number of rejected connections kept open so that their clients can read the error.
 const MAX_LINGERING: usize = 64;
+/// How long a rejected connection is kept open.
 const REJECTION_LINGER: Duration = Duration::from_secs(1);
 
-/// What clients may speak on a port.
+/// The protocols served on a port.
 pub struct Port {
-    /// The format until a client's protocol is detected.
+    /// The output format used until a client's protocol is detected.
     pub format: &'static Format,
-    /// Protocols to detect by the first bytes, the most likely last.
+    /// Detectors to try in order on a client's first bytes. The most likely protocol is last.
     pub detectors: Vec<ProtocolDetector>,
     /// Creates the default protocol for a new client, before its first byte.
     pub default_protocol: ProtocolFactory,
 }
 
-/// Checks the first bytes of a client. It gets all bytes received so far.
+/// Matches all bytes received from a client so far against a protocol.
 pub type ProtocolDetector = Box<dyn Fn(&Arc<Client>, &[u8]) -> Detection + Send + Sync>;
 /// Creates the protocol of a new client.
 pub type ProtocolFactory = Box<dyn Fn(&Arc<Client>, &mut TurnContext) -> Box<dyn Protocol> + Send + Sync>;
 
-/// One listening socket.
+/// A listening socket for client connections.
 pub struct Listener {
     acceptor: Acceptor,
-    /// A spare descriptor. It is released for a moment to accept and reject a client when there are no others.
+    /// Released briefly when file descriptors run out, so that a client can be accepted and sent an
+    /// error.
     spare_fd: Option<File>,
+    /// The number of rejected connections that are still open.
     lingering: Arc<AtomicUsize>,
     log_limit: LogLimit,
     /// Set if clients may connect over TLS.
@@ -61,7 +64,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Listens on an address. Port 0 chooses a free one.
+    /// Binds to `addr` and listens. Port 0 selects a free port.
     pub fn bind(addr: SocketAddr) -> io::Result<Listener> {
         let socket =
             socket2::Socket::new(Domain::for_address(addr), Type::STREAM, Some(socket2::Protocol::TCP))?;
@@ -70,7 +73,7 @@ impl Listener {
         Listener::from_std(socket.into())
     }
 
-    /// Listens on a socket that has its address already.
+    /// Listens on an already bound socket.
     pub fn from_std(socket: TcpListener) -> io::Result<Listener> {
         let socket = socket2::Socket::from(socket);
         // Accepted sockets inherit these options, which saves four system calls for each.
@@ -85,7 +88,7 @@ impl Listener {
         Ok(Listener { acceptor, spare_fd: open_spare_fd(), lingering, log_limit, tls: None })
     }
 
-    /// The address that it listens on.
+    /// Returns the bound address.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.acceptor.get_ref().local_addr()
     }
@@ -93,7 +96,7 @@ impl Listener {
     /// Accepts clients forever. Dropping the future closes the socket.
     pub async fn run(mut self, port: Arc<Port>, writer: Arc<Writer>) {
         for attempt in 1_u64.. {
-            // `accept` does not wait while connections are pending, so other tasks would get no turn.
+            // `accept` never yields while connections are pending, which would starve other tasks.
             if attempt % ACCEPTS_PER_YIELD == 0 {
                 rt::yield_now().await;
             }
@@ -107,6 +110,8 @@ impl Listener {
         }
     }
 
+    /// Starts a handler for an accepted connection, or rejects it if the server is full or low on
+    /// memory.
     fn admit(&mut self, socket: Socket, addr: SocketAddr, port: &Arc<Port>, writer: &Arc<Writer>) {
         let max_clients = writer.hub.limits.max_clients;
         let is_low_on_memory = memory::is_exhausted();
@@ -149,7 +154,7 @@ impl Listener {
     }
 
     async fn handle_accept_error(&mut self, error: &io::Error, port: &Port, hub: &Hub) {
-        // The client left before it was accepted. Nothing to do.
+        // The client disconnected before it was accepted.
         if matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset) {
             return;
         }
@@ -168,7 +173,8 @@ impl Listener {
     }
 }
 
-/// Closes provisional connections until a slot is free or none is left.
+/// Evicts provisional connections (usually those not yet logged in) until a slot is free or none is
+/// left.
 async fn evict_if_full(writer: &Writer) {
     while writer.sockets.count() >= writer.hub.limits.max_clients as u64 {
         let Some(victim) = writer.hub.provisional.pop_victim() else { return };
@@ -190,8 +196,10 @@ fn open_spare_fd() -> Option<File> {
     File::open("/dev/null").ok()
 }
 
-/// Sends why a client is rejected, if the port's protocol can say that. On the client port it is a line of text,
-/// which JSON clients ignore.
+/// Sends a `too-many` error and shuts down the write side. Returns `false` if the format cannot
+/// encode errors.
+///
+/// On the client port the error is a line of text, which JSON clients ignore.
 fn send_rejection(mut socket: &TcpStream, format: &Format, reason: String) -> bool {
     let mut bytes = Vec::new();
     (format.encode_output)(&Outgoing::Closing(&ProtocolError::new(Code::TooMany, reason), 0, &[]), &mut bytes);

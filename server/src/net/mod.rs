@@ -1,5 +1,6 @@
-//! Connections: accepts them, detects their protocol, reads and writes. It knows the hub, but no particular
-//! protocol, no command and no other server.
+//! The transport layer: accepts connections, detects their protocol and performs socket I/O.
+//!
+//! Individual protocols plug in through [`connection::Protocol`].
 
 pub mod connection;
 pub mod listener;

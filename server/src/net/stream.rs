@@ -1,4 +1,4 @@
-//! TCP as a [`Stream`], and how many client sockets are open.
+//! The TCP implementation of [`Stream`], and a counter of open client sockets.
 
 use crate::rt::Socket;
 use event_listener::Event;
@@ -20,19 +20,19 @@ pub struct Tcp {
 }
 
 impl Tcp {
-    /// Wraps a socket. `open` counts it as open until it is dropped.
+    /// Wraps a socket. `guard` is held until the connection is dropped.
     pub fn new(socket: Socket, guard: Option<SocketGuard>) -> Tcp {
         Tcp { socket, _guard: guard, has_failed: AtomicBool::new(false) }
     }
 
-    /// The first byte that can be read, which stays there; `None` at the end of the stream.
+    /// Returns the next byte without consuming it, or `None` at EOF.
     pub fn peek(&self) -> io::Result<Option<u8>> {
         let mut first = [0];
         let length = self.socket.get_ref().peek(&mut first)?;
         Ok((length > 0).then_some(first[0]))
     }
 
-    /// The address to which the other side connected.
+    /// Returns the local address of the connection.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.socket.get_ref().local_addr()
     }
@@ -95,12 +95,12 @@ pub struct SocketCounter {
 pub struct SocketGuard(Arc<SocketCounter>);
 
 impl SocketCounter {
-    /// How many are open.
+    /// Returns the number of open sockets.
     pub fn count(&self) -> u64 {
         self.open.load(Ordering::Acquire)
     }
 
-    /// Counts one more socket.
+    /// Counts a socket as open until the returned guard is dropped.
     pub fn register(self: &Arc<Self>) -> SocketGuard {
         self.open.fetch_add(1, Ordering::AcqRel);
         SocketGuard(self.clone())

@@ -1,6 +1,7 @@
-//! TLS on the client port. The first byte of a connection shows whether it is encrypted, so that plain and encrypted
-//! clients share the port. Called by the listener for each connection, if TLS is configured; else connections are
-//! plain [`Tcp`]. It knows nothing of what is said.
+//! Server-side TLS for client connections.
+//!
+//! Plaintext and TLS clients share a port and are distinguished by their first byte. If TLS is not
+//! configured, the listener uses [`Tcp`] directly.
 
 use super::stream::Tcp;
 use crate::certificates::{self, TlsFiles, LoadedTls, FileVersions};
@@ -20,30 +21,31 @@ use std::sync::{Arc, OnceLock};
 use std::task::{ready, Context, Poll};
 use std::time::Duration;
 
-/// The first byte of every TLS connection: a record of the handshake (RFC 8446, 5.1). No protocol of the client port
-/// begins with it.
+/// The content type of a handshake record (RFC 8446 §5.1), which is the first byte of every TLS
+/// connection. No plaintext protocol on the client port starts with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
-/// Bytes per read, as for plain connections.
+/// Bytes per read, the same as for plaintext connections.
 const READ_SIZE: usize = 64 << 10;
-/// How many encrypted bytes may wait for a client that does not read. They are not counted in its queue. A guess.
+/// Maximum ciphertext buffered per connection, in bytes. It does not count toward the outbox limit.
 const SEND_BUFFER_LIMIT: usize = 64 << 10;
-/// How often to look whether the files have changed.
+/// Interval between checks of the certificate files for changes.
 const RELOAD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How a port speaks TLS.
+/// The TLS configuration of a listener, with a reloadable certificate.
 pub struct TlsAcceptor {
     files: TlsFiles,
-    /// Whether clients of other machines must use it.
+    /// Whether non-loopback clients must use TLS.
     pub is_required: bool,
     /// Whether the NATS port sends `INFO` only after the handshake.
     pub nats_handshake_first: bool,
-    /// For new connections, with the certificate's fingerprint. Each connection keeps its own.
+    /// The configuration for new connections, and its certificate's fingerprint. Existing
+    /// connections are unaffected by a reload.
     current: Mutex<(Arc<ServerConfig>, Fingerprint)>,
     version: FileVersions,
 }
 
 impl TlsAcceptor {
-    /// Reads the certificate.
+    /// Loads the certificate and key from `files`.
     pub fn open(files: TlsFiles, is_required: bool, nats_handshake_first: bool) -> anyhow::Result<TlsAcceptor> {
         let version = files.version();
         let LoadedTls { config, fingerprint, warning } = files.load()?;
@@ -54,19 +56,21 @@ impl TlsAcceptor {
         Ok(TlsAcceptor { files, is_required, nats_handshake_first, current, version })
     }
 
-    /// The fingerprint of the certificate.
+    /// Returns the fingerprint of the current certificate.
     pub fn fingerprint(&self) -> Fingerprint {
         self.current.lock().1
     }
 
-    /// Reads the files again whenever they have changed, forever. If they are wrong, the old certificate stays.
+    /// Reloads the certificate whenever its files change. Keeps the previous certificate if the new
+    /// files are invalid. Never returns.
     pub async fn reload_on_change(self: Arc<Self>) {
         let (mut loaded, mut last_seen) = (self.version.clone(), self.version.clone());
         loop {
             rt::sleep(RELOAD_POLL_INTERVAL).await;
             let files = self.files.clone();
             let version = rt::unblock(move || files.version()).await;
-            // Whoever replaces a certificate and its key does it in two steps: wait until nothing changes any more.
+            // The certificate and key are replaced in two steps, so wait until both have stopped
+            // changing.
             let is_stable = std::mem::replace(&mut last_seen, version.clone()) == version;
             if !is_stable || version == loaded {
                 continue;
@@ -86,28 +90,29 @@ impl TlsAcceptor {
         }
     }
 
-    /// The stream of a new connection.
+    /// Wraps a new connection in a stream that detects TLS from the first byte.
     pub(super) fn accept(self: &Arc<Self>, tcp: Tcp, addr: SocketAddr) -> Box<dyn Stream> {
         Box::new(MaybeTlsStream { tcp, addr, tls: self.clone(), session: OnceLock::new() })
     }
 }
 
-/// A connection that may be encrypted.
+/// A stream that is either plaintext or TLS, depending on its first byte.
 struct MaybeTlsStream {
     tcp: Tcp,
     addr: SocketAddr,
     tls: Arc<TlsAcceptor>,
-    /// Set by the first byte: `None` if it is plain.
+    /// Initialized when the first byte arrives. Contains `None` for a plaintext connection.
     session: OnceLock<Option<Box<Mutex<Session>>>>,
 }
 
 impl MaybeTlsStream {
-    /// Its TLS session, if it has one.
+    /// Returns the TLS session, if the connection uses TLS.
     fn session(&self) -> Option<&Mutex<Session>> {
         self.session.get()?.as_deref()
     }
 
-    /// Looks at the first byte.
+    /// Peeks at the first byte and starts a TLS session if it begins a handshake. Rejects plaintext
+    /// where TLS is required.
     fn detect(&self) -> io::Result<()> {
         let first = self.tcp.peek()?;
         if first == Some(HANDSHAKE_RECORD) {
@@ -116,7 +121,7 @@ impl MaybeTlsStream {
             tls.set_buffer_limit(Some(SEND_BUFFER_LIMIT));
             let session = Session { tls, handshake_slot: None, read_closed: None, bytes_sent: 0 };
             let _ = self.session.set(Some(Box::new(Mutex::new(session))));
-            // The handshake begins with the next read, which waits for its turn.
+            // Defer the handshake to the next read, which is scheduled as long-running work.
             return Err(ErrorKind::WouldBlock.into());
         }
         let _ = self.session.set(None);
@@ -174,7 +179,8 @@ impl Stream for MaybeTlsStream {
         if let Some(session) = self.session().filter(|_| how != Shutdown::Read) {
             let mut session = session.lock();
             session.tls.send_close_notify();
-            // If the socket takes nothing more, the end of the connection says the same.
+            // Best effort: the TCP shutdown signals the close even if `close_notify` cannot be
+            // sent.
             let _ = session.flush(&self.tcp);
         }
         self.tcp.shutdown(how);
@@ -202,26 +208,27 @@ impl Stream for MaybeTlsStream {
 /// One client's TLS session.
 struct Session {
     tls: ServerConnection,
-    /// A handshake costs up to a millisecond, and thousands may begin at once. So each step waits here until it may do
-    /// long work.
+    /// A pending wait in the queue for long-running work. Each handshake step waits there, because
+    /// a handshake costs up to a millisecond and thousands may start simultaneously.
     handshake_slot: Option<BoxFuture<'static, ()>>,
-    /// How the client's side ended: properly, or with an error.
+    /// Set when the input ends: `Ok` after `close_notify`, otherwise the error.
     read_closed: Option<Result<(), ErrorKind>>,
-    /// How many encrypted bytes were sent.
+    /// Total ciphertext bytes sent.
     bytes_sent: u64,
 }
 
 thread_local! {
-    /// The buffer for encrypted bytes that the thread's connections share.
+    /// The ciphertext buffer shared by this thread's connections.
     static CIPHERTEXT_BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
 impl Session {
-    /// Reads once, and appends what can be decrypted. The session keeps at most the beginning of a record.
+    /// Reads from the socket once and appends the plaintext to `buffer`. The session buffers at
+    /// most one partial record.
     fn read(&mut self, tcp: &Tcp, buffer: &mut Vec<u8>) -> io::Result<usize> {
         let was_handshaking = self.tls.is_handshaking();
         if was_handshaking {
-            // What it could not send before.
+            // Send any handshake data that was blocked earlier.
             self.flush(tcp)?;
         }
         let initial_len = buffer.len();
@@ -231,7 +238,7 @@ impl Session {
             ciphertext.reserve(READ_SIZE);
             let read_result = tcp.try_read(&mut ciphertext);
             let decrypted = match read_result {
-                // The client must say that it ends. Else somebody may have cut its last command off.
+                // EOF without `close_notify` could be a truncation attack.
                 Ok(0) => Err(ErrorKind::UnexpectedEof),
                 Ok(_) => self.decrypt(&ciphertext, buffer),
                 Err(_) => Ok(()),
@@ -241,17 +248,18 @@ impl Session {
             if let Err(kind) = decrypted {
                 self.read_closed = Some(Err(kind));
             }
-            // Answers of the protocol itself. What does not fit now goes with the next write.
+            // Send handshake messages and alerts. Whatever would block is sent with the next write.
             let _ = self.flush(tcp);
             if was_handshaking && buffer.len() == initial_len {
-                // Many clients send their first command only after this, which the system would delay by 40 ms.
+                // Many clients send their first command only after this ACK, which the kernel would
+                // delay by 40 ms.
                 tcp.quick_ack();
             }
         }
         match (buffer.len() - initial_len, self.read_closed) {
             (0, None) => Err(ErrorKind::WouldBlock.into()),
             (0, Some(result)) => result.map(|()| 0).map_err(Into::into),
-            // The end is told by the next read.
+            // EOF or an error is reported by the next read.
             (length, _) => Ok(length),
         }
     }
@@ -281,7 +289,7 @@ impl Session {
 
     fn write(&mut self, tcp: &Tcp, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         if self.tls.is_handshaking() {
-            // Only a farewell comes so early, and the client could not read it.
+            // Only a close message is written this early, and the client could not decrypt it.
             return Err(ErrorKind::BrokenPipe.into());
         }
         self.flush(tcp)?;
@@ -304,7 +312,7 @@ impl Session {
         Ok(accepted)
     }
 
-    /// Sends what is encrypted.
+    /// Writes buffered ciphertext to the socket.
     fn flush(&mut self, tcp: &Tcp) -> io::Result<()> {
         while self.tls.wants_write() {
             self.bytes_sent += self.tls.write_tls(&mut TcpWriter(tcp))? as u64;
@@ -332,7 +340,7 @@ impl Session {
     }
 }
 
-/// A socket as the TLS library writes to it.
+/// Adapts [`Tcp`] to [`Write`] for rustls.
 struct TcpWriter<'a>(&'a Tcp);
 
 impl Write for TcpWriter<'_> {

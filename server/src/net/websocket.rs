@@ -1,7 +1,8 @@
-//! WebSocket framing (RFC 6455), without I/O: encodes frames into outboxes, and decodes a client's frames into messages.
+//! Sans-I/O WebSocket framing (RFC 6455).
 //!
-//! Frame headers, opcodes and close codes are tungstenite's. Its connection type is not used, because that owns a read buffer
-//! per connection, reserves memory by a frame's claimed length, and encodes a message once per receiver.
+//! Frame headers, opcodes and close codes come from tungstenite. Its connection type is not used
+//! because it owns a read buffer per connection, preallocates a frame's declared length, and
+//! encodes a message once per recipient.
 
 use hubbub_hub::Client;
 use hubbub_shared::refusal::Code;
@@ -9,26 +10,29 @@ use std::io::Cursor;
 use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
 use tungstenite::protocol::frame::FrameHeader;
 
-/// The longest payload of a control frame, in bytes (section 5.5).
+/// Maximum payload of a control frame, in bytes (RFC 6455 §5.5).
 const MAX_CONTROL_PAYLOAD: usize = 125;
-/// The shortest and the longest header of an unmasked frame, in bytes (section 5.2).
+/// Minimum and maximum header size of an unmasked frame, in bytes (RFC 6455 §5.2).
 const MIN_HEADER: usize = 2;
 const MAX_HEADER: usize = 10;
 
-/// Appends a text message with the payload that `write` appends, unless that is empty.
+/// Appends a text message whose payload is produced by `write`. Appends nothing if the payload is
+/// empty.
 pub fn push_text(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     push_unless_empty(Data::Text, out, write);
 }
 
-/// Appends a binary message with the payload that `write` appends, unless that is empty.
+/// Appends a binary message whose payload is produced by `write`. Appends nothing if the payload is
+/// empty.
 pub fn push_binary(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     push_unless_empty(Data::Binary, out, write);
 }
 
-/// Splits an encoded binary frame in two, to replace the start of its payload.
+/// Splits an encoded binary frame in two in order to replace a prefix of its payload.
 ///
-/// `rewrite` gets the payload, appends the new start, and returns the offset of the unchanged rest. This function appends that
-/// as a frame, then the header for the rest, and returns the offset of the rest in `frame`.
+/// `rewrite` receives the payload, appends the new prefix and returns the offset of the unchanged
+/// suffix. This function appends the prefix as one frame, followed by the header of a frame for the
+/// suffix, and returns the suffix's offset in `frame`.
 pub fn rewrite_binary(
     frame: &[u8],
     out: &mut Vec<u8>,
@@ -55,12 +59,12 @@ pub fn push_ping(out: &mut Vec<u8>) {
     push_frame(OpCode::Control(Control::Ping), out, |_| {});
 }
 
-/// Appends the response to a ping with this payload.
+/// Appends a pong that echoes a ping's payload.
 pub fn push_pong(payload: &[u8], out: &mut Vec<u8>) {
     push_frame(OpCode::Control(Control::Pong), out, |out| out.extend_from_slice(payload));
 }
 
-/// Appends a final frame with the payload that `write` appends.
+/// Appends a frame with the FIN bit set, whose payload is produced by `write`.
 pub fn push_frame(opcode: OpCode, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.extend_from_slice(&[0; MIN_HEADER]);
@@ -76,7 +80,7 @@ pub fn push_frame(opcode: OpCode, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec
     }
 }
 
-/// The close frame that ends a connection (section 5.5.1).
+/// A close frame (RFC 6455 §5.5.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Close {
     /// `None` only in response to a close frame without a code.
@@ -85,7 +89,7 @@ pub struct Close {
 }
 
 impl Close {
-    /// The close frame of a connection that has fulfilled its purpose.
+    /// A normal closure (status 1000).
     pub const NORMAL: Close = Close::new(CloseCode::Normal, "");
     const NOT_UTF8: Close = Close::new(CloseCode::Invalid, "text must be UTF-8");
 
@@ -107,7 +111,7 @@ impl Close {
         });
     }
 
-    /// Makes this the last frame that a client gets when its connection is closed.
+    /// Registers this frame to be sent last when the client's connection closes.
     pub fn send_on_close(self, client: &Client) {
         client.set_trailer(move |_, out| self.push(out));
     }
@@ -129,31 +133,34 @@ impl From<Code> for Close {
 /// The result of one step of a [`Decoder`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Decoded {
-    /// A pong, or a part of a message.
+    /// Nothing to deliver: the input was a pong or an incomplete message.
     Pending,
     /// A complete message, and whether it is text or binary. Text is valid UTF-8.
     Message(Data, Vec<u8>),
-    /// A ping with its payload. It does not change the decoder, so it may be decoded again later.
+    /// A ping and its payload. Decoding a ping leaves the decoder unchanged, so the same bytes may
+    /// be decoded again later.
     Ping(Vec<u8>),
-    /// The client has closed the connection or violated the protocol, and this is the response. Later input is discarded.
+    /// The close frame to send after the client closed the connection or violated the protocol.
+    /// Later input is discarded.
     Close(Close),
 }
 
-/// Validates a client's frames and reassembles its messages. It holds only bytes that have arrived, and none between messages.
+/// Validates a client's frames and reassembles its messages. Buffers only the received bytes of the
+/// current message.
 #[derive(Debug, Default)]
 pub struct Decoder {
     partial: Option<PartialMessage>,
     is_closed: bool,
 }
 
-/// A message that is not complete.
+/// A partially received message.
 #[derive(Debug)]
 struct PartialMessage {
     kind: Data,
     payload: Vec<u8>,
-    /// The length of the prefix of a text that is known to be UTF-8.
+    /// Length of the payload prefix that has been validated as UTF-8.
     validated: usize,
-    /// The bytes of the current frame that have not arrived. 0 between two fragments.
+    /// Bytes of the current frame that have not arrived yet. Zero between fragments.
     remaining: usize,
     /// The masking key, rotated so that it starts at the next byte.
     mask: [u8; 4],
@@ -161,19 +168,21 @@ struct PartialMessage {
 }
 
 impl Decoder {
-    /// Returns the bytes held for a message that is not complete.
+    /// Returns the number of bytes allocated for an incomplete message.
     pub fn buffered(&self) -> usize {
         self.partial.as_ref().map_or(0, |partial| partial.payload.capacity())
     }
 
-    /// Returns whether it has returned [`Decoded::Close`].
+    /// Returns `true` once the decoder has produced [`Decoded::Close`].
     pub fn is_closed(&self) -> bool {
         self.is_closed
     }
 
-    /// Decodes at most one frame, and returns how many of the bytes it consumed, or `None` if it needs more.
+    /// Decodes at most one frame. Returns the result and the number of bytes consumed, or `None` if
+    /// more input is needed.
     ///
-    /// A message of more than `max` bytes closes the connection as soon as a header announces it.
+    /// A message larger than `max_size` bytes is rejected as soon as a frame header declares that
+    /// size.
     pub fn next(&mut self, bytes: &[u8], max_size: usize) -> Option<(Decoded, usize)> {
         if bytes.is_empty() {
             return None;
@@ -260,7 +269,8 @@ impl Decoder {
     }
 }
 
-/// Removes a client's mask (section 5.3). Whole words let the compiler vectorize the loop.
+/// Unmasks a payload in place (RFC 6455 §5.3). Operating on whole words lets the compiler vectorize
+/// the loop.
 fn unmask(payload: &mut [u8], mask: [u8; 4]) {
     let (words, rest) = payload.as_chunks_mut::<4>();
     for word in words {
@@ -271,7 +281,8 @@ fn unmask(payload: &mut [u8], mask: [u8; 4]) {
     }
 }
 
-/// Validates the payload of a client's close frame, and returns the response (sections 5.5.1 and 7.4).
+/// Validates the payload of a client's close frame and returns the response (RFC 6455 §5.5.1,
+/// §7.4).
 fn close_response(payload: &[u8]) -> Close {
     if payload.is_empty() {
         return Close { code: None, reason: "" };
@@ -305,7 +316,7 @@ mod tests {
         out
     }
 
-    /// Decodes bytes that arrive in reads of this size.
+    /// Decodes `bytes` as if they arrived in reads of `read_size`.
     fn decode(bytes: &[u8], read_size: usize) -> Vec<Decoded> {
         let (mut decoder, mut unread, mut events) = (Decoder::default(), Vec::new(), Vec::new());
         for read in bytes.chunks(read_size) {

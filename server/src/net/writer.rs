@@ -1,6 +1,9 @@
-//! The write half of all connections. One task empties the outboxes at the end of each turn, and another one those of
-//! batches with much to write, in slices, so that a short reply never waits for a long fan-out. If a stream does not
-//! accept everything at once, the rest is left to a task for that receiver, which ends when its queue is empty.
+//! The write half of all connections.
+//!
+//! Output is written in *flush cycles*. A cycle collects the outboxes of all turns that ran since
+//! the previous one, so that messages from several publishers to one recipient are coalesced into a
+//! single write. Large fan-outs go to a separate bulk queue, where they cannot delay short replies.
+//! If a stream would block, a dedicated task drains that recipient's outbox.
 
 use super::stream::SocketCounter;
 use crate::rt;
@@ -18,43 +21,44 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-/// How many receivers are written to before other tasks get their turn. It limits how long one fan-out delays other
-/// clients. Measured: a short write takes 8 µs.
+/// Recipients written to before yielding, which bounds how long one fan-out delays other clients. A
+/// short write was measured at 8 µs.
 const SLICE_RECIPIENTS: usize = 128;
-/// The same for bytes. A guess at two milliseconds.
+/// Bytes written before yielding, roughly 2 ms of work.
 const SLICE_BYTES: usize = 4 << 20;
-/// A batch with fewer receivers and bytes is always written at the end of its turn. A guess: replies.
+/// Output within this limit and [`SMALL_OUTPUT_BYTES`], typically a reply, always uses the priority
+/// queue.
 const SMALL_OUTPUT_RECIPIENTS: usize = 4;
 const SMALL_OUTPUT_BYTES: usize = 1 << 20;
-/// How much other batches may add to a turn. What is more waits for the slices. A guess at twenty milliseconds: the
-/// more is written together, the fewer writes it takes.
+/// Capacity of one cycle of the priority queue, roughly 20 ms of work. The excess goes to the bulk
+/// queue. Larger cycles coalesce more writes.
 const MAX_CYCLE_RECIPIENTS: usize = 2_000;
 const MAX_CYCLE_BYTES: usize = 64 << 20;
 
-/// The work of all clients in one turn, after which each of them may do only a little. A guess at twenty milliseconds.
+/// Work budget shared by all turns in one cycle, roughly 20 ms.
 const CYCLE_BUDGET: usize = 20 * MAX_WORK;
-/// What each may still do then. A guess at 60 µs.
+/// Budget of each turn once [`CYCLE_BUDGET`] is exhausted, roughly 60 µs.
 const MIN_TURN_BUDGET: usize = MAX_WORK / 16;
-/// A turn without any reply has no end that shows. It is taken to be over after this time.
+/// Time after which the cycle budget resets even without a flush, since turns that produce no
+/// output never trigger one.
 const MAX_CYCLE_MS: i64 = 50;
-/// From this length on, what is left for a receiver counts as long work. A guess at 50 µs.
+/// Draining a chunk larger than this (roughly 50 µs) is scheduled as long-running work.
 const LARGE_CHUNK_BYTES: usize = 128 << 10;
 
-/// Writes to the clients and linked servers of a hub. Receivers are written to at the end of the turn, so that the
-/// messages of several publishers for one receiver become one write.
+/// Flushes the outboxes of a hub's clients and peers.
 pub struct Writer {
-    /// The hub whose outboxes it empties.
     pub hub: Arc<Hub>,
-    /// The open sockets of its clients.
+    /// The number of open client sockets.
     pub sockets: Arc<SocketCounter>,
-    /// What is written at the end of the turn, and what is written in slices.
+    /// The priority queue and the bulk queue, in that order.
     queues: [FlushQueue; 2],
-    /// The work of all batches in this turn, and when it began, in milliseconds since 1970.
+    /// Work performed by all turns in the current cycle.
     cycle_work: AtomicUsize,
+    /// Start of the current cycle, in Unix milliseconds.
     cycle_start_ms: AtomicI64,
 }
 
-/// Receivers that have something to write.
+/// Recipients with output waiting for the next flush cycle.
 #[derive(Default)]
 struct FlushQueue {
     state: Mutex<FlushState>,
@@ -64,23 +68,23 @@ struct FlushQueue {
 #[derive(Default)]
 struct FlushState {
     dirty: DirtyOutboxes,
-    /// Bytes queued to them in these batches.
+    /// Bytes queued to the recipients in `dirty`.
     bytes: usize,
-    /// When the first of these batches began.
+    /// Start time of the first turn in this cycle.
     started: Option<Instant>,
-    /// Tasks that wait for the turn being collected, and for the one being written.
+    /// Tasks waiting for the next cycle (index 0) and for the cycle being written (index 1).
     waiters: [Vec<Waker>; 2],
-    /// How many turns have been written.
     completed_cycles: u64,
     is_writing: bool,
 }
 
-/// The turn at whose end a batch is written.
+/// A handle to wait until a turn's output has been flushed.
 #[must_use]
 pub struct PendingFlush {
-    /// Whether it is in the second queue, and its number.
+    /// Whether the output is in the bulk queue, and its cycle number. `None` if the turn produced
+    /// no output.
     ticket: Option<(bool, u64)>,
-    /// Whether the batch has filled a queue more than half.
+    /// Whether the turn left an outbox more than half full.
     pub congested: bool,
 }
 
@@ -100,8 +104,10 @@ impl Writer {
         writer
     }
 
-    /// A batch for a client that has sent something. It may do less if there was already much to do in this turn: each
-    /// client's first commands run at once, and what is left waits for its turn as long work.
+    /// Begins a turn for a client that has sent input.
+    ///
+    /// Under overload the turn has a reduced budget: each client's first commands still run
+    /// immediately, and the rest is scheduled as long-running work.
     pub fn begin_turn(&self) -> TurnContext {
         let mut turn = TurnContext::new(Now::read());
         if self.is_overloaded() {
@@ -116,7 +122,7 @@ impl Writer {
         turn
     }
 
-    /// Whether there was already much to do in this turn.
+    /// Returns `true` if the cycle's remaining budget is less than a full turn's.
     pub fn is_overloaded(&self) -> bool {
         self.cycle_work.load(Ordering::Relaxed) > CYCLE_BUDGET - MAX_WORK
     }
@@ -126,10 +132,11 @@ impl Writer {
         self.cycle_start_ms.store(now_ms, Ordering::Relaxed);
     }
 
-    /// Ends a batch, and schedules its receivers for the end of the turn.
+    /// Ends a turn and schedules its output for the next flush cycle.
     pub fn submit(&self, mut turn: TurnContext) -> PendingFlush {
         self.hub.finish_turn(&mut turn);
-        // A command may take far longer than it estimates. Many of those would exceed a turn before it counts as crowded.
+        // Commands can far exceed their estimated cost. Charge the actual time so that overload is
+        // detected promptly.
         if turn.should_yield() {
             turn.charge_elapsed();
         }
@@ -148,19 +155,20 @@ impl Writer {
         PendingFlush { ticket: Some((is_bulk, cycle)), congested }
     }
 
-    /// Runs `work`, and ends the batch even if that panics: the outboxes that a lost batch lists would never be flushed again.
+    /// Runs `work` and submits the turn even if `work` panics. Otherwise the turn's dirty outboxes
+    /// would never be flushed again.
     pub fn run_turn<T>(&self, mut turn: TurnContext, work: impl FnOnce(&mut TurnContext) -> T) -> (T, PendingFlush) {
         let result = catch_unwind(AssertUnwindSafe(|| work(&mut turn)));
         let flush = self.submit(turn);
         (result.unwrap_or_else(|panic| resume_unwind(panic)), flush)
     }
 
-    /// Ends a batch, and waits until it is written.
+    /// Ends a turn and waits until its output is flushed.
     pub async fn finish_turn(&self, turn: TurnContext) {
         self.submit(turn).wait(self).await;
     }
 
-    /// If a batch is long, finishes it, lets others have their turn, and begins the next one.
+    /// If the turn's budget is exhausted, finishes it, yields to other tasks and begins a new turn.
     pub async fn yield_if_needed(&self, turn: &mut TurnContext) {
         if turn.should_yield() {
             self.finish_turn(std::mem::replace(turn, TurnContext::new(Now::read()))).await;
@@ -168,14 +176,16 @@ impl Writer {
         }
     }
 
-    /// Writes at the end of each turn, forever. The executor runs tasks in the order in which they were woken. So
-    /// this one runs after all tasks that were ready when the first batch woke it.
+    /// Runs the flush cycles of one queue forever.
+    ///
+    /// The executor runs tasks in wake order, so a cycle starts after all tasks that were ready
+    /// when the first turn was submitted.
     async fn flush_loop(self: Arc<Self>, queue: usize) {
         let queue = &self.queues[queue];
         loop {
             let (DirtyOutboxes { clients, peers }, started) = poll_fn(|context| queue.poll_take(context)).await;
             self.begin_cycle(Now::read().unix_ms);
-            // Servers first: their messages have the longer way.
+            // Flush peers first, since their messages have an extra hop.
             for peer in &peers {
                 self.flush(peer);
             }
@@ -195,8 +205,8 @@ impl Writer {
 }
 
 impl FlushQueue {
-    /// Adds receivers, and returns the number of their turn. With `is_bounded`, returns them if they are too many for
-    /// the turn.
+    /// Adds recipients to the next cycle and returns its number. If `is_bounded` and they exceed
+    /// the cycle's capacity, returns them as the error.
     fn add(&self, dirty: DirtyOutboxes, bytes: usize, started: Instant, is_bounded: bool) -> Result<u64, DirtyOutboxes> {
         let mut state = self.state.lock();
         let recipients = dirty.clients.len();
@@ -252,7 +262,7 @@ impl FlushQueue {
 }
 
 impl PendingFlush {
-    /// Waits until the turn is written. This limits publishers to the speed of the writer.
+    /// Waits until the output is flushed, which limits publishers to the writer's speed.
     pub async fn wait(self, writer: &Writer) {
         if let Some((is_bulk, cycle)) = self.ticket {
             poll_fn(|context| writer.queues[usize::from(is_bulk)].poll_flushed(cycle, context)).await;
@@ -266,17 +276,16 @@ enum WriteStatus {
     Failed,
 }
 
-/// A client or another server: something with an outbox and a stream.
+/// A client or peer whose outbox the [`Writer`] flushes.
 pub trait Recipient: Clone + Send + 'static {
-    /// The queue of bytes to it.
     fn outbox(&self) -> &Outbox;
-    /// The stream that carries its bytes; `None` in tests.
+    /// Returns the stream to write to, or `None` in tests.
     fn output(&self) -> Option<&dyn Stream>;
-    /// Wakes the task that reads from it.
+    /// Wakes the recipient's read task.
     fn wake(&self);
-    /// Called when it has read everything after a while.
+    /// Called when a previously blocked outbox becomes empty.
     fn on_drained(&self) {}
-    /// Called when it has read nothing for too long.
+    /// Called when the recipient has read nothing within the stall timeout.
     fn on_stalled(&self, writer: &Arc<Writer>, message: String);
 }
 
@@ -320,15 +329,17 @@ impl Recipient for Arc<dyn Remote> {
         Remote::wake(&**self);
     }
 
-    /// The link's task notices that the connection is closed.
+    /// Only logs, since the link's task detects the closed connection.
     fn on_stalled(&self, _: &Arc<Writer>, message: String) {
         log::warn!(server = &**self.name(); "closing the link: {message}");
     }
 }
 
 impl Writer {
-    /// Writes as much of a receiver's queue as its stream accepts now, and returns how many bytes that were. Called
-    /// by the caller that got [`hubbub_hub::outbox::PushResult::Flush`].
+    /// Writes as much of an outbox as its stream accepts without blocking, and returns the number
+    /// of bytes written.
+    ///
+    /// Must be called by the task whose push returned [`hubbub_hub::outbox::PushResult::Flush`].
     pub fn flush(self: &Arc<Self>, recipient: &impl Recipient) -> usize {
         let (mut recycled, mut bytes) = (Chunk::default(), 0);
         loop {
@@ -359,26 +370,27 @@ impl Writer {
         bytes
     }
 
-    /// Writes as the stream accepts more, until the queue is empty, the receiver stalls, or the connection breaks.
+    /// Writes whenever the stream is writable, until the outbox is empty, the recipient stalls or
+    /// the connection fails.
     async fn drain<R: Recipient>(self: Arc<Self>, recipient: R, mut chunk: Chunk) {
         let stall_timeout = Duration::from_secs(self.hub.limits.stall_timeout_s);
         let mut close_deadline: Option<Instant> = None;
         loop {
             let Some(stream) = recipient.output() else { return };
-            // The time for a client that is being closed is fixed, however slowly it reads.
+            // A closing connection has a fixed deadline that progress does not extend.
             let deadline = close_deadline.unwrap_or_else(|| Instant::now() + stall_timeout);
             let writable = poll_fn(|context| stream.poll_writable(context));
             let is_writable = rt::timeout_at(deadline, writable).await.is_some();
             if chunk.remaining() > LARGE_CHUNK_BYTES {
-                // There may be a thousand such receivers.
+                // Yield first, since thousands of recipients may be draining concurrently.
                 rt::acquire_time_slice().await;
             }
-            // Try to write even after the deadline. The kernel reports a socket as writable only when a good part
-            // of its buffer is free, and a slow reader may have read less than that.
+            // Attempt a write even after the deadline. The kernel reports writability only when
+            // much of the send buffer is free, and a slow reader may have freed less.
             let before = (chunk.remaining(), stream.bytes_sent());
             match self.try_write(&recipient, &mut chunk) {
                 WriteStatus::Failed => return abort(&recipient),
-                // What the stream has accepted may still wait in its buffer.
+                // Progress includes bytes sent from the stream's internal buffer.
                 WriteStatus::Blocked
                     if !is_writable && (close_deadline.is_some() || (chunk.remaining(), stream.bytes_sent()) == before) =>
                 {
@@ -416,7 +428,8 @@ impl Writer {
                         self.hub.counters.bytes_out.add(n as u64);
                     }
                     written += n;
-                    // A short write means that the stream is full. What is more than a slice takes turns.
+                    // A short write means that the stream is full. Also stop after one slice, to
+                    // let other tasks run.
                     if n < offered || written >= SLICE_BYTES && chunk.remaining() > 0 {
                         return WriteStatus::Blocked;
                     }
@@ -434,14 +447,15 @@ impl Writer {
     }
 }
 
-/// The last message is written. Ends the stream; the reader waits for the client to close.
+/// Half-closes the stream after the final message. The read task waits for the client to close its
+/// side.
 fn shutdown_write(recipient: &impl Recipient) {
     if let Some(stream) = recipient.output() {
         stream.shutdown(Shutdown::Write);
     }
 }
 
-/// Gives the connection up. The shutdown wakes its reader.
+/// Aborts a failed connection and wakes its read task.
 fn abort(recipient: &impl Recipient) {
     recipient.outbox().fail();
     recipient.wake();

@@ -1,5 +1,4 @@
-//! The state that all services share, under one lock: providers, pending replies, and the choice of a provider for
-//! each request. Used only by [`super`].
+//! Routes service requests to providers and sends replies to callers.
 
 use super::fair_queue::Flow;
 use super::pending::{GatheredResponses, GatherOutcome, Pending, PendingReplies, ReplyTo, Request, PendingKind};
@@ -17,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The built-in services. Tests add some that fail or never end.
+/// The built-in services. Tests add services that panic or never finish.
 const BUILTIN_TABLES: &[&[Builtin]] = &[
     BUILTINS,
     #[cfg(test)]
@@ -32,26 +31,26 @@ pub(super) fn find_builtin(name: &str) -> Option<&'static Builtin> {
     builtins().find(|builtin| builtin.name == name)
 }
 
-/// All services and pending replies.
+/// The state of all services and pending replies, guarded by one lock.
 pub(super) struct Dispatcher {
     pub services: BTreeMap<Arc<str>, Service>,
-    /// Services whose providers here changed since other servers were last told; `None` while there are no other
-    /// servers.
+    /// Services whose local providers changed since peers were last updated. `None` while there are
+    /// no peers.
     pub changed: Option<BTreeSet<Arc<str>>>,
     pub pending: PendingReplies,
     pub pool: Arc<WorkerPool>,
     pub requests: u64,
-    /// Providers that have gone and still have requests, with when that was.
+    /// The keys and disconnect times of providers that still have requests assigned.
     pub orphaned: Vec<(u64, Instant)>,
-    /// Services whose last provider has gone, the latest last.
+    /// Services that recently lost their last provider, oldest first.
     pub departed: VecDeque<Arc<str>>,
-    /// The services that each client offers, by the client's key.
+    /// The services offered by each client, by client key.
     pub offered: HashMap<u64, Vec<Arc<str>>>,
     pub authorizer: Option<Authorizer>,
 }
 
 impl Dispatcher {
-    /// Checks that a client still has a right to the service of a pending request.
+    /// Checks that `client` still has `permission` on the service of a pending request.
     pub fn reauthorize(
         &self,
         client: &Client,
@@ -67,7 +66,8 @@ impl Dispatcher {
         }
     }
 
-    /// Like [`Dispatcher::route`] for a request that a provider has left unanswered. Fails it if its caller has lost the right.
+    /// Routes an unanswered request to another provider, or fails it if the caller is no longer
+    /// authorized.
     pub fn redeliver(&mut self, pending: Box<Pending>, hub: &Hub, turn: &mut TurnContext) {
         if let ReplyTo::Client(caller, _) = &pending.reply_to {
             if let Err(error) = self.reauthorize(caller, Permission::Write, &pending, turn) {
@@ -77,7 +77,7 @@ impl Dispatcher {
         self.route(pending, hub, turn);
     }
 
-    /// Records that the providers of a service here have changed.
+    /// Records that a service's local providers changed.
     pub fn mark_changed(&mut self, name: &Arc<str>) {
         if let Some(changed) = &mut self.changed {
             changed.insert(name.clone());
@@ -107,8 +107,8 @@ impl Dispatcher {
         }
     }
 
-    /// Gives a request to a provider that has not had it yet. If there is none, the pool handles it if the service
-    /// is built in; otherwise the request fails.
+    /// Sends a request to a provider that has not received it yet. If none remains, a built-in
+    /// service falls back to the worker pool and any other request fails.
     pub fn route(&mut self, mut pending: Box<Pending>, hub: &Hub, turn: &mut TurnContext) {
         let PendingKind::Request(request) = &mut pending.kind else { return };
         let builtin = find_builtin(&request.service);
@@ -117,7 +117,8 @@ impl Dispatcher {
         let next = self.services.get_mut(&request.service).filter(|_| allows_providers);
         let Some(provider) = next.and_then(|service| service.next_provider(&request.tried, may_forward)) else {
             return match builtin {
-                // Other servers handle requests to their built-in services themselves.
+                // Requests from peers fail instead, so that the originating server uses its own
+                // pool.
                 Some(builtin) if may_forward => self.submit_to_pool(builtin, pending, hub, turn),
                 _ => {
                     let message = format!("all providers of {} are gone without an answer", request.service);
@@ -148,7 +149,7 @@ impl Dispatcher {
         }
     }
 
-    /// Has the pool handle a request to a built-in service.
+    /// Submits a request for a built-in service to the worker pool.
     fn submit_to_pool(
         &mut self,
         builtin: &'static Builtin,
@@ -176,7 +177,7 @@ impl Dispatcher {
         }
     }
 
-    /// Counts a finished request.
+    /// Updates the service's statistics for a finished request.
     pub fn record_completion(&mut self, pending: &Pending, is_ok: bool, turn: &TurnContext) {
         let PendingKind::Request(request) = &pending.kind else { return };
         if let Some(service) = self.services.get_mut(&request.service) {
@@ -190,8 +191,8 @@ impl Dispatcher {
     }
 }
 
-/// Sends the result to the caller. A question to several servers is answered from the answers
-/// received so far, unless it is refused.
+/// Sends `result` to the caller. For a scatter-gather, an `Ok` result means that the reply is built
+/// from the responses received so far.
 #[allow(clippy::boxed_local)] // unboxing would copy it
 pub(super) fn reply(
     pending: Box<Pending>,
@@ -203,7 +204,8 @@ pub(super) fn reply(
     match kind {
         PendingKind::Request(Request { service, charged_bytes, idempotency_key, .. }) => match &reply_to {
             ReplyTo::Client(client, command_id) => {
-                // What was refused may be tried again, unless the service itself did that.
+                // Cache only final results. Errors are retryable unless the service itself returned
+                // them.
                 let is_final =
                     result.as_ref().map_or_else(|error| error.code == Code::Internal, |_| true);
                 if let Some(key) = idempotency_key.filter(|_| is_final) {

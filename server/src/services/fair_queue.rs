@@ -1,30 +1,30 @@
-//! A queue that serves its callers round-robin, however much each has submitted. Pure.
+//! A fair queue that serves callers round-robin, regardless of how much each submits.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 
-/// The longest queue. A guess: at some milliseconds each, about as many jobs as can be done within a minute, the
+/// Queue capacity. At a few milliseconds per job, a full queue drains in about a minute, the
 /// longest timeout of a legacy protocol.
 const MAX_WAITING: usize = 16_384;
 
-/// The unit of taking turns: a caller's short jobs or its long ones.
+/// The unit of round-robin scheduling. Each caller has one flow for short jobs and one for long
+/// jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Flow {
-    /// The caller.
     pub caller: u64,
-    /// Whether the job takes long.
+    /// Whether the flow carries long-running jobs.
     pub is_long: bool,
 }
 
-/// The key of a job: its turn, then a number that keeps the jobs of one turn in order.
+/// A job's flow, and a sequence number that orders the jobs within that flow.
 pub type EntryKey = (Flow, u64);
 
-/// Jobs that wait, by turn.
+/// A queue that is FIFO within each [`Flow`] and round-robin across flows.
 pub struct FairQueue<T> {
     waiting: BTreeMap<EntryKey, T>,
-    /// How many jobs wait for each turn.
+    /// The number of queued jobs per flow.
     counts: HashMap<Flow, usize>,
-    /// The last turn that was served.
+    /// The most recently served flow.
     last: Option<Flow>,
 }
 
@@ -35,14 +35,16 @@ impl<T> Default for FairQueue<T> {
 }
 
 impl<T> FairQueue<T> {
-    /// Whether a turn may add a job. It may have at most as many as there are free places. So a single greedy caller gets
-    /// half of the places, two get a third each, and only about a dozen of them could fill the queue.
+    /// Returns `true` if `flow` has fewer queued jobs than the queue has free slots.
+    ///
+    /// One greedy caller can thus occupy half of the queue and two a third each. Filling the queue
+    /// takes about a dozen.
     pub fn has_capacity_for(&self, flow: Flow) -> bool {
         let queued = self.counts.get(&flow).copied().unwrap_or_default();
         queued < MAX_WAITING.saturating_sub(self.waiting.len())
     }
 
-    /// Adds a job under a key that is not in use.
+    /// Inserts a job. `key` must not be in use.
     pub fn insert(&mut self, key: EntryKey, job: T) {
         self.waiting.insert(key, job);
         *self.counts.entry(key.0).or_default() += 1;
@@ -60,7 +62,7 @@ impl<T> FairQueue<T> {
         Some(job)
     }
 
-    /// Removes the first job of the next turn.
+    /// Removes the first job of the next flow in round-robin order.
     pub fn pop(&mut self) -> Option<(EntryKey, T)> {
         let after_flow = |last| (Bound::Excluded((last, u64::MAX)), Bound::Unbounded);
         let next = self.last.and_then(|last| self.waiting.range(after_flow(last)).next());

@@ -1,6 +1,8 @@
-//! Services: built-in ones ([`hubbub_builtin`]), which the server runs at once or in its [`pool`], and those that
-//! clients offer, whose requests and replies are forwarded. One table ([`pending`]) has every reply that is sent
-//! later, including answers from other servers.
+//! Request-reply services.
+//!
+//! Built-in services ([`hubbub_builtin`]) run inline or in the worker [`pool`]. Requests for other
+//! services are forwarded to the clients that provide them. The [`pending`] table tracks every
+//! deferred reply, including scatter-gather queries to peers.
 
 mod dispatch;
 pub mod fair_queue;
@@ -36,65 +38,64 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// Bytes that a pending request counts in addition to its payload. A guess at its share of the tables.
+/// Estimated bookkeeping overhead of a pending request, in bytes, charged in addition to its
+/// payload.
 const REQUEST_OVERHEAD: u64 = 768;
 
-/// How long a request with a key goes on without its client, which may come back and ask again. A guess: clients reconnect
-/// within seconds.
+/// How long a request with an idempotency key outlives its caller's connection, so that the caller
+/// can reconnect and retry.
 const RETRY_WINDOW: Duration = Duration::from_secs(30);
 
-/// The work of ending a pending reply or passing it on, in the batch's unit. A guess at two microseconds.
+/// Turn budget consumed by completing or reassigning one pending reply, roughly 2 µs.
 const PENDING_REPLY_COST: usize = 512;
 
-/// Memory that a service takes. A guess, with a long description.
+/// Estimated memory per service with a long description, in bytes.
 const SERVICE_BYTES: usize = 4 << 10;
 
-/// How many names of services are remembered after their last provider has gone. A guess. They allow a clearer
-/// refusal.
+/// Number of removed service names retained, so that requests for them fail with `no-responders`
+/// rather than `no-such-service`.
 const MAX_DEPARTED: usize = 1_000;
 
-/// The pool's key, among the keys of clients and servers.
+/// The key that identifies the worker pool in the key space of clients and peers.
 const POOL_KEY: u64 = u64::MAX;
-/// The same for the disk.
+/// The key that identifies the database in the key space of clients and peers.
 const ARCHIVE_KEY: u64 = u64::MAX - 1;
 
-/// A request from a client.
+/// A client's request to a service.
 pub struct NewRequest<'a> {
-    /// The service.
     pub service: &'a str,
-    /// The payload.
     pub payload: Payload<'a>,
-    /// The timeout.
     pub timeout: Duration,
-    /// The id of its command.
+    /// The command ID to echo in the reply.
     pub command_id: Option<&'a str>,
-    /// Whose turn the request counts for in the pool, if not the client's: some protocols open a connection per
-    /// request.
+    /// Replaces the client's key for fair queuing in the pool, for protocols that open a connection
+    /// per request.
     pub fairness_key: Option<u64>,
-    /// Its key, if it may come again.
+    /// Identifies retries of this request.
     pub idempotency_key: Option<&'a str>,
 }
 
-/// Checks a client's right to the named service at a time, in milliseconds since 1970: `Write` to use it, `Read` to offer it.
+/// Checks a client's permission on the named service at a time in Unix milliseconds. Calling
+/// requires `Write`, and providing requires `Read`.
 pub type Authorizer = Box<dyn Fn(&Client, Permission, &str, i64) -> Result<(), ProtocolError> + Send>;
 
-/// All services of one server.
+/// The service registry and request router of one server.
 pub struct Services {
     dispatch: Mutex<Dispatcher>,
-    /// Notified when a pending reply has an earlier deadline than all others.
+    /// Notified when a new deadline is earlier than all others.
     pub deadline_changed: Event,
-    /// Notified while the server drains, after each batch in which a pending reply was completed.
+    /// Notified during a drain, after each turn that completed a pending reply.
     pub reply_sent: Event,
-    /// How many replies had been sent at the last batch of a drain.
+    /// The reply counter as of the last turn during a drain.
     replies: AtomicU64,
     /// Runs slow requests to built-in services.
     pub pool: Arc<WorkerPool>,
-    /// The disk, if the server has a database.
+    /// Set if the server has a database.
     pub archive: OnceLock<Arc<dyn Archive>>,
 }
 
 impl Default for Services {
-    /// Only the built-in services.
+    /// Creates a registry with only the built-in services.
     fn default() -> Self {
         let pool = Arc::<WorkerPool>::default();
         let dispatch = Dispatcher {
@@ -120,7 +121,8 @@ impl Default for Services {
 }
 
 impl Services {
-    /// Registers a client as a provider of a service. Its requests name the service by `alias`, if it has one.
+    /// Registers a client as a provider of a service. If `alias` is set, requests to this client
+    /// use it as the service name.
     pub fn offer(
         &self,
         client: &Arc<Client>,
@@ -140,7 +142,8 @@ impl Services {
         let name: Arc<str> = name.into();
         let lease = client.lease_memory(SERVICE_BYTES)?;
         let mut dispatch = self.dispatch.lock();
-        // If the client leaves right after this check, its removal waits for this lock, and finds the new service.
+        // No race: if the client closes after this check, its removal waits for the lock and then
+        // finds the new service.
         if client.is_closed() {
             return Ok(());
         }
@@ -168,7 +171,8 @@ impl Services {
         Ok(())
     }
 
-    /// Removes a client as a provider of a service. It may still answer the requests that it has.
+    /// Unregisters a client as a provider of a service. It may still respond to requests already
+    /// assigned to it.
     pub fn withdraw(&self, client: &Client, name: &str) -> Result<(), ProtocolError> {
         let name = validate_name(name)?;
         let mut dispatch = self.dispatch.lock();
@@ -185,7 +189,7 @@ impl Services {
         Ok(())
     }
 
-    /// Whether there is such a service, on any server.
+    /// Returns `true` if the service exists on any server.
     pub fn contains(&self, name: &str) -> bool {
         self.dispatch.lock().services.contains_key(name)
     }
@@ -200,17 +204,17 @@ impl Services {
             .map(|service| service.about.clone())
     }
 
-    /// The services that a client offers.
+    /// Returns the services that a client offers.
     pub fn offered_by(&self, client: &Client) -> Vec<Arc<str>> {
         self.dispatch.lock().offered.get(&client.key).cloned().unwrap_or_default()
     }
 
-    /// Whether a client waits for a reply or owes one.
+    /// Returns `true` if a client is waiting for a reply or has an unanswered request assigned.
     pub fn is_busy(&self, client: &Client) -> bool {
         client.is_waiting() || self.dispatch.lock().pending.has_assigned(client.key)
     }
 
-    /// Refuses all pending requests of clients here.
+    /// Fails all pending requests of local clients with `error`.
     pub fn fail_all(&self, error: &ProtocolError, hub: &Hub, turn: &mut TurnContext) {
         let mut dispatch = self.dispatch.lock();
         for pending in dispatch.pending.take_local() {
@@ -255,7 +259,7 @@ impl Services {
             }
         }
         let charged_bytes = REQUEST_OVERHEAD + payload.len() as u64;
-        // The pending requests of a caller may take as much memory as its outbox.
+        // A caller's pending requests share the size limit of its outbox.
         let pending_bytes = caller.pending_bytes.load(Ordering::Relaxed) + charged_bytes;
         if !memory::may_hold(pending_bytes as usize) {
             return Err(memory::exhausted_error());
@@ -268,7 +272,7 @@ impl Services {
         let from = caller.name();
         let mut dispatch = self.dispatch.lock();
         if !caller.outbox.is_open() {
-            return Ok(()); // it is being closed, and nothing would remove the request
+            return Ok(()); // the caller is closing, so the request would never be cleaned up
         }
         let Some((service, _)) = dispatch.services.get_key_value(name) else {
             let (code, message) = if dispatch.departed.iter().any(|departed| **departed == *name) {
@@ -304,7 +308,7 @@ impl Services {
         self.dispatch.lock().authorizer = Some(authorizer);
     }
 
-    /// Runs a built-in service right here, and counts the request.
+    /// Runs a built-in service on the current thread and updates its statistics.
     fn run_inline(&self, builtin: &Builtin, task: &Task<'_>, turn: &mut TurnContext) -> Result<String, ProtocolError> {
         let started = Instant::now();
         let response = pool::catch_panic(|| (builtin.handler)(task));
@@ -319,12 +323,12 @@ impl Services {
         response
     }
 
-    /// Whether clients offer a service, on any server.
+    /// Returns `true` if a client on any server offers the service.
     fn is_offered(&self, name: &str) -> bool {
         self.dispatch.lock().services.get(name).is_some_and(Service::is_offered)
     }
 
-    /// Handles the pool's result for a request. The caller may be gone by now.
+    /// Completes a request with a result from the worker pool, unless it is no longer pending.
     pub fn on_pool_outcome(&self, outcome: &Outcome, hub: &Hub, turn: &mut TurnContext) {
         let result = outcome.response.as_ref().map(|response| Payload::Json(response));
         let mut dispatch = self.dispatch.lock();
@@ -333,10 +337,10 @@ impl Services {
         }
     }
 
-    /// Counts a finished request, and replies to its caller.
+    /// Records a finished request and replies to its caller.
     ///
-    /// A reply may be long, so the lock is released first, unless the request has an idempotency key: a retry must find it
-    /// either pending or answered.
+    /// The lock is released first because the reply may be large. With an idempotency key it stays
+    /// held, so that a retry finds the request either pending or cached.
     fn complete(
         mut dispatch: MutexGuard<'_, Dispatcher>,
         pending: Box<Pending>,
@@ -349,7 +353,7 @@ impl Services {
         reply(pending, result, hub, turn);
     }
 
-    /// Counts a new request, and gives it to a provider.
+    /// Counts a new request and routes it to a provider.
     fn start_request(&self, dispatch: &mut Dispatcher, pending: Box<Pending>, hub: &Hub, turn: &mut TurnContext) {
         let PendingKind::Request(request) = &pending.kind else { return };
         dispatch.requests += 1;
@@ -360,14 +364,14 @@ impl Services {
         dispatch.route(pending, hub, turn);
     }
 
-    /// Wakes the task that waits for deadlines if this one is earlier than all others.
+    /// Wakes the expiry task if `deadline` is earlier than all pending deadlines.
     fn notify_if_earliest(&self, deadline: Instant, dispatch: &Dispatcher) {
         if dispatch.pending.next_deadline().is_none_or(|next| deadline < next) {
             self.deadline_changed.notify(1);
         }
     }
 
-    /// Handles a provider's reply: a payload, or an error message of its own.
+    /// Handles a provider's response, which is either a payload or an error message.
     pub fn respond(
         &self,
         provider: &Client,
@@ -398,14 +402,14 @@ impl Services {
         Ok(())
     }
 
-    /// When to call [`Services::expire`] next.
+    /// Returns when to call [`Services::expire`] next.
     pub fn next_deadline(&self) -> Option<Instant> {
         let dispatch = self.dispatch.lock();
         dispatch.orphaned.last().map(|(_, since)| *since).or_else(|| dispatch.pending.next_deadline())
     }
 
-    /// Ends pending replies whose deadline has passed, and goes on without those who have gone, until the batch is long.
-    /// What is left is due at once.
+    /// Times out overdue replies and reassigns orphaned requests until the turn's budget is
+    /// exhausted. Any remaining work is due immediately.
     pub fn expire(&self, hub: &Hub, turn: &mut TurnContext) {
         let next = |turn: &mut TurnContext| {
             if turn.should_yield() {
@@ -414,7 +418,7 @@ impl Services {
             let mut dispatch = self.dispatch.lock();
             let pending = dispatch.pending.take_expired(turn.now.instant)?;
             dispatch.record_completion(&pending, false, turn);
-            // The answers so far will be merged.
+            // Charge for merging the responses received so far.
             let response_bytes = match &pending.kind {
                 PendingKind::ScatterGather(gather) => gather.responses.iter().flatten().map(String::len).sum(),
                 PendingKind::Request(_) => 0,
@@ -424,7 +428,8 @@ impl Services {
                 matches!(&pending.kind, PendingKind::Request(Request { ticket: Some(ticket), .. }) if ticket.is_waiting());
             Some((pending, is_queued))
         };
-        // All of them first: a reply ends its work, and a worker then takes the next.
+        // Collect before replying. A reply cancels its work, which would let a worker start the
+        // next expired request.
         let expired: Vec<(Box<Pending>, bool)> = std::iter::from_fn(|| next(turn)).collect();
         for (mut pending, is_queued) in expired {
             let ms = pending.deadline.saturating_duration_since(pending.started).as_millis();
@@ -454,7 +459,8 @@ impl Services {
         self.reassign_orphans(hub, turn);
     }
 
-    /// Goes on without the clients and servers that have gone: gives their requests to others, until the batch is long.
+    /// Reassigns the requests of disconnected clients and peers until the turn's budget is
+    /// exhausted.
     fn reassign_orphans(&self, hub: &Hub, turn: &mut TurnContext) {
         while !turn.should_yield() {
             let mut dispatch = self.dispatch.lock();
@@ -477,14 +483,14 @@ impl Services {
         self.deadline_changed.notify(1);
     }
 
-    /// A client or server that must answer something has gone.
+    /// Handles the disconnection of a client or peer that still has requests assigned.
     fn on_responder_lost(&self, key: u64, hub: &Hub, turn: &mut TurnContext) {
         self.dispatch.lock().orphaned.push((key, turn.now.instant));
         self.reassign_orphans(hub, turn);
     }
 
-    /// The next services in alphabetical order, with their rows of `services`. Those that only other servers offer
-    /// have none.
+    /// Returns up to `limit` services after `name` in alphabetical order. The details are `None`
+    /// for services offered only on other servers.
     pub fn list_after(&self, name: &str, limit: usize) -> Vec<(Arc<str>, Option<ServiceInfo>)> {
         let dispatch = self.dispatch.lock();
         let row = |name: &Arc<str>, service: &Service| ServiceInfo {
@@ -503,7 +509,7 @@ impl Services {
             .collect()
     }
 
-    /// How many services there are, how many requests are pending, and how many there have been.
+    /// Returns the number of services, of pending requests, and of all requests so far.
     pub fn counts(&self) -> (u64, u64, u64) {
         let dispatch = self.dispatch.lock();
         (dispatch.services.len() as u64, dispatch.pending.requests as u64, dispatch.requests)
@@ -511,8 +517,8 @@ impl Services {
 }
 
 impl Observer for Services {
-    /// Removes its services, gives its requests to other providers, and drops the requests that it made, unless they may
-    /// come again.
+    /// Unregisters the client's services and reassigns the requests that it was handling. Drops the
+    /// requests that it made, unless they can be retried.
     fn client_closed(&self, hub: &Hub, client: &Arc<Client>, _: &ClientInfo, turn: &mut TurnContext) {
         let mut dispatch = self.dispatch.lock();
         for name in dispatch.offered.remove(&client.key).unwrap_or_default() {
@@ -530,7 +536,7 @@ impl Observer for Services {
         }
     }
 
-    /// A draining server waits for pending replies.
+    /// Wakes a draining server that is waiting for pending replies.
     fn turn_ended(&self, hub: &Hub, _: &mut TurnContext) {
         if hub.is_draining() {
             let replies = hub.counters.replies.get();
@@ -541,7 +547,7 @@ impl Observer for Services {
     }
 }
 
-/// Whether the server itself handles requests to a service now.
+/// Returns `true` if the built-in implementation currently handles the service's requests.
 fn is_served_by_builtin(name: &str, service: &Service) -> bool {
     find_builtin(name).is_some_and(|builtin| !builtin.replaceable || !service.is_offered())
 }

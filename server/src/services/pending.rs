@@ -1,6 +1,7 @@
-//! The table of pending replies: requests to services, work for the pool, and questions to other servers. Each has
-//! a deadline. Whatever ends one (an answer, the deadline, a lost connection) removes it first, so each is answered
-//! exactly once. Used only by [`super`], under its lock.
+//! The table of pending replies: service requests, worker pool jobs and scatter-gather queries.
+//!
+//! An entry is completed by a response, its deadline or a disconnect. It is always removed first,
+//! so it is completed exactly once.
 
 use super::pool::Ticket;
 use super::{RemoteServer, ARCHIVE_KEY, DATABASE_TIMEOUT};
@@ -16,16 +17,16 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Who gets the reply.
+/// The recipient of a reply.
 pub enum ReplyTo {
-    /// A client of this server, with the id of its command.
+    /// A local client and the ID of its command.
     Client(Arc<Client>, Option<Box<str>>),
-    /// Another server whose client made the request, with that server's number for it.
+    /// The peer that forwarded the request, and its ID for the request.
     Server(Arc<dyn RemoteServer>, u64),
 }
 
 impl ReplyTo {
-    /// Its key among clients and servers.
+    /// Returns the key of the client or peer.
     pub fn key(&self) -> u64 {
         match self {
             ReplyTo::Client(client, _) => client.key,
@@ -34,30 +35,27 @@ impl ReplyTo {
     }
 }
 
-/// A pending reply.
+/// An entry in [`PendingReplies`].
 pub struct Pending {
-    /// Who gets it.
     pub reply_to: ReplyTo,
     /// When the request arrived.
     pub started: Instant,
-    /// When it times out.
     pub deadline: Instant,
-    /// What it waits for.
     pub kind: PendingKind,
 }
 
 impl Pending {
-    /// Whether it is a request with an idempotency key.
+    /// Returns `true` for a request with an idempotency key.
     pub fn has_idempotency_key(&self) -> bool {
         matches!(&self.kind, PendingKind::Request(request) if request.idempotency_key.is_some())
     }
 }
 
-/// What a reply waits for.
+/// The operation that a pending reply is waiting for.
 pub enum PendingKind {
-    /// One provider of a service. If that one goes, the next.
+    /// A request to one provider at a time, with failover to the next.
     Request(Request),
-    /// Several servers.
+    /// A query to several servers.
     ScatterGather(ScatterGather),
 }
 
@@ -65,63 +63,59 @@ pub enum PendingKind {
 pub struct Request {
     /// The caller's name.
     pub from: ClientName,
-    /// The service.
     pub service: Arc<str>,
-    /// Kept for the next provider in case this one goes.
+    /// Retained for redelivery to another provider.
     pub payload: Arc<PayloadBuf<'static>>,
-    /// How much it counts towards the caller's limit.
+    /// Bytes counted toward the caller's limit on pending requests.
     pub charged_bytes: u64,
-    /// The charge of `weight` to the quota of the caller's tenant.
+    /// Holds `charged_bytes` of the caller's tenant quota.
     pub _lease: Lease,
-    /// Whose turn it counts for in the pool.
+    /// Identifies the caller for fair queuing in the pool.
     pub fairness_key: u64,
-    /// The keys of all providers that have had it, the current one last.
+    /// The keys of all providers tried so far, ending with the current one.
     pub tried: Vec<u64>,
-    /// Its key, if it may come again.
     pub idempotency_key: Option<Box<str>>,
-    /// The work in the pool, if the service is built in. Dropping it cancels the work.
+    /// The job in the worker pool, for a built-in service. Dropping it cancels the job.
     pub ticket: Option<Ticket>,
 }
 
-/// A question to several servers.
+/// An in-flight query to several servers.
 pub struct ScatterGather {
-    /// The keys and names of servers that have not answered yet.
+    /// The keys and names of servers that have not responded yet.
     pub waiting: Vec<(u64, Arc<str>)>,
-    /// The names of servers that will not answer.
+    /// The names of servers that are unreachable or timed out.
     pub missing: Vec<String>,
-    /// The answers so far, as JSON.
+    /// The responses received so far, as JSON.
     pub responses: Vec<Result<String, ProtocolError>>,
     /// Builds the reply.
     pub on_complete: GatherCallback,
-    /// Makes the client that asks wait.
+    /// Marks the calling client as having a command in progress.
     pub _pending_command: Option<PendingCommand>,
 }
 
-/// Uses the answers to a question.
+/// Processes the responses to a scatter-gather query.
 pub type GatherCallback = Box<dyn FnOnce(GatheredResponses<'_>) -> Result<GatherOutcome, ProtocolError> + Send>;
 
-/// What follows from the answers to a question.
+/// The result of a [`GatherCallback`].
 pub enum GatherOutcome {
-    /// The reply to a client.
+    /// The reply to send to the client.
     Reply(Reply),
-    /// Nothing is sent: the command goes on with them.
+    /// No reply is sent yet, because the command continues.
     Deferred,
 }
 
-/// The result of a question.
+/// The input to a [`GatherCallback`].
 pub struct GatheredResponses<'a> {
-    /// The hub.
     pub hub: &'a Hub,
-    /// The answers as JSON, in order of arrival.
+    /// The responses as JSON, in order of arrival.
     pub responses: Vec<Result<String, ProtocolError>>,
-    /// The names of the servers that did not answer.
+    /// The names of the servers that did not respond.
     pub missing: Vec<String>,
-    /// The current batch.
     pub turn: &'a mut TurnContext,
 }
 
 impl PendingKind {
-    /// The keys of those that must answer.
+    /// Returns the keys of the providers or servers whose response is outstanding.
     fn responders(&self) -> impl Iterator<Item = u64> + '_ {
         let (provider, peers) = match self {
             PendingKind::Request(request) => (request.tried.last().copied(), [].as_slice()),
@@ -131,26 +125,25 @@ impl PendingKind {
     }
 }
 
-/// All pending replies.
+/// Pending replies, indexed by ID, idempotency key, caller, responder and deadline.
 #[derive(Default)]
 pub struct PendingReplies {
     last_id: u64,
-    /// How many are requests to services.
+    /// The number of entries that are service requests.
     pub requests: usize,
-    /// Boxed, because they are moved several times.
+    /// Entries are boxed because they are moved several times.
     by_id: HashMap<u64, Box<Pending>, foldhash::fast::RandomState>,
-    /// The requests with a key.
     by_idempotency_key: HashMap<Box<str>, u64>,
     by_caller: BTreeSet<(u64, u64)>,
     by_responder: BTreeSet<(u64, u64)>,
     by_deadline: BTreeSet<(Instant, u64)>,
-    /// Requests whose clients have gone, but may come again, the oldest first; and how much they count.
+    /// Requests whose caller disconnected but may reconnect and retry, oldest first.
     detached: BTreeSet<u64>,
     detached_bytes: u64,
 }
 
 impl PendingReplies {
-    /// Adds one.
+    /// Inserts an entry and returns its new ID.
     pub fn insert(&mut self, pending: Box<Pending>) -> (u64, &mut Pending) {
         self.last_id += 1;
         let id = self.last_id;
@@ -162,7 +155,7 @@ impl PendingReplies {
         self.by_responder.extend(pending.kind.responders().map(|key| (key, id)));
         self.by_deadline.insert((pending.deadline, id));
         if let (PendingKind::Request(request), ReplyTo::Client(client, _)) = (&pending.kind, &pending.reply_to) {
-            // Its provider has gone too, and it goes to the next one.
+            // A detached request is being reinserted for another provider.
             if request.idempotency_key.is_some() && client.is_closed() {
                 self.detached.insert(id);
                 self.detached_bytes += request.charged_bytes;
@@ -171,7 +164,7 @@ impl PendingReplies {
         (id, self.by_id.entry(id).or_insert(pending))
     }
 
-    /// The pending reply with this id, if this client or server must answer it.
+    /// Returns the entry with this ID if it is waiting for `responder`.
     pub fn get(&mut self, id: u64, responder: u64) -> Option<&mut Pending> {
         self.by_id
             .get_mut(&id)
@@ -179,13 +172,14 @@ impl PendingReplies {
             .filter(|pending| pending.kind.responders().any(|key| key == responder))
     }
 
-    /// Removes the pending reply with this id, if this client or server must answer it.
+    /// Removes the entry with this ID if it is waiting for `responder`.
     pub fn take(&mut self, id: u64, responder: u64) -> Option<Box<Pending>> {
         self.get(id, responder)?;
         self.remove(id)
     }
 
-    /// Records that a server has answered a question, or never will. Removes the question after the last one.
+    /// Stops waiting for `server` in a scatter-gather. Removes and returns the entry if no other
+    /// server is outstanding.
     pub fn mark_responded(&mut self, id: u64, server: u64) -> Option<Box<Pending>> {
         self.by_responder.remove(&(server, id));
         let PendingKind::ScatterGather(gather) = &mut self.by_id.get_mut(&id)?.kind else { return None };
@@ -193,24 +187,27 @@ impl PendingReplies {
         gather.waiting.is_empty().then(|| self.remove(id))?
     }
 
-    /// The first reply that a client or server must answer.
+    /// Returns the ID of the oldest entry that is waiting for the client or peer `key`.
     pub fn first_assigned_to(&self, key: u64) -> Option<u64> {
         self.by_responder.range((key, 0)..=(key, u64::MAX)).next().map(|(_, id)| *id)
     }
 
-    /// Whether a client or server must answer anything.
+    /// Returns `true` if any entry is waiting for the client or peer `key`.
     pub fn has_assigned(&self, key: u64) -> bool {
         self.first_assigned_to(key).is_some()
     }
 
-    /// Removes everything that a client or server has asked.
+    /// Removes all entries created by a client or peer.
     #[allow(clippy::vec_box)] // they are boxed already
     pub fn take_by_caller(&mut self, caller: u64) -> Vec<Box<Pending>> {
         ids_for_key(&self.by_caller, caller).into_iter().filter_map(|id| self.remove(id)).collect()
     }
 
-    /// The same, except requests to clients that may come again on another connection, until some deadline. If too many
-    /// wait for that, the oldest are removed.
+    /// Removes and returns the entries of a disconnected client.
+    ///
+    /// Requests with an idempotency key that are not in the pool are instead retained until
+    /// `retry_deadline`, so that the client can retry. If these exceed their size limit, the oldest
+    /// are removed.
     #[allow(clippy::vec_box)] // they are boxed already
     pub fn detach_client(&mut self, client: u64, retry_deadline: Instant) -> Vec<Box<Pending>> {
         let mut removed = Vec::new();
@@ -239,8 +236,8 @@ impl PendingReplies {
         self.by_deadline.insert((pending.deadline, id));
     }
 
-    /// A request has come again: the reply goes to its new connection, until a new deadline. Returns false if none is
-    /// pending with this key.
+    /// Redirects the reply for a retried request to its new connection and resets the deadline.
+    /// Returns `false` if no request with this idempotency key is pending.
     pub fn reattach(
         &mut self,
         key: &str,
@@ -265,7 +262,7 @@ impl PendingReplies {
         true
     }
 
-    /// Removes everything that clients of this server have asked.
+    /// Removes all entries created by local clients.
     #[allow(clippy::vec_box)] // they are boxed already
     pub fn take_local(&mut self) -> Vec<Box<Pending>> {
         let local = self.by_id.iter().filter(|(_, pending)| matches!(pending.reply_to, ReplyTo::Client(..)));
@@ -273,7 +270,7 @@ impl PendingReplies {
         ids.into_iter().filter_map(|id| self.remove(id)).collect()
     }
 
-    /// Removes one whose deadline has passed.
+    /// Removes one entry whose deadline has passed.
     pub fn take_expired(&mut self, now: Instant) -> Option<Box<Pending>> {
         loop {
             let (_, id) = *self.by_deadline.first().filter(|(deadline, _)| *deadline <= now)?;
@@ -283,7 +280,8 @@ impl PendingReplies {
         }
     }
 
-    /// If a question waits for the database, and that has time left, makes it wait for nothing else. Returns whether it does.
+    /// Extends an overdue scatter-gather that is waiting for the database to [`DATABASE_TIMEOUT`],
+    /// and marks outstanding peers as missing. Returns `true` if it was extended.
     fn extend_for_archive(&mut self, id: u64, now: Instant) -> bool {
         let Some(Pending { started, kind: PendingKind::ScatterGather(gather), .. }) = self.get(id, ARCHIVE_KEY) else {
             return false;
@@ -302,7 +300,7 @@ impl PendingReplies {
         true
     }
 
-    /// The next deadline.
+    /// Returns the earliest deadline.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.by_deadline.first().map(|(deadline, _)| *deadline)
     }
@@ -327,7 +325,7 @@ impl PendingReplies {
     }
 }
 
-/// The ids that belong to a key.
+/// Returns the IDs stored under `key` in a `(key, id)` index.
 fn ids_for_key(set: &BTreeSet<(u64, u64)>, key: u64) -> Vec<u64> {
     set.range((key, 0)..=(key, u64::MAX)).map(|(_, id)| *id).collect()
 }

@@ -1,9 +1,8 @@
-//! The worker pool for slow requests: a few threads, by default with low priority, so that heavy work never delays a socket.
-//! Its queue is bounded, and callers take turns, however much each has asked for.
+//! A worker pool that keeps CPU-heavy requests off the executor.
 //!
-//! The threads know nothing of the hub and take none of its locks. A channel carries each outcome to a task of the
-//! executor, which replies. Threads start when there is work for the first time. Dropping a [`Ticket`] cancels its
-//! work, even after it has started.
+//! The queue is bounded and serves callers round-robin. Threads start on demand, run at low
+//! priority by default, and take no hub locks. Results return to the executor through a channel.
+//! Dropping a [`Ticket`] cancels its job, even after it has started.
 
 use super::fair_queue::{FairQueue, EntryKey, Flow};
 use crate::supervisor;
@@ -12,11 +11,11 @@ use hubbub_shared::refusal::{Code, ProtocolError};
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 
-/// The niceness of [`Priority::Low`]. A thread that serves sockets gets nine times their share. At the lowest priority
-/// (19), work was not done in time on a machine with other busy programs.
+/// The nice value of [`Priority::Low`]. With the lowest priority (19), requests timed out on busy
+/// machines.
 const NICENESS: i32 = 10;
-/// Outcomes that wait to be sent; when there are more, the workers wait. A guess: each may be as long as the
-/// longest reply.
+/// Results buffered before the workers block. Kept small because each can be as large as the
+/// largest reply.
 const MAX_OUTCOMES: usize = 16;
 
 /// The scheduling priority of a pool's threads.
@@ -32,11 +31,11 @@ pub enum Priority {
 pub struct Outcome {
     /// The request's id in the table of pending replies.
     pub request: u64,
-    /// The reply.
+    /// The response as JSON, or an error.
     pub response: Result<String, ProtocolError>,
 }
 
-/// One job, waiting or running. Dropping the ticket cancels it.
+/// A handle to a queued or running job. Dropping it cancels the job.
 pub struct Ticket {
     shared: Arc<Shared>,
     key: EntryKey,
@@ -44,7 +43,7 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// Whether the work has not started.
+    /// Returns `true` if the job has not started yet.
     pub fn is_waiting(&self) -> bool {
         self.shared.queue.lock().waiting.contains(self.key)
     }
@@ -57,7 +56,7 @@ impl Drop for Ticket {
     }
 }
 
-/// The threads and their queue.
+/// A pool of worker threads with a fair queue.
 pub struct WorkerPool {
     shared: Arc<Shared>,
     outcomes: async_channel::Receiver<Outcome>,
@@ -105,12 +104,13 @@ impl WorkerPool {
         WorkerPool { shared: Arc::new(shared), outcomes }
     }
 
-    /// Sets how many threads there may be.
+    /// Sets the maximum number of threads, at least one.
     pub fn set_max_threads(&self, threads: usize) {
         self.shared.queue.lock().max_threads = threads.max(1);
     }
 
-    /// Queues a job for a request.
+    /// Queues a job for a request. Fails with `too-many` if the caller's share of the queue is
+    /// full.
     pub fn submit(
         &self,
         flow: Flow,
@@ -133,13 +133,13 @@ impl WorkerPool {
         Ok(Ticket { shared: self.shared.clone(), key, cancelled })
     }
 
-    /// How many jobs have not started.
+    /// Returns the number of jobs that have not started.
     #[cfg(test)]
     pub fn waiting(&self) -> usize {
         self.shared.queue.lock().waiting.len()
     }
 
-    /// Waits for the next outcome; `None` after the threads have ended.
+    /// Waits for the next result. Returns `None` after the threads have exited.
     pub async fn next_outcome(&self) -> Option<Outcome> {
         self.outcomes.recv().await.ok()
     }
@@ -162,7 +162,7 @@ impl Drop for WorkerPool {
     }
 }
 
-/// Runs work that may panic. A panic ends only this request.
+/// Runs `work`, converting a panic into an `internal` error.
 pub fn catch_panic(work: impl FnOnce() -> Result<String, ProtocolError>) -> Result<String, ProtocolError> {
     supervisor::isolate(work).unwrap_or_else(|| {
         Err(ProtocolError::new(Code::Internal, "the service failed on this request; see the hub's log"))

@@ -1,5 +1,5 @@
-//! Services and questions across servers: tells linked servers which services are offered here, records theirs, and
-//! forwards requests in both directions.
+//! The cluster side of services: exchanging offers with peers, forwarding requests, and
+//! scatter-gather queries to peers and the database.
 
 use super::dispatch::reply;
 use super::pending::{GatherCallback, Pending, ScatterGather, ReplyTo, Request, PendingKind};
@@ -17,79 +17,71 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A linked server that can be sent requests.
+/// A peer that accepts forwarded requests.
 pub trait RemoteServer: Remote {
-    /// The round-trip time to it, in microseconds.
+    /// Returns the round-trip time, in microseconds.
     fn rtt_us(&self) -> u32;
-    /// Appends a request in the encoding of the links.
+    /// Appends a request in the link encoding.
     fn push_request(&self, request: &RemoteRequest<'_>, out: &mut Vec<u8>);
-    /// Appends the reply to a request from that server.
+    /// Appends the reply to a request from this peer.
     fn push_reply(&self, id: u64, result: Result<Payload<'_>, &ProtocolError>, out: &mut Vec<u8>);
 }
 
-/// A request as one server forwards it to another.
+/// A request forwarded between servers.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct RemoteRequest<'a> {
-    /// Its id on the server that sent it.
+    /// The request's ID on the sending server.
     pub id: u64,
-    /// The service.
     pub service: &'a str,
     /// The caller's name.
     pub from: &'a str,
-    /// The payload.
     pub payload: Payload<'a>,
     /// The remaining timeout.
     pub timeout: Duration,
 }
 
-/// A service that clients of one server offer.
+/// A summary of one server's providers for a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
-    /// What it does.
+    /// The service's description.
     pub about: String,
-    /// How many clients offer it.
+    /// The number of clients that provide the service.
     pub providers: u32,
 }
 
-/// The service by which servers ask each other about themselves. Clients can neither offer nor request it.
+/// The internal service that carries scatter-gather queries. Clients can neither offer nor call it.
 pub const PEER_QUERY_SERVICE: &str = "$server.ask";
 
-/// A question to other servers, and to this server's disk.
+/// A scatter-gather query to peers and, optionally, the database.
 pub struct GatherRequest<'a> {
-    /// The question, as JSON.
+    /// The query sent to peers, as JSON.
     pub query: &'a str,
-    /// Who must answer.
     pub targets: GatherTargets,
-    /// How long they may take.
+    /// How long to wait for peers.
     pub timeout: Duration,
-    /// Whose command it belongs to.
     pub reply_to: ReplyTo,
-    /// Uses the answers.
     pub on_complete: GatherCallback,
 }
 
 /// A query for stored messages.
 #[derive(Debug, Clone)]
 pub enum Lookup {
-    /// The last messages of a channel since some point, at most `limit`. The answer is a [`HistoryReply`], or null if
-    /// the disk does not know the channel.
+    /// The latest messages of a channel, at most `limit`. The result is a [`HistoryReply`], or null
+    /// if no stored messages match.
     ///
     /// [`HistoryReply`]: hubbub_shared::reply::HistoryReply
     Last {
-        /// The channel.
         channel: String,
-        /// The earliest message.
+        /// The lower bound of the messages to return.
         since: Since,
-        /// The most messages.
         limit: usize,
         /// The retention to apply, unless the channel is durable.
         window: Option<RetentionWindow>,
     },
-    /// The first messages after a place in the channels that the patterns cover. The answer is a [`Page`].
+    /// The next messages in the channels that match `patterns`. The result is a [`Page`].
     After {
-        /// The channels and patterns.
         patterns: Vec<Pattern>,
-        /// The place after which non-durable messages are read.
+        /// The ID clock value after which non-durable messages are read.
         hlc: u64,
         /// The position after which durable messages are read.
         position: u64,
@@ -100,21 +92,24 @@ pub enum Lookup {
 
 /// The retention of a non-durable channel, which covers its messages in memory and in the database together.
 ///
-/// The database is written behind and trimmed lazily, so it may hold messages that newer ones have evicted.
+/// The database is updated asynchronously and trimmed lazily, so it may still hold evicted
+/// messages.
 #[derive(Debug, Clone)]
 pub struct RetentionWindow {
     /// The maximum number of messages, and their maximum total size.
     pub limits: HistoryLimits,
-    /// The ids of the messages in memory, and their sizes in bytes.
+    /// The IDs and sizes in bytes of the messages in memory.
     pub in_memory: Vec<(MessageId, usize)>,
-    /// The place up to which this server has lost messages that the database may never have had, or 0.
+    /// The ID clock value up to which this server evicted messages that may never have been
+    /// flushed, or 0.
     pub evicted_hlc: u64,
 }
 
 impl RetentionWindow {
-    /// Returns the ids of the newest messages that fit the limits, given the ids and sizes of those in the database.
+    /// Returns the IDs of the newest messages that fit the limits, given the IDs and sizes of the
+    /// stored messages.
     ///
-    /// A message that alone exceeds the limit is not retained, and evicts nothing.
+    /// A message that exceeds the size limit on its own is skipped without evicting others.
     pub fn retained(&self, stored: impl Iterator<Item = (MessageId, usize)>) -> BTreeSet<MessageId> {
         let sizes: BTreeMap<MessageId, usize> = stored.chain(self.in_memory.iter().copied()).collect();
         let mut total = 0;
@@ -131,29 +126,30 @@ impl RetentionWindow {
     }
 }
 
-/// Messages in the order of their ids.
+/// A page of messages, ordered by ID.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Page {
-    /// The messages.
     pub messages: Vec<Message>,
-    /// The last id that it covers, if there are later messages.
+    /// The last ID covered by this page, or `None` if no messages follow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<MessageId>,
-    /// Whether a server has one of the channels, even if it has no messages.
+    /// Whether any of the channels exists on a server, even without messages.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_known: bool,
     /// The last position of a durable message, if the database was read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub head: Option<u64>,
-    /// The channels that have lost messages after the start of the page to their retention, with the id of the last one.
+    /// Channels whose retention removed messages after the start of the page, each with the last
+    /// removed ID.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub evicted: Vec<(String, MessageId)>,
 }
 
 impl Page {
-    /// Keeps the first messages within these limits, at least one. The page covers no more than these then.
+    /// Truncates the page to the given limits, retaining at least one message, and updates `until`.
     ///
-    /// Messages of several servers with the same `place` stay together, because the next page is read after a place.
+    /// Messages with the same ID clock value are never split, because the next page starts after
+    /// that value.
     pub fn truncate(&mut self, limit: usize, max_bytes: usize) {
         let mut bytes = 0;
         let fits = self.messages.iter().take(limit).take_while(|message| {
@@ -171,7 +167,7 @@ impl Page {
         }
     }
 
-    /// Joins the pages of several sources. It covers only what all of them cover.
+    /// Merges pages from several sources, limited to the range that all of them cover.
     pub fn merge(pages: impl IntoIterator<Item = Page>) -> Page {
         let mut merged = Page::default();
         for page in pages {
@@ -188,49 +184,55 @@ impl Page {
     }
 }
 
-/// The approximate size of a message in a reply.
+/// Returns the approximate size of a message in a reply, in bytes.
 pub fn message_bytes(message: &Message) -> usize {
     250 + message.channel.len() + message.data.get().len() + message.headers.bytes()
 }
 
-/// How long the database may take to answer a question. A guess: a disk that is very busy.
+/// Timeout for the database's part of a scatter-gather query, long enough for a heavily loaded
+/// disk.
 pub const DATABASE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The name of the database among the sources that did not answer. No server can have it, because it contains a space.
+/// The name that represents the database in a list of missing sources. The space prevents a
+/// collision with a server name.
 pub const DATABASE_SOURCE: &str = "the database";
 
-/// Returns the error of a read that the database has failed, or not answered within [`DATABASE_TIMEOUT`].
+/// Returns the error for a database read that failed or exceeded [`DATABASE_TIMEOUT`].
 pub fn database_read_error() -> ProtocolError {
     ProtocolError::new(Code::Storage, "the database cannot be read right now; try again later")
 }
 
-/// This server's disk.
+/// A source of stored messages that are no longer in memory.
 pub trait Archive: Send + Sync {
-    /// Queues a request of the tenant with this id. The answer arrives in [`Services::on_archive_response`].
+    /// Queues a lookup charged to `tenant`. The result is passed to
+    /// [`Services::on_archive_response`].
     fn lookup(&self, query_id: u64, tenant: u64, lookup: Lookup);
 }
 
-/// The servers to ask.
+/// The targets of a scatter-gather query.
 #[derive(Default)]
 pub struct GatherTargets {
-    /// Those with a link.
+    /// The linked peers.
     pub servers: Vec<Arc<dyn RemoteServer>>,
-    /// The names of those that cannot be reached.
+    /// The names of unreachable servers.
     pub missing: Vec<String>,
-    /// What to look up on this server's disk.
+    /// The database lookup to run, if any.
     pub lookup: Option<Lookup>,
 }
 
 impl GatherTargets {
-    /// Whether nobody is asked.
+    /// Returns `true` if there is neither a peer nor a lookup.
     pub fn is_empty(&self) -> bool {
         self.servers.is_empty() && self.lookup.is_none()
     }
 }
 
 impl Services {
-    /// Asks other servers and the disk. The answers are used when all are there, or at the deadline. The disk has at least
-    /// [`DATABASE_TIMEOUT`], after which its answer is [`database_read_error`].
+    /// Sends a query to peers and the database, and calls `on_complete` once all have responded or
+    /// the timeout expires.
+    ///
+    /// The database is allowed at least [`DATABASE_TIMEOUT`], after which its response is
+    /// [`database_read_error`].
     pub fn scatter_gather(&self, hub: &Hub, gather: GatherRequest<'_>, turn: &mut TurnContext) {
         let GatherRequest { query, targets, timeout, reply_to, on_complete } = gather;
         let (from, tenant, _pending_command) = match &reply_to {
@@ -270,45 +272,47 @@ impl Services {
         }
     }
 
-    /// Whether a question still waits for the disk. It does not after its deadline, or once its client has left.
+    /// Returns `true` if a query is still waiting for the database, meaning that it has not timed
+    /// out and its client is still connected.
     pub fn is_waiting_for_archive(&self, id: u64) -> bool {
         self.dispatch.lock().pending.get(id, ARCHIVE_KEY).is_some()
     }
 
-    /// Handles the disk's answer to a question.
+    /// Handles the database's response to a scatter-gather query.
     pub fn on_archive_response(&self, hub: &Hub, id: u64, response: Result<String, ProtocolError>, turn: &mut TurnContext) {
         let result = response.as_ref().map(|response| Payload::Text(response)).map_err(Clone::clone);
         self.on_peer_reply(hub, ARCHIVE_KEY, id, result, turn);
     }
 
-    /// Starts to record changes for other servers.
+    /// Starts recording provider changes for peers.
     pub fn start_change_tracking(&self) {
         self.dispatch.lock().changed.get_or_insert_default();
     }
 
-    /// Stops recording changes, because there are no other servers.
+    /// Stops recording provider changes, once no peers remain.
     pub fn stop_change_tracking(&self) {
         self.dispatch.lock().changed = None;
     }
 
-    /// Takes the services whose providers here changed since the last call.
+    /// Returns the services whose local providers changed since the last call.
     pub fn take_changes(&self) -> BTreeSet<Arc<str>> {
         self.dispatch.lock().changed.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// The offer of clients here for one service.
+    /// Returns this server's offer for a service, if it has local providers.
     pub fn local_offer(&self, name: &str) -> Option<Offer> {
         self.dispatch.lock().services.get(name).and_then(Service::offer)
     }
 
-    /// The next services in alphabetical order, with the offers of clients here.
+    /// Returns up to `limit` services after `name` in alphabetical order, each with this server's
+    /// offer.
     pub fn offers_after(&self, name: &str, limit: usize) -> Vec<(Arc<str>, Option<Offer>)> {
         let dispatch = self.dispatch.lock();
         let next = dispatch.services.range::<str, _>((Bound::Excluded(name), Bound::Unbounded)).take(limit);
         next.map(|(name, service)| (name.clone(), service.offer())).collect()
     }
 
-    /// Records what another server offers.
+    /// Records a peer's offer for a service, or removes it if `offer` is `None`.
     pub fn set_remote(&self, name: &str, server: &Arc<dyn RemoteServer>, offer: Option<Offer>) {
         let mut dispatch = self.dispatch.lock();
         if let Some(offer) = offer {
@@ -321,13 +325,14 @@ impl Services {
         }
     }
 
-    /// Handles a lost link. Requests that the server had go to other providers, and its own requests are dropped.
+    /// Handles a lost link: reassigns the requests forwarded to the peer and drops those received
+    /// from it.
     pub fn on_peer_lost(&self, key: u64, hub: &Hub, turn: &mut TurnContext) {
         drop(self.dispatch.lock().pending.take_by_caller(key));
         self.on_responder_lost(key, hub, turn);
     }
 
-    /// Handles a request that another server forwards.
+    /// Handles a request forwarded by a peer.
     pub fn on_peer_request(
         &self,
         hub: &Hub,
@@ -365,7 +370,7 @@ impl Services {
         self.start_request(&mut self.dispatch.lock(), pending, hub, turn);
     }
 
-    /// Handles another server's reply to a request or a question.
+    /// Handles a peer's reply to a forwarded request or a scatter-gather query.
     pub fn on_peer_reply(
         &self,
         hub: &Hub,
@@ -382,12 +387,12 @@ impl Services {
                 dispatch.pending.mark_responded(id, server).map(|pending| (pending, Ok(Payload::Json("null"))))
             } else {
                 let Some(pending) = dispatch.pending.take(id, server) else { return };
-                // The server's last provider has gone, but other servers may have some.
+                // The peer lost its last provider, but other servers may still have one.
                 if result.as_ref().is_err_and(|error| error.code == Code::NoResponders) {
                     return dispatch.redeliver(pending, hub, turn);
                 }
                 dispatch.record_completion(&pending, result.is_ok(), turn);
-                // Under the lock, so that a retry finds the request either pending or answered.
+                // Reply under the lock, so that a retry finds the request either pending or cached.
                 if pending.has_idempotency_key() {
                     return reply(pending, result.as_ref().copied(), hub, turn);
                 }

@@ -1,5 +1,4 @@
-//! One service: its providers here and on other servers, whose turn it is, and its statistics. Used only by
-//! [`super`], under its lock.
+//! The providers and statistics of a single service.
 
 use super::remote::{Offer, RemoteServer};
 use hdrhistogram::Histogram;
@@ -12,30 +11,30 @@ use std::time::Duration;
 /// The state of one service.
 pub(super) struct Service {
     pub about: String,
-    /// Clients here that offer it.
+    /// Local clients that offer the service.
     pub providers: Vec<Arc<Client>>,
-    /// What some of them call it, by their keys.
+    /// Per-provider names for the service, by client key.
     pub aliases: BTreeMap<u64, Arc<str>>,
-    /// The quota charge of each provider, by its key.
+    /// The quota charge of each provider, by client key.
     pub leases: BTreeMap<u64, Lease>,
-    /// Servers that have providers.
+    /// Peers that have providers.
     pub servers: Vec<Arc<dyn RemoteServer>>,
     round_robin_index: usize,
     pub requests: u64,
     pub errors: u64,
-    /// Response times, in microseconds. One significant digit is enough for the table.
+    /// Response times in microseconds, to one significant digit.
     pub latencies: Histogram<u32>,
 }
 
-/// Who handles a request.
+/// The target of a request.
 pub(super) enum Provider {
-    /// With its alias for the service.
+    /// A local client and its alias for the service.
     Client(Arc<Client>, Option<Arc<str>>),
     Server(Arc<dyn RemoteServer>),
 }
 
 impl Provider {
-    /// Its key among clients and servers.
+    /// Returns the key of the client or peer.
     pub fn key(&self) -> u64 {
         match self {
             Provider::Client(client, _) => client.key,
@@ -45,7 +44,7 @@ impl Provider {
 }
 
 impl Service {
-    /// A service without providers.
+    /// Creates a service without providers.
     pub fn new(about: &str) -> Self {
         let max_latency_us = hubbub_shared::limits::MAX_REQUEST_TIMEOUT.as_micros() as u64;
         let latencies = Histogram::new_with_bounds(1, max_latency_us, 1).expect("the bounds are constants");
@@ -62,14 +61,16 @@ impl Service {
         }
     }
 
-    /// Counts a finished request.
+    /// Records the latency and result of a finished request.
     pub fn record_completion(&mut self, elapsed: Duration, is_ok: bool) {
         self.errors += u64::from(!is_ok);
         self.latencies.saturating_record((elapsed.as_micros() as u64).max(1));
     }
 
-    /// The next provider in turn that has not been tried: a client here, otherwise, if `may_forward`, the nearest
-    /// server. Requests from other servers must stay here, so that they cannot travel in circles.
+    /// Selects an untried provider: a local client in round-robin order, or else the nearest peer
+    /// if `may_forward`.
+    ///
+    /// Requests from peers must not be forwarded again, which prevents routing loops.
     pub fn next_provider(&mut self, tried: &[u64], may_forward: bool) -> Option<Provider> {
         self.round_robin_index = self.round_robin_index.wrapping_add(1);
         let count = self.providers.len();
@@ -86,12 +87,12 @@ impl Service {
             .or_else(|| nearest_peer().map(Provider::Server))
     }
 
-    /// Whether clients offer it, on any server.
+    /// Returns `true` if a client on any server offers the service.
     pub fn is_offered(&self) -> bool {
         !self.providers.is_empty() || !self.servers.is_empty()
     }
 
-    /// The offer of clients here.
+    /// Returns this server's offer, if the service has local providers.
     pub fn offer(&self) -> Option<Offer> {
         let providers = self.providers.len() as u32;
         (providers > 0).then(|| Offer { about: self.about.clone(), providers })

@@ -1,4 +1,4 @@
-//! Built-in services: requests are answered at once or by the pool, and only while no client offers the service.
+//! Tests for built-in services, the worker pool and provider failover.
 
 use super::*;
 use hubbub_hub::outbox::NextWrite;
@@ -71,7 +71,7 @@ impl Fixture {
         result
     }
 
-    /// Waits for the pool, and sends the replies.
+    /// Waits for one result from the pool and sends its reply.
     fn complete_pool_job(&self) {
         let outcome = futures::executor::block_on(self.services.pool.next_outcome()).expect("an outcome");
         let mut turn = TurnContext::new(self.now);
@@ -102,7 +102,7 @@ impl Fixture {
     }
 }
 
-/// What a client received since the last call, line by line.
+/// Returns the lines that a client received since the last call.
 fn received_lines(client: &Client) -> Vec<String> {
     let mut lines = Vec::new();
     let mut next = client.outbox.next_chunk(Default::default());
@@ -188,7 +188,7 @@ fn timeout_cancels_work_and_frees_worker() {
     let lines = received_lines(&client);
     assert!(lines.len() == 2 && lines[0].starts_with("error timeout: test.endless"), "{lines:?}");
     assert!(lines[1].starts_with("error too-many: test.endless did not start"), "{lines:?}");
-    // The other client's request has timed out as well, so it asks again.
+    // The other client's request timed out too, so it retries.
     assert_eq!((received_lines(&other).len(), fixture.pending_requests()), (1, 0));
     fixture.request(&other, "fibonacci", "5000").expect("it is taken");
     fixture.complete_pool_job();
@@ -240,13 +240,13 @@ fn idempotent_request_outlives_caller_for_retry_window() {
     fixture.close(&send("a", "k1"));
     fixture.close(&send("b", "k2"));
     assert_eq!(fixture.pending_requests(), 2);
-    // The first one is asked again, and has its whole time.
+    // Retrying the first request restores its full timeout.
     let retrying_client = send("a", "k1");
     assert_eq!((fixture.pending_requests(), received_lines(&worker).len()), (2, 2));
     fixture.expire(RETRY_WINDOW);
     assert_eq!((fixture.pending_requests(), received_lines(&retrying_client).len()), (1, 0));
 
-    // Clients that come and go cannot fill the memory.
+    // Requests from disconnected clients use bounded memory.
     let long = "x".repeat(1 << 20);
     for n in 0..40 {
         fixture.close(&send(&long, &format!("long{n}")));
@@ -288,7 +288,7 @@ fn builtin_serves_until_client_offers_service() {
     fixture.services.respond(&worker, id, response, &fixture.hub, &mut turn).expect("it has the request");
     assert_eq!(received_lines(&client), ["ok test.stand-in: from the worker"]);
 
-    // No request is lost when the worker leaves.
+    // No request is lost when the worker disconnects.
     send("c");
     fixture.close(&worker);
     fixture.complete_pool_job();

@@ -1,5 +1,7 @@
-//! Opens the database at startup. Never replaces a damaged or missing database with an empty one, because a hub without
-//! access records is open to anonymous clients.
+//! Opens the database at startup.
+//!
+//! A damaged or missing database is never replaced with an empty one, because a hub without access
+//! records is open to anonymous clients.
 
 use super::locate::locate;
 use crate::config::{Config, StoreConfig};
@@ -13,27 +15,27 @@ use hubbub_store::{PostgresUrl, Database, Error, ErrorKind, Postgres, Sqlite};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long a server waits for PostgreSQL, for its own last run to be gone from there, or for another server's migration.
-/// A guess: they may have been started together.
+/// How long to keep retrying while the database is unavailable or in use, either by this server's
+/// previous incarnation or by another server's migration.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
-/// A database in memory may take this fraction of `--max-memory`, as a divisor.
+/// An in-memory database may use `--max-memory` divided by this value.
 const MEMORY_DIVISOR: usize = 2;
 
-/// An open database.
 pub struct OpenDatabase {
     /// The write connection.
     pub database: Box<dyn Database>,
-    /// The directory whose marker describes the database. `None` for one in memory.
+    /// The directory whose marker describes the database. `None` for an in-memory database.
     pub marker_dir: Option<PathBuf>,
-    /// The value of [`hubbub_shared::run::Serving::database`].
+    /// The path or URL to publish in the ready file.
     pub description: Option<String>,
 }
 
-/// Opens the configured database, and records it in the data directory. `running` are the servers on this machine.
+/// Opens the configured database and records it in the data directory. `running` lists the other
+/// servers on this machine.
 ///
 /// # Errors
 ///
-/// Fails with recovery instructions if the server would run without data that it had before.
+/// Fails with recovery instructions if the server would otherwise start without its previous data.
 pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -> anyhow::Result<OpenDatabase> {
     let cluster: Vec<_> =
         running.iter().filter(|peer| peer.cluster.eq_ignore_ascii_case(&config.cluster.name)).collect();
@@ -100,7 +102,7 @@ pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -
     let is_postgres =
         |database: &Option<String>| database.as_ref().is_some_and(|url| url.starts_with("postgres"));
     for peer in cluster {
-        // Two addresses may name the same PostgreSQL.
+        // Different URLs may refer to the same PostgreSQL database, so they are not compared.
         let may_link = peer.ready.database == opened.description
             && !matches!(config.store, StoreConfig::Memory)
             || is_postgres(&peer.ready.database) && is_postgres(&opened.description);
@@ -115,7 +117,7 @@ pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -
     Ok(opened)
 }
 
-/// Returns the database that a directory belongs to. Fails if that is PostgreSQL and `--store` was forgotten.
+/// Returns the database recorded for `directory`. Fails if that is PostgreSQL but `--store` is not.
 fn check_location(config: &Config, directory: &Path) -> anyhow::Result<Option<Location>> {
     let marker = Marker::new(directory);
     let location = marker.location().with_context(|| format!("cannot read {}", marker.path().display()))?;
@@ -129,7 +131,8 @@ fn check_location(config: &Config, directory: &Path) -> anyhow::Result<Option<Lo
     Ok(location)
 }
 
-/// Imports the data of earlier versions, checks that no accounts were lost, and records the database in `home`.
+/// Imports data from earlier versions, checks that no accounts were lost, and records the database
+/// in the marker of `db_dir`.
 fn prepare(
     mut database: Box<dyn Database>,
     db_dir: &Path,
@@ -152,7 +155,8 @@ fn prepare(
     Ok(OpenDatabase { database, marker_dir: Some(db_dir.to_owned()), description: Some(description) })
 }
 
-/// Imports the attachments of an earlier version. Only logs a failure: a full disk must not prevent the start.
+/// Imports attachments from an earlier version. Errors are only logged, so that a full disk does
+/// not prevent startup.
 fn import_attachments(database: &mut dyn Database, directory: &Path) {
     match upgrade::import_files(database, directory) {
         Ok(0) => {}
@@ -191,7 +195,8 @@ fn unused_file(
     Ok(Some((file, had_acl)))
 }
 
-/// Stores the configured retention options, and fills in the omitted limits from earlier runs.
+/// Persists the configured retention options. Limits that are not configured take their stored
+/// values.
 pub fn load_retention(database: &mut dyn Database, config: &mut Config) -> Result<RetentionPolicy, Error> {
     let mut policy = RetentionPolicy::load(database, &config.retention_rules)?;
     for (option, limit) in [
@@ -206,11 +211,11 @@ pub fn load_retention(database: &mut dyn Database, config: &mut Config) -> Resul
         policy.resolve_limit(option, limit, config.explicit.contains(&option));
     }
     if matches!(config.store, StoreConfig::Memory) {
-        // The rest of the database is for durable state.
+        // Reserve the rest of the in-memory database for durable state.
         let budget = &mut config.limits.history_disk_bytes;
         *budget = (*budget).min(config.limits.max_memory / MEMORY_DIVISOR / 4);
     }
-    // A full disk must not prevent the start that frees space.
+    // Not fatal: if the disk is full, the server must start in order to free space.
     if let Err(error) = policy.save(database) {
         log::warn!("cannot store the retention options: {error}");
     }
@@ -236,6 +241,7 @@ pub fn with_recovery_hint(error: Error, data_dir: &Path, store: Option<&Postgres
     }
 }
 
+/// Calls `open` until it succeeds, fails permanently, or [`OPEN_TIMEOUT`] elapses.
 fn retry<T>(open: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
     let (deadline, mut has_warned) = (Instant::now() + OPEN_TIMEOUT, false);
     loop {

@@ -1,4 +1,4 @@
-//! Decides which SQLite file a server uses, so that the servers of a local cluster share one.
+//! Selects the SQLite file, ensuring that all servers of a local cluster share the same one.
 
 use crate::config::Config;
 use crate::data_dir::{has_own_database, resolve, Location, Marker, SQLITE_FILE};
@@ -9,17 +9,21 @@ use std::path::{Path, PathBuf};
 
 /// The directory of an SQLite file.
 pub struct SqliteDir {
-    /// Its canonical path.
+    /// The canonical path.
     pub directory: PathBuf,
     /// Whether another server has created the file, so that it must exist.
     pub must_exist: bool,
 }
 
-/// Locates the file, and records in an explicit data directory that it belongs to it. Call it under the lock of the run
-/// directory, with the running servers of the same cluster.
+/// Locates the SQLite file. An empty, explicitly configured data directory is linked to the running
+/// cluster's database.
+///
+/// Must be called with the runtime directory locked. `cluster` lists the running servers of the
+/// same cluster.
 ///
 /// # Errors
-/// Fails if the server would split the cluster, or leave data of an earlier version behind.
+/// Fails if starting would split the cluster across two databases or abandon data from an earlier
+/// version.
 pub fn locate(config: &Config, data_dir: &Path, cluster: &[&RunFile]) -> anyhow::Result<SqliteDir> {
     let marker = Marker::new(data_dir);
     let in_use = cluster.iter().find_map(|server| {

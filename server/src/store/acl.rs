@@ -1,9 +1,9 @@
-//! The access control tables: accounts, tokens, rules, bans and the server welcome.
+//! The access control tables: accounts, tokens, rules, bans and the welcome message.
 //!
-//! Every transaction that changes them holds the hub's lock, and appends the keys that it changed to `acl_change`. A cache
-//! is updated by reading these rows again. If the log does not continue from the cache's version, because the server was
-//! away for long or a backup was restored, all rows are read. A damaged row fails the whole read: skipping it could lose
-//! a deny rule or a ban.
+//! Every transaction that modifies them holds the hub lock and appends the changed keys to the
+//! `acl_change` log. A cache catches up by rereading those rows. If the log does not continue from
+//! the cache's version, as after a long outage or a restore from backup, all rows are reloaded. A
+//! corrupt row fails the whole read, because skipping it could lose a deny rule or a ban.
 
 use crate::access::records::{Account, Ban, Changes, Role, Token, Version, EVERYONE};
 use crate::access::{AccessControl, AclCache};
@@ -17,15 +17,15 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// The number of changes that the log retains. A guess at what a busy hub does while a server is cut off for minutes.
+/// Entries retained in the change log, enough for a few minutes of disconnection from a busy hub.
 const LOG_LENGTH: i64 = 1_000;
-/// The most rows that an update reads by key, and applies under the cache's lock. A guess at a few milliseconds.
+/// Maximum rows in an incremental update, which holds the cache's lock for a few milliseconds.
 const MAX_KEYS: usize = 2_500;
 
-/// The channels that a notification lists by name. A guess at a few lines.
+/// Maximum channel names listed in a notification to admins.
 const MAX_LISTED_CHANNELS: usize = 20;
 
-/// The keys of changed rows.
+/// The primary keys of the rows modified by a change.
 #[derive(Default, Serialize, Deserialize)]
 struct ChangedKeys {
     accounts: BTreeSet<String>,
@@ -45,7 +45,7 @@ pub fn restore(reader: &mut dyn Reader, access: &AccessControl) -> Result<(), Er
     reader.snapshot(&mut |sql| reload(sql, access))
 }
 
-/// Updates the cache if the database has changed. Updates of one cache must not overlap.
+/// Updates the cache if the database has changed. Must not run concurrently for the same cache.
 pub fn refresh(reader: &mut dyn Reader, access: &AccessControl) -> Result<(), Error> {
     if version(reader)? == access.cache().version() {
         return Ok(());
@@ -53,18 +53,20 @@ pub fn refresh(reader: &mut dyn Reader, access: &AccessControl) -> Result<(), Er
     reader.snapshot(&mut |sql| catch_up(sql, access))
 }
 
-/// Excludes all other changes until the transaction ends, and updates the cache, which then equals the tables.
+/// Takes the hub lock for the rest of the transaction and brings the cache up to date.
 ///
-/// The transaction must not have written to them.
+/// Must be called before the transaction writes to the access control tables.
 pub fn lock(sql: &mut dyn Sql, access: &AccessControl) -> Result<(), Error> {
     lock_hub(sql)?;
     catch_up(sql, access)
 }
 
-/// Reads all rows. Returns them with whether the database ever had an account, a rule or a ban.
+/// Loads all rows into a new cache. Also returns whether the database has ever had an account, a
+/// rule or a ban.
 pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
     let mut rows = read(sql, None)?;
-    // The hub stays closed even if only the rules of an account are left.
+    // Treat a rule's grantee as a known account, so that the hub stays access-controlled even if
+    // only the rules remain.
     for grantee in
         rows.rules.keys().map(|(grantee, _)| grantee).chain(rows.accounts.keys()).filter(|grantee| *grantee != EVERYONE)
     {
@@ -79,7 +81,7 @@ pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
     Ok((AclCache::new(version(sql)?, rows), flag(0)?))
 }
 
-/// Writes changes under the hub's lock, and returns the new version. `cache` must equal the tables.
+/// Writes `changes` and returns the new version. Requires the hub lock and an up-to-date `cache`.
 ///
 /// Deleting an account also deletes its inbox and the jobs that it owns.
 pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Result<Version, Error> {
@@ -105,7 +107,7 @@ pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Result<V
     Ok(version)
 }
 
-/// Returns what is stored as the owner of an account's channels.
+/// Returns the owner string stored for an account's channels.
 pub fn channel_owner(account: &Principal) -> String {
     format!("account/{}", account.namespace())
 }
@@ -141,7 +143,8 @@ pub fn notify_admins(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> 
     Ok(recipients)
 }
 
-/// Records that the database has had access control, or an account, and sets the welcome. Flags are never cleared.
+/// Sets the flags that record whether the database has ever had access control or an account, and
+/// optionally the welcome message. The flags are never cleared.
 pub fn write_state(sql: &mut dyn Sql, has_acl: bool, has_account: bool, welcome: Option<&str>) -> Result<(), Error> {
     let upsert = "INSERT INTO acl_state (id, had_acl, had_account, welcome) VALUES (1, $1, $2, coalesce($3, ''))
         ON CONFLICT (id) DO UPDATE SET had_acl = acl_state.had_acl OR excluded.had_acl,
@@ -149,7 +152,7 @@ pub fn write_state(sql: &mut dyn Sql, has_acl: bool, has_account: bool, welcome:
     sql.execute(upsert, &[&has_acl, &has_account, &welcome]).map(drop)
 }
 
-/// Records when tokens were used, in milliseconds since the Unix epoch. Caches do not hold these times.
+/// Stores the last-used times of tokens, in Unix milliseconds. These times are not cached.
 pub fn save_token_uses(sql: &mut dyn Sql, uses: &[(String, i64)]) -> Result<(), Error> {
     lock_hub(sql)?;
     let rows: Vec<_> = uses.iter().map(|(id, at_ms)| vec![id.to_param(), at_ms.to_param()]).collect();
@@ -157,7 +160,7 @@ pub fn save_token_uses(sql: &mut dyn Sql, uses: &[(String, i64)]) -> Result<(), 
         .map(drop)
 }
 
-/// Returns when the tokens of one account or of all were last used, by id.
+/// Returns the last-used time of each token by ID, optionally for one account only.
 pub fn token_uses(sql: &mut dyn Sql, account: Option<&str>) -> Result<HashMap<String, i64>, Error> {
     let rows = match account {
         Some(name) => {
@@ -200,7 +203,8 @@ fn catch_up(sql: &mut dyn Sql, access: &AccessControl) -> Result<(), Error> {
     }
 }
 
-/// Returns the keys that have changed since a version, unless they are unknown or too many.
+/// Returns the keys changed after `since`, or `None` if the log does not cover them or there are
+/// too many.
 fn changed_keys(sql: &mut dyn Sql, since: Version) -> Result<Option<ChangedKeys>, Error> {
     let select = "SELECT version, nonce, keys FROM acl_change WHERE version >= $1 ORDER BY version";
     let log = sql.query(select, &[&since.number])?;
@@ -221,7 +225,8 @@ fn changed_keys(sql: &mut dyn Sql, since: Version) -> Result<Option<ChangedKeys>
     Ok((merged.len() <= MAX_KEYS).then_some(merged))
 }
 
-/// Reads the rows with these keys, of which the missing ones become deletions, or else all rows.
+/// Reads the rows with the given keys, or all rows if `keys` is `None`. Keys without a row are
+/// reported as deletions.
 fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<Changes, Error> {
     /// Selects and decodes rows whose first column is their key.
     macro_rules! rows {
@@ -417,7 +422,8 @@ fn write_rules_and_bans(sql: &mut dyn Sql, Changes { rules, bans, .. }: &Changes
     execute_all(sql, upsert, rows)
 }
 
-/// Marks the imported rows that these changes supersede, so that `hubbubd migrate` cannot bring back their old values.
+/// Marks imported rows as superseded by `changes`, so that `hubbubd migrate` cannot restore their
+/// old values.
 fn supersede_imported(sql: &mut dyn Sql, changes: &Changes) -> Result<(), Error> {
     let accounts = changes.accounts.iter().map(|(name, row)| (format!("account/{name}"), row.is_some()));
     let tokens = changes.tokens.iter().map(|(id, row)| (format!("token/{id}"), row.is_some()));

@@ -1,4 +1,5 @@
-//! Converts between stored messages and those that clients see: looks them up for [`crate::services`], and imports them.
+//! History lookups for [`crate::services`], message import, and conversion of stored records to
+//! client messages.
 
 use super::{Store, Callback};
 use crate::services::{database_read_error, Archive, Lookup, Page, Services};
@@ -14,21 +15,20 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
-/// Messages and bytes of one page. A guess at a millisecond.
+/// Page limits in messages and bytes, roughly a millisecond of work.
 const PAGE_SIZE: usize = 1_000;
 const PAGE_BYTES: usize = 512 << 10;
-/// Bytes of a channel's history in one reply.
+/// Maximum size of a history reply, in bytes.
 const MAX_HISTORY_BYTES: usize = 4 << 20;
 
-/// The disk as the services see it.
+/// The [`Archive`] implementation backed by the database.
 pub struct DatabaseArchive {
-    /// The database.
     pub store: Arc<Store>,
-    /// Who gets the answers.
+    /// Receives the lookup results.
     pub services: Arc<Services>,
-    /// The number of this server in the ids of messages.
+    /// This server's number in message IDs.
     pub server: u16,
-    /// Whether the last query has failed. Only the first of consecutive failures is logged as an error.
+    /// Whether the last query failed. Only the first of consecutive failures is logged as an error.
     pub is_failing: Arc<AtomicBool>,
 }
 
@@ -51,14 +51,14 @@ impl Archive for DatabaseArchive {
     }
 }
 
-/// Returns when a message was accepted, in milliseconds since the Unix epoch, and the place of its id. A message without an id
-/// gets the first place of its time. `None` if the time is invalid.
+/// Returns a message's timestamp in Unix milliseconds and the clock value of its ID, or `None` if
+/// the timestamp is invalid. Without an ID, the clock value is derived from the timestamp.
 pub fn timestamp_and_hlc(message: &Message) -> Option<(i64, u64)> {
     let at_ms = chrono::DateTime::parse_from_rfc3339(&message.at).ok()?.timestamp_millis();
     Some((at_ms, message.id.map_or(MessageId::hlc_at(at_ms), |id| id.hlc)))
 }
 
-/// Adds messages of an earlier time to `channels`, and returns how many were new.
+/// Imports historical messages into `channels` and returns how many were new.
 pub fn import(
     transaction: &mut dyn Transaction,
     channels: &BTreeSet<String>,
@@ -73,7 +73,7 @@ pub fn import(
 
     let mut added = 0;
     for message in messages {
-        // Checked before.
+        // The caller has already validated the timestamps.
         let Some((at_ms, hlc)) = timestamp_and_hlc(message) else { continue };
         if at_ms < hub.expired_before(&message.channel, hubbub_hub::Now::read()) {
             continue;
@@ -100,12 +100,13 @@ pub fn import(
     Ok(added)
 }
 
-/// Returns the id of a stored message. `server` is this server's number.
+/// Returns the ID of a stored message. `server` is used if the record has no server number.
 fn message_id(record: &Record<'_>, server: u16) -> MessageId {
     MessageId { hlc: record.hlc, server: record.server.unwrap_or(server) }
 }
 
-/// A message on disk, as clients see it. `server` is the number in its id.
+/// Converts a stored record to a client message. `server` is used in the ID if the record has no
+/// server number.
 pub fn to_message(channel: &str, record: &Record<'_>, server: u16) -> Option<Message> {
     Message::from_ref(&MessageRef {
         channel,
@@ -121,10 +122,11 @@ pub fn to_message(channel: &str, record: &Record<'_>, server: u16) -> Option<Mes
     })
 }
 
-/// The answer, as JSON.
+/// Executes a lookup and returns the result as JSON.
 fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Result<String, Error> {
     let message = |(channel, record): (&str, Record<'_>)| {
-        // Each server tells of all others, so in a shared database such events are there once for each.
+        // Every server publishes events about its peers, so a shared database holds one copy per
+        // server. Keep only the local copy.
         let is_foreign = record.server != Some(server) && is_server_local(channel);
         to_message(channel, &record, server).filter(|_| !is_foreign)
     };
@@ -152,7 +154,8 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
             let mut messages: Vec<_> = page.iter().filter(is_selected).filter_map(message).collect();
             let mut truncated = page.has_more() && page.len() < limit;
             if let Some((window, retained)) = window.zip(retained) {
-                // The history has no holes, so it ends at a loss. This is read last, to see the saves that the page has seen.
+                // History must be contiguous, so drop everything up to the last eviction. Read that
+                // last, so that it reflects every flush visible in the page.
                 let evicted_until = window.evicted_hlc.max(history::evicted_hlc(reader, channel)?);
                 let evicted_count =
                     messages.partition_point(|message| message.id.is_some_and(|id| id.hlc <= evicted_until));
@@ -171,10 +174,11 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
             let query = Query { after, position, names, accept: &is_selected, max_messages: PAGE_SIZE, max_bytes: PAGE_BYTES };
             let page = history::read(reader, &query)?;
             let messages: Vec<_> = page.iter().filter_map(message).collect();
-            // Whichever server the last message is from, all others of its place come before this id.
+            // Use the highest server number, so that the bound covers all IDs with this clock
+            // value.
             let until = page.resume_after().map(|hlc| MessageId { hlc, server: u16::MAX });
             let evicted = if *include_evicted {
-                // The watermark is read last, to cover the rows that are removed meanwhile.
+                // Read the watermark last, so that it covers rows removed concurrently.
                 let (recorded, patterns) =
                     (history::evictions(reader, &query)?, patterns.iter().map(|pattern| pattern.as_str()));
                 [page.expired, recorded, history::possible_evictions(reader, patterns, *hlc)?].concat()

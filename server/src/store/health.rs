@@ -1,10 +1,11 @@
-//! What people are told of the database: what it promises right now, and why it has refused a message.
+//! User-facing descriptions of the database's replication state and write errors.
 
 use hubbub_shared::refusal::{Code, ProtocolError};
 use hubbub_shared::reply::StoreInfo;
 use hubbub_store::{Error, ErrorKind, Replication};
 
-/// Describes a promise for `servers` and `/v1/health`. An SQLite database that works needs no description.
+/// Describes the replication state for `servers` and `/v1/health`. Returns `None` for a healthy
+/// SQLite database.
 pub fn describe(replication: Replication) -> Option<StoreInfo> {
     let (code, description) = match replication {
         Replication::LocalFile => return None,
@@ -32,7 +33,7 @@ pub fn describe(replication: Replication) -> Option<StoreInfo> {
     Some(StoreInfo { writable, promise: code.to_owned(), about: format!("{subject} {description}") })
 }
 
-/// Returns the error for a client whose write has failed.
+/// Converts a failed write into the error reported to the client.
 pub fn client_error(error: &Error) -> ProtocolError {
     let message = match error.kind {
         ErrorKind::InDoubt => {

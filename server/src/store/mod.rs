@@ -1,8 +1,8 @@
-//! The disk: keeps what the hub knows in the server's database ([`hubbub_store`]). One thread writes, another one reads.
-//! What waits for them returns to a task of the executor, which goes on with it in a batch.
+//! Runs database work ([`hubbub_store`]) on one writer thread and one reader thread.
 //!
-//! The writer commits what was submitted together, and only then says so ([`WriteOp::finish`]). In between, it saves the
-//! channels that have changed ([`saver`]).
+//! The writer applies queued [`WriteOp`]s in a group commit and reports their results only
+//! afterwards. Between commits, it flushes the write-behind history. Results return to the executor
+//! as [`Callback`]s.
 
 pub mod acl;
 mod archive;
@@ -33,59 +33,63 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// Jobs in one transaction, at the most, and their bytes. A guess at some ten milliseconds.
+/// Limits of one group commit, chosen to take on the order of 10 ms.
 const MAX_OPS_PER_COMMIT: usize = 4_096;
 const MAX_BYTES_PER_COMMIT: usize = 8 << 20;
-/// How often a shared database is tried while it is away. A guess.
+/// Interval between attempts to reach an unavailable shared database.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Something to write that somebody waits for.
+/// A write that is executed as part of a group commit.
 pub trait WriteOp: Send {
-    /// Its size in memory, in bytes.
+    /// Returns the operation's size in memory, in bytes.
     fn bytes(&self) -> usize;
-    /// The messages that it adds, for a database with other writers.
+    /// Returns the channels and idempotency keys that the operation writes, so that a shared
+    /// database can lock them up front.
     fn channel_writes(&self) -> Vec<WriteIntent> {
         Vec::new()
     }
-    /// Returns what its commit must survive.
+    /// Returns the required durability of the commit.
     fn durability(&self) -> Durability {
         Durability::Sync
     }
-    /// Returns whether it writes an account, a rule or a ban, or revokes a token.
+    /// Returns `true` if the operation writes an account, a rule or a ban, or revokes a token.
     fn writes_acl(&self) -> bool {
         false
     }
-    /// Returns the receipt that it shares with the other jobs of its pipeline. Once one of them fails, the writer refuses all
-    /// later ones, so that none overtakes its retry.
+    /// Returns the receipt shared by all operations of a pipeline. After one of them fails, the
+    /// writer rejects the later ones, so that they cannot overtake its retry.
     fn fence(&self) -> Option<&CommitReceipt> {
         None
     }
-    /// Writes it. It is on disk when the transaction is committed.
+    /// Executes the write inside `transaction`.
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error>;
-    /// Calls `each` with the runs of durable messages that [`WriteOp::write`] has added.
+    /// Visits each batch of durable messages added by [`WriteOp::write`].
     fn for_each_batch(&self, _visit: &mut dyn FnMut(&AcceptedBatch<'_>)) {}
-    /// Nobody knows whether it was committed. Returns a job that finds out, if something follows from that.
+    /// Returns an operation that determines the outcome of an in-doubt commit, or `None` if no
+    /// follow-up is needed.
     fn in_doubt_check(&self) -> Option<Box<dyn WriteOp>> {
         None
     }
-    /// It is on disk, or it is refused. Runs on the executor.
+    /// Called on the executor with the result of the commit.
     fn finish(self: Box<Self>, result: Result<(), ProtocolError>, hub: &Hub, turn: &mut TurnContext);
 }
 
-/// Stores copies of durable messages in their transaction. It runs on the writer thread.
+/// A hook that stores copies of durable messages in the same transaction. It runs on the writer
+/// thread.
 pub trait CommitHook: Send + Sync {
-    /// Handles the runs of `jobs`, which are written and not yet committed. An error fails the transaction.
+    /// Called after `ops` are written and before they are committed. An error fails the
+    /// transaction.
     fn write(&self, transaction: &mut dyn Transaction, ops: &[Box<dyn WriteOp>]) -> Result<(), Error>;
 }
 
-/// What follows when the disk is done. It runs on the executor.
+/// A closure that runs on the executor after a database operation completes.
 pub type Callback = Box<dyn FnOnce(&Hub, &mut TurnContext) + Send>;
 
-/// Reads something, and returns what follows.
+/// A closure that runs on the reader thread.
 type ReadOp = Box<dyn FnOnce(&mut dyn Reader) -> Callback + Send>;
 
-/// Gives the hub what earlier runs of the server left in the database, and applies the `--keep` rules to the stored
-/// channels. Call it before any client comes.
+/// Restores the hub's channels from the database and applies the `--keep` rules to them. Must be
+/// called before clients are accepted.
 pub fn restore(database: &mut dyn Database, policy: &RetentionPolicy, hub: &Hub) -> Result<(), Error> {
     let (mut reader, last_hlc) = (database.reader()?, database.last_hlc());
     let server = database.server();
@@ -107,7 +111,7 @@ pub fn restore(database: &mut dyn Database, policy: &RetentionPolicy, hub: &Hub)
         });
         skipped += usize::from(!restored);
     })?;
-    // A full disk must not prevent the start that frees space.
+    // Not fatal, because the server must be able to start on a full disk in order to free space.
     if let Err(error) = policy::store_retention(database, &new_retention, metadata_version) {
         log::warn!("cannot apply --keep to the stored channels: {error}");
     }
@@ -121,30 +125,30 @@ pub fn restore(database: &mut dyn Database, policy: &RetentionPolicy, hub: &Hub)
     Ok(())
 }
 
-/// The two threads of one database.
+/// A handle to a database's writer and reader threads.
 pub struct Store {
-    /// Whether the database is in memory, and ends with the process.
+    /// Whether the database is in memory and therefore lost on exit.
     pub is_in_memory: bool,
-    /// This server's number in the ids of stored messages.
+    /// This server's number in the IDs of stored messages.
     pub server: u16,
     shared: Arc<Shared>,
     hub: Arc<Hub>,
-    /// One item for each of [`Shared::reads`].
+    /// Wakes the reader thread, once per entry in [`Shared::reads`].
     read_signal: async_channel::Sender<()>,
     next_read_id: AtomicU64,
     callbacks: async_channel::Receiver<Vec<Callback>>,
     threads: Mutex<Vec<JoinHandle<Result<(), Error>>>>,
 }
 
-/// The state that the two threads share with others.
+/// State shared between the [`Store`] handle and its threads.
 #[derive(Default)]
 struct Shared {
     queue: Mutex<WriteQueue>,
     wakeup: Condvar,
     reads: Mutex<FairQueue<ReadOp>>,
-    /// What a shared database says of itself.
+    /// The replication state last reported by the database.
     replication: Mutex<Option<Replication>>,
-    /// Whether the last transaction has failed.
+    /// Whether the last transaction failed.
     is_failing: AtomicBool,
     commit_hook: OnceLock<Arc<dyn CommitHook>>,
 }
@@ -152,11 +156,11 @@ struct Shared {
 #[derive(Default)]
 struct WriteQueue {
     ops: Vec<Box<dyn WriteOp>>,
-    /// The size of all jobs in memory.
+    /// Total size of `ops` in memory.
     bytes: usize,
-    /// Whether a channel has changed since the writer found none.
+    /// Whether a channel has changed since the writer last found nothing to flush.
     has_changes: bool,
-    /// Whether a command has made messages obsolete.
+    /// Set by [`Store::request_cleanup`].
     cleanup_requested: bool,
     /// The pending calls of [`Store::flush`].
     flushes: Vec<oneshot::Sender<()>>,
@@ -164,7 +168,7 @@ struct WriteQueue {
 }
 
 impl Store {
-    /// Starts the threads. The hub has what is in the database already.
+    /// Starts the threads. The hub must already have been restored from the database.
     pub fn start(
         database: Box<dyn Database>,
         marker: Option<Marker>,
@@ -214,7 +218,7 @@ impl Store {
         })
     }
 
-    /// Submits something to write.
+    /// Queues an operation for the next group commit.
     pub fn write(&self, op: Box<dyn WriteOp>) {
         let mut queue = self.shared.queue.lock();
         queue.bytes += op.bytes();
@@ -233,7 +237,8 @@ impl Store {
         self.shared.wakeup.notify_one();
     }
 
-    /// Saves the buffered messages of non-durable channels now. Some remain if the database fails, or during a flood.
+    /// Flushes the buffered messages of non-durable channels. Some may remain if the database fails
+    /// or under heavy load.
     pub fn flush(&self) -> impl Future<Output = ()> + Send + 'static {
         let (sender, receiver) = oneshot::channel();
         self.shared.queue.lock().flushes.push(sender);
@@ -252,24 +257,24 @@ impl Store {
         self.hub.may_expire(hubbub_hub::Now { unix_ms: 0, ..hubbub_hub::Now::read() });
     }
 
-    /// Returns the bytes that wait for the writer.
+    /// Returns the total size of the queued writes, in bytes.
     pub fn queued_bytes(&self) -> usize {
         self.shared.queue.lock().bytes
     }
 
-    /// Whether there is memory for so many bytes more that wait to be written.
+    /// Returns `true` if the memory limit allows queuing another `bytes`.
     pub fn has_capacity(&self, bytes: usize) -> bool {
         memory::may_hold(self.queued_bytes() + bytes)
     }
 
-    /// Returns what a commit survives right now. `None` for an SQLite database that works.
+    /// Returns the current replication state, or `None` for a healthy SQLite database.
     pub fn health(&self) -> Option<StoreInfo> {
         let replication = (*self.shared.replication.lock())?;
         let is_failing = replication != Replication::ReplicaDown && self.shared.is_failing.load(Ordering::Relaxed);
         health::describe(if is_failing { Replication::Unavailable } else { replication })
     }
 
-    /// Records what a commit survives, and logs changes.
+    /// Records the replication state and logs it if it changed.
     pub fn set_replication(&self, replication: Replication) {
         let previous = self.shared.replication.lock().replace(replication);
         if let Some(info) = health::describe(replication).filter(|_| previous != Some(replication)) {
@@ -278,28 +283,30 @@ impl Store {
         }
     }
 
-    /// Runs `read` on the reader thread, and then its result on the executor.
+    /// Runs `read` on the reader thread, then the callback that it returns on the executor.
     pub fn read(&self, read: impl FnOnce(&mut dyn Reader) -> Callback + Send + 'static) {
         self.read_for(Tenant::default().id, read);
     }
 
-    /// Like [`Store::read`], for the tenant with this id. The reader thread serves tenants round-robin.
+    /// Like [`Store::read`], but charged to `tenant`. The reader thread serves tenants round-robin.
     fn read_for(&self, tenant: u64, read: impl FnOnce(&mut dyn Reader) -> Callback + Send + 'static) {
         let key = (Flow { caller: tenant, is_long: false }, self.next_read_id.fetch_add(1, Ordering::Relaxed));
         self.shared.reads.lock().insert(key, Box::new(read));
-        // The reader lives until the store is closed.
+        // Sending fails only after the store is closed.
         let _ = self.read_signal.try_send(());
     }
 
-    /// What follows from the next finished work. `None` after the store is closed.
+    /// Waits for the callbacks of the next completed operations. Returns `None` after the store is
+    /// closed.
     pub async fn next_callbacks(&self) -> Option<Vec<Callback>> {
         self.callbacks.recv().await.ok()
     }
 
-    /// Saves everything, and waits for that. Blocks.
+    /// Flushes all pending writes and blocks until the threads exit.
     ///
     /// # Errors
-    /// Fails if changes are lost, because the database refused them or a thread has panicked.
+    ///
+    /// Fails if changes were lost because of a database error or a panic in one of the threads.
     pub fn close(&self) -> Result<(), Error> {
         self.shared.queue.lock().is_closing = true;
         self.shared.wakeup.notify_one();
@@ -307,16 +314,17 @@ impl Store {
         let panicked = || Error::new(ErrorKind::Other, "a thread of the database has panicked");
         let join = |thread: JoinHandle<_>| thread.join().unwrap_or_else(|_| Err(panicked()));
         let results: Vec<_> = self.threads.lock().drain(..).map(join).collect();
-        // A database in memory ends with the process anyway.
+        // Ignore errors for an in-memory database, which is lost on exit anyway.
         results.into_iter().filter(|_| !self.is_in_memory).collect()
     }
 }
 
-/// The writer's thread.
+/// The state of the writer thread.
 struct WriterThread {
     history_writer: HistoryWriter,
     marker: Option<Marker>,
-    /// They go first in each transaction, until one is committed.
+    /// Operations that resolve in-doubt commits. They are prepended to every transaction until one
+    /// commits.
     in_doubt: Vec<Box<dyn WriteOp>>,
     shared: Arc<Shared>,
     callbacks: async_channel::Sender<Vec<Callback>>,
@@ -355,12 +363,14 @@ impl WriterThread {
         }
     }
 
-    /// Whether it waits for a shared database to come back. It tries even if nobody publishes.
+    /// Returns `true` while the database is unreachable or a commit is in doubt. The writer then
+    /// retries even without new operations.
     fn is_recovering(&self) -> bool {
         !self.in_doubt.is_empty() || matches!(self.history_writer.last_error, Some(ErrorKind::Unavailable | ErrorKind::InDoubt))
     }
 
-    /// Waits for jobs, or until channels are to be saved.
+    /// Blocks until operations are queued or a flush is due. Returns the next group to commit and
+    /// whether the store is closing.
     fn next_ops(&mut self, next: &mut NextTick) -> (Vec<Box<dyn WriteOp>>, bool) {
         let mut queue = self.shared.queue.lock();
         loop {
@@ -390,7 +400,7 @@ impl WriterThread {
         (ops, queue.is_closing)
     }
 
-    /// Writes the jobs in one transaction.
+    /// Commits `ops` in one transaction and reports their results.
     fn commit(&mut self, mut ops: Vec<Box<dyn WriteOp>>) {
         let fence_error = |op: &dyn WriteOp| op.fence().and_then(CommitReceipt::failure).cloned();
         let fenced: Vec<_> = ops.extract_if(.., |op| fence_error(&**op).is_some()).collect();
@@ -408,7 +418,7 @@ impl WriterThread {
         let is_relaxed = !ops.is_empty() && ops.iter().all(|op| op.durability() == Durability::Relaxed);
         let durability = if is_relaxed { Durability::Relaxed } else { Durability::Sync };
         let written = if !is_relaxed && *self.shared.replication.lock() == Some(Replication::ReplicaDown) {
-            // The commit would wait for ever, and hold its channels.
+            // The commit would block indefinitely while holding its channel locks.
             Err(Error { kind: ErrorKind::Unavailable, message: "the replica is away".to_owned() })
         } else {
             self.history_writer.transact(durability, &channel_writes, |transaction| {
@@ -420,7 +430,7 @@ impl WriterThread {
         if let Err(error) = &written {
             self.in_doubt.extend(ops.drain(..in_doubt_count));
             if matches!(error.kind, ErrorKind::Other | ErrorKind::Full) && ops.len() > 1 {
-                // One job may be at fault, or the others may fit. Bisect, so that it does not fail them all.
+                // Bisect, so that one faulty or oversized operation does not fail the rest.
                 let second_half = ops.split_off(ops.len() / 2);
                 self.commit(ops);
                 return self.commit(second_half);
@@ -429,7 +439,8 @@ impl WriterThread {
                 .extend(ops.iter().filter(|_| error.kind == ErrorKind::InDoubt).filter_map(|op| op.in_doubt_check()));
         }
         if written.is_ok() && ops.iter().any(|op| op.writes_acl()) {
-            // SQLite silently ignores a lost or damaged log, which must not undo a revocation.
+            // Checkpoint so that a revocation survives a lost or corrupt WAL, which SQLite silently
+            // ignores.
             if let Err(error) = self.history_writer.database.checkpoint() {
                 log::warn!("cannot checkpoint the database: {error}");
             }
@@ -444,7 +455,7 @@ impl WriterThread {
         self.finish(ops, |_| result.clone());
     }
 
-    /// Passes jobs to the executor with their results.
+    /// Sends the operations and their results to the executor.
     fn finish(&self, ops: Vec<Box<dyn WriteOp>>, result: impl Fn(&dyn WriteOp) -> Result<(), ProtocolError>) {
         let to_callback = |op: Box<dyn WriteOp>| -> Callback {
             let result = result(&*op);

@@ -1,6 +1,7 @@
-//! Stores the options that decide how much data is retained, so that omitting one never deletes data.
+//! Persists the retention options, so that omitting one on a later start never deletes data.
 //!
-//! They are rows of the table `access`, under keys of their own. Runs once at startup, before the writer thread.
+//! The options are stored in the `access` table under [`KEY_PREFIX`]. They are resolved once at
+//! startup, before the writer thread starts.
 
 use hubbub_hub::{History, Retention};
 use hubbub_shared::names::Pattern;
@@ -8,12 +9,11 @@ use hubbub_store::repository::channels;
 use hubbub_store::{WriteIntent, ChannelRow, Database, Durability, Error, RetentionLimits, Sql};
 use std::collections::HashMap;
 
-/// The prefix of their keys.
 const KEY_PREFIX: &str = "policy/";
-/// Channels whose retention one transaction changes. A guess at ten milliseconds.
+/// Channels updated per transaction, roughly 10 ms of work.
 const BATCH_SIZE: usize = 1_000;
 
-/// The retention options of this run and of earlier runs.
+/// The configured retention options, combined with those stored by earlier starts.
 pub struct RetentionPolicy {
     rules: Vec<(Pattern, Retention)>,
     /// The last explicit value of each limit, and a key for every `--keep` rule ever configured.
@@ -22,7 +22,7 @@ pub struct RetentionPolicy {
 }
 
 impl RetentionPolicy {
-    /// Reads the stored options. `rules` are the `--keep` rules of this run.
+    /// Reads the stored options. `rules` are the currently configured `--keep` rules.
     pub fn load(database: &dyn Database, rules: &[(Pattern, Retention)]) -> Result<RetentionPolicy, Error> {
         let mut stored = HashMap::new();
         let select = "SELECT key, entry FROM access WHERE key LIKE 'policy/%' AND entry IS NOT NULL";
@@ -62,7 +62,8 @@ impl RetentionPolicy {
         transaction.commit()
     }
 
-    /// Returns the retention that the rules of this run give to a stored channel, if that changes it.
+    /// Returns the retention that the configured rules assign to a stored channel, or `None` if it
+    /// is unchanged.
     pub(super) fn new_retention(&self, channel: &ChannelRow<'_>, history: &History) -> Option<RetentionLimits> {
         let rule = history.rule(channel.name)?;
         let applies = match channel.retention.map(from_stored_retention) {
@@ -75,10 +76,10 @@ impl RetentionPolicy {
         applies.then(|| to_stored_retention(rule))
     }
 
-    /// Returns whether the first matching `--keep` rule replaces the stored retention of a channel.
+    /// Returns `true` if the first matching `--keep` rule replaces a channel's stored retention.
     ///
-    /// A rule may always extend it. It may shorten it only if it came from a pattern that is still configured, and so
-    /// neither from a command nor from a rule that was omitted.
+    /// A rule may always extend retention. It may shorten retention only if the stored value came
+    /// from a pattern that is still configured, rather than from a command or an omitted rule.
     fn replaces(&self, channel: &str, stored: Retention) -> bool {
         let mut matching = self.rules.iter().filter(|(pattern, _)| pattern.matches(channel));
         let Some((_, rule)) = matching.clone().next() else { return false };
@@ -89,7 +90,8 @@ impl RetentionPolicy {
     }
 }
 
-/// Stores the retention of channels, except for those that a command has changed since the version `metadata_version`.
+/// Stores the retention of channels, skipping any that a command has modified since
+/// `metadata_version`.
 pub(super) fn store_retention(
     database: &mut dyn Database,
     changes: &[(String, RetentionLimits)],
@@ -111,12 +113,12 @@ pub fn to_stored_retention(Retention { seconds, bytes }: Retention) -> Retention
     RetentionLimits { max_age_ms: seconds.map(|seconds| seconds.saturating_mul(1000)), max_bytes: bytes }
 }
 
-/// Converts a stored retention.
+/// Converts a retention from its stored form.
 pub fn from_stored_retention(RetentionLimits { max_age_ms: ms, max_bytes: bytes }: RetentionLimits) -> Retention {
     Retention { seconds: ms.map(|ms| ms / 1000), bytes }
 }
 
-/// Returns all `--keep` rules that any server ever had, the latest first.
+/// Returns every `--keep` rule ever configured on any server, newest first.
 pub fn stored_rules(sql: &mut dyn Sql) -> Result<Vec<(Pattern, Retention)>, Error> {
     let parse = |key: &str| {
         let (pattern, limits) = key.strip_prefix("policy/keep/")?.rsplit_once('=')?;

@@ -1,7 +1,7 @@
-//! Saves channels that have changed: their new messages and their counts. Used only by the writer's thread.
+//! Write-behind persistence of channel history and counters, run on the writer thread.
 //!
-//! It takes its time: if more is published than the disk takes, some channels wait, and their older messages are out of
-//! date before they are saved.
+//! Flushing is paced. If publishers outrun the database, channels wait longer, and their older
+//! messages are evicted without ever being written.
 
 use super::Callback;
 use async_channel::Sender;
@@ -12,69 +12,74 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How old a message is when it is saved, if the disk keeps up. A crash loses no more. Each commit writes some pages however
-/// little it has, so this bounds what a trickle of messages costs.
+/// Interval between flushes, which bounds what a crash can lose as long as the database keeps up.
+/// It also bounds the cost of low traffic, since even a tiny commit writes several pages.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
-/// After a quiet time, this many saves follow each other at the shorter interval.
+/// Number of flushes allowed at [`BURST_INTERVAL`] after an idle period.
 const BURST_FLUSHES: u32 = 3;
 const BURST_INTERVAL: Duration = Duration::from_millis(200);
-/// Up to this many changed channels are a trickle, whose messages the database may stage. A guess.
+/// The database may use its staging table if at most this many channels have changed.
 const MAX_STAGED_CHANNELS: usize = 256;
-/// How long it saves without a pause.
+/// Maximum time spent flushing before a pause.
 const TIME_SLICE: Duration = Duration::from_millis(20);
-/// How long a flush may hold up other writes. A guess.
+/// Maximum time for which [`HistoryWriter::flush`] may delay other writes.
 const MAX_FORCED_FLUSH: Duration = Duration::from_millis(200);
-/// How many times as long the pause is, by the messages per second that are published. A quiet server catches up quickly, a busy
-/// one gives a twentieth of a core, and a hundredth in a flood, most of which would be trimmed soon anyway.
+/// Pairs of a maximum publish rate (messages per second) and the pause as a multiple of the time
+/// spent flushing.
+///
+/// Flushing uses up to 50% of a core on a quiet server, 5% on a busy one, and 1% under extreme
+/// load, when most messages would soon be trimmed anyway.
 const PAUSE_FACTORS: [(f64, u32); 3] = [(1_000.0, 1), (50_000.0, 19), (f64::INFINITY, 99)];
 const MAX_PAUSE: Duration = Duration::from_secs(5);
-/// Messages in one transaction. A guess at some ten milliseconds: others wait for it.
+/// Messages per transaction, on the order of 10 ms during which other writes wait.
 const MAX_MESSAGES: usize = 2_000;
-/// When to try again after an error. A guess.
+/// Delay before retrying after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// What was saved is certain to survive a power cut after this time. A guess: a sync may take some ten milliseconds.
+/// Maximum time until flushed data is synced to survive a power failure. A sync can take tens of
+/// milliseconds.
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
-/// How often old messages are looked for, and how many are deleted at a time.
+/// Interval between checks for expired messages.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum messages deleted per cleanup pass.
 const MAX_DELETED: usize = 2_000;
-/// How many times as long as a scan of all channels the pause before the next one is.
+/// The pause between sweeps (scans of all channel sizes), as a multiple of a sweep's duration.
 const SWEEP_PAUSE_FACTOR: u32 = 99;
-/// How often a transaction is tried that another server was in the way of.
+/// Maximum attempts for a transaction that conflicts with another server.
 const MAX_ATTEMPTS: usize = 3;
 
-/// When to call [`HistoryWriter::save`] again.
+/// When to call [`HistoryWriter::tick`] next.
 pub struct NextTick {
-    /// At this time.
     pub at: Instant,
-    /// If something changes before, at this time.
+    /// An alternative time that applies if a channel changes before `at`.
     pub on_change: Option<Instant>,
 }
 
-/// Saves the channels of a hub.
+/// Flushes buffered channel history to the database and deletes expired messages.
 pub struct HistoryWriter {
     pub database: Box<dyn Database>,
     pub hub: Arc<Hub>,
     callbacks: Sender<Vec<Callback>>,
-    /// What is wrong with the disk, if it failed last time.
+    /// The kind of the current database failure, or `None` if the database is healthy.
     pub last_error: Option<ErrorKind>,
-    /// When to save again, at the earliest.
+    /// The earliest time for the next flush.
     next_flush: Instant,
-    /// When the saves so far would have ended at one per [`FLUSH_INTERVAL`] (the generic cell rate algorithm).
+    /// The theoretical arrival time of the generic cell rate algorithm (GCRA), which paces flushes
+    /// to one per [`FLUSH_INTERVAL`].
     paced_until: Instant,
-    /// When it last saved, and how many messages had been published by then.
+    /// The time of the last flush and the publish counter at that time.
     last_flush: (Instant, u64),
-    /// When it may scan the sizes of all channels again.
+    /// The earliest time for the next sweep.
     next_sweep: Instant,
-    /// The bytes that it has saved since the last scan. `None` if no channel can have grown, or got a lower limit.
+    /// Bytes flushed since the last sweep. `None` if no channel can have grown or had its limit
+    /// lowered.
     unswept_bytes: Option<usize>,
-    /// When to delete old messages again.
+    /// When to delete expired messages next.
     pub(super) next_cleanup: Instant,
-    /// When to sync what was saved, if it is not yet.
+    /// When to sync, or `None` if all flushed data is synced.
     next_sync: Option<Instant>,
 }
 
 impl HistoryWriter {
-    /// Saves to this database.
     pub fn new(database: Box<dyn Database>, hub: &Arc<Hub>, callbacks: Sender<Vec<Callback>>) -> HistoryWriter {
         HistoryWriter {
             database,
@@ -91,9 +96,9 @@ impl HistoryWriter {
         }
     }
 
-    /// Saves what has changed, and deletes messages whose time is over. Returns when to do that again.
+    /// Performs any cleanup, flush and sync that is due, and returns when to run again.
     pub fn tick(&mut self) -> NextTick {
-        // First, because saving fails until this has made room on a full disk.
+        // Clean up first, because on a full disk flushing fails until space is freed.
         self.cleanup();
         if self.next_flush <= Instant::now() && self.hub.channels.history.changed_count() > 0 {
             self.flush_slice();
@@ -111,7 +116,7 @@ impl HistoryWriter {
         }
     }
 
-    /// Saves for a moment, and decides how long to pause.
+    /// Flushes for up to [`TIME_SLICE`] and schedules the next flush.
     fn flush_slice(&mut self) {
         let started = Instant::now();
         let is_done = self.flush_until(started + TIME_SLICE);
@@ -131,23 +136,24 @@ impl HistoryWriter {
         };
     }
 
-    /// Saves what has changed, regardless of the pacing, for up to [`MAX_FORCED_FLUSH`].
+    /// Flushes immediately, ignoring the pacing, for up to [`MAX_FORCED_FLUSH`].
     pub fn flush(&mut self) {
-        // An error is logged, and the next save retries.
+        // Errors are logged, and the next flush retries.
         let _ = self.flush_until(Instant::now() + MAX_FORCED_FLUSH);
     }
 
     fn sync(&mut self) {
         if self.next_sync.take_if(|at| *at <= Instant::now()).is_some() {
             let synced = self.database.sync();
-            // Success proves nothing: for PostgreSQL, this needs no connection.
+            // Record only failures. On PostgreSQL, a sync succeeds even without a connection.
             if synced.is_err() {
                 self.record_result(&synced);
             }
         }
     }
 
-    /// Deletes some messages, if that is due. Its work is proportional to what was written, so it may take half of the time.
+    /// Deletes a batch of obsolete messages if a cleanup is due. The work is proportional to the
+    /// write volume, so it may use up to half of the thread's time.
     fn cleanup(&mut self) {
         let started = Instant::now();
         if self.next_cleanup > started {
@@ -178,7 +184,7 @@ impl HistoryWriter {
         }
     }
 
-    /// Saves everything, because the server stops. After an error, the remaining changes are lost.
+    /// Flushes everything at shutdown. On error, the remaining changes are lost.
     pub fn flush_all(&mut self) -> Result<(), Error> {
         while self.hub.channels.history.changed_count() > 0 {
             self.flush_until(Instant::now() + Duration::from_secs(60))?;
@@ -189,7 +195,8 @@ impl HistoryWriter {
         Ok(())
     }
 
-    /// Saves the channels that have changed until now. Returns whether these are all.
+    /// Flushes the channels that have changed so far, stopping at `deadline`. Returns `true` if all
+    /// were flushed.
     fn flush_until(&mut self, deadline: Instant) -> Result<bool, Error> {
         let hub = self.hub.clone();
         let history = &hub.channels.history;
@@ -238,7 +245,8 @@ impl HistoryWriter {
             for (channel, unsaved) in channels {
                 let name = &*channel.name;
                 if transaction.channel_state(name)?.deleted_version > unsaved.epoch {
-                    // The channel was deleted, and these messages with it. The cache follows soon.
+                    // These messages predate the channel's deletion, which the cache has yet to
+                    // apply.
                     continue;
                 }
                 if !unsaved.is_removed || channel.is_durable() {
@@ -246,8 +254,8 @@ impl HistoryWriter {
                     continue;
                 }
 
-                // An eviction for lack of memory keeps the stored history only if the database has room for the channel.
-                // One that is back continues with what it had.
+                // A channel evicted from memory retains its stored history unless the database is
+                // at its channel limit. A channel that has since been reopened always retains it.
                 channel.is_discarded.fetch_or(is_full, Ordering::Relaxed);
                 let is_discarded =
                     channel.is_discarded.load(Ordering::Relaxed) && !hub.channels.is_in_use(name);
@@ -264,7 +272,7 @@ impl HistoryWriter {
         Ok(())
     }
 
-    /// Writes something in one transaction. Tries again if another server was in the way.
+    /// Runs `write` in a transaction, retrying on conflicts with other servers.
     pub fn transact(
         &mut self,
         durability: Durability,
@@ -291,10 +299,11 @@ impl HistoryWriter {
         written
     }
 
-    /// Tells the operator when the disk fails, and when it works again.
+    /// Records the result of a database operation, and logs and announces transitions between
+    /// failure and recovery.
     pub fn record_result(&mut self, result: &Result<(), Error>) {
         if result.is_ok() && self.last_error == Some(ErrorKind::Full) && self.database.is_nearly_full() {
-            // A small write has fitted.
+            // A small write succeeding does not mean that space has been freed.
             return;
         }
         let problem = result.as_ref().err().map(|error| error.message.clone());
@@ -316,7 +325,7 @@ impl HistoryWriter {
     }
 }
 
-/// Returns which messages have expired now.
+/// Returns the current expiry cutoff.
 pub(super) fn expiry(hub: &Hub) -> Expiry {
     let now = Now::read();
     if !hub.may_expire(now) {
@@ -325,7 +334,7 @@ pub(super) fn expiry(hub: &Hub) -> Expiry {
     Expiry { now_ms: now.unix_ms, max_age_ms: hub.limits.history_age_s as i64 * 1000 }
 }
 
-/// Saves what has changed of a channel.
+/// Writes a channel's new messages and counters.
 fn write_channel(
     transaction: &mut dyn Transaction,
     channel: &Channel,
@@ -358,7 +367,7 @@ fn write_channel(
     retention::trim(transaction, name, limits)
 }
 
-/// A message, as the database has it.
+/// Converts an in-memory record to its stored form.
 pub fn to_stored_record<'a>(seq: u64, origin: &'a str, record: &'a hubbub_hub::Record<'_>) -> Record<'a> {
     let hubbub_hub::Record { hlc, at_ms, from, item } = record;
     Record {

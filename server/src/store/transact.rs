@@ -8,14 +8,17 @@ use hubbub_store::{WriteIntent, Durability, Error, Reader, Transaction};
 use std::future::Future;
 
 impl Store {
-    /// Runs `work` in a transaction on the writer thread, and returns its result once that is on disk.
+    /// Runs `work` in a transaction on the writer thread and returns its result once the commit is
+    /// durable.
     ///
-    /// The work is queued by this call, in the order of the calls, and runs even if the future is dropped. It shares the
-    /// transaction with other work (group commit), and runs again if that is rolled back. So it must have no effect outside
-    /// the transaction, and must decide to refuse a request before it writes anything.
+    /// The work is queued immediately, in call order, and runs even if the future is dropped. It
+    /// shares a group commit with other work and runs again if that is rolled back. It must
+    /// therefore have no side effects outside the transaction, and must reject a request before
+    /// writing anything.
     ///
     /// # Errors
-    /// `storage` if the commit failed or its outcome is unknown.
+    ///
+    /// Fails with `storage` if the commit failed or its outcome is unknown.
     pub fn transact<T, W>(&self, work: W) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
     where
         T: Send + 'static,
@@ -37,7 +40,8 @@ impl Store {
         self.submit(Durability::Sync, channels, work, |_| false)
     }
 
-    /// Like [`Store::transact`], for a change to access control. `writes_acl` is [`WriteOp::writes_acl`] for its result.
+    /// Like [`Store::transact`], for an access control change. `writes_acl` derives
+    /// [`WriteOp::writes_acl`] from the result.
     pub fn transact_acl<T, W>(
         &self,
         work: W,
@@ -59,12 +63,14 @@ impl Store {
         self.submit(Durability::Relaxed, Vec::new(), work, |_| false)
     }
 
-    /// Runs `work` on the reader thread, which serves tenants round-robin. It sees every transaction that has completed.
+    /// Runs `work` on the reader thread, which serves tenants round-robin. All completed
+    /// transactions are visible to it.
     ///
-    /// The work is queued by this call, and skipped if the future is dropped before its turn.
+    /// The work is queued immediately, and skipped if the future is dropped before it starts.
     ///
     /// # Errors
-    /// `storage` if the database cannot be read.
+    ///
+    /// Fails with `storage` if the database cannot be read.
     pub fn query<T, W>(
         &self,
         tenant: u64,

@@ -1,7 +1,8 @@
 //! Imports accounts, tokens, rules, bans and offline direct messages from the table `access`.
 //!
-//! A row's `entry` is JSON, or `NULL` for a deletion. Imported rows stay, with `entry` set to `''`, or to `'-'` for a
-//! deletion, so that `hubbubd migrate` can merge further files without undoing a deletion.
+//! A row's `entry` is JSON, or `NULL` for a deletion. Imported rows remain as tombstones, with
+//! `entry` set to `''` (or `'-'` for a deletion), so that `hubbubd migrate` can merge more files
+//! later without undoing a deletion.
 
 use crate::access::records::{Account, Ban, Changes, Token, EVERYONE};
 use crate::access::AclCache;
@@ -14,10 +15,12 @@ use hubbub_store::repository::{inbox, queue};
 use hubbub_store::{Error, Row, Sql, Transaction};
 use serde::Deserialize;
 
-/// Rows per query. PostgreSQL ends a transaction that is idle while too many are decoded.
+/// Rows per query. Decoding too many at once would leave the transaction idle long enough for
+/// PostgreSQL to abort it.
 const PAGE_ROWS: usize = 5_000;
 
-/// Selects the rows to import. The excluded prefixes have their own importers.
+/// The `WHERE` clause for rows that are not yet imported. The excluded prefixes have their own
+/// importers.
 macro_rules! pending {
     () => {
         " WHERE (entry IS NULL OR entry NOT IN ('', '-'))
@@ -43,7 +46,7 @@ enum Entry {
     Ban(Ban),
 }
 
-/// A row whose entry matches its key. `None` is a deletion.
+/// A decoded row. A `None` value represents a deletion.
 enum Record {
     Account(String, Option<Account>),
     Token(String, Option<Token>),
@@ -54,14 +57,14 @@ enum Record {
     Ignored,
 }
 
-/// Imports all pending rows, or fails with `Damaged` if one is invalid.
+/// Imports all pending rows. Fails with a corruption error if a row is invalid.
 pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
     let records = read_pending(sql)?;
     if records.is_empty() {
         return Ok(());
     }
 
-    // A rule or ban that was deleted again still shows that the hub had access control.
+    // Even a deleted rule or ban shows that the hub had access control.
     if records.iter().any(|(_, record)| matches!(record, Record::Rule(..) | Record::Ban(..))) {
         acl::write_state(sql, true, false, None)?;
     }
@@ -81,7 +84,7 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
     sql.execute(update, &[]).map(drop)
 }
 
-/// Returns the pending rows with their times, oldest first.
+/// Returns the pending rows with their timestamps, oldest first.
 fn read_pending(sql: &mut dyn Sql) -> Result<Vec<(i64, Record)>, Error> {
     let select =
         concat!("SELECT key, at_ms, entry FROM access", pending!(), " AND key > $1 ORDER BY key LIMIT $2");
@@ -141,12 +144,13 @@ fn decode(row: &Row) -> Result<(i64, Record), Error> {
     Ok((at_ms, decode().ok_or_else(|| acl::corrupt_row_error("access", key))?))
 }
 
-/// Returns the account with this name, unless it was created after the record of `at_ms`.
+/// Returns the named account if it was created before `at_ms`.
 fn account_at<'a>(cache: &'a AclCache, name: &str, at_ms: i64) -> Option<&'a Account> {
     cache.account(name).filter(|account| account.created_ms < at_ms)
 }
 
-/// Deletes the accounts that a record deletes, or replaces with another account of the same name.
+/// Plans the deletion of accounts that a record deletes or replaces with a new account of the same
+/// name.
 fn plan_account_deletions(records: &[(i64, Record)], cache: &AclCache) -> Changes {
     let mut changes = Changes::default();
     for (at_ms, record) in records {
@@ -178,7 +182,8 @@ fn plan_accounts(records: &[(i64, Record)], cache: &AclCache) -> Changes {
                     changes.accounts.insert(name.clone(), Some(Account { created_ms, ..new.clone() }));
                 }
             }
-            // The hub stays closed even if only the rules of an account are left.
+            // Record the name, so that the hub stays closed to anonymous clients even if only an
+            // account's rules remain.
             Record::Rule(grantee, ..) if grantee != EVERYONE && !cache.was_account(grantee) => {
                 changes.names.entry(grantee.clone()).or_default();
             }

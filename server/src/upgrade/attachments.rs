@@ -14,8 +14,9 @@ use std::{fs, io};
 
 /// Copies the unexpired attachments of a data directory to the database, and returns their number.
 ///
-/// They keep their URLs, owners and expiry, and the originals are not changed. A file is imported once, even if its
-/// attachment is deleted later, and an interrupted import can be repeated.
+/// Attachments keep their URLs, owners and expiry times, and the original files are left unchanged.
+/// Each file is imported only once, even if its attachment is deleted later. An interrupted import
+/// can be run again.
 pub fn import_files(database: &mut dyn Database, data_dir: &Path) -> anyhow::Result<usize> {
     let directory = data_dir.join("files");
     let files = match scan(&directory) {
@@ -70,14 +71,15 @@ fn scan(directory: &Path) -> io::Result<Vec<LegacyFile>> {
     Ok(files)
 }
 
-/// Imports one file, in one transaction per chunk because other servers may be running.
+/// Imports one file. Uses one transaction per chunk to avoid blocking other running servers.
 fn import(database: &mut dyn Database, file: &LegacyFile, content: &[u8]) -> anyhow::Result<()> {
     let metadata = NewAttachment {
         name: &file.name,
         filename: None,
         channel: None,
         owner: &attachments::owner(file.owner),
-        // Until it is complete, an older time would make it an orphan.
+        // Backdated only on completion, because an old incomplete attachment would be deleted as an
+        // orphan.
         created_ms: Now::read().unix_ms,
         size: content.len(),
         charged: content.len().max(MIN_CHARGE),

@@ -1,4 +1,4 @@
-//! Finds the SQLite files of earlier versions, in which each server had its own.
+//! Handles the per-server SQLite files of earlier versions.
 
 use crate::data_dir::{has_own_database, Flag, Location, Marker, SQLITE_FILE};
 use anyhow::{bail, Context};
@@ -7,7 +7,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Returns whether the file in a directory has accounts, rules or bans in the format of earlier versions. Does not change it.
+/// Returns whether the SQLite file in `directory` has accounts, rules or bans in the format of an
+/// earlier version. Opens the file read-only.
 pub fn file_has_acl(directory: &Path) -> Result<bool, Error> {
     let mut reader = SqliteReader::open(directory)?;
     if reader.query_opt("SELECT 1 FROM sqlite_schema WHERE name = 'acl_state'", &[])?.is_some()
@@ -23,12 +24,12 @@ pub fn file_has_acl(directory: &Path) -> Result<bool, Error> {
     Ok(reader.query_opt(select, &[])?.is_some())
 }
 
-/// Returns the default data directories of named servers below `home` that still have a file of their own.
+/// Returns the data directories under `db_dir` that still have their own SQLite file.
 pub fn unmerged_directories(db_dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(db_dir)? {
         let entry = entry?;
-        // Those with `@` have the files of other clusters.
+        // Directories that start with `@` belong to other clusters.
         let is_server = entry.file_name().to_str().is_some_and(|name| !name.starts_with(['@', '.']));
         if is_server && entry.path().join(SQLITE_FILE).is_file() && has_own_database(&entry.path())? {
             found.push(entry.path());
@@ -38,18 +39,20 @@ pub fn unmerged_directories(db_dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Makes sure that a server without `--data-dir` leaves no earlier file behind when it uses the cluster's file in `home`.
-/// If the server's own file is the only one, it is copied there.
+/// Ensures that a server without `--data-dir` does not abandon an older SQLite file when it
+/// switches to the cluster's file in `db_dir`. If the server's own file is the only one, copies it
+/// there.
 ///
 /// # Errors
 /// Fails with instructions if there are other files to merge.
 pub fn adopt_default_directories(db_dir: &Path, data_dir: &Path) -> anyhow::Result<()> {
     let has_cluster_file = has_own_database(db_dir)?;
-    // The first server of any cluster has the directory in which the default cluster has its file. See `check_default_file`.
+    // The first server of any cluster uses the base directory, which also holds the default
+    // cluster's file. `check_default_file` handles that case.
     let is_default_cluster_dir = db_dir.parent() == Some(data_dir) && !Sqlite::is_legacy(data_dir).unwrap_or(false);
     let has_own_file = data_dir != db_dir && !is_default_cluster_dir && has_own_database(data_dir)?;
 
-    // Once the cluster's file is upgraded, the file of another server concerns only that server.
+    // Once the cluster's file is upgraded, another server's unmerged file blocks only that server.
     let is_upgraded = has_cluster_file && !Sqlite::is_legacy(db_dir).unwrap_or(false);
     let mut sources = if is_upgraded { Vec::new() } else { unmerged_directories(db_dir)? };
     if has_own_file && !sources.iter().any(|source| source == data_dir) {
@@ -58,7 +61,8 @@ pub fn adopt_default_directories(db_dir: &Path, data_dir: &Path) -> anyhow::Resu
 
     match &sources[..] {
         [] => Ok(()),
-        // The file of another server may belong to another cluster.
+        // Only copy this server's own file, because another server's may belong to a different
+        // cluster.
         [source] if !has_cluster_file && source == data_dir => copy(source, db_dir).with_context(|| {
             format!("cannot copy the database in {} to {}", source.display(), db_dir.display())
         }),
@@ -74,13 +78,14 @@ pub fn adopt_default_directories(db_dir: &Path, data_dir: &Path) -> anyhow::Resu
     }
 }
 
-/// Makes sure that an unnamed server of the cluster in `home` does not leave its data behind in the default directory `base`.
+/// Ensures that an unnamed server of the cluster in `db_dir` does not abandon its data in the
+/// default directory `base`.
 ///
-/// Earlier versions kept the file of the first unnamed server there, whatever its cluster. A server of the default cluster
-/// may have upgraded it since.
+/// Earlier versions stored the first unnamed server's file there regardless of its cluster, and a
+/// server of the default cluster may have upgraded the file since.
 ///
 /// # Errors
-/// Fails with instructions until the operator has said which cluster that file belongs to.
+/// Fails with instructions until the operator has assigned the file to a cluster.
 pub fn check_default_file(base: &Path, db_dir: &Path, data_dir: &Path) -> anyhow::Result<()> {
     let marker = Marker::new(base);
     let has_adopted = matches!(Marker::new(data_dir).location()?, Some(Location::Shared(_)));
@@ -98,7 +103,8 @@ pub fn check_default_file(base: &Path, db_dir: &Path, data_dir: &Path) -> anyhow
     )
 }
 
-/// Copies a database to a directory that has none, and makes the source point to the copy.
+/// Copies the database in `source` to `db_dir`, which must have none, and points the marker of
+/// `source` to the copy.
 fn copy(source: &Path, db_dir: &Path) -> anyhow::Result<()> {
     let _lock = Sqlite::lock_exclusive(source)?;
     let partial = db_dir.join("partial-copy.db");

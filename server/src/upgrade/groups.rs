@@ -1,4 +1,4 @@
-//! Imports consumer groups, of which each server had its own queue.
+//! Imports consumer groups from earlier versions, in which each server had its own queue per group.
 
 use crate::engine::{Envelope, GroupJob};
 use hubbub_hub::{Item, Now, Principal};
@@ -11,7 +11,7 @@ use hubbub_store::repository::queue::QueueId;
 use hubbub_store::{Error, Sql, Transaction};
 use std::collections::HashMap;
 
-/// Jobs that are converted at a time. Each may have a megabyte.
+/// Jobs per query. Each may be as large as a megabyte.
 const PAGE_ROWS: usize = 100;
 
 /// Merges the queues of each group into one, and sets the owners.
@@ -26,7 +26,8 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
         };
         import_jobs(sql, id, group.queue)?;
 
-        // After a crash, the messages after `seen` are only in the history.
+        // After a crash, messages newer than `seen` exist only in the history and must be
+        // backfilled.
         let after = row.get::<u64>(4)?.max(MessageId::before(row.get(3)?).hlc);
         groups::add_backfill(sql, &group, row.get(5)?, after, MessageId::hlc_at(Now::read().unix_ms))?;
         sql.execute("DELETE FROM legacy_job WHERE queue = $1", &[&id])?;
@@ -67,7 +68,8 @@ fn convert(message: &str, attempts: u32) -> Option<GroupJob> {
     Some(job)
 }
 
-/// Converts the rows `group/NAME/PATTERN` of the old access table. A group that has an owner keeps it.
+/// Imports group owners from the `group/NAME/PATTERN` rows of the `access` table. Existing owners
+/// are preserved.
 fn import_owners(sql: &mut dyn Sql) -> Result<(), Error> {
     let rows = sql.query("DELETE FROM access WHERE key LIKE 'group/%' RETURNING key, entry", &[])?;
     if rows.is_empty() {
@@ -81,7 +83,8 @@ fn import_owners(sql: &mut dyn Sql) -> Result<(), Error> {
     for group in groups::all(sql)?.iter().filter(|group| group.owner.is_none()) {
         let key = format!("group/{}/{}", group.name, group.pattern);
         let Some(Some(entry)) = entries.get(key.as_str()) else { continue };
-        // An unreadable owner must not open the group to others.
+        // Assign the group to the operator if its owner cannot be parsed, so that it does not
+        // become open to everyone.
         let owner = serde_json::from_str(entry).map_or(Principal::Operator, |Entry::GroupOwner(principal)| principal);
         let owner = owner.to_json();
         groups::set_owner(sql, group.queue, Some(&owner))?;

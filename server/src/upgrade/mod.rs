@@ -1,6 +1,8 @@
-//! Imports the data of earlier versions from the staging tables, where a schema migration or `hubbubd migrate` has left it.
+//! Imports data from earlier versions, which a schema migration or `hubbubd migrate` has placed in
+//! staging tables.
 //!
-//! Each importer removes the rows that it converts, keeps their ids, and merges them with existing data.
+//! Each importer consumes the rows that it converts, preserves their IDs, and merges them with
+//! existing data.
 
 mod access;
 mod attachments;
@@ -23,12 +25,11 @@ const IMPORTERS: &[Importer] = &[
     groups::import,
     mqtt::import_retained,
     mqtt::import_sessions,
-    // Append here.
 ];
 
-/// Runs all importers. Call it at every start, before anything else reads the database.
+/// Runs all importers. Must be called on every start, before anything else reads the database.
 pub fn run(database: &mut dyn Database) -> Result<(), Error> {
-    // Not `Durability::Disk`: a server must be able to start while a synchronous replica is down.
+    // Use relaxed durability, so that a server can start while a synchronous replica is down.
     let mut transaction = database.begin(Durability::Relaxed, &[])?;
     repository::lock_hub(&mut *transaction)?;
     hubbub_store::check_complete(&mut *transaction)?;

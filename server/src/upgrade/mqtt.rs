@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::{json, Value};
 use std::collections::BTreeMap;
 
-/// The member with which a value was charged to a tenant.
+/// A stored value and the tenant whose quota it was charged to.
 #[derive(Deserialize)]
 struct Charged<T> {
     quota: Option<String>,
@@ -88,7 +88,8 @@ struct Entry {
     is_released: bool,
 }
 
-/// Imports sessions and their queues. A session that the database has already is kept, and gets the queued messages.
+/// Imports sessions and their queues. If a session already exists, only its queued messages are
+/// imported.
 pub(super) fn import_sessions(sql: &mut dyn Transaction) -> Result<(), Error> {
     for row in take_rows(sql, "value/mqtt/session/")? {
         let (key, at_ms): (&str, i64) = (row.get(0)?, row.get(1)?);
@@ -110,7 +111,7 @@ pub(super) fn import_sessions(sql: &mut dyn Transaction) -> Result<(), Error> {
             import_entry(sql, fence.session, job, row.get::<Option<&str>>(2)?.and_then(parse))?;
         }
     }
-    // What is left are the addresses for NATS.
+    // Discard the remaining rows, which hold NATS addresses.
     take_rows(sql, "value/").map(drop)
 }
 
@@ -118,7 +119,8 @@ fn import_session(sql: &mut dyn Transaction, key: &str, stored: Charged<Session>
     let owner = stored.owner();
     let Session { name, principal, left_ms, expiry_s, filters, received, will } = stored.value;
     let principal = json!(Principal::from(principal));
-    // A client that was connected when its server stopped has not failed.
+    // Drop the will of a client that was still connected when its server stopped, because the
+    // client itself did not fail.
     let will = will.filter(|_| left_ms.is_some()).map(|will| {
         let delay_s = will["delay_s"].as_u64().unwrap_or_default() as u32;
         (delay_s, json!({ "will": will, "name": name, "principal": principal, "owner": owner }).to_string())
@@ -164,7 +166,8 @@ fn import_entry(
     write(Writes { add: vec![job], ..Writes::default() })
 }
 
-/// Deletes the rows whose keys have a prefix. Returns the rest of each key, its time and its entry.
+/// Deletes the rows whose key starts with `prefix`, and returns the key suffix, timestamp and entry
+/// of each.
 fn take_rows(sql: &mut dyn Transaction, prefix: &str) -> Result<Vec<Row>, Error> {
     let delete = "DELETE FROM access WHERE substr(key, 1, length(CAST($1 AS TEXT))) = $1
         RETURNING substr(key, length(CAST($1 AS TEXT)) + 1), at_ms, entry";

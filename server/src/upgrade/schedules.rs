@@ -8,7 +8,7 @@ use hubbub_shared::names::migrate_spelling;
 use hubbub_store::repository::{queue, schedule};
 use hubbub_store::{Error, Row, Transaction};
 
-/// Imports the staged schedules. One whose id exists already is dropped.
+/// Imports the staged schedules, skipping any whose ID already exists.
 pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
     let select =
         "SELECT server, id, due_ms, created_ms, channel, sender, principal, is_json, payload, headers, reply
@@ -30,7 +30,7 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
 
 fn convert(row: &Row) -> Result<Schedule, Error> {
     let from: String = row.get(5)?;
-    // An unreadable principal has only the rights of anonymous clients.
+    // Treat a principal that cannot be parsed as anonymous, which grants the fewest permissions.
     let principal = serde_json::from_str(row.get(6)?).unwrap_or(Some(Principal::Anonymous));
     let scope = principal.as_ref().map(Principal::namespace).unwrap_or_default();
     let envelope = Envelope {
