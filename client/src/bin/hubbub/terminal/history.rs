@@ -1,5 +1,5 @@
-//! The lines that were typed, kept between runs in a file that only its owner can read. Lines that
-//! hold a secret are not kept.
+//! Input history, persisted in a file that only its owner can read. Lines that contain a secret are
+//! never saved.
 
 use crate::connect::state_dir;
 use crate::files::{create_private_dir, replace};
@@ -9,18 +9,18 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-/// Lines that are kept. As many as the line editor keeps.
+/// Maximum number of saved lines; matches the line editor's own limit.
 const MAX_LINES: usize = 1000;
-/// Bytes that are read of the file. A guess: a thousand long lines.
+/// Maximum number of bytes read from the end of the file.
 const MAX_BYTES: u64 = 1 << 20;
 
-/// The file, or nothing where it cannot be used: then the lines are forgotten.
+/// Append handle to the history file. Discards lines if the file is unusable.
 pub struct History {
     file: Option<File>,
 }
 
 impl History {
-    /// Opens the file and reads what earlier runs left.
+    /// Opens the history file and returns the lines saved in it.
     pub fn open() -> (History, Vec<String>) {
         match state_dir().map(|dir| open_in(&dir)) {
             Some(Ok((file, lines))) => (History { file: Some(file) }, lines),
@@ -28,12 +28,12 @@ impl History {
         }
     }
 
-    /// Keeps a line.
+    /// Appends `line`, unless it is blank or contains a secret.
     pub fn add(&mut self, line: &str) {
         if line.trim().is_empty() || contains_secret(line) {
             return;
         }
-        // A full disk costs the history, not the conversation.
+        // A write error disables the history but must not end the session.
         let written = self.file.as_mut().map(|file| file.write_all(format!("{line}\n").as_bytes()));
         if matches!(written, Some(Err(_))) {
             self.file = None;
@@ -41,7 +41,7 @@ impl History {
     }
 }
 
-/// Whether a line shows a password or a token.
+/// Returns `true` if `line` is a command that may contain a password or token.
 pub fn contains_secret(line: &str) -> bool {
     let word = line.trim_start().trim_start_matches('/').split_ascii_whitespace().next();
     word.and_then(CommandSpec::find).is_some_and(|spec| matches!(spec.op, Op::Login | Op::Account | Op::Password))
@@ -57,12 +57,12 @@ fn open_in(dir: &Path) -> io::Result<(File, Vec<String>)> {
         replace(&path, (lines.join("\n") + "\n").as_bytes())?;
     }
     let file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path)?;
-    // A file that was there before may be open to others.
+    // An existing file may have broader permissions.
     file.set_permissions(std::fs::Permissions::from_mode(0o600))?;
     Ok((file, lines))
 }
 
-/// The lines of a file, or the last ones of a huge file.
+/// Returns the non-empty lines in the last [`MAX_BYTES`] of the file.
 fn read_lines(path: &Path) -> Vec<String> {
     let mut bytes = Vec::new();
     // An unreadable history counts as empty.

@@ -1,5 +1,4 @@
-//! What arrives in a session as one stream: messages of its subscriptions, requests to its services, and
-//! events of the connection. It only reads.
+//! Merges a session's subscriptions, service requests and connection events into one stream.
 
 use crate::exit::{Exit, Failure};
 use futures::StreamExt;
@@ -13,65 +12,65 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::task::{Context, Poll};
 
-/// Requests to this session's services that wait for `/respond`. A guess. Beyond it the oldest are dropped,
-/// and their callers get an error.
+/// Maximum number of requests awaiting `/respond`. Beyond it, the oldest is dropped and its caller
+/// receives an error.
 const MAX_OPEN_REQUESTS: usize = 1_000;
-/// Messages taken from one subscription in a row while others wait. A guess.
+/// Maximum number of consecutive messages read from one subscription before polling the next.
 const MAX_BURST: usize = 256;
 
-/// One thing that arrived.
+/// An item yielded by the [`Inbox`].
 #[derive(Debug)]
 pub enum Incoming {
-    /// A message of a channel. It comes once, even if several subscriptions match.
+    /// A channel message, yielded once even if several subscriptions match it.
     Message(Message),
-    /// Lost messages of a channel.
+    /// Messages of a channel were lost.
     Gap(Gap),
-    /// An event of the connection.
+    /// A connection event or direct message.
     Event(Event),
-    /// A request to a service of this session.
+    /// A request to a service that this session provides.
     Request(ServiceRequest),
-    /// The hub refused a subscription after a reconnect: the pattern is no longer joined.
+    /// The hub rejected a resubscription after a reconnect.
     Unsubscribed(Pattern),
-    /// The connection has ended for good; nothing follows.
+    /// The connection is permanently closed. Always the last item.
     Closed,
 }
 
-/// A request as it is shown. `/respond` answers it by its id.
+/// The displayable fields of an incoming request.
 #[derive(Debug)]
 pub struct ServiceRequest {
-    /// The id for `/respond`.
+    /// The ID to pass to `/respond`.
     pub request_id: String,
-    /// The service.
     pub service: String,
     /// The caller's name.
     pub from: String,
-    /// What is asked.
+    /// The request payload.
     pub data: Box<RawValue>,
 }
 
-/// What arrives, and from where.
+/// A merged stream of everything that a session receives.
 pub struct Inbox {
     events: Events,
     subscriptions: Vec<JoinedPattern>,
-    /// The room being read, and how many messages it gave in a row.
+    /// The index of the subscription being read, and the number of consecutive messages read from
+    /// it.
     round_robin: (usize, usize),
     services: Vec<(String, Requests)>,
     requests: VecDeque<IncomingRequest>,
-    /// The connection is back. That is told after what was missed, which some rooms still have.
+    /// A `Reconnected` event that is deferred until the replayed messages have been yielded, and
+    /// the number of subscriptions still replaying.
     pending_reconnect: Option<(Event, usize)>,
     closed: bool,
-    /// What the hub refused last, if nothing happened since: the reason if the connection ends now.
+    /// The hub's error, if it was the most recent event. Reported as the reason if the connection
+    /// closes next.
     last_error: Option<String>,
 }
 
-/// One pattern that is subscribed to.
 struct JoinedPattern {
     pattern: Pattern,
     subscription: Subscription,
 }
 
 impl Inbox {
-    /// The inbox of a connection.
     pub fn new(client: &Client) -> Self {
         Inbox {
             events: client.events(),
@@ -85,23 +84,23 @@ impl Inbox {
         }
     }
 
-    /// Whether the connection is gone for good.
+    /// Returns `true` if the connection is permanently closed.
     pub fn is_closed(&self) -> bool {
         self.closed
     }
 
-    /// Says that the connection is gone for good, and why.
+    /// Returns the error to report once the connection has closed.
     pub fn close_error(&self) -> Failure {
         let why = self.last_error.iter().map(|why| format!(": {why}")).collect::<String>();
         Failure::new(Exit::NoConnection, format!("the connection ended{why}"))
     }
 
-    /// Whether a pattern is subscribed to.
+    /// Returns `true` if the session is subscribed to exactly this pattern.
     pub fn is_joined(&self, pattern: &str) -> bool {
         self.joined().any(|joined| joined.as_str() == pattern)
     }
 
-    /// The patterns that are subscribed to, the oldest first.
+    /// Returns the subscribed patterns, oldest first.
     pub fn joined(&self) -> impl DoubleEndedIterator<Item = &Pattern> {
         self.subscriptions.iter().map(|joined| &joined.pattern)
     }
@@ -128,23 +127,23 @@ impl Inbox {
         Some(self.services.remove(index).1)
     }
 
-    /// Takes a request that was shown and has no answer yet.
+    /// Removes and returns an unanswered request.
     pub fn take_request(&mut self, request_id: &str) -> Option<IncomingRequest> {
         let index = self.requests.iter().position(|request| request.request_id == request_id)?;
         self.requests.remove(index)
     }
 
-    /// Waits for the next thing to arrive. Never ready again once the connection has ended.
+    /// Waits for the next item. Stays pending forever after yielding [`Incoming::Closed`].
     pub async fn next(&mut self) -> Incoming {
         poll_fn(|cx| self.poll(cx)).await
     }
 
-    /// The next thing, if it is there.
+    /// Polls for the next item.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Incoming> {
         if self.closed {
             return Poll::Pending;
         }
-        // When a connection has ended, what the library still holds comes first.
+        // `Closed` is yielded only after all buffered messages and requests.
         let event = if self.pending_reconnect.is_none() { self.events.poll_next_unpin(cx) } else { Poll::Pending };
         let closed = matches!(event, Poll::Ready(None));
         match event {
@@ -157,7 +156,7 @@ impl Inbox {
                     _ => None,
                 };
                 if let Event::Notice(Notice { channel: Some(channel), .. }) = &event {
-                    // The notice says why.
+                    // The notice itself gives the user the reason.
                     self.subscriptions.retain(|joined| joined.pattern.as_str() != channel);
                 }
                 if let Event::Notice(Notice { service: Some(service), .. }) = &event {
@@ -202,7 +201,7 @@ impl Inbox {
         Poll::Pending
     }
 
-    /// Reads the rooms in turn, each until it is empty or has given its share.
+    /// Polls the subscriptions round-robin, reading up to [`MAX_BURST`] messages from each.
     fn poll_subscriptions(&mut self, cx: &mut Context<'_>, closed: bool) -> Poll<Incoming> {
         let mut idle = 0;
         while idle < self.subscriptions.len() {
@@ -227,20 +226,20 @@ impl Inbox {
         Poll::Pending
     }
 
-    /// Whether a room is the first that matches a channel.
+    /// Returns `false` if the first subscription that matches `channel` is not the one at `index`.
     fn is_first_match(&self, index: usize, channel: &str) -> bool {
         self.joined().position(|pattern| pattern.matches(channel)).is_none_or(|first| first == index)
     }
 
     fn filter_delivery(&mut self, index: usize, delivery: Delivery) -> Option<Incoming> {
         match delivery {
-            // The library delivers a message to every subscription that matches; it is shown once. The same
-            // goes for gaps, except those that sum up several channels.
+            // The library delivers a message to every matching subscription, so drop the
+            // duplicates. Gaps are treated likewise, unless they summarize several channels.
             Delivery::Message(message) => {
                 self.is_first_match(index, &message.channel).then_some(Incoming::Message(message))
             }
             Delivery::Gap(gap) => self.is_first_match(index, &gap.channel).then_some(Incoming::Gap(gap)),
-            // The events say why.
+            // Already reported by the event stream.
             Delivery::Disconnected => None,
             Delivery::Reconnected => {
                 let (event, remaining) = self.pending_reconnect.take()?;

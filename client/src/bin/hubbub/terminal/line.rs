@@ -1,5 +1,6 @@
-//! What a line means, typed or piped in. Pure: a line and its context in, an action out. The commands and
-//! their arguments come from the hub's table and the terminal's own.
+//! Parses an input line into an [`Action`].
+//!
+//! Commands and their arguments are defined by the hub's command table and by [`LOCAL_COMMANDS`].
 
 use super::local::{LocalCommand, LocalOp, LOCAL_COMMANDS};
 use hubbub_shared::command::{two_word_aliases, Command, RequiredAccess, Op, Encodings, Value as Raw, CommandSpec, COMMANDS};
@@ -8,32 +9,31 @@ use hubbub_shared::names::{closest_match, quote, ChannelName, ClientName, Patter
 use hubbub_shared::refusal::{Code, ProtocolError};
 use serde_json::{Map, Value};
 
-/// What distinguishes commands from text.
+/// Determines how commands are distinguished from message text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InputMode {
-    /// A leading `/`: a person types.
+    /// Only lines with a leading `/` are commands.
     Interactive,
-    /// A leading `/` or a known command: a script.
+    /// Lines that start with `/` or with a command name are commands.
     Script,
 }
 
-/// The recipient.
+/// The recipient of message text.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Target {
-    /// Everybody in a channel.
+    /// A channel, by name.
     Channel(String),
-    /// One person, as `NAME` or `NAME@SERVER`.
+    /// A single user, as `NAME` or `NAME@SERVER`.
     User(String),
 }
 
-/// Where a line is said.
+/// The session state that affects how a line is parsed.
 #[derive(Debug, Clone, Copy)]
 pub struct ParseContext<'a> {
-    /// Where plain lines go.
+    /// The recipient of lines that are not commands.
     pub target: Option<&'a Target>,
-    /// What distinguishes commands from text.
     pub mode: InputMode,
-    /// The joined patterns.
+    /// The subscribed patterns.
     pub joined: &'a [String],
 }
 
@@ -46,63 +46,60 @@ impl<'a> ParseContext<'a> {
     }
 }
 
-/// What to do.
+/// A parsed input line.
 #[derive(Debug, PartialEq)]
 pub enum Action {
     /// A blank line.
     Empty,
-    /// Publish a text to a channel.
+    /// Publishes text to a channel.
     Publish { channel: String, text: String },
-    /// Subscribe, and send plain lines to the last of these that is a channel.
+    /// Subscribes to the patterns. The last one without wildcards becomes the target.
     Join { patterns: Vec<Pattern>, group: Option<String> },
-    /// Unsubscribe.
+    /// Unsubscribes from the patterns.
     Part { patterns: Vec<Pattern> },
-    /// Offer a service.
+    /// Registers a service.
     Serve { service: String, about: String },
-    /// Offer it no longer.
+    /// Unregisters a service.
     Unserve { service: String },
-    /// Answer a request to a service that is offered here.
+    /// Responds to a request to one of this session's services.
     Respond { request_id: String, text: String },
-    /// Hide the replies to publishes, or show them again.
+    /// Suppresses or restores publish confirmations.
     Quiet(bool),
-    /// Send plain lines to somebody else, and this text now if there is one.
+    /// Changes the target, and sends `text` to it if given.
     SwitchTarget { target: Target, text: Option<String> },
-    /// Close the conversation with this person.
+    /// Closes the direct conversation with a user.
     CloseDirect { user: String },
-    /// A command of the full screen, with the rest of the line.
+    /// A full-screen command and its arguments.
     Local(LocalOp, String),
-    /// Anything else: ask the hub.
+    /// Any other command, which is forwarded to the hub.
     Forward(HubCommand),
-    /// End.
     Quit,
 }
 
-/// A command that goes to the hub as it is.
+/// A command to forward to the hub.
 #[derive(Debug, PartialEq)]
 pub struct HubCommand {
-    /// Its row in the table.
     pub op: Op,
-    /// Its name on the wire.
+    /// The command name on the wire.
     pub name: &'static str,
-    /// Its arguments.
     pub args: Map<String, Value>,
-    /// Whether only operators may.
+    /// Whether the command requires operator access.
     pub requires_operator: bool,
 }
 
 impl HubCommand {
-    /// A text argument, for the words of the reply.
+    /// Returns a string argument, or `""` if it is absent.
     pub fn text(&self, name: &str) -> &str {
         self.args.get(name).and_then(Value::as_str).unwrap_or_default()
     }
 }
 
-/// Says what a line means.
+/// Parses one line of input.
 pub fn parse_line(line: &str, context: ParseContext<'_>) -> Result<Action, ProtocolError> {
     if line.trim().is_empty() {
         return Ok(Action::Empty);
     }
-    // As on IRC: two slashes start a text that starts with one.
+    // As on IRC, `//` escapes a leading slash.
     if let Some(text) = line.strip_prefix("//") {
         return send_to_target(&format!("/{text}"), context);
     }
@@ -111,13 +108,13 @@ pub fn parse_line(line: &str, context: ParseContext<'_>) -> Result<Action, Proto
         InputMode::Interactive => line.starts_with('/'),
         InputMode::Script => {
             let (spec, ..) = text::split_command(line);
-            // `hello` is not a command in text, and the most likely text of all.
+            // `hello` is a JSON-only command, and far more likely to be meant as text.
             line.trim_start().starts_with('/') || spec.is_some_and(|v| v.encodings != Encodings::JsonOnly)
         }
     };
     if !is_command {
         return match (context.mode, context.target) {
-            // Without a channel to publish to, it must have been meant as a command.
+            // Without a target to send it to, the line must be a mistyped command.
             (InputMode::Script, None) => Err(CommandSpec::unknown_command_error(word)),
             _ => send_to_target(line, context),
         };
@@ -125,7 +122,7 @@ pub fn parse_line(line: &str, context: ParseContext<'_>) -> Result<Action, Proto
     match LocalCommand::find(word.trim_start_matches('/')) {
         Some(local) => local_action(local, line.trim_start()[word.len()..].trim(), context),
         None if context.mode == InputMode::Interactive && command_op(line).is_none() => Err(unknown_command(word)),
-        // People add a reason when they leave.
+        // Accept and ignore an IRC-style reason after `/quit`.
         None if context.mode == InputMode::Interactive && command_op(word) == Some(Op::Close) => Ok(Action::Quit),
         None => {
             let expanded = insert_current_channel(line, context);
@@ -134,7 +131,8 @@ pub fn parse_line(line: &str, context: ParseContext<'_>) -> Result<Action, Proto
     }
 }
 
-/// The name in `/login NAME`. The password is asked for next, so that it is not seen.
+/// Returns the account name if `line` is `/login NAME` without a password, so that the caller can
+/// prompt for it.
 pub fn needs_password_prompt(line: &str) -> Option<&str> {
     let mut words = line.strip_prefix('/')?.split_ascii_whitespace();
     let (command, name) = (words.next()?, words.next()?);
@@ -142,12 +140,12 @@ pub fn needs_password_prompt(line: &str) -> Option<&str> {
     (is_bare_login && !is_token(name)).then_some(name)
 }
 
-/// Tokens of accounts, and the operator token, which has 64 digits.
+/// Returns `true` if `word` looks like an account token or the operator token (64 hex digits).
 fn is_token(word: &str) -> bool {
     word.starts_with("tk_") || word.len() == 64 && word.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// The error for an unknown command after a slash.
+/// Builds the error for an unknown slash command, suggesting the closest match.
 fn unknown_command(word: &str) -> ProtocolError {
     let hub_names = COMMANDS.iter().filter(|spec| spec.encodings != Encodings::JsonOnly);
     let hub_names = hub_names.flat_map(|spec| std::iter::once(spec.name).chain(spec.aliases.iter().copied()));
@@ -185,7 +183,7 @@ fn send_to_target(text: &str, context: ParseContext<'_>) -> Result<Action, Proto
     }
 }
 
-/// The action that sends a text to a target.
+/// Returns the action that sends `text` to `target`.
 pub fn send_action(target: &Target, text: &str) -> Result<Action, ProtocolError> {
     Ok(match target {
         Target::Channel(channel) => Action::Publish { channel: channel.clone(), text: text.to_owned() },
@@ -202,7 +200,7 @@ fn local_action(local: &'static LocalCommand, rest: &str, context: ParseContext<
         return Err(ProtocolError::bad_argument(format!("say /{}", local.usage_line())));
     }
     Ok(match local.op {
-        // As in XEP-0245: the text itself marks it as an action, in every encoding.
+        // As in XEP-0245, the `/me` prefix stays in the text, so it works in every encoding.
         LocalOp::Me => return send_to_target(&format!("/me {rest}"), context),
         LocalOp::Query => {
             let (name, text) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
@@ -213,7 +211,7 @@ fn local_action(local: &'static LocalCommand, rest: &str, context: ParseContext<
     })
 }
 
-/// A person's name, as `NAME` or `NAME@SERVER`.
+/// Validates a user name of the form `NAME` or `NAME@SERVER`.
 pub fn parse_user(name: &str) -> Result<String, ProtocolError> {
     let (client, server) = name.split_once('@').unwrap_or((name, ""));
     ClientName::parse(client)?;
@@ -253,7 +251,7 @@ fn command(command: &Command<'_>, context: ParseContext<'_>) -> Result<Action, P
             request_id: required("request_id")?,
             text: optional("data")?.unwrap_or_default(),
         },
-        // A `#` says that it is a channel.
+        // A leading `#` addresses a channel.
         Op::Msg if required("to")?.starts_with('#') => Action::Publish {
             channel: required("to")?.trim_start_matches('#').to_owned(),
             text: optional("data")?.unwrap_or_default(),
@@ -269,7 +267,8 @@ fn command(command: &Command<'_>, context: ParseContext<'_>) -> Result<Action, P
     })
 }
 
-/// In a channel its name may be left out: `/who`, `/topic`, `/topic A NEW ONE`, `/history 20`.
+/// Inserts the current channel into a command that omits it, such as `/who`, `/topic TEXT` or
+/// `/history 20`.
 fn insert_current_channel(line: &str, context: ParseContext<'_>) -> Option<String> {
     let channel = text::quoted(context.channel().filter(|_| context.mode == InputMode::Interactive)?);
     let mut words = text::split_arguments(line);
@@ -289,7 +288,8 @@ fn insert_current_channel(line: &str, context: ParseContext<'_>) -> Option<Strin
     }
 }
 
-/// `welcome scope=server TEXT` is for operators although `welcome` is for everyone.
+/// Returns `true` for `welcome scope=server TEXT`, the only form of `welcome` that requires
+/// operator access.
 fn sets_server_welcome(command: &Command<'_>) -> bool {
     let arg = |name| command.value(name);
     command.spec.op == Op::Welcome && arg("scope") == Some(Raw::Text("server")) && arg("text").is_some()
@@ -299,12 +299,12 @@ fn patterns(command: &Command<'_>) -> Result<Vec<Pattern>, ProtocolError> {
     command.words("channels")?.iter().map(|word| Pattern::parse(word)).collect()
 }
 
-/// The last of these patterns that is a channel.
+/// Returns the last pattern that has no wildcards, as a channel name.
 pub fn last_channel(patterns: &[Pattern]) -> Option<ChannelName> {
     patterns.iter().rev().find_map(Pattern::to_channel)
 }
 
-/// Arguments that are numbers in JSON. All others are strings: a client may be called `7`.
+/// Arguments sent as JSON numbers. All others remain strings, because a client can be named `7`.
 const NUMERIC_ARGS: &[&str] = &["limit", "deadline_ms"];
 
 fn arguments(command: &Command<'_>) -> Map<String, Value> {
@@ -439,7 +439,7 @@ mod tests {
         assert_eq!(topic.text("channel"), "dev");
         assert_eq!(parse("/msg #dev hi all"), Action::Publish { channel: "dev".into(), text: "hi all".into() });
         assert_eq!(parse("/quit until tomorrow"), Action::Quit);
-        // A script names what it means.
+        // Scripts must name the channel.
         assert!(parse_line("who", with_target(&ops(), InputMode::Script)).is_err());
     }
 

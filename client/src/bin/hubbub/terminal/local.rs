@@ -1,44 +1,41 @@
-//! The terminal's own commands, in a table like the hub's. The parser, the help and the completion use it.
+//! The table of commands that the terminal implements itself. Parsing, help and completion are
+//! derived from it.
 
 use super::full::completion::ArgType;
 
-/// Which command it is.
+/// Identifies a [`LocalCommand`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LocalOp {
-    /// Say what one does.
+    /// Sends an IRC-style action.
     Me,
-    /// Talk to one person.
+    /// Starts a direct conversation.
     Query,
-    /// Go to a conversation.
+    /// Switches to a conversation.
     Go,
-    /// Mute a conversation, or unmute it.
+    /// Toggles muting.
     Mute,
-    /// Be away, or back.
+    /// Sets or clears the away status.
     Away,
-    /// Clear a conversation.
+    /// Clears the scrollback.
     Clear,
-    /// Search a conversation.
+    /// Searches the scrollback.
     Search,
-    /// Show the keys.
+    /// Shows the key bindings.
     Keys,
 }
 
-/// One row of the table.
+/// The specification of a local command.
 #[derive(Debug)]
 pub struct LocalCommand {
-    /// Which command it is.
     pub op: LocalOp,
-    /// Its name.
     pub name: &'static str,
-    /// Other words for it.
     pub aliases: &'static [&'static str],
-    /// How it is written, after the name.
+    /// The argument synopsis, without the command name.
     pub usage: &'static str,
     /// One line of help.
     pub about: &'static str,
-    /// The kinds of its arguments, for completion.
+    /// The argument types, for completion.
     pub arg_types: &'static [ArgType],
-    /// Whether it needs the full screen.
     pub full_screen_only: bool,
 }
 
@@ -54,7 +51,6 @@ const fn row(
     LocalCommand { op, name, aliases, usage, about, arg_types, full_screen_only }
 }
 
-/// Every command of the terminal itself.
 #[rustfmt::skip]
 pub const LOCAL_COMMANDS: &[LocalCommand] = &[
     row(LocalOp::Me, "me", &["action"], "TEXT…", "say what you do: /me waves", &[ArgType::Text], false),
@@ -68,18 +64,18 @@ pub const LOCAL_COMMANDS: &[LocalCommand] = &[
 ];
 
 impl LocalCommand {
-    /// Finds a command by its name or an alias, in any case.
+    /// Looks up a command by name or alias, ignoring ASCII case.
     pub fn find(word: &str) -> Option<&'static LocalCommand> {
         let matches_word = |name: &&str| name.eq_ignore_ascii_case(word);
         LOCAL_COMMANDS.iter().find(|local| matches_word(&local.name) || local.aliases.iter().any(matches_word))
     }
 
-    /// Whether it needs arguments.
+    /// Returns `true` if the command has a required argument.
     pub fn requires_args(&self) -> bool {
         self.usage.starts_with(|c: char| c.is_ascii_uppercase())
     }
 
-    /// How it is written.
+    /// Returns the name followed by the argument synopsis.
     pub fn usage_line(&self) -> String {
         format!("{} {}", self.name, self.usage).trim_end().to_owned()
     }

@@ -1,7 +1,7 @@
-//! `hubbub` without a subcommand: a person at a terminal, or a script that pipes in the same commands.
-//! `line.rs` parses a line, using the hub's table of commands and the one in `local.rs`; `session.rs` runs
-//! it, and `inbox.rs` collects what arrives. There are three shells around them: `full/` uses the whole
-//! screen, `plain.rs` and `piped.rs` work line by line (`wording.rs`).
+//! The terminal client, started by `hubbub` without a subcommand.
+//!
+//! Three front ends share one command parser and `Session`: a full-screen interface (`full`), a
+//! line editor (`plain`) and a non-interactive mode for scripts (`piped`).
 
 mod full;
 mod history;
@@ -22,17 +22,17 @@ use clap::Args;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
-/// Options of the terminal.
+/// Command-line options of the terminal client.
 #[derive(Debug, Args)]
 pub struct TerminalArgs {
-    /// Subscribe to this channel at the start; repeatable
+    /// Subscribe to this channel on startup (repeatable)
     #[arg(long, short = 'j', value_name = "CHANNEL")]
     pub join: Vec<String>,
-    /// Talk line by line, without taking the whole screen
+    /// Use a line-based interface instead of the full screen
     #[arg(long)]
     pub plain: bool,
-    /// The configuration file of the full-screen terminal [default: $XDG_CONFIG_HOME/hubbub/terminal.toml
-    /// or ~/.config/hubbub/terminal.toml]
+    /// Configuration file for the full-screen interface [default:
+    /// $XDG_CONFIG_HOME/hubbub/terminal.toml or ~/.config/hubbub/terminal.toml]
     #[arg(long, value_name = "PATH", env = "HUBBUB_TERMINAL_CONFIG", hide_env_values = true)]
     #[arg(hide_short_help = true)]
     pub config: Option<PathBuf>,

@@ -1,6 +1,8 @@
-//! The terminal of a script: the same commands from standard input, one a line and one after the
-//! other. Replies and messages go to standard output, errors to standard error, and the exit code is
-//! that of the worst line.
+//! The non-interactive front end, which executes commands from standard input sequentially, one per
+//! line.
+//!
+//! Replies and messages go to standard output and errors to standard error. The exit code is the
+//! most severe one of any line.
 
 use super::line::InputMode;
 use super::session::{Outcome, Session, Execution};
@@ -12,7 +14,7 @@ use crate::output::{print_error, Output};
 use futures::future::LocalBoxFuture;
 use futures::FutureExt;
 
-/// Does what standard input says, until it ends.
+/// Executes commands from standard input until end of file or `quit`.
 pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
     let client = globals.connect(OnDisconnect::Exit).await?;
     let out = Output::new();
@@ -55,7 +57,7 @@ impl Script {
         self.finish().await
     }
 
-    /// Waits for a line to be done, and shows what arrives meanwhile.
+    /// Drives a command to completion, printing incoming messages in the meantime.
     async fn execute(&mut self, mut future: LocalBoxFuture<'static, Outcome>) -> Result<(), Failure> {
         let mut outcome = loop {
             futures::select_biased! {
@@ -73,10 +75,10 @@ impl Script {
         Ok(())
     }
 
-    /// Shows what the hub sent until it has answered to the last word.
+    /// Waits for the hub to process all commands, then prints the remaining messages.
     async fn finish(&mut self) -> Result<(), Failure> {
         match self.session.flush().await {
-            // It was asked to.
+            // The script requested the drain, so a closed connection is expected.
             Err(_) if self.session.is_draining() => {}
             result => result?,
         }

@@ -1,7 +1,8 @@
-//! The terminal of a person: a line editor at the bottom, everything that arrives above it.
+//! The line-based interactive front end: a prompt at the bottom, with incoming messages printed
+//! above it.
 //!
-//! One loop reads keys, does lines and shows batches. What arrives is read by the library's own task
-//! all the while, so that neither a slow terminal nor a slow command makes a slow consumer of us.
+//! The client library reads the socket on its own task, so neither a slow terminal nor a slow
+//! command makes this client a slow consumer.
 
 use super::history::{contains_secret, History};
 use super::line::{needs_password_prompt, InputMode};
@@ -21,14 +22,13 @@ use std::collections::VecDeque;
 use std::io::{ErrorKind, Write};
 use std::time::{Duration, Instant};
 
-/// Messages that the library keeps while the terminal is behind. Ten times its default: a person
-/// scrolls back.
+/// Number of messages buffered while the terminal lags: ten times the library's default.
 const QUEUE_CAPACITY: usize = 1_000_000;
 
-/// A second Ctrl-C within this time quits. A guess.
+/// A second Ctrl-C within this interval quits.
 const DOUBLE_INTERRUPT_WINDOW: Duration = Duration::from_secs(2);
 
-/// A future that says whether other lines wait for it.
+/// A command in flight. The flag in its output is `true` if it was exclusive.
 type CommandFuture = LocalBoxFuture<'static, (bool, Outcome)>;
 
 /// Runs until the user quits.
@@ -57,7 +57,7 @@ pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
     let mut pending_login: Option<String> = None;
     let exit = 'talk: loop {
         if let Some(name) = pending_login.take() {
-            // The editor would show the password.
+            // Close the line editor, which would echo the password.
             let entries: Vec<String> = readline.get_history_entries().iter().cloned().collect();
             let _ = readline.flush();
             drop(readline);
@@ -122,11 +122,12 @@ pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
     Ok(exit)
 }
 
-/// Opens the line editor with the lines that were typed before.
+/// Opens the line editor with the given history entries.
 fn open_editor(prompt: &str, entries: Vec<String>) -> Result<(Readline, Printer), Failure> {
     let (mut readline, writer) = Readline::new(prompt.to_owned()).map_err(terminal_error)?;
     readline.set_history_entries(entries);
-    // A line that was given up disappears. A sent one stays, because its echo is not shown.
+    // Erase a line on Ctrl-C, but leave a submitted line visible, because the hub's echo is
+    // suppressed.
     readline.should_print_line_on(true, false);
     Ok((readline, Printer { writer }))
 }
@@ -135,21 +136,21 @@ fn terminal_error(error: ReadlineError) -> Failure {
     Failure::usage(format!("the terminal cannot be used: {error}"))
 }
 
-/// What is above the line that is being typed.
+/// Prints output above the prompt.
 struct Printer {
     writer: SharedWriter,
 }
 
 impl Printer {
-    /// Shows whole lines with one write, so that the input line is redrawn once.
+    /// Prints complete lines in a single write, so that the prompt is redrawn only once.
     fn print(&mut self, lines: &[u8]) {
         if lines.is_empty() {
             return;
         }
         match self.writer.write_all(lines) {
-            // The writer has taken the bytes and hands them over with those that come next.
+            // The writer has buffered the bytes and emits them with the next write.
             Err(e) if e.kind() == ErrorKind::WouldBlock => {}
-            // The editor is gone: then so is the loop.
+            // Any other error means that the editor was dropped, so the main loop is ending.
             _ => {}
         }
     }

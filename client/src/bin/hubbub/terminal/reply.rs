@@ -1,5 +1,4 @@
-//! Replies for the terminal: read from JSON by the command that they answer, and written as the hub's
-//! text encoding writes them. Pure.
+//! Renders JSON replies as the hub's text encoding would.
 
 use super::line::HubCommand;
 use hubbub_client::reply::{Done, HelpReply, PublishedReply, Reply};
@@ -7,7 +6,7 @@ use hubbub_shared::command::{Op, Encodings, CommandSpec};
 use hubbub_shared::encoding::text;
 use serde_json::value::RawValue;
 
-/// Appends the lines of a reply.
+/// Appends the text form of `raw`, the reply to `command`.
 pub fn push_reply(command: &HubCommand, raw: &RawValue, out: &mut Vec<u8>) -> Result<(), serde_json::Error> {
     if command.op == Op::Publish {
         let published: PublishedReply = serde_json::from_str(raw.get())?;
@@ -18,7 +17,7 @@ pub fn push_reply(command: &HubCommand, raw: &RawValue, out: &mut Vec<u8>) -> Re
     Ok(())
 }
 
-/// Appends the line of something that was done here.
+/// Appends an `ok` line for a command that was handled locally.
 pub fn push_done(summary: impl Into<String>, out: &mut Vec<u8>) {
     text::push_ok(&Reply::Done(Done { summary: summary.into() }), out);
 }
@@ -55,7 +54,7 @@ fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json
         Op::Discard => return done(format!("discarded session {}", command.text("session_id"))),
         Op::Ping => Reply::Pong(serde_json::from_str(raw)?),
         Op::Stats => Reply::Stats(serde_json::from_str(raw)?),
-        // These three name what they are about, which JSON does not repeat.
+        // The JSON form of these three replies omits the subject, so copy it from the command.
         Op::Topic => {
             let mut reply: hubbub_client::reply::TopicReply = serde_json::from_str(raw)?;
             reply.channel = command.text("channel").to_owned();
@@ -84,7 +83,7 @@ fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json
         | Op::Ban
         | Op::Unban => return done(format!("{}: done", command.name)),
         Op::Drain | Op::Shutdown => return done("draining".into()),
-        // Done without words; or, for those that the terminal does itself, never asked.
+        // These commands either have an empty reply or never reach this function.
         Op::Hello
         | Op::Login
         | Op::Publish
@@ -101,7 +100,7 @@ fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json
     })
 }
 
-/// The list of commands without those that cannot be typed here.
+/// Removes the JSON-only commands, which cannot be typed, from a command list.
 pub fn without_json_only(mut help: HelpReply) -> HelpReply {
     if help.commands.len() > 1 {
         let json_only = |name: &str| CommandSpec::find(name).is_some_and(|spec| spec.encodings == Encodings::JsonOnly);

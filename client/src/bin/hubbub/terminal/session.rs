@@ -1,5 +1,6 @@
-//! What all shells of the terminal share: one connection, the current target, and running a line. It owns no
-//! input and no output: it returns bytes.
+//! The connection state and command execution shared by all front ends.
+//!
+//! A session does not access the terminal. It returns its output as bytes.
 
 use super::inbox::{Incoming, Inbox};
 use super::line::{last_channel, parse_line, send_action, Action, HubCommand, ParseContext, InputMode, Target};
@@ -26,55 +27,54 @@ use std::future::poll_fn;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// What the hub's own help does not say.
+/// Usage notes appended to the hub's command list.
 const HELP: &str = "\
 * commands start with /; other lines go to the channel or person in the prompt
 * /join CHANNEL and /query NAME change that, // starts a text with a slash, Ctrl-D quits
 ";
-/// The same for the full screen, which shows the last line first.
+/// Usage notes for the full-screen interface. They are part of the `ok` line, which it displays
+/// first.
 const FULL_SCREEN_HELP: &str =
     "commands start with /, other lines go to the current conversation, // starts a text with a slash, F1 shows the keys";
 
-/// Bytes of one batch of lines. A guess: a few screens, written in a few milliseconds, so that keys never
-/// wait long.
+/// Size limit of one batch of output: a few screens, so that writing it does not delay key presses.
 const MAX_BATCH_BYTES: usize = 64 << 10;
 
-/// After how long a silence the connection of a person counts as dead. A guess: people should see it within
-/// 15 s, and a hub that is merely busy answers a ping sooner.
+/// Inactivity after which an interactive connection is considered dead. Users should notice an
+/// outage within 15 s, and a busy hub still answers a ping sooner.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// One connection and its state.
+/// A connection to the hub with its subscriptions and current target.
 pub struct Session {
     client: Client,
     globals: Globals,
     mode: InputMode,
     format: OutputFormat,
     style: Style,
-    /// Whether this is the full-screen terminal, which can do more.
     full_screen: bool,
-    /// What arrives.
     pub inbox: Inbox,
     target: Option<Target>,
     quiet: bool,
     draining: bool,
-    /// What the user wanted to join and may not yet. A login tries again.
+    /// Patterns for which the subscription was denied. They are retried after a login.
     denied: Vec<Pattern>,
 }
 
-/// What came of a line.
+/// The result of executing a line.
 #[derive(Default)]
 pub struct Outcome {
-    /// For standard output.
+    /// Output to display.
     pub lines: Vec<u8>,
-    /// Why the line failed, for the user.
+    /// Errors to display.
     pub failures: Vec<Failure>,
-    /// The receiver and text of a direct message. The hub does not echo those.
+    /// The recipient and text of a sent direct message, which the hub does not echo.
     pub sent_direct: Option<(String, String)>,
-    /// The person whose conversation was closed.
+    /// The user whose conversation was closed.
     pub closed_direct: Option<String>,
     changes: Vec<Change>,
 }
 
+/// A state change that [`Session::apply`] performs once a command has completed.
 enum Change {
     Denied(Pattern),
     Joined(Pattern, Subscription),
@@ -82,18 +82,16 @@ enum Change {
     Draining,
 }
 
-/// What to do next with a line.
+/// A started command.
 pub enum Execution {
-    /// It runs; other lines wait for it.
+    /// Later lines must wait for this future.
     Exclusive(LocalBoxFuture<'static, Outcome>),
-    /// It runs, and others may run at the same time.
+    /// Later lines may run concurrently with this future.
     Concurrent(LocalBoxFuture<'static, Outcome>),
-    /// The user wants to quit.
     Quit,
 }
 
 impl Session {
-    /// A session on a connection.
     pub fn new(client: Client, globals: &Globals, mode: InputMode, style: Style) -> Self {
         let format = globals.output_format(false);
         Session {
@@ -111,18 +109,17 @@ impl Session {
         }
     }
 
-    /// The session of a person with the whole screen.
+    /// Creates a session for the full-screen interface.
     pub fn new_full_screen(client: Client, globals: &Globals) -> Self {
         let session = Session::new(client, globals, InputMode::Interactive, Style::PLAIN);
         Session { full_screen: true, format: OutputFormat::Human, ..session }
     }
 
-    /// The connection.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// `bob@ops> `; `bob to eve> `
+    /// Returns the prompt, such as `bob@ops> ` or `bob to eve> `.
     pub fn prompt(&self) -> String {
         let name = escape_text(&display_name(&self.client.name(), self.client.account().as_deref()));
         match &self.target {
@@ -132,27 +129,27 @@ impl Session {
         }
     }
 
-    /// Where plain lines go.
+    /// Returns the recipient of lines that are not commands.
     pub fn target(&self) -> Option<&Target> {
         self.target.as_ref()
     }
 
-    /// Sends plain lines to another target, or nowhere.
     pub fn set_target(&mut self, target: Option<Target>) {
         self.target = target;
     }
 
-    /// Whether this session told the hub to drain.
+    /// Returns `true` if this session has requested a drain or shutdown.
     pub fn is_draining(&self) -> bool {
         self.draining
     }
 
-    /// Whether a successful publish prints a line. A person sees what they typed.
+    /// Returns `true` if successful publishes are confirmed. Interactive users already see what
+    /// they typed.
     fn confirms_publishes(&self) -> bool {
         self.mode == InputMode::Script && !self.quiet
     }
 
-    /// Starts to run a line.
+    /// Parses `line` and starts executing it.
     pub fn start(&mut self, line: &str) -> Execution {
         let joined: Vec<String> = self.inbox.joined().map(Pattern::to_string).collect();
         let context = ParseContext { target: self.target.as_ref(), mode: self.mode, joined: &joined };
@@ -164,7 +161,7 @@ impl Session {
         }
     }
 
-    /// Starts to join some channels.
+    /// Starts subscribing to `channels`.
     pub fn join(&mut self, channels: &[String]) -> LocalBoxFuture<'static, Outcome> {
         match channels.iter().map(|c| Pattern::parse(c)).collect() {
             Ok(patterns) => self.perform(Action::Join { patterns, group: None }),
@@ -234,7 +231,7 @@ impl Session {
         }
     }
 
-    /// Logs in, and then joins what was closed before.
+    /// Logs in, then retries the subscriptions that were denied.
     fn log_in(&mut self, command: &HubCommand) -> LocalBoxFuture<'static, Outcome> {
         let (token, password) = (command.text("token").to_owned(), command.text("password").to_owned());
         if token.is_empty() {
@@ -288,7 +285,7 @@ impl Session {
         async move {
             let mut outcome = Outcome::default();
             let mut joined: Vec<&str> = patterns.iter().map(Pattern::as_str).collect();
-            // One subscription for each pattern, so that each can be left on its own.
+            // Subscribe to each pattern separately, so that it can be unsubscribed separately.
             for pattern in new {
                 let single = [pattern.as_str()];
                 let subscribed = match &group {
@@ -352,8 +349,8 @@ impl Session {
         let (client, globals) = (self.client.clone(), self.globals.clone());
         let (format, silent) = (self.format, self.quiet && command.op == Op::Publish);
         let (is_interactive, full_screen) = (self.mode == InputMode::Interactive, self.full_screen);
-        // If the token is on this machine, it is sent along. If not, the hub's refusal is the answer. Who has an account
-        // acts in its name.
+        // Without an account, log in with the operator token if it is available on this machine.
+        // Otherwise, let the hub reject the command.
         let needs_token = command.requires_operator && self.client.account().is_none();
         let token = needs_token.then(|| globals.operator_token(&self.client).ok().flatten()).flatten();
         catch_errors(async move {
@@ -375,7 +372,7 @@ impl Session {
                 outcome.sent_direct = Some((command.text("to").to_owned(), command.text("data").to_owned()));
             }
             match format {
-                // The screen shows it as a message.
+                // The full-screen interface displays a direct message in its conversation instead.
                 _ if silent || (full_screen && command.op == Op::Msg) => {}
                 OutputFormat::Json => {
                     push_json(reply.get(), &mut outcome.lines);
@@ -399,7 +396,7 @@ impl Session {
         })
     }
 
-    /// Applies the result of a line. The shell shows its `lines` and `failures`.
+    /// Applies the state changes in `outcome`. The caller displays its `lines` and `failures`.
     pub fn apply(&mut self, outcome: &mut Outcome) {
         for change in outcome.changes.drain(..) {
             match change {
@@ -416,7 +413,7 @@ impl Session {
         self.ensure_target();
     }
 
-    /// Plain lines go to a joined channel: the one named last, or else the newest.
+    /// Falls back to the most recently joined channel if the target is unset or no longer joined.
     fn ensure_target(&mut self) {
         let is_valid = match &self.target {
             Some(Target::Channel(name)) => self.inbox.is_joined(name),
@@ -429,13 +426,13 @@ impl Session {
         }
     }
 
-    /// Waits until something arrives, and returns the lines of all that is there, up to a few screens. Never
-    /// ready again once the connection has ended.
+    /// Waits for incoming items and returns them formatted, up to about [`MAX_BATCH_BYTES`]. Stays
+    /// pending forever after reporting that the connection has closed.
     pub async fn next_lines(&mut self) -> Vec<u8> {
         poll_fn(|cx| self.poll_lines(cx)).await
     }
 
-    /// The lines of what has already arrived.
+    /// Like [`Self::next_lines`], but returns immediately.
     pub fn ready_lines(&mut self) -> Vec<u8> {
         self.next_lines().now_or_never().unwrap_or_default()
     }
@@ -447,12 +444,12 @@ impl Session {
             let Poll::Ready(incoming) = self.inbox.poll(cx) else { break };
             closed = closed || matches!(incoming, Incoming::Closed);
             if matches!(incoming, Incoming::Unsubscribed(_) | Incoming::Event(Event::Notice(_))) {
-                // The current channel may be closed now.
+                // The target channel may have been unsubscribed.
                 self.ensure_target();
             }
             match (&incoming, &identity) {
-                // A person has already seen the line they typed. It is skipped here and not by the hub,
-                // because the library needs it to detect gaps.
+                // Suppress the echo of the user's own messages. The hub must still send them,
+                // because the library uses them to detect gaps.
                 (Incoming::Message(m), Some(identity)) if m.from == identity.name && m.origin == identity.origin => {}
                 _ => push_incoming(&incoming, self.format, self.style, &mut out),
             }
@@ -467,25 +464,25 @@ impl Session {
         ok_line(self.format, summary)
     }
 
-    /// Waits until the hub has processed everything sent so far, so that its echo has arrived too.
+    /// Waits until the hub has processed all previous commands, and their echoes have arrived.
     pub async fn flush(&self) -> Result<(), Failure> {
         Ok(self.client.flush().await?)
     }
 
-    /// Says goodbye.
+    /// Closes the connection gracefully.
     pub async fn close(self) {
         let _ = self.client.close().await;
     }
 }
 
 impl Outcome {
-    /// The worst of what went wrong.
+    /// Returns the most severe exit code among the failures.
     pub fn exit(&self) -> Exit {
         self.failures.iter().map(|failure| failure.exit).max().unwrap_or(Exit::Success)
     }
 }
 
-/// Adds how to type here, and the shell's own commands, to the list of the hub's.
+/// Appends the usage notes and the local commands to the hub's command list.
 fn push_help(lines: &mut Vec<u8>) {
     lines.extend_from_slice(HELP.as_bytes());
     for local in LOCAL_COMMANDS.iter().filter(|local| !local.full_screen_only) {
@@ -493,7 +490,8 @@ fn push_help(lines: &mut Vec<u8>) {
     }
 }
 
-/// All commands for the full screen, which wraps the lines itself.
+/// Appends all hub and local commands unwrapped, because the full-screen interface wraps them
+/// itself.
 fn push_full_screen_help(reply: &RawValue, lines: &mut Vec<u8>) -> serde_json::Result<()> {
     let hub_commands = without_json_only(serde_json::from_str(reply.get())?).commands;
     let hub_commands = hub_commands.iter().map(|row| (format!("{} {}", row.name, row.usage), row.about.as_str()));
@@ -514,7 +512,7 @@ fn ok_line(format: OutputFormat, summary: String) -> Vec<u8> {
     lines
 }
 
-/// Somebody's name, and the account if that is called otherwise.
+/// Returns `name`, followed by the account in parentheses if it differs.
 pub fn display_name(name: &str, account: Option<&str>) -> String {
     match account.filter(|account| !account.eq_ignore_ascii_case(name)) {
         Some(account) => format!("{name} ({account})"),
@@ -522,7 +520,7 @@ pub fn display_name(name: &str, account: Option<&str>) -> String {
     }
 }
 
-/// A failure, with how to log in here if that would help.
+/// Converts `error`, adding a `/login` hint if it asks the user to log in.
 fn to_failure(error: Error) -> Failure {
     let mut failure = Failure::from(error);
     if failure.message.starts_with("not-allowed: ") && failure.message.ends_with("log in first") {

@@ -1,5 +1,5 @@
-//! Conversations of sessions with a hub in this process: lines in, lines out, as both shells see
-//! them. And the parts of `docs/guides/terminal.md` that come from the code.
+//! Session tests against an in-process hub, and a helper that keeps `docs/guides/terminal.md` in
+//! sync with the code.
 
 #![allow(clippy::unwrap_used)]
 
@@ -17,16 +17,16 @@ use std::time::Duration;
 use support::Hub;
 
 #[path = "../../../../tests/hub/support.rs"]
-#[allow(dead_code)] // the library's tests need more of it
+#[allow(dead_code)] // shared with the library's tests, which use more of it
 mod support;
 
-/// How long something may take that is bound to happen. Reached only by a defect.
+/// Upper bound for any wait; only a failing test reaches it.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Compares the part of `docs/guides/terminal.md` between `<!-- name -->` and `<!-- /name -->` with what it should
-/// be. With `UPDATE_DOCS=1` it writes that part instead.
+/// Asserts that `docs/guides/terminal.md` contains `expected` between `<!-- name -->` and
+/// `<!-- /name -->`. With `UPDATE_DOCS=1`, rewrites that section instead.
 pub fn check_guide_section(name: &str, expected: &str) {
-    /// Several tests renew parts of one file.
+    /// Serializes the tests that rewrite sections of the file.
     static GUIDE_LOCK: Mutex<()> = Mutex::new(());
     let _guard = GUIDE_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guides/terminal.md");
@@ -70,7 +70,7 @@ impl TestSession {
         TestSession::new(hub, name, InputMode::Interactive).await
     }
 
-    /// Does a line to its end.
+    /// Executes `line` to completion.
     async fn execute(&mut self, line: &str) -> Outcome {
         let future = match self.0.start(line) {
             Execution::Exclusive(future) | Execution::Concurrent(future) => future,
@@ -81,21 +81,21 @@ impl TestSession {
         outcome
     }
 
-    /// What a line that works says.
+    /// Executes `line`, asserts that it succeeds and returns its output.
     async fn run_ok(&mut self, line: &str) -> String {
         let outcome = self.execute(line).await;
         assert_eq!(outcome.exit(), Exit::Success, "{line}: {:?}", outcome.failures);
         String::from_utf8(outcome.lines).unwrap()
     }
 
-    /// Why a line does not work.
+    /// Executes `line`, asserts that it is rejected and returns the error message.
     async fn run_err(&mut self, line: &str) -> String {
         let outcome = self.execute(line).await;
         assert_eq!(outcome.exit(), Exit::Rejected, "{line}");
         outcome.failures[0].message.clone()
     }
 
-    /// All that arrives, up to and including a line that ends so.
+    /// Collects incoming lines until the last one ends with `end`.
     async fn read_until(&mut self, end: &str) -> String {
         let mut received = String::new();
         while !received.ends_with(&format!("{end}\n")) {

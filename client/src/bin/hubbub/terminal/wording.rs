@@ -1,4 +1,4 @@
-//! What arrives, as lines for the shells that talk line by line. Pure: one thing in, its line out.
+//! Formats incoming items for the line-based front ends.
 
 use super::inbox::{Incoming, ServiceRequest};
 use crate::output::{push_json, OutputFormat};
@@ -8,7 +8,7 @@ use hubbub_client::Event;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::{json, text, Payload};
 
-/// Appends the lines of what arrived.
+/// Appends `incoming` to `out` as lines of text or JSON.
 pub fn push_incoming(incoming: &Incoming, format: OutputFormat, style: Style, out: &mut Vec<u8>) {
     match incoming {
         Incoming::Message(message) => show::push_message(message, format, style, out),

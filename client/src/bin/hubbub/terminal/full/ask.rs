@@ -1,5 +1,7 @@
-//! Sends the state's questions to the hub: one answer each. A question without an answer is asked again when
-//! it is due.
+//! Executes the background queries that [`App`](super::app::App) issues.
+//!
+//! Failed queries are not retried here. Periodic ones are simply issued again at their next
+//! interval.
 
 use super::app::{QueryResult, Query};
 use super::conversation::Member;
@@ -11,7 +13,8 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{json, Value};
 use std::time::Instant;
 
-/// Asks, and waits for the answer. `history`: how many past messages to fetch.
+/// Executes `query`, returning [`QueryResult::NoData`] on failure. `history_limit` is the number of
+/// messages that a history query fetches.
 pub async fn run_query(client: Client, query: Query, history_limit: u32) -> QueryResult {
     let result = try_query(&client, &query, history_limit).await;
     result.unwrap_or(QueryResult::NoData(query))
@@ -72,7 +75,8 @@ async fn try_query(client: &Client, query: &Query, history_limit: u32) -> Result
         }
         Query::SetAway(text) => {
             let info: ClientInfo = command(client, "whoami", json!({})).await?;
-            // This may have been done even without an answer. Then it must be undone, too.
+            // The command may have taken effect even if it failed, so the previous text must be
+            // restored either way.
             let _: Result<TextReply, Error> = command(client, "welcome", json!({ "text": text })).await;
             QueryResult::AwaySet { text: text.clone(), previous_welcome: info.welcome.unwrap_or_default() }
         }

@@ -1,56 +1,54 @@
-//! Tab completion. This file has the rules for commands, their arguments, and names in text, and the state of
-//! the popup. Pure: the caller provides the names.
+//! Tab completion for commands, their arguments and names in message text.
 
 use crate::terminal::local::{LocalCommand, LOCAL_COMMANDS};
 use hubbub_shared::command::{Arg, ArgKind, Op, Encodings, CommandSpec, COMMANDS};
 use hubbub_shared::encoding::text;
 
-/// Maximum number of candidates. The popup shows a dozen; with fifty, people type another letter.
+/// Maximum number of candidates. With more than this, typing another letter is faster than
+/// scrolling.
 pub const MAX_CANDIDATES: usize = 50;
 
-/// Matches inside a word count from this many letters on.
+/// Minimum prefix length for matching in the middle of a word.
 const MIN_SUBSTRING_LEN: usize = 2;
 
-/// The kind of an argument.
+/// The type of an argument, which determines its completion candidates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ArgType {
-    /// A command, without its slash.
+    /// A command name, without the slash.
     Command,
-    /// A channel.
     Channel,
-    /// A client.
     User,
-    /// A service.
     Service,
-    /// One of a few words.
+    /// One of a fixed set of keywords.
     Choice(&'static [&'static str]),
-    /// Text up to the end of the line, with people, `@people` and `#channels` in it.
+    /// Free text up to the end of the line, in which user names, `@user` and `#channel` are
+    /// completed.
     Text,
-    /// Something that cannot be completed.
+    /// An argument without completion.
     Other,
 }
 
-/// One command, as completion sees it.
+/// The completion metadata of a hub command or local command.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CommandInfo<'a> {
-    /// Its name, without the slash.
+    /// The name, without the slash.
     pub name: &'a str,
-    /// Other names, offered where they are typed.
+    /// Alternative names, offered only if the input is a prefix of one.
     pub aliases: &'a [&'static str],
-    /// What is written behind the name; empty for a command without arguments.
+    /// The argument synopsis; empty if the command has no arguments.
     pub usage: &'a str,
     /// One line of help.
     pub about: &'a str,
-    /// What its arguments are, in order. [`ArgType::Text`] stands for all that follow.
+    /// The types of the positional arguments. A final [`ArgType::Text`] covers the rest of the
+    /// line.
     pub arg_types: Vec<ArgType>,
-    /// Whether the last argument may be given many times.
+    /// Whether the last argument can be repeated.
     pub repeats: bool,
-    /// Names of `name=VALUE` arguments, which are not counted among the others.
+    /// The names of `name=VALUE` arguments, which are not positional.
     pub flags: Vec<&'a str>,
 }
 
 impl CommandInfo<'static> {
-    /// The row of a command of the hub.
     pub fn from_spec(spec: &'static CommandSpec) -> Self {
         CommandInfo {
             name: spec.name,
@@ -63,7 +61,6 @@ impl CommandInfo<'static> {
         }
     }
 
-    /// The row of a command of the terminal.
     fn from_local(local: &'static LocalCommand) -> Self {
         CommandInfo {
             name: local.name,
@@ -75,7 +72,7 @@ impl CommandInfo<'static> {
         }
     }
 
-    /// The rows of all commands that can be typed.
+    /// Returns all commands that can be typed.
     pub fn all() -> Vec<Self> {
         let hub = COMMANDS.iter().filter(|spec| spec.encodings != Encodings::JsonOnly).map(CommandInfo::from_spec);
         hub.chain(LOCAL_COMMANDS.iter().map(CommandInfo::from_local)).collect()
@@ -101,12 +98,12 @@ impl CommandInfo<'_> {
     }
 }
 
-/// The arguments that are told apart by their place.
+/// Returns the positional arguments of a hub command.
 fn positional(spec: &CommandSpec) -> impl Iterator<Item = &Arg> {
     spec.args.iter().filter(|arg| !matches!(arg.kind, ArgKind::Flag | ArgKind::JsonOnly))
 }
 
-/// What the n-th argument of a command of the hub is, from 0, by the table.
+/// Returns the type of a hub command's positional argument at `index`.
 pub fn spec_arg_type(spec: &CommandSpec, index: usize) -> ArgType {
     let repeated =
         positional(spec).last().filter(|arg| matches!(arg.kind, ArgKind::Words | ArgKind::RestOfLine | ArgKind::Data));
@@ -123,36 +120,33 @@ pub fn spec_arg_type(spec: &CommandSpec, index: usize) -> ArgType {
     }
 }
 
-/// Everything that can be completed. Recently used names come first.
+/// The names available for completion, each list in order of preference.
 #[derive(Debug, Clone, Copy)]
 pub struct CompletionSources<'a> {
-    /// All commands.
     pub commands: &'a [CommandInfo<'a>],
-    /// Channels, without `#`.
+    /// Channel names, without `#`.
     pub channels: &'a [String],
-    /// Clients.
     pub users: &'a [String],
-    /// Services.
     pub services: &'a [String],
 }
 
-/// One candidate.
+/// A possible completion.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {
     /// The text that replaces the word.
     pub text: String,
-    /// The text beside it in the popup.
+    /// The description displayed in the popup.
     pub about: String,
 }
 
-/// The candidates for the word at the cursor; there is at least one.
+/// The candidates for the word at the cursor. Never empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Completion {
-    /// The first byte of the line that is replaced.
+    /// The start of the byte range to replace.
     pub start: usize,
-    /// The byte behind the last.
+    /// The exclusive end of that range.
     pub end: usize,
-    /// The best first.
+    /// Ordered from best to worst.
     pub candidates: Vec<Candidate>,
 }
 
@@ -166,7 +160,7 @@ struct Word<'a> {
 }
 
 enum WordContext {
-    /// `/wh`
+    /// The first word of a command, such as `/wh`.
     CommandName,
     Argument(ArgType),
     Text,
@@ -195,10 +189,10 @@ impl<'a> Word<'a> {
     }
 }
 
-/// The kind of the argument after these words of a command.
+/// Returns the type of the argument that follows the partial command `before`.
 fn next_arg_type(before: &str, commands: &[CommandInfo<'_>]) -> ArgType {
     let mut words = text::split_arguments(&before[1..]);
-    // `/ name` is no command.
+    // The name must directly follow the slash.
     let name = words.next().filter(|name| before[1..].starts_with(name));
     let Some(command) = name.and_then(|name| commands.iter().find(|command| command.has_name(name))) else {
         return ArgType::Other;
@@ -206,8 +200,11 @@ fn next_arg_type(before: &str, commands: &[CommandInfo<'_>]) -> ArgType {
     command.arg_type(words.filter(|word| !command.is_flag(word)).count())
 }
 
-/// The list that completes the word at the cursor, for callers that fetch it first. Never [`ArgType::Text`]:
-/// in text it is a person or a channel, depending on how the word starts.
+/// Returns the type of name that completes the word at the cursor, so that the caller can fetch the
+/// names first.
+///
+/// Never returns [`ArgType::Text`]: a word in free text is a channel if it starts with `#`,
+/// otherwise a user.
 pub fn arg_type_at_cursor(line: &str, cursor: usize, commands: &[CommandInfo<'_>]) -> ArgType {
     let word = Word::at_cursor(line, cursor, commands);
     match word.context {
@@ -219,9 +216,10 @@ pub fn arg_type_at_cursor(line: &str, cursor: usize, commands: &[CommandInfo<'_>
     }
 }
 
-/// What the word at the cursor may become; none if nothing is known that fits. What stands before
-/// the cursor is looked for, and the whole word is replaced. A cursor that is no place in the line
-/// counts as the nearest before it.
+/// Returns the completions for the word at `cursor`, or `None` if nothing matches.
+///
+/// The part before the cursor is matched, and the whole word is replaced. A cursor that is out of
+/// range or inside a character is rounded down.
 pub fn complete(line: &str, cursor: usize, sources: &CompletionSources<'_>) -> Option<Completion> {
     let Word { start, mut end, prefix, context } = Word::at_cursor(line, cursor, sources.commands);
     let mut candidates = match context {
@@ -229,13 +227,13 @@ pub fn complete(line: &str, cursor: usize, sources: &CompletionSources<'_>) -> O
         WordContext::Argument(arg_type) => argument_candidates(arg_type, prefix, sources),
         WordContext::Text => text_candidates(prefix, line[..start].trim().is_empty(), sources),
     };
-    // The word is complete already: only the space is missing.
+    // If the word is already complete, append a space.
     if let [only] = &mut candidates[..] {
         if only.text == line[start..end] {
             only.text.push(' ');
         }
     }
-    // An existing space replaces the inserted one.
+    // Avoid a double space after the completion.
     if line[end..].starts_with(' ') && candidates.iter().all(|c| c.text.ends_with(' ')) {
         end += 1;
     }
@@ -243,7 +241,7 @@ pub fn complete(line: &str, cursor: usize, sources: &CompletionSources<'_>) -> O
 }
 
 fn argument_candidates(arg_type: ArgType, prefix: &str, sources: &CompletionSources<'_>) -> Vec<Candidate> {
-    // People type `#` or `@` where the hub wants the bare name.
+    // Drop a leading sigil, because the hub expects bare names.
     let name = prefix.trim_start_matches(match arg_type {
         ArgType::Channel => &['#', '"'][..],
         ArgType::User => &['@'],
@@ -264,7 +262,7 @@ fn text_candidates(prefix: &str, is_first_word: bool, sources: &CompletionSource
         (None, _) => Vec::new(),
         (Some('@'), _) => name_candidates(&prefix[1..], sources.users, "@", ""),
         (Some('#'), _) => name_candidates(&prefix[1..], sources.channels, "#", ""),
-        // `eve:` was completed before, or typed by somebody who knows.
+        // A name at the start of a line addresses that user, and may already end in `:` or `,`.
         (_, true) => name_candidates(prefix.trim_end_matches([':', ',']), sources.users, "", ": "),
         (_, false) => name_candidates(prefix, sources.users, "", " "),
     }
@@ -272,7 +270,7 @@ fn text_candidates(prefix: &str, is_first_word: bool, sources: &CompletionSource
 
 fn name_candidates(prefix: &str, list: &[impl AsRef<str>], sigil: &str, suffix: &str) -> Vec<Candidate> {
     let mut best: Vec<&str> = best_matches(list.iter().map(AsRef::as_ref), |name| rank(prefix, name));
-    // An exact match comes first, and clients without a name, such as scripts, come last.
+    // Sort an exact match first and generated names last.
     best.sort_by_key(|name| (!name.eq_ignore_ascii_case(prefix), name.starts_with("anon-")));
     best
         .into_iter()
@@ -283,7 +281,8 @@ fn name_candidates(prefix: &str, list: &[impl AsRef<str>], sigil: &str, suffix: 
         .collect()
 }
 
-/// Commands by their names, then by other names where those alone begin like what was typed.
+/// Returns the matching commands, ranked by name prefix, then alias prefix, then matches inside the
+/// name.
 fn command_candidates(prefix: &str, commands: &[CommandInfo<'_>], sigil: &str) -> Vec<Candidate> {
     let alias = |command: &CommandInfo<'_>| {
         let matching = command.aliases.iter().copied().filter(|alias| rank(prefix, alias) == Some(0));
@@ -312,10 +311,10 @@ fn command_candidates(prefix: &str, commands: &[CommandInfo<'_>], sigil: &str) -
     candidates
 }
 
-/// Classes of [`rank`], and the one that the other names of commands stand in.
+/// The number of match classes: the three of [`rank`], plus one for command aliases.
 const RANK_CLASSES: usize = 4;
 
-/// The best of a list, class by class, each in the order of the list; what stands twice comes once.
+/// Returns up to [`MAX_CANDIDATES`] distinct matches, stably sorted by rank.
 fn best_matches<T: PartialEq + Copy>(list: impl Iterator<Item = T>, rank: impl Fn(T) -> Option<usize>) -> Vec<T> {
     let mut classes: [Vec<T>; RANK_CLASSES] = Default::default();
     for item in list {
@@ -329,8 +328,8 @@ fn best_matches<T: PartialEq + Copy>(list: impl Iterator<Item = T>, rank: impl F
     best
 }
 
-/// How well a name fits what was typed: 0 begins with it, 1 has a part that does (`ops.db` and
-/// `db`), 2 holds it somewhere. The case of ASCII letters does not count.
+/// Ranks how well `name` matches `prefix`, ignoring ASCII case: 0 at its start, 1 at a word
+/// boundary (`db` in `ops.db`), 2 anywhere else.
 fn rank(prefix: &str, name: &str) -> Option<usize> {
     let (prefix, name) = (prefix.as_bytes(), name.as_bytes());
     if prefix.is_empty() {
@@ -351,53 +350,50 @@ fn rank(prefix: &str, name: &str) -> Option<usize> {
     substring_rank
 }
 
-/// The open popup: the completion, the text it was made for, and the selected candidate.
+/// The state of the completion popup: the original line, the candidates and the selection.
 #[derive(Debug, Clone)]
 pub struct CompletionMenu {
     line: String,
     cursor: usize,
     completion: Completion,
-    /// None: the text is as it was typed.
+    /// The index of the selected candidate, or `None` to keep the original text.
     selected: Option<usize>,
 }
 
 impl CompletionMenu {
-    /// Opens a popup; nothing is chosen yet.
+    /// Creates a menu with no selection.
     pub fn new(line: &str, cursor: usize, completion: Completion) -> Self {
         CompletionMenu { line: line.to_string(), cursor: line.floor_char_boundary(cursor), completion, selected: None }
     }
 
-    /// All candidates, for the popup.
     pub fn candidates(&self) -> &[Candidate] {
         &self.completion.candidates
     }
 
-    /// Which one is chosen.
     pub fn selected_index(&self) -> Option<usize> {
         self.selected
     }
 
-    /// The one that is chosen.
     pub fn selected(&self) -> Option<&Candidate> {
         self.completion.candidates.get(self.selected?)
     }
 
-    /// Chooses the next; behind the last comes the first.
+    /// Selects the next candidate, wrapping around.
     pub fn next(&mut self) -> Option<&Candidate> {
         let count = self.candidates().len();
         self.selected = self.selected.map_or(0, |index| index + 1).checked_rem(count);
         self.selected()
     }
 
-    /// Chooses the one before; before the first comes the last.
+    /// Selects the previous candidate, wrapping around.
     pub fn previous(&mut self) -> Option<&Candidate> {
         let count = self.candidates().len();
         self.selected = self.selected.filter(|index| *index > 0).unwrap_or(count).checked_sub(1);
         self.selected()
     }
 
-    /// The text with the chosen candidate in it, and the cursor behind that; the text as it was
-    /// where none is chosen.
+    /// Returns the line with the selected candidate inserted and the cursor offset after it, or the
+    /// original line and cursor if nothing is selected.
     pub fn apply(&self) -> (String, usize) {
         let Completion { start, end, .. } = self.completion;
         match (self.selected(), self.line.get(..start), self.line.get(end..)) {
@@ -408,7 +404,7 @@ impl CompletionMenu {
         }
     }
 
-    /// Cancels: restores the text and the cursor.
+    /// Clears the selection and returns the original line and cursor.
     pub fn revert(&mut self) -> (String, usize) {
         self.selected = None;
         self.apply()

@@ -1,7 +1,7 @@
-//! The configuration of the full-screen terminal: `hubbub/terminal.toml` in the user's configuration folder,
-//! read once at the start into checked values. It reports all mistakes at once, each with its line, its key,
-//! what was found and what would have been right. The caller handles flags: `--name` and `--join` take
-//! precedence. `config/example.toml` is a complete file.
+//! Loads and validates `hubbub/terminal.toml` from the user's configuration directory.
+//!
+//! All errors are reported together, each with its position and key. The caller applies `--name`
+//! and `--join` on top of the result.
 
 mod values;
 
@@ -18,65 +18,58 @@ use std::time::Duration;
 use toml::de::DeValue;
 use toml::Spanned;
 
-/// A whole file with every default, commented out.
+/// A complete configuration file with every default commented out.
 #[cfg(test)]
 pub const EXAMPLE: &str = include_str!("config/example.toml");
 
-/// What the terminal runs with. `config/example.toml` tells the same to users.
+/// The settings of the full-screen interface. `example.toml` documents them for users, with their
+/// defaults.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
-    /// The name to take, unless the command line gives one. Default: none, the hub gives a guest's name.
+    /// The client name, unless `--name` is given. If `None`, the hub generates one.
     pub name: Option<String>,
-    /// The colours. Default: auto.
     pub theme: theme::ThemeChoice,
-    /// Channels to join at the start, besides those of the last session. Default: none. Each costs its
-    /// history and its messages.
+    /// Channels to join at startup, in addition to those of the previous session.
     pub join: Vec<Pattern>,
-    /// Whether the last session's channels are joined again. Default: true.
+    /// Whether to rejoin the previous session's channels.
     pub rejoin: bool,
-    /// Whether the people of the channel are shown at the right, where there is room. Default: true.
+    /// Whether to show the member list, if the terminal is wide enough.
     pub people: bool,
-    /// Whether the list of conversations is shown at the left, where there is room. Default: true.
+    /// Whether to show the conversation list, if the terminal is wide enough.
     pub conversations: bool,
-    /// Whether the wheel scrolls and clicks choose. Default: true. The terminal's own selection then
-    /// needs Shift.
+    /// Whether to capture the mouse for scrolling and clicking. The terminal's own selection then
+    /// requires Shift.
     pub mouse: bool,
-    /// Lines that are kept of a conversation, 100 to 1,000,000. Default: 10,000. Few: what was said an
-    /// hour ago is gone. Many: memory, some hundred bytes a line and conversation.
+    /// Maximum number of entries per conversation, from 100 to 1,000,000. Each takes a few hundred
+    /// bytes.
     pub scrollback: usize,
-    /// Messages that are fetched when a channel is joined, 0 to 1,000. Default: 50. Many: joining many
-    /// channels is slow.
+    /// Number of messages to fetch when joining a channel, from 0 to 1,000.
     pub history: u32,
-    /// Lines of a message from which on sending asks first, 0 to 1,000: more lines than this ask.
-    /// Default: 5. 0 asks always; 1,000 lets a slip of the mouse flood a channel.
+    /// Messages with more lines than this require confirmation. From 0 (always confirm) to 1,000.
     pub paste_lines: usize,
-    /// How the time of a message is written, as strftime has it, at most 12 columns wide. Default:
-    /// `%H:%M`. Empty shows none.
+    /// The `strftime` format of timestamps, at most 12 columns wide. Empty to hide them.
     pub time: String,
-    /// Words that count as a mention, besides one's name: at most 100. Default: none.
+    /// Up to 100 words that count as mentions, in addition to the user's name.
     pub highlight: Vec<String>,
-    /// After which time without a key one is away, 10 s to 7 days; none is never. Default: 15 min.
-    /// Short: everybody sees one come and go.
+    /// Idle time after which the user is marked as away, from 10 s to 7 days. `None` disables this.
     pub away_after: Option<Duration>,
-    /// What rings. Default: mentions.
     pub bell: BellPolicy,
-    /// Whether the terminal's title tells what is unread. Default: true.
+    /// Whether to show the active conversation and the number of unread mentions in the window
+    /// title.
     pub title: bool,
-    /// Frames a second at the most, 10 to 240. Default: 100. Few: what one types appears late (one frame:
-    /// 1 s / frames). Many: a flood costs more of the processor, here and in the terminal.
+    /// Maximum frame rate, from 10 to 240 per second. Higher rates reduce input latency but use
+    /// more CPU under heavy traffic.
     pub frames: u16,
-    /// The keys.
     pub keys: Keymap,
 }
 
-/// What rings.
+/// Selects the messages that ring the terminal bell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BellPolicy {
-    /// Mentions, direct messages and high priority.
+    /// Mentions, direct messages and high-priority messages.
     Mentions,
-    /// Every message that is not shown or not one's own.
+    /// All messages from other users, except low-priority ones.
     All,
-    /// Nothing.
     Never,
 }
 
@@ -104,12 +97,12 @@ impl Default for Config {
     }
 }
 
-/// The value of a key in the file.
+/// A TOML value with its position in the file.
 type Value<'a> = &'a Spanned<DeValue<'a>>;
-/// Takes a value into the configuration.
+/// Validates a value and stores it in the configuration.
 type Setter = fn(&mut Config, Value<'_>) -> Result<(), ConfigError>;
 
-/// Every key of the file. `[keys]` is one of them.
+/// All top-level keys, including the `[keys]` table.
 const OPTIONS: &[(&str, Setter)] = &[
     ("name", |config, value| values::name(value).map(|name| config.name = name)),
     ("theme", |config, value| values::one_of(value, theme::CHOICES).map(|theme| config.theme = theme)),
@@ -132,11 +125,12 @@ const OPTIONS: &[(&str, Setter)] = &[
 
 const BELL_POLICIES: &[(&str, BellPolicy)] = &[("mentions", BellPolicy::Mentions), ("all", BellPolicy::All), ("never", BellPolicy::Never)];
 
-/// What is wrong, where in the text, and under which key, where that is not the option itself.
+/// An invalid configuration value.
 #[derive(Debug)]
 struct ConfigError {
     span: Range<usize>,
     message: String,
+    /// The key to report, if it is more specific than the top-level one.
     key: Option<String>,
 }
 
@@ -146,7 +140,8 @@ impl ConfigError {
     }
 }
 
-/// Reads the given file, or the user's. A given file must exist; without a user's file the defaults apply.
+/// Loads the file at `explicit_path`, which must exist, or else the user's configuration file,
+/// which is optional.
 pub fn load(explicit_path: Option<&Path>) -> Result<Config, Failure> {
     let Some(path) = explicit_path.map(Path::to_owned).or_else(default_path) else {
         return Ok(Config::default());
@@ -159,12 +154,12 @@ pub fn load(explicit_path: Option<&Path>) -> Result<Config, Failure> {
     parse_with_locations(&text, location).map_err(Failure::usage)
 }
 
-/// The user's file, where it is looked for when none is given.
+/// Returns the path of the user's configuration file.
 pub fn default_path() -> Option<PathBuf> {
     config_dir().map(|dir| dir.join("terminal.toml"))
 }
 
-/// Parses a file's text. Returns all mistakes, one per line.
+/// Parses a configuration. The error lists all problems, one per line.
 #[cfg(test)]
 pub fn parse(text: &str) -> Result<Config, String> {
     parse_with_locations(text, |line, column| format!("line {line}, column {column}"))

@@ -1,5 +1,4 @@
-//! One conversation: with the hub, a channel, a person, or all senders without a name. It holds the messages,
-//! what is unread, and the draft. Pure.
+//! A conversation: its scrollback, unread counts and draft.
 
 use super::super::line::Target;
 use super::draft::Draft;
@@ -8,81 +7,75 @@ use super::place::ScrollPosition;
 use super::scrollback::Scrollback;
 use hubbub_shared::names::Pattern;
 
-/// The name of the hub's conversation. No channel or person can have it.
+/// The name of the hub conversation. It is not a valid channel or user name.
 pub const HUB_NAME: &str = "(hub)";
-/// The name of the conversation with all senders without a name.
+/// The name of the conversation shared by all anonymous senders.
 const ANONYMOUS_NAME: &str = "(anonymous)";
 
-/// The other side of a conversation.
+/// The counterpart of a conversation.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ConversationKind {
-    /// The hub: notices, requests, and answers to commands typed there.
+    /// The hub itself: notices, service requests and command output.
     Hub,
-    /// A channel, or all channels of a pattern.
+    /// A channel, or all channels that match a pattern.
     Channel(Pattern),
-    /// One person.
+    /// Direct messages with one user.
     Direct(String),
-    /// All senders without a name of their own, such as scripts.
+    /// Direct messages from all senders with a generated name, such as scripts.
     Anonymous,
 }
 
-/// Somebody in a channel.
+/// A subscriber of a channel.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Member {
-    /// The name in lower case, for sorting.
+    /// The lowercase name. It comes first because `Ord` is derived.
     sort_key: String,
-    /// The name.
     pub name: String,
-    /// The server that the person is connected to.
+    /// The server that the subscriber is connected to.
     pub server: String,
 }
 
 impl Member {
-    /// Somebody.
     pub fn new(name: &str, server: &str) -> Self {
         Member { sort_key: name.to_lowercase(), name: name.to_owned(), server: server.to_owned() }
     }
 }
 
-/// One conversation.
+/// The state of one entry in the conversation list.
 #[derive(Debug)]
 pub struct Conversation {
-    /// What it is with.
     pub kind: ConversationKind,
-    /// What was said.
     pub scrollback: Scrollback,
-    /// Which part is on the screen.
     pub scroll: ScrollPosition,
-    /// Messages since the user last looked.
+    /// The number of unread messages.
     pub unread: u64,
-    /// Those of them that mention the user. In a conversation with one person, all of them.
+    /// The number of unread messages that mention the user. Every direct message counts as a
+    /// mention.
     pub mentions: u64,
-    /// Whether it is muted.
     pub muted: bool,
-    /// The channel's topic.
     pub topic: String,
-    /// Who is in the channel, by name.
+    /// The channel's subscribers, sorted by name.
     pub members: Vec<Member>,
-    /// When the people were last asked for.
+    /// When `members` was last requested, in Unix milliseconds.
     pub members_polled_at: i64,
-    /// When the topic was last asked for.
+    /// When `topic` was last requested, in Unix milliseconds.
     pub topic_polled_at: i64,
-    /// The draft.
     pub draft: Draft,
-    /// The last entry at the time when the user left.
+    /// The ID of the newest entry when the user last switched away.
     pub last_read: Option<u64>,
-    /// Messages that scrolled by without ever being drawn.
+    /// The number of messages that scrolled past without being drawn.
     pub skipped: u64,
-    /// Messages since the last draw.
+    /// The number of messages received since the last frame.
     pub undrawn: u64,
-    /// The server that the person is on, as far as it is known.
+    /// In a direct conversation, the other user's server, if known.
     pub server: Option<String>,
-    /// Whether the user has written to the person. The next session opens it again.
+    /// Whether the user opened or wrote to this direct conversation, so that the next session
+    /// restores it.
     pub pinned: bool,
 }
 
 impl Conversation {
-    /// A new one that keeps this many lines.
+    /// Creates an empty conversation whose scrollback holds up to `max_entries` entries.
     pub fn new(kind: ConversationKind, max_entries: usize) -> Self {
         Conversation {
             kind,
@@ -104,7 +97,7 @@ impl Conversation {
         }
     }
 
-    /// What it is called in the list.
+    /// Returns the display name.
     pub fn name(&self) -> &str {
         match &self.kind {
             ConversationKind::Hub => HUB_NAME,
@@ -114,7 +107,8 @@ impl Conversation {
         }
     }
 
-    /// A unique name: a person and a channel may have the same one.
+    /// Returns a unique name. Users are prefixed with `@`, because a channel can have the same
+    /// name.
     pub fn label(&self) -> String {
         match &self.kind {
             ConversationKind::Direct(name) => format!("@{name}"),
@@ -122,7 +116,7 @@ impl Conversation {
         }
     }
 
-    /// The channel, if it is a single one.
+    /// Returns the channel name, unless this is a wildcard pattern or not a channel.
     pub fn channel(&self) -> Option<String> {
         match &self.kind {
             ConversationKind::Channel(pattern) => pattern.to_channel().map(|channel| channel.as_str().to_owned()),
@@ -130,13 +124,13 @@ impl Conversation {
         }
     }
 
-    /// Where plain lines go.
+    /// Returns the recipient of text typed in this conversation.
     pub fn target(&self) -> Option<Target> {
         match &self.kind {
             ConversationKind::Hub | ConversationKind::Anonymous => None,
             ConversationKind::Channel(_) => self.channel().map(Target::Channel),
-            // Replies go to the server that the person wrote from. A bare name would first mean somebody on
-            // this server.
+            // Address the user's own server, because a bare name resolves on the local server
+            // first.
             ConversationKind::Direct(name) => Some(Target::User(match &self.server {
                 Some(server) if !name.contains('@') => format!("{name}@{server}"),
                 _ => name.clone(),
@@ -144,7 +138,7 @@ impl Conversation {
         }
     }
 
-    /// Adds a message. `seen`: whether the user is looking at it.
+    /// Appends a message, counting it as unread unless `is_visible`.
     pub fn push_message(&mut self, timestamp: i64, message: ChatMessage, is_visible: bool) {
         let (own, mention) = (message.own, message.mention);
         if !self.scrollback.push_live(timestamp, message) {
@@ -157,43 +151,42 @@ impl Conversation {
         }
     }
 
-    /// Adds a notice.
     pub fn push_notice(&mut self, timestamp: i64, text: impl Into<Box<str>>) {
         self.scrollback.push(timestamp, EntryKind::Notice(text.into()));
     }
 
-    /// Adds a line about something that is missing here.
+    /// Appends a marker for missing messages.
     pub fn push_gap(&mut self, timestamp: i64, text: String) {
         self.scrollback.push(timestamp, EntryKind::Gap(text.into()));
     }
 
-    /// The user looks at it: nothing is unread, and earlier messages do not count as skipped.
+    /// Resets the unread counts. Messages received so far will not be counted as skipped.
     pub fn mark_read(&mut self) {
         self.unread = 0;
         self.mentions = 0;
         self.undrawn = 0;
     }
 
-    /// The user leaves: later messages are new.
+    /// Records the read position when the user switches to another conversation.
     pub fn deactivate(&mut self) {
         self.last_read = self.scrollback.last().map(|entry| entry.id);
         self.skipped = 0;
     }
 
-    /// Goes to the newest message.
+    /// Scrolls to the newest message and marks everything as read.
     pub fn scroll_to_newest(&mut self) {
         self.scroll = ScrollPosition::Newest;
         self.skipped = 0;
         self.mark_read();
     }
 
-    /// Clears the messages.
+    /// Clears the scrollback.
     pub fn clear(&mut self) {
         self.scrollback.clear();
         self.scroll_to_newest();
     }
 
-    /// Counts the messages that were never drawn, after a draw that showed this many.
+    /// Updates `skipped` after a frame that displayed `visible` entries.
     pub fn record_frame(&mut self, visible: usize) {
         let undrawn = std::mem::take(&mut self.undrawn);
         if self.scroll.is_following() {
@@ -203,7 +196,7 @@ impl Conversation {
 }
 
 impl ConversationKind {
-    /// The person's name.
+    /// Returns the other user's name if this is a direct conversation.
     pub fn user(&self) -> Option<&str> {
         match self {
             ConversationKind::Direct(name) => Some(name),

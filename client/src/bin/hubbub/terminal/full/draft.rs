@@ -1,19 +1,20 @@
-//! The draft of one conversation: an editor of a few lines (ratatui-textarea), and the lines typed before.
-//! Pure; `keys.rs` says what a key does.
+//! The multi-line input editor, a wrapper around `ratatui-textarea` that adds history navigation.
 
 use super::safe::sanitize;
 use super::wrap::count_rows;
 use ratatui::style::Style;
 use ratatui_textarea::{CursorMove, TextArea, WrapMode};
 
-/// Bytes of a draft. A guess: it is wrapped again with every key. Larger texts are for `hubbub pub`.
+/// Maximum size of a draft, which is rewrapped on every key press. Larger messages can be sent with
+/// `hubbub pub`.
 pub const MAX_DRAFT_BYTES: usize = 64 << 10;
 
-/// A draft.
+/// The unsent text of a conversation.
 #[derive(Debug)]
 pub struct Draft {
     editor: TextArea<'static>,
-    /// Which earlier line is shown, counted from the newest, and what was typed before that.
+    /// While browsing the history: the index of the displayed line (0 is the newest) and the
+    /// stashed draft.
     browsing: Option<(usize, String)>,
 }
 
@@ -34,40 +35,36 @@ fn new_editor(lines: Vec<String>) -> TextArea<'static> {
 }
 
 impl Draft {
-    /// The editor, for drawing and for keys.
     pub fn editor_mut(&mut self) -> &mut TextArea<'static> {
         &mut self.editor
     }
 
-    /// The text.
     pub fn text(&self) -> String {
         self.editor.lines().join("\n")
     }
 
-    /// Whether it is empty.
     pub fn is_empty(&self) -> bool {
         self.editor.is_empty()
     }
 
-    /// Its lines.
     pub fn lines(&self) -> &[String] {
         self.editor.lines()
     }
 
-    /// Replaces the text.
+    /// Replaces the text and moves the cursor to its end.
     pub fn set(&mut self, text: &str) {
         self.editor = new_editor(text.split('\n').map(str::to_owned).collect());
     }
 
-    /// Takes the text and leaves the draft empty.
+    /// Returns the text and clears the draft.
     pub fn take(&mut self) -> String {
         let text = self.text();
         *self = Draft::default();
         text
     }
 
-    /// Inserts a text at the cursor, without control characters. `false` if it is too long; then nothing
-    /// changes.
+    /// Inserts `text` at the cursor, stripping control characters. Returns `false` and leaves the
+    /// draft unchanged if it would exceed [`MAX_DRAFT_BYTES`].
     pub fn insert(&mut self, text: &str) -> bool {
         if self.editor.lines().iter().map(|line| line.len() + 1).sum::<usize>() + text.len() > MAX_DRAFT_BYTES {
             return false;
@@ -78,7 +75,7 @@ impl Draft {
         true
     }
 
-    /// The line with the cursor, and the cursor's byte in it.
+    /// Returns the line under the cursor and the cursor's byte offset in it.
     pub fn cursor_line(&self) -> (&str, usize) {
         let cursor = self.editor.cursor();
         let line = self.editor.lines().get(cursor.0).map_or("", String::as_str);
@@ -86,7 +83,7 @@ impl Draft {
         (line, offset)
     }
 
-    /// Replaces the line with the cursor, and sets the cursor to a byte of it.
+    /// Replaces the line under the cursor and moves the cursor to byte `offset`.
     pub fn set_cursor_line(&mut self, line: &str, offset: usize) {
         let row = self.editor.cursor().0;
         let mut lines = self.editor.lines().to_vec();
@@ -99,7 +96,7 @@ impl Draft {
         self.editor.move_cursor(CursorMove::Jump(to_u16(row), to_u16(column)));
     }
 
-    /// Whether the cursor is on the first line, or on the last.
+    /// Returns `true` if the cursor is on the first line (if `first`) or the last line (otherwise).
     pub fn is_at_edge(&self, first: bool) -> bool {
         let row = self.editor.cursor().0;
         if first {
@@ -109,7 +106,7 @@ impl Draft {
         }
     }
 
-    /// Shows an earlier or later line of the history.
+    /// Replaces the text with the next older or newer line of `history`.
     pub fn recall(&mut self, older: bool, history: &[String]) {
         let index = self.browsing.as_ref().map(|(index, _)| *index);
         let next = match (index, older) {
@@ -124,7 +121,7 @@ impl Draft {
         };
         let Some(line) = history.len().checked_sub(next + 1).and_then(|n| history.get(n)) else { return };
         let stashed = match self.browsing.take() {
-            // An edited line of the history becomes the draft.
+            // Keep the stashed draft, unless the recalled line was edited and so replaces it.
             Some((index, stashed)) if history.iter().rev().nth(index).is_some_and(|line| *line == self.text()) => {
                 stashed
             }
@@ -134,9 +131,9 @@ impl Draft {
         self.browsing = Some((next, stashed));
     }
 
-    /// Its rows at a width, up to a maximum.
+    /// Returns the number of rows needed at a width of `columns`, at most `max_rows`.
     pub fn height(&self, columns: usize, max_rows: usize) -> usize {
-        // One column is the cursor's, behind the last character.
+        // Reserve a column for the cursor after the last character.
         let columns = columns.saturating_sub(1);
         let rows = |line: &String| count_rows(&sanitize(line), columns, columns).max(1);
         self.editor.lines().iter().take(max_rows).map(rows).sum::<usize>().clamp(1, max_rows.max(1))

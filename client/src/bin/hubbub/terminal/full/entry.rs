@@ -1,5 +1,4 @@
-//! One entry of a conversation: a message, a notice, the answer to a command, a gap. Pure values; `lay.rs`
-//! turns them into rows.
+//! Scrollback entries: messages, notices, errors, command output and gaps.
 
 use super::json::{self, HighlightedText};
 use crate::show;
@@ -12,73 +11,71 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// JSON payloads from this size on keep their formatted text: formatting them takes longer than drawing them.
+/// Minimum size of a JSON payload whose highlighted text is cached, because formatting it costs
+/// more than drawing it.
 const JSON_CACHE_MIN_BYTES: usize = 2 << 10;
 
-/// Bytes of a title, and of all tags and links. A guess: more than anybody reads.
+/// Maximum displayed size of a title, and of all tags and links together.
 const MAX_AFFIX_BYTES: usize = 2 << 10;
 
-/// Bytes of an entry without its texts, roughly.
+/// Approximate size of an entry in bytes, excluding its strings.
 const ENTRY_OVERHEAD: usize = size_of::<Entry>() + 48;
 
-/// One thing in a scrollback.
+/// An item in the scrollback.
 #[derive(Debug, Clone)]
 pub struct Entry {
-    /// Its id within the scrollback. Later entries have larger ids, except fetched ones.
+    /// Unique within the scrollback and increasing in insertion order. Fetched history is inserted
+    /// out of order.
     pub id: u64,
-    /// When the hub accepted it, or when it happened: milliseconds of UTC.
+    /// Unix milliseconds: the hub's time for a message, otherwise the local time.
     pub timestamp: i64,
-    /// What it is.
     pub kind: EntryKind,
-    /// Whether all of it is shown, however long.
+    /// Whether the entry is expanded rather than folded.
     pub expanded: bool,
 }
 
-/// What an entry is.
+/// The content of an [`Entry`].
 #[derive(Debug, Clone)]
 pub enum EntryKind {
-    /// Somebody said something.
     Message(ChatMessage),
-    /// Something to know.
     Notice(Box<str>),
-    /// Something that went wrong.
     Error(Box<str>),
-    /// The answer to a command, with its line breaks.
+    /// Multi-line command output.
     Reply(Box<str>),
-    /// What is missing here, in words.
+    /// A description of missing messages.
     Gap(Box<str>),
 }
 
-/// What somebody said.
+/// A channel message or direct message, prepared for display.
 #[derive(Debug, Clone)]
 pub struct ChatMessage {
     /// The sender's name.
     pub from: Box<str>,
-    /// The payload, as it was written.
+    /// The payload as received.
     pub data: Box<RawValue>,
-    /// The channel, in conversations that show several.
+    /// The channel name, set only in conversations for a wildcard pattern.
     pub channel: Option<Box<str>>,
-    /// The identity of the message: the server's run and the sequence number.
+    /// The origin and sequence number, used for deduplication. `None` for direct and transient
+    /// messages.
     pub origin_seq: Option<(Box<str>, u64)>,
     /// Whether the user sent it.
     pub own: bool,
-    /// Whether the user should notice it: it mentions them, or its priority is high.
+    /// Whether the message mentions the user or has a high priority.
     pub mention: bool,
-    /// From 1 to 5.
+    /// The notification priority, from 1 to 5.
     pub priority: u8,
-    /// What is shown before the text: the title.
+    /// The title, displayed before the payload.
     pub prefix: Box<str>,
-    /// What is shown after the text: tags and links.
+    /// Tags and links, displayed after the payload.
     pub suffix: Box<str>,
-    /// The formatted text of a large JSON payload, once it was shown.
     pub json_cache: JsonCache,
 }
 
-/// The formatted text of a payload, and whether it is the expanded form.
+/// The most recent rendering of a large JSON payload, and whether it is the expanded form.
 pub type JsonCache = RefCell<Option<(bool, Rc<HighlightedText>)>>;
 
 impl Entry {
-    /// Its size in bytes, roughly.
+    /// Returns the approximate memory usage in bytes.
     pub fn size(&self) -> usize {
         ENTRY_OVERHEAD
             + match &self.kind {
@@ -89,7 +86,7 @@ impl Entry {
             }
     }
 
-    /// The plain text, for searching and copying.
+    /// Returns the unstyled text, for searching and copying.
     pub fn plain_text(&self) -> Cow<'_, str> {
         match &self.kind {
             EntryKind::Message(message) => {
@@ -106,11 +103,11 @@ impl Entry {
     }
 }
 
-/// The prefix of a text that describes an action (XEP-0245).
+/// The prefix that marks a message as an action (XEP-0245).
 pub const ACTION_PREFIX: &str = "/me ";
 
 impl ChatMessage {
-    /// A message with only its sender and payload.
+    /// Creates a message without notification metadata.
     pub fn new(from: impl Into<Box<str>>, data: Box<RawValue>) -> ChatMessage {
         ChatMessage {
             from: from.into(),
@@ -126,7 +123,7 @@ impl ChatMessage {
         }
     }
 
-    /// A message of a channel.
+    /// Converts a channel message, extracting its title, tags and links.
     pub fn from_message(message: Message) -> ChatMessage {
         let notification = message.notification();
         let prefix = notification.title.map(|title| format!("{}: ", truncate_affix(&title))).unwrap_or_default();
@@ -143,7 +140,7 @@ impl ChatMessage {
         }
     }
 
-    /// The formatted text of an object or array.
+    /// Returns the payload as syntax-highlighted JSON.
     pub fn highlighted_json(&self, expanded: bool) -> Rc<HighlightedText> {
         let raw = self.data.get();
         if let Some((_, highlighted)) = self.json_cache.borrow().as_ref().filter(|(cached_expanded, _)| *cached_expanded == expanded) {
@@ -156,18 +153,18 @@ impl ChatMessage {
         highlighted
     }
 
-    /// The payload as text: a string without its quotes, other JSON as it was written.
+    /// Returns the payload as text: the value of a JSON string, or any other JSON verbatim.
     pub fn text(&self) -> Cow<'_, str> {
         wire::parse_string(self.data.get()).unwrap_or(Cow::Borrowed(self.data.get()))
     }
 }
 
-/// As much of a text as is shown in one line.
+/// Truncates `text` to [`MAX_AFFIX_BYTES`].
 fn truncate_affix(text: &str) -> &str {
     &text[..text.floor_char_boundary(MAX_AFFIX_BYTES)]
 }
 
-/// A payload of a plain text, for what is said from here.
+/// Encodes `text` as a JSON string payload.
 pub fn text_payload(text: &str) -> Box<RawValue> {
     let mut raw = Vec::with_capacity(text.len() + 2);
     hubbub_shared::encoding::escape::push_json_string(text, &mut raw);
@@ -175,7 +172,7 @@ pub fn text_payload(text: &str) -> Box<RawValue> {
     RawValue::from_string(raw).expect("a quoted text is JSON")
 }
 
-/// Parses the hub's time. An invalid one becomes 0.
+/// Parses an RFC 3339 timestamp into Unix milliseconds, or returns 0 if it is invalid.
 pub fn parse_timestamp(rfc3339: &str) -> i64 {
     chrono::DateTime::parse_from_rfc3339(rfc3339).map(|time| time.timestamp_millis()).unwrap_or_default()
 }

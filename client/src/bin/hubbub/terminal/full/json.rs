@@ -1,7 +1,8 @@
-//! JSON payloads for people: folded to one short line, or expanded over many, with the ranges of keys,
-//! strings and numbers for the colours. Order and spelling stay as written, and all text is safe for cells.
-//! Pure, linear in the payload, and safe for any nesting. The caller keeps the result, because a payload of 1
-//! MiB must not be parsed for every frame.
+//! Formats JSON payloads with syntax highlighting, either folded to one line or expanded over many.
+//!
+//! Member order and number spelling are preserved, and the output is sanitized. Formatting takes
+//! linear time, and recursion is bounded at any nesting depth. Callers should cache the result for
+//! large payloads.
 
 mod lex;
 
@@ -10,46 +11,46 @@ use lex::{verbatim, is_space, readable, TokenKind, Lexer};
 use serde_json::value::RawValue;
 use std::ops::Range;
 
-/// Columns of a folded payload at the most: two or three rows of a usual window.
+/// Maximum width of a folded payload: two or three rows of a typical window.
 pub const MAX_FOLDED_COLUMNS: usize = 200;
 
-/// Lines of an expanded payload at the most, before the line that counts the others: ten screens.
+/// Maximum number of lines in an expanded payload, excluding the final "… N more lines".
 pub const MAX_EXPANDED_LINES: usize = 500;
 
-/// Containers within containers of which a folded payload that does not fit shows members.
+/// Nesting depth beyond which an abbreviated payload shows only member counts.
 const MAX_FOLDED_DEPTH: usize = 4;
 
-/// Columns of a key, and of another scalar, in a folded payload that does not fit.
+/// Maximum width of a key in an abbreviated payload.
 const MAX_KEY_COLUMNS: usize = 40;
+/// Maximum width of a scalar value in an abbreviated payload.
 const MAX_SCALAR_COLUMNS: usize = 60;
 
-/// With fewer columns than this a scalar is left out instead of shortened.
+/// A scalar is omitted rather than truncated if fewer columns than this remain.
 const MIN_SCALAR_COLUMNS: usize = 12;
 
-/// Columns that `, …N more}` takes at the most; a count has 11 digits at the most.
+/// Columns reserved for `, …N more}`, allowing 11 digits for the count.
 const TAIL_COLUMNS: usize = 20;
 
-/// A text with its tokens.
+/// Text annotated for syntax highlighting.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HighlightedText {
-    /// Safe text.
+    /// The sanitized text.
     pub text: String,
-    /// Byte ranges of it, in order, not overlapping; what is in none has no colour of its own.
+    /// Sorted, non-overlapping byte ranges of `text`. Bytes outside any range are unstyled.
     pub spans: Vec<(Range<usize>, Highlight)>,
 }
 
-/// The kind of a token.
+/// The syntax class of a span, which selects its style.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Highlight {
-    /// The name of a member.
+    /// An object key.
     Key,
-    /// A string, quotes included.
+    /// A string, including its quotes.
     String,
-    /// A number, as it was written.
     Number,
     /// `true`, `false` or `null`.
     Literal,
-    /// Brackets, commas, colons, and the counts of what was left out.
+    /// Brackets, commas, colons and truncation markers.
     Punctuation,
 }
 
@@ -61,7 +62,7 @@ impl HighlightedText {
     }
 }
 
-/// Whether a payload is an object or an array, by its first character.
+/// Returns `true` if `raw` starts like an object or array.
 pub fn is_structured(raw: &str) -> bool {
     raw.trim_start_matches(is_space).starts_with(['{', '['])
 }
@@ -70,8 +71,8 @@ fn is_valid(raw: &str) -> bool {
     serde_json::from_str::<&RawValue>(raw).is_ok()
 }
 
-/// A payload on one line of at most [`MAX_FOLDED_COLUMNS`] columns: `{state: "failed", b: […12], …7 more}`.
-/// What is no JSON is shown as text.
+/// Formats `raw` on one line of at most [`MAX_FOLDED_COLUMNS`], such as
+/// `{state: "failed", b: […12], …7 more}`. Invalid JSON is treated as plain text.
 pub fn folded(raw: &str) -> HighlightedText {
     if !is_valid(raw) {
         let end = raw.char_indices().nth(4 * MAX_FOLDED_COLUMNS).map_or(raw.len(), |(pos, _)| pos);
@@ -84,9 +85,10 @@ pub fn folded(raw: &str) -> HighlightedText {
     writer.out
 }
 
-/// A payload over many lines, indented by 2 spaces: real JSON that means the same, unless it has
-/// more than [`MAX_EXPANDED_LINES`]; then the last line counts the others. What is no JSON is
-/// shown as text.
+/// Pretty-prints `raw` with two-space indentation.
+///
+/// The result is equivalent JSON unless it exceeds [`MAX_EXPANDED_LINES`], in which case a last
+/// line counts the omitted ones. Invalid JSON is treated as plain text.
 pub fn expanded(raw: &str) -> HighlightedText {
     let mut out = HighlightedText::default();
     let mut lines = 1;
@@ -142,13 +144,13 @@ fn string_highlight(lexer: &Lexer<'_>) -> Highlight {
     }
 }
 
-/// Whether a key reads as one without its quotes.
+/// Returns `true` if `key` can be displayed without quotes.
 fn is_identifier(key: &str) -> bool {
     key.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && key.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-'))
 }
 
-/// Writes a payload on one line, and knows how long it has become. Its bounds are columns of the line.
+/// Writes a payload on one line, tracking its width. Each `limit` is an absolute column.
 struct FoldWriter<'a> {
     raw: &'a str,
     out: HighlightedText,
@@ -171,6 +173,7 @@ impl<'a> FoldWriter<'a> {
         self.columns = checkpoint.2;
     }
 
+    /// Writes an object key in at most `max_columns`. Returns `false` if it was truncated.
     fn write_key(&mut self, token: &str, max_columns: usize) -> bool {
         let inner = &token[1..token.len() - 1];
         if is_identifier(inner) {
@@ -184,7 +187,8 @@ impl<'a> FoldWriter<'a> {
         }
     }
 
-    /// Writes the value at `at` in full and says where it ends, or writes nothing when it passes the limit.
+    /// Writes the complete value at `pos` and returns its end offset. Writes nothing and returns
+    /// `None` if it would exceed `limit`.
     fn try_write_full(&mut self, pos: usize, limit: usize) -> Option<usize> {
         let checkpoint = self.checkpoint();
         let mut lexer = Lexer { raw: self.raw, pos };
@@ -198,7 +202,7 @@ impl<'a> FoldWriter<'a> {
                     self.write(&text, Highlight::String);
                     !truncated
                 }
-                // Without a look at all digits of a number of a million.
+                // Reject oversized numbers without measuring their width.
                 _ if token.len() > remaining => false,
                 TokenKind::Comma | TokenKind::Colon => {
                     self.write(if kind == TokenKind::Comma { ", " } else { ": " }, Highlight::Punctuation);
@@ -225,7 +229,7 @@ impl<'a> FoldWriter<'a> {
         None
     }
 
-    /// Writes a value that does not fit the line.
+    /// Writes an abbreviated form of a value that does not fit.
     fn write_abbreviated(&mut self, pos: usize, limit: usize) {
         let mut lexer = Lexer { raw: self.raw, pos };
         match lexer.next() {
@@ -244,8 +248,8 @@ impl<'a> FoldWriter<'a> {
         }
     }
 
-    /// Writes a container from behind its bracket, the first members and the count of the others;
-    /// says where it ends.
+    /// Writes the leading members of the container whose contents start at `pos`, followed by a
+    /// count of the rest. Returns its end offset.
     fn write_container(&mut self, open: &str, mut pos: usize, limit: usize, depth: usize) -> usize {
         let close = if open == "{" { "}" } else { "]" };
         self.write(open, Highlight::Punctuation);
@@ -274,8 +278,8 @@ impl<'a> FoldWriter<'a> {
         pos
     }
 
-    /// Writes one member of a container, shortened if need be, and says where it ends. None: there
-    /// is no room for it, and what was written of it is to be taken back.
+    /// Writes one member, abbreviated if necessary, and returns its end offset. Returns `None` if
+    /// it does not fit; the caller must then roll back.
     fn write_member(&mut self, pos: usize, limit: usize, depth: usize) -> Option<usize> {
         let mut lexer = Lexer { raw: self.raw, pos };
         let mut value = lexer;
@@ -297,7 +301,7 @@ impl<'a> FoldWriter<'a> {
         }
         let contents_start = lexer.pos;
         let members = lexer.skip_members();
-        // Half of what is left, so that the members behind it are seen as well.
+        // Unless this is the last member, leave half of the remaining width for those that follow.
         let budget = if lexer.peek() == Some(TokenKind::Close) { remaining } else { remaining / 2 };
         if depth < MAX_FOLDED_DEPTH && budget > TAIL_COLUMNS {
             return Some(self.write_container(token, contents_start, self.columns + budget, depth + 1));

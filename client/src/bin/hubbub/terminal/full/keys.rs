@@ -1,24 +1,25 @@
-//! The key table: every action of the full-screen terminal with its name in the configuration, its default
-//! keys, and one line of help. The help, `docs/guides/terminal.md` and the configuration's `[keys]` all come from
-//! [`BINDINGS`]. [`chord`] parses keys, [`keymap`] finds the action of a key. The actions themselves are in
-//! `app/press.rs`.
+//! Key bindings.
+//!
+//! [`BINDINGS`] lists every action with its configuration name, default keys and description. The
+//! help popup, the `[keys]` configuration section and the tables in `docs/guides/terminal.md` are
+//! derived from it.
 
 mod chord;
 mod keymap;
 
-#[allow(unused_imports)] // the whole of what this table offers, whoever asks for it
+#[allow(unused_imports)] // some of these are used only by tests
 pub use chord::{parse_key, pretty_key, format_key, Chord};
 #[allow(unused_imports)]
 pub use keymap::{HelpLine, Keymap, KeymapError};
 
-/// What a key does.
+/// An action that can be bound to a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[allow(missing_docs)] // `BINDINGS` says what each one does
+#[allow(missing_docs)] // described in `BINDINGS`
 pub enum KeyAction {
     // Anywhere
     Help,
     Switcher,
-    /// The conversation at this place of the list, from 1.
+    /// Switches to the conversation at this 1-based position in the list.
     Conversation(u8),
     PreviousConversation,
     NextConversation,
@@ -85,26 +86,26 @@ pub enum KeyAction {
     CopyClose,
 }
 
-/// The mode in which a key counts.
+/// The context in which a binding applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum KeyContext {
     /// In all modes.
     Anywhere,
     /// In the input box.
     Typing,
-    /// In a list: the switcher, completions, the search in typed lines.
+    /// In the switcher, the completion popup or the history search.
     List,
-    /// In the search of a conversation.
+    /// In the scrollback search.
     Search,
-    /// In copy mode, where keys move over the messages.
+    /// In copy mode.
     Copy,
 }
 
 impl KeyContext {
-    /// All places, in the order of the help.
+    /// All contexts, in the order in which the help lists them.
     pub const ALL: [KeyContext; 5] = [KeyContext::Anywhere, KeyContext::Typing, KeyContext::List, KeyContext::Search, KeyContext::Copy];
 
-    /// The heading of this mode in the help.
+    /// Returns the section heading for the help.
     pub fn heading(self) -> &'static str {
         match self {
             KeyContext::Anywhere => "Anywhere",
@@ -115,29 +116,28 @@ impl KeyContext {
         }
     }
 
-    /// Whether plain characters are text here, so that they cannot be keys.
+    /// Returns `true` if unmodified characters are text input in this context, and so cannot be
+    /// bound.
     pub fn accepts_text(self) -> bool {
         self != KeyContext::Copy
     }
 
-    /// Whether the same key would conflict in both modes.
+    /// Returns `true` if bindings of both contexts can be active at the same time.
     fn overlaps(self, other: KeyContext) -> bool {
         self == other || self == KeyContext::Anywhere || other == KeyContext::Anywhere
     }
 }
 
-/// An action.
+/// An action with its default keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Binding {
-    /// The action.
     pub action: KeyAction,
     /// The action's name in the configuration.
     pub name: &'static str,
-    /// The mode in which its keys count.
     pub context: KeyContext,
-    /// Its default keys, as [`parse_key`] reads them.
+    /// The default keys, in the syntax of [`parse_key`].
     pub keys: &'static [&'static str],
-    /// One line for the help.
+    /// A one-line description for the help.
     pub about: &'static str,
 }
 
@@ -155,8 +155,8 @@ const fn conversation(number: u8, name: &'static str, keys: &'static [&'static s
     row(KeyContext::Anywhere, KeyAction::Conversation(number), name, keys, "Go to the conversation at this place")
 }
 
-/// Every action, in the order of the help.
-#[rustfmt::skip] // a table is read by its columns
+/// All actions, in the order in which the help lists them.
+#[rustfmt::skip] // one binding per line
 pub const BINDINGS: &[Binding] = {
     use KeyContext::{Anywhere, Copy, List, Search, Typing};
     &[
@@ -237,7 +237,7 @@ pub const BINDINGS: &[Binding] = {
     ]
 };
 
-/// The default keys as Markdown, one table for each mode, for `docs/guides/terminal.md`.
+/// Renders the default bindings as one Markdown table per context, for `docs/guides/terminal.md`.
 #[cfg(test)]
 pub fn markdown() -> String {
     let keymap = Keymap::default();

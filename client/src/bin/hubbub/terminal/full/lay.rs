@@ -1,5 +1,6 @@
-//! Lays out entries as rows of a given width: time, sender, wrapped text, rules between days. Pure: an entry
-//! in, rows out. All text from others passes through `safe.rs` here, so the code after it need not check.
+//! Lays out scrollback entries as styled rows of a given width.
+//!
+//! All untrusted text is sanitized here, so the rows can be drawn without further checks.
 
 use super::entry::{Entry, ChatMessage, EntryKind, ACTION_PREFIX};
 use super::json::{self, Highlight};
@@ -13,58 +14,55 @@ use ratatui::style::{Modifier, Style};
 use std::borrow::Cow;
 use std::ops::Range;
 
-/// Rows of a folded entry. A guess: what fits in a glance.
+/// Maximum height of a folded entry.
 const MAX_FOLDED_ROWS: usize = 12;
-/// Rows of an expanded entry. A guess; copying takes all of it.
+/// Maximum height of an expanded entry. Copy mode is not subject to this limit.
 const MAX_EXPANDED_ROWS: usize = 1_000;
-/// Bytes of a folded text to process: more than its rows can hold.
+/// Maximum amount of text laid out for a folded entry; more than its rows can hold.
 const MAX_FOLDED_BYTES: usize = 16 << 10;
-/// The same for an expanded text.
+/// Maximum amount of text laid out for an expanded entry.
 const MAX_EXPANDED_BYTES: usize = 256 << 10;
-/// From this width on senders have a column of their own. A guess: on narrower screens the text needs the
-/// room.
+/// Minimum width at which sender names are aligned in a column of their own.
 const WIDE_LAYOUT_COLUMNS: usize = 56;
-/// Columns for senders.
+/// Width of the sender column.
 const NAME_COLUMNS: usize = 12;
-/// Indentation where senders have no column.
+/// Indentation of continuation rows when there is no sender column.
 const INDENT: usize = 2;
 
-/// How to lay out entries.
+/// Parameters for laying out entries.
 #[derive(Clone)]
 pub struct LayoutOptions<'a> {
-    /// Columns.
+    /// The available width in columns.
     pub width: usize,
-    /// Colours.
     pub theme: &'a Theme,
-    /// The strftime format of times.
+    /// The `strftime` format of timestamps.
     pub time_format: &'a str,
-    /// Converts milliseconds of UTC to local time.
+    /// Converts Unix milliseconds to local time.
     pub clock: fn(i64) -> NaiveDateTime,
-    /// A text to highlight.
+    /// The search text to highlight.
     pub search: Option<&'a str>,
-    /// The key that expands entries.
+    /// The name of the key that expands entries, for hints.
     pub expand_key: String,
 }
 
-/// A part of a row in one style.
+/// A span of text with a single style.
 pub type Segment = (String, Style);
 
-/// One row of a conversation.
+/// One screen row of a conversation.
 #[derive(Debug, Clone, Default)]
 pub struct Row {
-    /// Its parts, from the left.
     pub segments: Vec<Segment>,
-    /// The entry that it belongs to.
+    /// The ID of the entry that the row belongs to.
     pub entry_id: Option<u64>,
 }
 
-/// Local time, in the time zone of the machine.
+/// Converts Unix milliseconds to the system's local time.
 pub fn local_clock(millis: i64) -> NaiveDateTime {
     let utc = DateTime::from_timestamp_millis(millis).unwrap_or_default();
     utc.with_timezone(&Local).naive_local()
 }
 
-/// The rows of an entry. If it is on another day than the one before, a rule with the date comes first.
+/// Lays out `entry`, preceded by a date separator unless `previous` is from the same day.
 pub fn layout_entry(entry: &Entry, previous: Option<&Entry>, options: &LayoutOptions<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     let day = |entry: &Entry| (options.clock)(entry.timestamp).date();
@@ -87,7 +85,7 @@ pub fn layout_entry(entry: &Entry, previous: Option<&Entry>, options: &LayoutOpt
     rows
 }
 
-/// A line across, with words in it.
+/// Returns a horizontal rule that contains `label`.
 pub fn rule(label: &str, style: Style, columns: usize) -> Row {
     let label = truncate(&sanitize_line(label), columns.saturating_sub(6)).into_owned();
     let left = 3.min(columns);
@@ -116,7 +114,7 @@ fn push_message(message: &ChatMessage, entry: &Entry, options: &LayoutOptions<'_
     if let Some(channel) = &message.channel {
         body.prepend(&format!("[{}] ", sanitize_line(channel)), options.theme.dim);
     }
-    // Where the text goes on, its end is not here.
+    // Omit the suffix if the text was truncated.
     if !message.suffix.is_empty() && body.truncated_bytes == 0 {
         let end = body.text.len();
         body.text.push_str(&sanitize_line(&message.suffix));
@@ -135,7 +133,7 @@ fn push_block(
 ) {
     let head = Head { name: marker.to_owned(), name_style: marker_style };
     let body = Body { text: sanitize(trim_end(text)).into_owned(), spans: Vec::new(), truncated_bytes: 0 };
-    // Answers to commands are never folded.
+    // Notices, errors and command output are never folded.
     let entry = Entry { expanded: true, kind: EntryKind::Notice("".into()), ..*entry };
     push_rows(&head, &body, style, &entry, options, rows);
 }
@@ -144,22 +142,22 @@ fn trim_end(text: &str) -> &str {
     text.trim_end_matches('\n')
 }
 
-/// The left part of an entry's first row.
+/// The sender name or marker in the first row of an entry.
 struct Head {
     name: String,
     name_style: Style,
 }
 
-/// A safe text, and the styles of its parts.
+/// Sanitized text with styled ranges.
 struct Body {
     text: String,
     spans: Vec<(Range<usize>, Style)>,
-    /// Bytes that were left out.
+    /// The number of bytes omitted from the end.
     truncated_bytes: usize,
 }
 
 impl Body {
-    /// Puts something before the text.
+    /// Prepends styled text.
     fn prepend(&mut self, prefix: &str, style: Style) {
         for (range, _) in &mut self.spans {
             *range = range.start + prefix.len()..range.end + prefix.len();
@@ -223,11 +221,11 @@ fn push_rows(head: &Head, body: &Body, style: Style, entry: &Entry, options: &La
     }
 }
 
-/// The left parts of the first row and of all others.
+/// Returns the left margin of the first row and that of the continuation rows.
 fn gutters(head: &Head, time: &str, options: &LayoutOptions<'_>) -> (Vec<Segment>, Vec<Segment>) {
     let (dim, plain) = (options.theme.dim, options.theme.text);
     let name = truncate(&head.name, NAME_COLUMNS).into_owned();
-    // Entries without a sender need no column for one.
+    // Entries without a sender or marker do not need the sender column.
     if options.width >= WIDE_LAYOUT_COLUMNS && !name.is_empty() {
         let pad = " ".repeat(NAME_COLUMNS.saturating_sub(width(&name)));
         let first = vec![
@@ -250,13 +248,13 @@ fn gutters(head: &Head, time: &str, options: &LayoutOptions<'_>) -> (Vec<Segment
     (first, vec![(" ".repeat(INDENT.min(options.width / 4)), plain)])
 }
 
-/// The matches of the search text.
+/// Returns the byte ranges of `text` that match the search.
 fn search_matches(text: &str, options: &LayoutOptions<'_>) -> Vec<Range<usize>> {
     let Some(needle) = options.search.filter(|needle| !needle.is_empty()) else { return Vec::new() };
     let (mut ranges, mut from) = (Vec::new(), 0);
     while let Some(start) = find_ignore_case(text, needle, from) {
         from = start + needle.len();
-        // A match of bytes that begins or ends within a character is none.
+        // Ignore byte matches that start or end inside a character.
         if text.is_char_boundary(start) && text.is_char_boundary(from) {
             ranges.push(start..from);
         }
@@ -264,8 +262,8 @@ fn search_matches(text: &str, options: &LayoutOptions<'_>) -> Vec<Range<usize>> 
     ranges
 }
 
-/// Appends a range of a text in pieces of one style each: that of its span, and over it that of a
-/// match.
+/// Appends `range` of `text` as segments, layering the styles of `spans` and then of search matches
+/// over `base_style`.
 fn push_segments(
     text: &str,
     range: Range<usize>,
@@ -297,8 +295,8 @@ fn push_segments(
     }
 }
 
-/// Draws pieces into cells from a position on, up to a column. Every character gets the number of cells that
-/// a terminal gives it.
+/// Draws `segments` starting at `(x, y)`, clipped at column `end`. Wide characters occupy two
+/// cells.
 pub fn draw_segments(segments: &[Segment], buffer: &mut ratatui::buffer::Buffer, (x, y): (u16, u16), end: u16) {
     let mut x = x;
     for (text, style) in segments {
@@ -323,7 +321,7 @@ pub fn draw_segments(segments: &[Segment], buffer: &mut ratatui::buffer::Buffer,
     }
 }
 
-/// Pads or cuts a text to a number of columns.
+/// Pads or truncates `text` to exactly `columns` columns.
 pub fn fit(text: &str, columns: usize) -> String {
     let text: Cow<'_, str> = truncate(text, columns);
     let pad = columns.saturating_sub(width(&text));

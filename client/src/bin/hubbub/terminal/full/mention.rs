@@ -1,15 +1,15 @@
-//! Finds mentions in a text. Pure.
+//! Mention detection and case-insensitive substring search.
 
 use hubbub_shared::encoding::json as wire;
 
-/// Bytes of a text to search. A guess: a mention comes early.
+/// Only this many leading bytes of a payload are searched for mentions.
 const MAX_SEARCH_BYTES: usize = 32 << 10;
 
-/// Whether a payload contains one of these names as a separate word, in any case. Only strings count: in
-/// other JSON a name is a value.
+/// Returns `true` if the JSON payload `raw` is a string that contains one of `words` as a whole
+/// word, ignoring ASCII case. Names inside structured JSON are data, not mentions.
 pub fn mentions_any(raw: &str, words: &[String]) -> bool {
     let end = (0..=MAX_SEARCH_BYTES.min(raw.len())).rev().find(|&pos| raw.is_char_boundary(pos)).unwrap_or(0);
-    // Only the start of a longer text is searched, without an escape that may be cut in half.
+    // Truncate long payloads, dropping a trailing backslash that would escape the closing quote.
     let truncated;
     let raw = match end < raw.len() {
         true => {
@@ -21,18 +21,20 @@ pub fn mentions_any(raw: &str, words: &[String]) -> bool {
     if !raw.starts_with('"') || !words.iter().any(|word| find_ignore_case(raw, word, 0).is_some()) {
         return false;
     }
-    // The character before a word in JSON may belong to an escape.
+    // Unescape before checking word boundaries, because the preceding character may be part of an
+    // escape sequence.
     let Some(text) = wire::parse_string(raw) else { return false };
     words.iter().any(|word| contains_word(&text, word))
 }
 
-/// Whether a text contains a separate word.
+/// Returns `true` if `text` contains `word` as a whole word.
 fn contains_word(text: &str, word: &str) -> bool {
     let mut from = 0;
     while let Some(pos) = find_ignore_case(text, word, from) {
         let end = pos + word.len();
         let is_word_char = |c: char| c.is_alphanumeric() || c == '_' || c == '-';
-        // A dot ends a sentence as often as it is part of a name.
+        // A dot before the word makes it part of a longer name, but a dot after it may end a
+        // sentence.
         let before = text[..pos].chars().next_back();
         let after = text[end..].chars().next();
         if !before.is_some_and(|c| is_word_char(c) || c == '.') && !after.is_some_and(is_word_char) {
@@ -43,7 +45,7 @@ fn contains_word(text: &str, word: &str) -> bool {
     false
 }
 
-/// Finds a part of a text from a position on. The case of ASCII letters does not matter.
+/// Returns the offset of the first occurrence of `needle` at or after `from`, ignoring ASCII case.
 pub fn find_ignore_case(text: &str, needle: &str, from: usize) -> Option<usize> {
     let (text, needle) = (text.as_bytes(), needle.as_bytes());
     if needle.is_empty() || text.len() < needle.len() || from > text.len() - needle.len() {

@@ -1,9 +1,7 @@
-//! The full-screen terminal. `run.rs` is the loop around the pure state in `app/`; `view/` draws the
-//! state, `screen.rs` owns the terminal, `ask.rs` puts questions to the hub. Below the state:
-//! conversations (`conversation.rs`, `scrollback.rs`, `entry.rs`, `draft.rs`), how they are laid in
-//! rows (`lay.rs`, `place.rs`, `wrap.rs`, `safe.rs`, `json.rs`), and what is chosen by keys (`keys.rs`,
-//! `completion.rs`, `picker.rs`). `config.rs` and `theme.rs` say how it is to be, `remember.rs` what
-//! the next session finds.
+//! The full-screen interface.
+//!
+//! The event loop feeds input and hub events to the sans-I/O state machine in `app`, performs the
+//! effects that it returns, and renders it with `view`.
 
 mod app;
 mod ask;

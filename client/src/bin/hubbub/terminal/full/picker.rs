@@ -1,31 +1,32 @@
-//! Fuzzy matching for the quick switcher: which names match a few letters, the best first, and which one is
-//! selected. Pure: it knows neither keys nor the screen.
+//! A fuzzy-filtered list with a selection, used by the conversation switcher and the history
+//! search.
 
-/// The scores of a match. The values are guesses, similar to fzf's: only their order matters.
+/// Scoring weights, modeled on fzf's. Only their relative sizes matter.
 mod points {
-    /// A character that matches.
+    /// Base score of each matched character.
     pub const MATCH: i32 = 16;
-    /// Right after the previous match.
+    /// Bonus for directly following the previous match.
     pub const CONSECUTIVE: i32 = 12;
-    /// At the start of a token.
+    /// Bonus for a match at a word boundary.
     pub const BOUNDARY: i32 = 10;
-    /// At the start of the name.
+    /// Bonus for a match at the start of the item.
     pub const START: i32 = 14;
-    /// An uppercase letter after a lowercase one.
+    /// Bonus for an uppercase letter after a lowercase one.
     pub const CAMEL_CASE: i32 = 9;
-    /// Each character between two that match costs one point, up to this many: a far match of a border is
-    /// still one.
+    /// Each skipped character costs one point, up to this limit, so that a distant boundary match
+    /// still scores well.
     pub const MAX_GAP_PENALTY: usize = 8;
-    /// The whole name.
+    /// Bonus for matching the entire item.
     pub const EXACT: i32 = 40;
 }
 
-/// Maximum length of the query. A guess: longer than anybody types, and short enough to rank thousands of
-/// names within a frame.
+/// Maximum query length in characters, which keeps ranking thousands of items within one frame.
 pub const MAX_QUERY_CHARS: usize = 64;
 
-/// The places of the items that fit, the best first; among equals the order given stays. An item fits
-/// when it has the query's characters in that order, without regard to case; an empty query fits all.
+/// Returns the indices of the matching items, stably sorted from best to worst.
+///
+/// An item matches if it contains `query` as a case-insensitive subsequence. An empty query matches
+/// every item.
 pub fn rank(query: &str, items: &[&str]) -> Vec<usize> {
     let query: Vec<char> = query.chars().map(fold_case).collect();
     let mut scored: Vec<(i32, usize)> =
@@ -34,7 +35,7 @@ pub fn rank(query: &str, items: &[&str]) -> Vec<usize> {
     scored.into_iter().map(|(_, index)| index).collect()
 }
 
-/// A character without regard to case, one for one.
+/// Lowercases `c`, unless its lowercase form has several characters.
 fn fold_case(c: char) -> char {
     let mut lower = c.to_lowercase();
     lower.next().filter(|_| lower.next().is_none()).unwrap_or(c)
@@ -45,23 +46,24 @@ fn is_subsequence(query: &[char], item: &str) -> bool {
     query.iter().all(|expected| chars.any(|c| c == *expected))
 }
 
-/// How well an item fits a folded query: the best over all ways to find it in there.
+/// Returns the best score over all alignments of the case-folded `query` in `item`, or `None` if
+/// there is none.
 fn score(query: &[char], item: &str) -> Option<i32> {
-    // Most items do not match, and this check is fast.
+    // Reject non-matching items cheaply before running the dynamic program.
     if !is_subsequence(query, item) {
         return None;
     }
     let chars: Vec<char> = item.chars().collect();
     let bonuses: Vec<i32> = (0..chars.len()).map(|index| position_bonus(&chars, index)).collect();
     let chars: Vec<char> = chars.into_iter().map(fold_case).collect();
-    // `ends[at]`: the best score in which the query so far ends at this character.
+    // `ends[i]` is the best score for the query so far with its last character matched at `i`.
     let mut ends: Vec<Option<i32>> = Vec::new();
     for (query_index, expected) in query.iter().enumerate() {
         let mut next_ends = vec![None; chars.len()];
         let mut best_distant = None;
         for index in 0..chars.len() {
-            // Those that are so far away that it no longer matters how far: one number, so that a long
-            // name costs no more than its length.
+            // Beyond the maximum gap the penalty is constant, so a running maximum suffices and the
+            // loop stays linear.
             if let Some(from) = index.checked_sub(points::MAX_GAP_PENALTY + 1).filter(|_| query_index > 0) {
                 best_distant = best_distant.max(ends[from]);
             }
@@ -77,17 +79,17 @@ fn score(query: &[char], item: &str) -> Option<i32> {
     best.map(|best| best + exact_bonus)
 }
 
-/// The best score with which a match at `at` can go on: from the characters near before it, or from far
-/// away.
+/// Returns the best score of a preceding match that can be extended at `index`, including the gap
+/// penalty or consecutive bonus.
 fn best_predecessor(ends: &[Option<i32>], best_distant: Option<i32>, index: usize) -> Option<i32> {
     let near = ends[index.saturating_sub(points::MAX_GAP_PENALTY)..index].iter().rev().zip(0..);
     let near = near.filter_map(|(end, gap)| Some((*end)? + if gap == 0 { points::CONSECUTIVE } else { -gap }));
     near.max().max(best_distant.map(|best_distant| best_distant - points::MAX_GAP_PENALTY as i32))
 }
 
-/// What a match at this character is worth beside the match itself.
+/// Returns the bonus for a match at `index`.
 fn position_bonus(chars: &[char], index: usize) -> i32 {
-    // `#` and `@` in front of a name are not the name.
+    // Skip leading sigils such as `#` and `@` when locating the start.
     if chars[..index].iter().all(|c| !c.is_alphanumeric()) {
         return points::START;
     }
@@ -103,22 +105,21 @@ fn position_bonus(chars: &[char], index: usize) -> i32 {
 pub struct Picker {
     items: Vec<String>,
     query: String,
-    /// Those that fit, the best first.
+    /// The indices of the matching items, best first.
     matches: Vec<usize>,
-    /// Which of them is selected.
+    /// The selected position in `matches`.
     selected: usize,
 }
 
 impl Picker {
-    /// A choice among these, the most likely first.
+    /// Creates a picker. The order of `items` breaks ties.
     pub fn new(items: Vec<String>) -> Picker {
         let mut picker = Picker { items, ..Picker::default() };
         picker.refilter();
         picker
     }
 
-    /// Replaces the items while it is open. The query stays, and so does the selected item if it is still
-    /// there.
+    /// Replaces the items, preserving the query and, if it is still present, the selected item.
     pub fn set_items(&mut self, items: Vec<String>) {
         let selected = self.selected_item().map(str::to_owned);
         self.items = items;
@@ -127,64 +128,62 @@ impl Picker {
         self.selected = selected.as_ref().and_then(position_of).unwrap_or(0);
     }
 
-    /// What was typed.
     pub fn query(&self) -> &str {
         &self.query
     }
 
-    /// Types a text, or a single character. Blanks and control characters are in no name.
+    /// Appends `text` to the query, ignoring whitespace and control characters.
     pub fn insert(&mut self, text: &str) {
         let remaining = MAX_QUERY_CHARS.saturating_sub(self.query.chars().count());
         self.query.extend(text.chars().filter(|c| !c.is_whitespace() && !c.is_control()).take(remaining));
         self.refilter();
     }
 
-    /// Deletes the last character.
+    /// Deletes the last character of the query.
     pub fn backspace(&mut self) {
         self.query.pop();
         self.refilter();
     }
 
-    /// Deletes the query.
+    /// Clears the query.
     pub fn clear(&mut self) {
         self.query.clear();
         self.refilter();
     }
 
-    /// Selects the one above; above the first is the last.
+    /// Selects the previous match, wrapping around.
     pub fn up(&mut self) {
         self.selected = self.selected.checked_sub(1).unwrap_or(self.matches.len().saturating_sub(1));
     }
 
-    /// Selects the one below; below the last is the first.
+    /// Selects the next match, wrapping around.
     pub fn down(&mut self) {
         self.selected = if self.selected + 1 < self.matches.len() { self.selected + 1 } else { 0 };
     }
 
-    /// The place of the selected item among those given.
+    /// Returns the index of the selected item in the unfiltered list.
     pub fn selected(&self) -> Option<usize> {
         self.matches.get(self.selected).copied()
     }
 
-    /// The selected item.
     pub fn selected_item(&self) -> Option<&str> {
         self.selected().map(|index| self.items[index].as_str())
     }
 
-    /// How many fit.
+    /// Returns the number of matches.
     pub fn len(&self) -> usize {
         self.matches.len()
     }
 
-    /// Whether none fits.
+    /// Returns `true` if no item matches.
     pub fn is_empty(&self) -> bool {
         self.matches.is_empty()
     }
 
-    /// The rows for a height, the selected one among them: each item with its place among those given,
+    /// Returns up to `height` matches around the selection, each as its unfiltered index, its text
     /// and whether it is selected.
     pub fn rows(&self, height: usize) -> impl Iterator<Item = (usize, &str, bool)> {
-        // The selected one is in the middle, but for the first and the last rows.
+        // Center the selection, except near either end of the list.
         let last = self.matches.len().saturating_sub(height);
         let first = self.selected.saturating_sub(height / 2).min(last);
         let row = move |(position, index): (usize, &usize)| (*index, self.items[*index].as_str(), position == self.selected);

@@ -1,25 +1,25 @@
-//! Which rows of a scrollback are visible: the newest, or those up to a fixed row that stays in place when
-//! messages arrive or the screen is resized. Pure.
+//! The scroll position, anchored to an entry so that it is stable when messages arrive or the
+//! screen is resized.
 
 use super::lay::{layout_entry, LayoutOptions, Row};
 use super::scrollback::Scrollback;
 
-/// What the last row of the view shows.
+/// Identifies the bottom row of the viewport.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ScrollPosition {
-    /// The newest row there is.
+    /// The viewport follows the newest entry.
     #[default]
     Newest,
-    /// A row of an entry.
+    /// The viewport ends inside a specific entry.
     Anchored {
-        /// The entry.
+        /// The entry's ID.
         id: u64,
-        /// How many of its rows are below the view.
+        /// The number of the entry's rows that are below the viewport.
         below: usize,
     },
 }
 
-/// A place as an index, which holds until the scrollback changes.
+/// A [`ScrollPosition`] resolved to a scrollback index. Valid only until the scrollback changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Anchor {
     index: usize,
@@ -27,12 +27,12 @@ struct Anchor {
 }
 
 impl ScrollPosition {
-    /// Whether it follows what arrives.
+    /// Returns `true` if the viewport follows new messages.
     pub fn is_following(self) -> bool {
         self == ScrollPosition::Newest
     }
 
-    /// How many entries are below the view.
+    /// Returns the number of entries below the viewport.
     pub fn entries_below(self, scrollback: &Scrollback) -> usize {
         match self {
             ScrollPosition::Newest => 0,
@@ -43,7 +43,8 @@ impl ScrollPosition {
         }
     }
 
-    /// The rows of the view, from the top; fewer than `height` only when there are no more.
+    /// Returns the visible rows from top to bottom: `height` of them, unless the scrollback has
+    /// fewer.
     pub fn visible_rows(self, scrollback: &Scrollback, options: &LayoutOptions<'_>, height: usize) -> Vec<Row> {
         let anchor = self.resolve(scrollback, options).and_then(|anchor| fill_viewport(anchor, scrollback, options, height));
         let Some(anchor) = anchor else { return Vec::new() };
@@ -63,8 +64,8 @@ impl ScrollPosition {
         visible
     }
 
-    /// The place this many rows further up (down, if negative). The view stays full as long as there are
-    /// rows.
+    /// Returns the position `up` rows higher (lower if negative), clamped so that the viewport
+    /// stays filled.
     pub fn scrolled(self, up: isize, scrollback: &Scrollback, options: &LayoutOptions<'_>, height: usize) -> ScrollPosition {
         let Some(anchor) = self.resolve(scrollback, options) else { return ScrollPosition::Newest };
         let moved = match up {
@@ -80,7 +81,7 @@ impl ScrollPosition {
         })
     }
 
-    /// The place that shows the oldest rows.
+    /// Returns the position that shows the oldest rows.
     pub fn oldest(scrollback: &Scrollback, options: &LayoutOptions<'_>, height: usize) -> ScrollPosition {
         match scrollback.get(0) {
             Some(entry) => ScrollPosition::Anchored { id: entry.id, below: 0 }.scrolled(0, scrollback, options, height),
@@ -88,7 +89,7 @@ impl ScrollPosition {
         }
     }
 
-    /// The place that shows an entry with some rows below it.
+    /// Returns a position that shows entry `id` with about a third of the viewport below it.
     pub fn showing(id: u64, scrollback: &Scrollback, options: &LayoutOptions<'_>, height: usize) -> ScrollPosition {
         let position = ScrollPosition::Anchored { id, below: 0 };
         position.scrolled(-isize::try_from(height / 3).unwrap_or(0), scrollback, options, height)
@@ -99,9 +100,9 @@ impl ScrollPosition {
         Some(match self {
             ScrollPosition::Newest => Anchor { index: last, below: 0 },
             ScrollPosition::Anchored { id, below } => {
-                // The entry is gone: use the oldest that is left.
+                // Fall back to the oldest entry if the anchor was evicted.
                 let index = scrollback.index_of(id).unwrap_or(0);
-                // At another width it may have fewer rows.
+                // The entry may have fewer rows after a resize.
                 let max_below = rows_at(scrollback, index, options).len().saturating_sub(1);
                 Anchor { index, below: below.min(max_below) }
             }
@@ -142,7 +143,7 @@ fn move_down(mut anchor: Anchor, mut down: usize, scrollback: &Scrollback, optio
     }
 }
 
-/// The nearest spot from which the view is full.
+/// Moves `anchor` down as far as necessary to fill a viewport of `height` rows.
 fn fill_viewport(anchor: Anchor, scrollback: &Scrollback, options: &LayoutOptions<'_>, height: usize) -> Option<Anchor> {
     let mut available = rows_at(scrollback, anchor.index, options).len().saturating_sub(anchor.below);
     let mut index = anchor.index;

@@ -1,8 +1,8 @@
-//! What the last session left: open channels and people, muted conversations, the current one, and messages
-//! of senders without a name. It is a file in the user's state folder that only its owner can read, with one
-//! entry for each `--server`. Names are checked when it is read. A damaged file counts as empty, and is set
-//! aside before a new one is written. Two terminals may save at the same time: each changes only its own
-//! entry, under a lock. Failures are reported once and never stop a conversation.
+//! Persists the open conversations between sessions.
+//!
+//! The state file is readable only by its owner and has one entry per `--server` value. Concurrent
+//! terminals update only their own entry, under a file lock. A corrupt file is treated as empty and
+//! renamed before it is replaced.
 
 use crate::connect::state_dir;
 use crate::files::{open_private, create_private_dir, replace};
@@ -13,40 +13,43 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
-/// Entries of a list. A guess: more conversations than anybody reads.
+/// Maximum length of each list in an entry.
 pub const MAX_LIST_LEN: usize = 1000;
-/// Bytes of the names in a list.
+/// Maximum total size of the names in one list.
 const MAX_LIST_BYTES: usize = 256 * MAX_LIST_LEN;
-/// Servers. A guess; the least recently used are dropped.
+/// Maximum number of server entries. The least recently used are dropped.
 pub const MAX_SERVERS: usize = 100;
-/// Bytes of the file. The longest lists of one server take half of it. The least recently used servers are
-/// dropped.
+/// Maximum file size, enforced by dropping the least recently used entries. One entry takes at most
+/// half of it.
 const MAX_FILE_BYTES: usize = 4 << 20;
-/// Messages to keep of senders without a name, and their total bytes. Guesses: one night of scripts.
+/// Maximum number of saved anonymous messages: about one night of script output.
 const MAX_MESSAGES: usize = 100;
+/// Maximum total size of the saved anonymous messages.
 const MAX_MESSAGES_BYTES: usize = 64 << 10;
-/// Bytes of the name of a conversation that is muted or shown: a channel name and its prefix.
+/// Maximum size of a conversation label: a channel name plus a one-byte prefix.
 const MAX_LABEL_BYTES: usize = hubbub_shared::limits::MAX_ENCODED_CHANNEL_BYTES + 1;
 
-/// What a session leaves behind.
+/// The state that one session saves for the next.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SavedState {
-    /// Channels and patterns, in the order of the list.
+    /// The joined channels and patterns, in list order.
     pub channels: Vec<Pattern>,
-    /// People that the user has written to, as `NAME@SERVER` where known, in the order of the list.
+    /// The users of pinned direct conversations in list order, as `NAME@SERVER` where the server is
+    /// known.
     pub users: Vec<String>,
-    /// Conversations that are muted, as the caller names them.
+    /// The labels of the muted conversations.
     pub muted: Vec<String>,
-    /// The conversation that was shown, as the caller names it.
+    /// The label of the active conversation.
     pub active: Option<String>,
-    /// The last messages of senders without a name, the oldest first. The hub keeps no direct messages.
+    /// Recent messages from anonymous senders, oldest first. They cannot be fetched from the hub
+    /// again.
     pub anonymous: Vec<SavedMessage>,
 }
 
-/// A saved message.
+/// A direct message as stored in the state file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedMessage {
-    /// When the hub accepted it: milliseconds of UTC.
+    /// When the hub accepted the message, in Unix milliseconds.
     pub at: i64,
     /// The sender's name.
     pub from: String,
@@ -54,19 +57,20 @@ pub struct SavedMessage {
     pub data: String,
 }
 
-/// Saves a session.
+/// Reads and writes the state file entry for one `--server` value.
 #[derive(Debug)]
 pub struct StateStore {
     dir: Option<PathBuf>,
     server: String,
-    /// What this session last saved.
+    /// The most recently saved state, used to skip redundant writes.
     saved: SavedState,
-    /// Whether the current failure has been reported.
+    /// Whether the current series of failures has been reported.
     failure_reported: bool,
 }
 
 impl StateStore {
-    /// What the last session with these servers left; nothing if the file is unreadable.
+    /// Opens the store and loads the state for `server`. The state is empty if the file is missing
+    /// or unreadable.
     pub fn open(server: &str) -> (StateStore, SavedState) {
         StateStore::open_in(state_dir(), server)
     }
@@ -78,7 +82,8 @@ impl StateStore {
         (StateStore { dir, server: server.to_owned(), saved: saved.clone(), failure_reported: false }, saved)
     }
 
-    /// Saves the session if it has changed. Only the first of several failures in a row is returned.
+    /// Saves `state` if it has changed. Of consecutive failures, only the first is returned as an
+    /// error.
     pub fn save(&mut self, state: &SavedState) -> Result<(), String> {
         if *state == self.saved {
             return Ok(());
@@ -108,14 +113,14 @@ impl StateStore {
 
 const FILE_NAME: &str = "terminal.json";
 
-/// The file. A list, because its order shows which server was used last.
+/// The contents of the state file, ordered from least to most recently used.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 struct StateFile {
     #[serde(default)]
     servers: Vec<ServerEntry>,
 }
 
-/// What was left of one server.
+/// The serialized form of one server's [`SavedState`].
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 struct ServerEntry {
     server: String,
@@ -143,7 +148,7 @@ impl ServerEntry {
         }
     }
 
-    /// The valid part of the entry: somebody may have edited the file.
+    /// Converts the entry, dropping invalid names in case the file was edited.
     fn into_state(self) -> SavedState {
         let channels = self.channels.iter().filter_map(|name| Pattern::parse(&migrate_spelling(name)).ok());
         let users = self.people.into_iter().filter(|name| parse_user(name).is_ok());
@@ -157,10 +162,11 @@ impl ServerEntry {
     }
 }
 
-/// The last messages, as many as are kept. The iterator yields time, sender and payload, newest first.
+/// Returns the newest messages that fit the limits, oldest first. `newest_first` yields the
+/// timestamp, sender and payload of each.
 pub fn recent_messages<'a>(newest_first: impl Iterator<Item = (i64, &'a str, &'a str)>) -> Vec<SavedMessage> {
     let mut budget = MAX_MESSAGES_BYTES;
-    // Skips those that are too long, and goes on with older ones.
+    // Skip oversized messages instead of stopping at them.
     let fits = |(_, from, data): &(i64, &str, &str)| {
         let remaining = budget.checked_sub(from.len() + data.len());
         budget = remaining.unwrap_or(budget);
@@ -178,14 +184,14 @@ fn is_valid_label(label: &str) -> bool {
 }
 
 impl StateFile {
-    /// `None` if it is not such a file.
+    /// Returns `None` if `text` is not a valid state file.
     fn parse(text: &[u8]) -> Option<StateFile> {
-        // serde would accept a list, too.
+        // serde would also deserialize a struct from an array.
         let is_object = text.trim_ascii_start().starts_with(b"{");
         serde_json::from_slice(text).ok().filter(|_| is_object)
     }
 
-    /// Replaces the entry of the same server, and moves it to the end.
+    /// Inserts or replaces a server's entry, making it the most recently used.
     fn upsert(&mut self, entry: ServerEntry) {
         self.servers.retain(|other| other.server != entry.server);
         self.servers.push(entry);
@@ -193,7 +199,8 @@ impl StateFile {
         self.servers.drain(..excess);
     }
 
-    /// The file's text, one line for each server. Drops the oldest if it is too long.
+    /// Serializes the file with one line per server, dropping the oldest entries that exceed
+    /// [`MAX_FILE_BYTES`].
     fn to_bytes(&self) -> io::Result<Vec<u8>> {
         const START: &[u8] = b"{\"servers\":[\n";
         const END: &[u8] = b"\n]}\n";
@@ -213,7 +220,7 @@ impl StateFile {
     }
 }
 
-/// The content of the file: empty if there is no file, `None` if it is damaged.
+/// Reads the state file. Returns an empty one if it does not exist, and `None` if it is corrupt.
 fn read_file(dir: &Path) -> io::Result<Option<StateFile>> {
     let mut text = Vec::new();
     let file = File::open(dir.join(FILE_NAME));
@@ -224,15 +231,15 @@ fn read_file(dir: &Path) -> io::Result<Option<StateFile>> {
     Ok(StateFile::parse(&text).filter(|_| text.len() <= MAX_FILE_BYTES))
 }
 
-/// Reads the file, updates one entry, and replaces the whole file.
+/// Updates one entry and atomically replaces the file.
 fn update_file(dir: &Path, entry: ServerEntry) -> io::Result<()> {
     create_private_dir(dir)?;
     let lock = open_private(&dir.join("terminal.lock"))?;
-    // Held for a moment only.
+    // Blocking is acceptable, because the lock is held only briefly.
     while let Err(e) = lock.lock() {
         match e.kind() {
             ErrorKind::Interrupted => {}
-            // Without locks in the file system, the last writer wins.
+            // If the file system does not support locks, the last writer wins.
             ErrorKind::Unsupported => break,
             _ => return Err(e),
         }
@@ -240,7 +247,8 @@ fn update_file(dir: &Path, entry: ServerEntry) -> io::Result<()> {
     let path = dir.join(FILE_NAME);
     let mut file = match read_file(dir)? {
         Some(file) => file,
-        // Under the lock, so that a good file of another terminal is not moved.
+        // Rename under the lock, so that a valid file just written by another terminal is not
+        // moved.
         None => {
             std::fs::rename(&path, path.with_extension("json.bad"))?;
             StateFile::default()
@@ -248,10 +256,10 @@ fn update_file(dir: &Path, entry: ServerEntry) -> io::Result<()> {
     };
     file.upsert(entry);
     replace(&path, &file.to_bytes()?)
-    // The lock goes with its file.
+    // Dropping `lock` releases it.
 }
 
-/// Collects the first names, up to [`MAX_LIST_LEN`] and [`MAX_LIST_BYTES`].
+/// Collects leading names, up to [`MAX_LIST_LEN`] and [`MAX_LIST_BYTES`].
 fn bounded(names: impl Iterator<Item = String>) -> Vec<String> {
     let mut bytes = 0;
     let fits = |name: &String| {

@@ -1,5 +1,7 @@
-//! The loop of the full screen. It hands keys, signals, results, arrivals and the time to the state, carries
-//! out the state's effects, and draws a frame when something has changed, no more often than the eye can see.
+//! The event loop of the full-screen interface.
+//!
+//! It feeds terminal events, command results and hub events to [`App`], performs the resulting
+//! effects, and redraws after changes at a limited frame rate.
 
 use super::app::{QueryResult, App, LineResult, Effect, Identity, Query};
 use super::ask::run_query;
@@ -32,26 +34,27 @@ use std::path::Path;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-/// Messages that the library queues while the terminal is behind. Ten times its default: a terminal over a
-/// slow line may stall for seconds.
+/// Number of messages buffered while the terminal lags: ten times the library's default, because a
+/// terminal on a slow link can stall for seconds.
 const QUEUE_CAPACITY: usize = 1_000_000;
-/// How often the state gets the time.
+/// Interval between calls to [`App::tick`].
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
-/// How long arrivals are processed before keys get their turn. A guess: a quarter of a frame.
+/// Time spent on incoming messages before checking for input again: about a quarter of a frame.
 const INCOMING_BUDGET: Duration = Duration::from_millis(3);
-/// How long a shutdown by signal may take, including the goodbye to the hub. A guess.
+/// Time allowed for a graceful shutdown after a signal.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
-/// Keys processed before the next frame. Matters for a paste in a terminal without bracketed paste.
+/// Maximum number of input events handled per iteration. Without bracketed paste, a paste arrives
+/// as one event per character.
 const MAX_INPUT_EVENTS: usize = 512;
 
-/// Questions open at the same time. After a reconnect there are two for each channel, and each goes to all
-/// servers. A guess.
+/// Maximum number of queries in flight. Each joined channel needs two, and the hub forwards each to
+/// all servers.
 const MAX_CONCURRENT_QUERIES: usize = 8;
 
-/// The result of a line.
+/// An executed input line and its outcome.
 struct CompletedLine {
     exclusive: bool,
-    /// Whether there was no connection when it began.
+    /// Whether the client was disconnected when the line started.
     offline: bool,
     line: String,
     target: Option<Target>,
@@ -109,7 +112,7 @@ pub async fn run(globals: &Globals, join: &[String], config_path: Option<&Path>)
     let EventLoop { app, session, screen, queued_lines, exclusive_line, .. } = event_loop;
     let close_error = session.inbox.close_error();
     drop(screen);
-    // Unsent lines are printed where the user can still read them.
+    // Print unsent lines after the terminal is restored, so that they remain visible.
     for line in exclusive_line.iter().filter(|line| !contains_secret(line)) {
         print_notice(&format!("perhaps not sent: {line}"));
     }
@@ -130,8 +133,10 @@ fn terminal_error(error: io::Error) -> Failure {
     Failure::usage(format!("the terminal cannot be used: {error}; --plain needs less of it"))
 }
 
-/// Reports the signals that end the process. If the terminal accepts no more bytes, the loop is stuck in the
-/// middle of a frame, and the process ends without it.
+/// Returns a channel that receives termination signals.
+///
+/// If the terminal stops accepting output, the event loop blocks in the middle of a frame. The
+/// signal thread therefore exits the process itself after [`SHUTDOWN_GRACE`].
 fn watch_signals() -> Result<Receiver<()>, Failure> {
     let failed = |e: io::Error| Failure::usage(format!("cannot listen to signals: {e}"));
     let mut signals = Signals::new([Signal::Term, Signal::Hup, Signal::Int]).map_err(failed)?;
@@ -155,8 +160,8 @@ fn identity(session: &Session) -> Identity {
     Identity { name: hello.name, account: hello.account, server: hello.server, origin: hello.origin }
 }
 
-/// What to join at the start: the channels of the last session, of the file and of the command line. Also
-/// returns the last group alone.
+/// Returns all channels to join at startup (from the previous session, the configuration and the
+/// command line), and separately those from the command line.
 fn startup_channels(
     config: &Config,
     cli_channels: &[String],
@@ -183,25 +188,26 @@ struct EventLoop {
     signals: Receiver<()>,
     history: History,
     store: StateStore,
-    /// What the last session left.
+    /// The state saved by the previous session.
     saved: SavedState,
-    /// Candidates for the conversation to show first, the best one first.
+    /// Labels of the conversations to activate at startup, in order of preference.
     initial_labels: Vec<String>,
-    /// Channels that could not be joined at the start. The next session tries again.
+    /// Channels that could not be joined at startup. They are saved so that the next session
+    /// retries them.
     unjoined: Vec<Pattern>,
     queued_lines: VecDeque<(String, Option<Target>, ConversationKind)>,
     running_lines: FuturesUnordered<LineFuture>,
     queued_queries: VecDeque<Query>,
     running_queries: FuturesUnordered<LocalBoxFuture<'static, QueryResult>>,
-    /// Whether a line runs that all others wait for.
+    /// Whether a line is running that blocks all later lines.
     exclusive: bool,
-    /// That line.
+    /// The text of that line, reported if the user quits before it completes.
     exclusive_line: Option<String>,
     /// Whether the last session has been restored.
     restored: bool,
-    /// Whether something changed since the last frame.
+    /// Whether the state has changed since the last frame.
     dirty: bool,
-    /// When the next frame may be drawn.
+    /// The earliest time at which the next frame may be drawn.
     next_frame_at: Instant,
 }
 
@@ -248,12 +254,12 @@ impl EventLoop {
                 _ = FutureExt::fuse(frame) => {}
                 incoming = self.session.inbox.next().fuse() => self.handle_incoming(incoming),
             }
-            // Everything that is already there goes into the same frame.
+            // Batch all ready events into the same frame.
             poll_fn(|cx| Poll::Ready(self.drain_ready(&mut events, cx))).await?;
         }
     }
 
-    /// Processes the keys that are there, and arrivals for as long as keys may wait.
+    /// Handles the ready input events, then incoming items for up to [`INCOMING_BUDGET`].
     fn drain_ready(&mut self, events: &mut EventStream, cx: &mut Context<'_>) -> io::Result<()> {
         for _ in 0..MAX_INPUT_EVENTS {
             let Poll::Ready(Some(event)) = events.poll_next_unpin(cx) else { break };
@@ -269,11 +275,11 @@ impl EventLoop {
 
     fn handle_incoming(&mut self, incoming: Incoming) {
         self.app.set_now(now());
-        // Only events change the user's name and server.
+        // The identity can only have changed if there is a connection event.
         if matches!(incoming, Incoming::Event(_)) {
             self.app.set_identity(identity(&self.session));
         }
-        // A notice may say that a channel was closed.
+        // A notice can announce that a subscription was revoked.
         let may_have_unsubscribed = matches!(incoming, Incoming::Unsubscribed(_) | Incoming::Event(ClientEvent::Notice(_)));
         self.app.handle_incoming(incoming);
         if may_have_unsubscribed {
@@ -282,7 +288,8 @@ impl EventLoop {
         self.dirty = true;
     }
 
-    /// Tells the state which patterns are joined. Returns the new conversation, if there is one.
+    /// Synchronizes the conversations with the subscriptions. Returns the index of a newly added
+    /// one.
     fn sync_channels(&mut self) -> Option<usize> {
         let joined: Vec<Pattern> = self.session.inbox.joined().cloned().collect();
         self.app.sync_channels(&joined)
@@ -290,7 +297,7 @@ impl EventLoop {
 
     fn tick(&mut self) {
         self.app.set_now(now());
-        // The screen shows these in seconds, or for some seconds.
+        // The status line displays these as running timers or transient messages.
         let connection = &self.app.connection;
         self.dirty |= connection.lost_at.is_some() || connection.ping_pending_since.is_some() || self.app.flash.is_some();
         self.dirty |= self.app.sending_since.is_some();
@@ -311,7 +318,8 @@ impl EventLoop {
             Event::Mouse(mouse) => self.app.handle_mouse(mouse),
             Event::FocusGained => self.app.set_focused(true),
             Event::FocusLost => self.app.set_focused(false),
-            // The next frame reads the new size. It may equal the old one, with less on the screen.
+            // Force a full redraw: even if the size ends up unchanged, the terminal may have
+            // discarded content.
             Event::Resize(..) => {
                 self.next_frame_at = Instant::now();
                 self.screen.invalidate();
@@ -325,12 +333,12 @@ impl EventLoop {
         self.dirty = false;
         self.screen.draw(&mut self.app)?;
         let frame_interval = Duration::from_secs(1) / u32::from(self.app.config.frames.max(1));
-        // A slow terminal gets fewer frames, so that keys get half of the time.
+        // Lower the frame rate on a slow terminal, so that drawing takes at most half of the time.
         self.next_frame_at = start + frame_interval.max(2 * start.elapsed());
         Ok(())
     }
 
-    /// Carries out the effects of the state. Returns whether to quit.
+    /// Performs all pending effects. Returns `true` if the loop should exit.
     fn perform_effects(&mut self) -> io::Result<bool> {
         loop {
             let effects = self.app.take_effects();
@@ -344,7 +352,8 @@ impl EventLoop {
                     Effect::Execute { line, target, source } => self.queued_lines.push_back((line, target, source)),
                     Effect::Query(query) if self.queued_queries.contains(&query) => {}
                     Effect::Query(query) => {
-                        // Questions about a single channel come after all others, in order.
+                        // Insert ahead of the low-priority queries, preserving the order within
+                        // each class.
                         let first_low_priority = self.queued_queries.iter().position(Query::is_low_priority);
                         let index = first_low_priority.filter(|_| !query.is_low_priority()).unwrap_or(self.queued_queries.len());
                         self.queued_queries.insert(index, query);
@@ -367,7 +376,7 @@ impl EventLoop {
         }
     }
 
-    /// Sends the next questions to the hub.
+    /// Starts queued queries, up to [`MAX_CONCURRENT_QUERIES`].
     fn start_queries(&mut self) {
         while self.running_queries.len() < MAX_CONCURRENT_QUERIES {
             let Some(query) = self.queued_queries.pop_front() else { return };
@@ -380,7 +389,7 @@ impl EventLoop {
         !self.exclusive && !self.queued_lines.is_empty()
     }
 
-    /// Starts the next line. Returns whether to quit.
+    /// Starts the next queued line. Returns `true` if it is `/quit`.
     fn start_line(&mut self) -> bool {
         let Some((line, target, mut source)) = self.queued_lines.pop_front() else { return false };
         self.session.set_target(target.clone());
@@ -390,7 +399,8 @@ impl EventLoop {
             Execution::Exclusive(outcome) => (true, outcome),
             Execution::Concurrent(outcome) => (false, outcome),
         };
-        // `/query` switches at once, `/join` when the hub has agreed.
+        // `/query` switches conversations immediately, whereas `/join` waits for the hub's
+        // confirmation.
         if let (Some(Target::User(_)), true) =
             (self.session.target(), self.session.target() != target.as_ref())
         {
@@ -410,7 +420,7 @@ impl EventLoop {
         false
     }
 
-    /// Applies the result of a line.
+    /// Applies and displays the outcome of a line.
     fn finish_line(&mut self, mut completed: CompletedLine) {
         self.app.set_now(now());
         self.dirty = true;
@@ -431,7 +441,7 @@ impl EventLoop {
             }
         }
         let Outcome { lines, failures, sent_direct, .. } = completed.outcome;
-        // A line that started offline and failed was never sent.
+        // A line that was started offline and failed was certainly not sent.
         let is_in_doubt = |failure: &Failure| matches!(failure.exit, Exit::Timeout | Exit::NoConnection);
         let result = LineResult {
             output: String::from_utf8_lossy(&lines).into_owned(),
@@ -445,14 +455,14 @@ impl EventLoop {
         self.app.handle_line_result(&completed.source, &completed.line, result);
     }
 
-    /// The first joins are done: restores the last session.
+    /// Restores the previous session once the startup joins have completed.
     fn restore(&mut self) {
         self.restored = true;
         let inbox = &self.session.inbox;
         self.unjoined.retain(|pattern| !inbox.is_joined(pattern.as_str()));
         self.app.restore(&self.saved);
         let labels = std::mem::take(&mut self.initial_labels);
-        // If the user has already switched, stay there.
+        // Do not override a conversation that the user has already selected.
         if self.app.active_index == 0 {
             self.app.activate_initial(&labels);
         }
@@ -465,7 +475,7 @@ impl EventLoop {
         }
         let mut state = self.app.saved_state();
         state.channels.extend(self.unjoined.iter().cloned());
-        // A full disk must not stop the conversation.
+        // A write error must not end the session.
         if let Err(error) = self.store.save(&state) {
             self.app.flash(error);
         }

@@ -1,39 +1,42 @@
-//! Makes published text safe for terminal cells: control characters become visible escapes, invisible ones
-//! are dropped, and combining marks stay with their character and never pile up. After that each character is
-//! 1 or 2 columns wide, or is a mark in the cell of the one before it.
+//! Sanitizes untrusted text for the terminal and measures its width.
 //!
-//! A terminal counts columns character by character, and so does this file: flags and families of emoji come
-//! out as their parts. Pure. It runs for every row that is drawn, so plain ASCII is returned after one look.
+//! Control characters become visible escapes, invisible characters are dropped, and combining marks
+//! are limited per character. Every remaining character is 1 or 2 columns wide, or is a mark that
+//! shares the cell of its base.
+//!
+//! Like a terminal, this module counts columns per character rather than per grapheme cluster, so
+//! emoji sequences are split into their parts. It runs for every row drawn, so ASCII has a fast
+//! path.
 
 use hubbub_shared::encoding::escape::{escape_char, is_printable_ascii, needs_escape};
 use std::borrow::Cow;
 use unicode_width::UnicodeWidthChar;
 
-/// Combining marks on one character; further ones are dropped. Vietnamese and Hebrew need two or three; more
-/// is a flood.
+/// Maximum number of combining marks per character; the rest are dropped. Vietnamese and Hebrew
+/// need two or three.
 pub const MAX_MARKS: usize = 4;
 
-/// Bytes of one cell at the most: a character and its marks, of 4 bytes each.
+/// Maximum size of one cell: a character and its marks, at 4 bytes each.
 #[cfg(test)]
 pub const MAX_CELL_BYTES: usize = 4 * (1 + MAX_MARKS);
 
-/// What stands for what was left out at the end of a text.
+/// Marks truncated text.
 const ELLIPSIS: char = '…';
 
-/// Why a character cannot stay as it is.
+/// The reason why a character must be replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unprintable {
-    /// A line break; of CRLF only the `\n` is told.
+    /// A line break. For CRLF, only the line feed is reported.
     LineBreak,
-    /// A tab.
     Tab,
-    /// Moves the cursor, turns the direction of text, or has a width that terminals disagree on.
+    /// A control or bidirectional formatting character, or one whose width varies between
+    /// terminals.
     Control,
-    /// Takes no column and marks nothing, or is one mark too many.
+    /// An invisible character, or a combining mark that has no base or exceeds the limit.
     Hidden,
 }
 
-/// What a character is to a cell.
+/// The role of a character in a terminal cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CharClass {
     Visible(u16),
@@ -59,21 +62,22 @@ fn classify(ch: char) -> CharClass {
     }
 }
 
-/// Format characters of Unicode that are not ignorable: signs that enclose the digits behind them,
-/// annotations, controls of hieroglyphs. Some terminals give them a column and some do not.
+/// Returns `true` for the Unicode format characters that are not default-ignorable: prepended
+/// number signs, annotation marks and hieroglyph controls. Terminals disagree on their width.
 fn is_format(ch: char) -> bool {
     matches!(ch,
         '\u{600}'..='\u{605}' | '\u{6dd}' | '\u{70f}' | '\u{890}'..='\u{891}' | '\u{8e2}'
         | '\u{fff9}'..='\u{fffb}' | '\u{110bd}' | '\u{110cd}' | '\u{13430}'..='\u{1343f}')
 }
 
-/// Numbers that Unicode gives to no character, ever.
+/// Returns `true` for Unicode noncharacters.
 fn is_noncharacter(ch: char) -> bool {
     matches!(ch, '\u{fdd0}'..='\u{fdef}') || u32::from(ch) & 0xfffe == 0xfffe
 }
 
-/// The default-ignorable characters of Unicode, but for those with a rule of their own: they have no shape, and
-/// the fillers among them are 0, 1 or 2 columns wide, as each terminal likes.
+/// Returns `true` for default-ignorable code points, except those that [`classify`] handles
+/// separately. They have no glyph, and terminals render the fillers among them 0, 1 or 2 columns
+/// wide.
 fn is_ignorable(ch: char) -> bool {
     matches!(ch,
         '\u{ad}' | '\u{34f}' | '\u{115f}'..='\u{1160}' | '\u{17b4}'..='\u{17b5}' | '\u{180b}'..='\u{180f}'
@@ -82,8 +86,10 @@ fn is_ignorable(ch: char) -> bool {
         | '\u{e0000}'..='\u{e0fff}')
 }
 
-/// A text fit for cells. Line breaks stay `\n`, a tab becomes four spaces, control characters
-/// become visible escapes, what is hidden goes. Doing it twice changes nothing.
+/// Makes `text` safe to display. Idempotent.
+///
+/// Line breaks are preserved, tabs become four spaces, control characters are escaped and invisible
+/// characters are dropped.
 pub fn sanitize(text: &str) -> Cow<'_, str> {
     if is_ascii_lines(text) {
         return Cow::Borrowed(text);
@@ -91,7 +97,7 @@ pub fn sanitize(text: &str) -> Cow<'_, str> {
     replace_unprintable(text, true, push_replacement)
 }
 
-/// [`safe`] on one line: line breaks are shown as `⏎`.
+/// Like [`sanitize`], but replaces line breaks with `⏎`.
 pub fn sanitize_line(text: &str) -> Cow<'_, str> {
     if is_printable_ascii(text.as_bytes()) {
         return Cow::Borrowed(text);
@@ -108,16 +114,16 @@ fn push_replacement(ch: char, reason: Unprintable, out: &mut String) {
     }
 }
 
-/// Hands every character that cannot stay to `put`, which appends what is fit in its place, or
-/// nothing; all others are kept. This is what [`safe`] is made of, for those who write other escapes.
+/// Like [`sanitize_line`], but calls `replace` to append the substitute for each unprintable
+/// character.
 pub fn sanitize_with(text: &str, replace: impl FnMut(char, Unprintable, &mut String)) -> Cow<'_, str> {
     replace_unprintable(text, false, replace)
 }
 
 fn replace_unprintable(text: &str, keep_breaks: bool, mut replace: impl FnMut(char, Unprintable, &mut String)) -> Cow<'_, str> {
     let mut out: Option<String> = None;
-    // What marks would stand behind, and how many already do. It follows what is in the result,
-    // not what was in the text, so that a second pass finds nothing to do.
+    // The current base character and its number of marks. They track the output rather than the
+    // input, which makes sanitizing idempotent.
     let mut base: Option<char> = None;
     let mut marks = 0;
     let mut chars = text.char_indices().peekable();
@@ -166,17 +172,19 @@ fn replace_unprintable(text: &str, keep_breaks: bool, mut replace: impl FnMut(ch
     out.map_or(Cow::Borrowed(text), Cow::Owned)
 }
 
-/// Whether ZWJ and ZWNJ may stand beside it: a letter of one column, as in Persian or Hindi.
+/// Returns `true` if `ch` is a single-width letter, which ZWJ and ZWNJ may join, as in Persian or
+/// Hindi.
 fn is_letter(ch: char) -> bool {
     ch.is_alphabetic() && classify(ch) == CharClass::Visible(1)
 }
 
-/// Whether all bytes are printable ASCII or line breaks; without an early exit, like [`is_printable_ascii`].
+/// Returns `true` if `text` has only printable ASCII and line feeds. Like [`is_printable_ascii`],
+/// it has no early exit.
 fn is_ascii_lines(text: &str) -> bool {
     text.bytes().fold(true, |plain, b| plain & ((0x20..0x7f).contains(&b) | (b == b'\n')))
 }
 
-/// The columns of one character of a safe text.
+/// Returns the width of a sanitized character.
 fn char_width(ch: char) -> u16 {
     match ch {
         ' '..='~' => 1,
@@ -184,14 +192,16 @@ fn char_width(ch: char) -> u16 {
     }
 }
 
-/// What goes into the cells of a safe text: each visible character with its marks, and its 1 or 2
-/// columns. A `\n` is an item of its own with no column. Text that is not safe does no harm here,
-/// but its columns are not what a terminal makes of them.
+/// Iterates over the terminal cells of sanitized `text`: each visible character with its marks, and
+/// its width of 1 or 2.
+///
+/// A line feed is a separate item of width 0. Unsanitized text does not cause a panic, but its
+/// widths may differ from the terminal's.
 pub fn cells(text: &str) -> Cells<'_> {
     Cells { rest: text }
 }
 
-/// See [`cells`].
+/// The iterator returned by [`cells`].
 #[derive(Debug, Clone)]
 pub struct Cells<'a> {
     rest: &'a str,
@@ -202,7 +212,7 @@ impl<'a> Iterator for Cells<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        // Nearly all: an ASCII character that another follows.
+        // Fast path: an ASCII character followed by another cannot have marks.
         let (len, width) = match *self.rest.as_bytes() {
             [] => return None,
             [b'\n', ..] => (1, 0),
@@ -215,7 +225,7 @@ impl<'a> Iterator for Cells<'a> {
     }
 }
 
-/// The bytes and columns of the first cell, which is not a line break.
+/// Returns the byte length and width of the first cell, which must not be a line break.
 fn first_cell(text: &str) -> (usize, u16) {
     let mut chars = text.char_indices();
     let width = chars.next().map_or(0, |(_, ch)| char_width(ch));
@@ -223,7 +233,7 @@ fn first_cell(text: &str) -> (usize, u16) {
     (end.map_or(text.len(), |(pos, _)| pos), width)
 }
 
-/// The columns that a safe text takes on one row.
+/// Returns the width of sanitized `text` in columns.
 pub fn width(text: &str) -> usize {
     if is_printable_ascii(text.as_bytes()) {
         return text.len();
@@ -231,13 +241,13 @@ pub fn width(text: &str) -> usize {
     cells(text).map(|(_, width)| usize::from(width)).sum()
 }
 
-/// A safe text cut to a width, with `…` in the last column where something was left out.
+/// Truncates sanitized `text` to `width` columns, ending it with `…` if anything was removed.
 pub fn truncate(text: &str, width: usize) -> Cow<'_, str> {
     if width == 0 {
         return Cow::Borrowed("");
     }
     let (mut pos, mut used) = (0, 0);
-    // Where the ellipsis would stand.
+    // The offset at which the ellipsis would be inserted.
     let mut ellipsis_at = 0;
     for (cell, columns) in cells(text) {
         used += usize::from(columns);
@@ -285,7 +295,7 @@ mod tests {
             format!("e{}x", "\u{301}".repeat(MAX_MARKS))
         );
         assert_eq!(sanitize("\u{301}\u{302}a\n\u{303}b"), "a\nb");
-        // Conjoining jamo: a wide consonant, and the vowel and the final in its cell.
+        // Conjoining jamo: the vowel and final share the cell of the wide initial consonant.
         assert_eq!(cells("\u{1112}\u{1161}\u{11ab}").collect::<Vec<_>>(), [("\u{1112}\u{1161}\u{11ab}", 2)]);
         assert_eq!(sanitize("\u{1112}\u{1161}\u{11ab}"), "\u{1112}\u{1161}\u{11ab}");
     }
@@ -314,14 +324,14 @@ mod tests {
 
     #[test]
     fn every_cell_is_one_or_two_columns_wide() {
-        // The planes between and behind these are empty or for private use.
+        // The other planes are unassigned or for private use.
         for ch in ('\0'..'\u{34000}').chain('\u{dffff}'..'\u{f0010}') {
             for text in [format!("{ch}"), format!("x{ch}")] {
                 let sanitized = sanitize(&text);
                 for (cell, width) in cells(&sanitized).filter(|(cell, _)| *cell != "\n") {
                     assert!((1..=2).contains(&width), "{ch:?} is {width} wide in {sanitized:?}");
                     assert!(cell.len() <= MAX_CELL_BYTES);
-                    // The library that draws measures a cell as a whole.
+                    // Must agree with ratatui, which measures each cell as a whole string.
                     assert_eq!(cell.width(), usize::from(width), "{ch:?} in {sanitized:?}");
                 }
             }
@@ -342,7 +352,7 @@ mod tests {
         assert_eq!(truncate("", 3), "");
     }
 
-    /// Strings that are made mostly of what has a rule here.
+    /// Generates strings that consist mostly of characters with special handling.
     fn tricky_text() -> impl Strategy<Value = String> {
         let ch = prop_oneof![
             proptest::sample::select(

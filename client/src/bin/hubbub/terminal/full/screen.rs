@@ -1,5 +1,7 @@
-//! The terminal device. It is taken over at the start and restored at the end, also after a signal or a
-//! panic. Nothing else writes to it.
+//! Exclusive access to the terminal device.
+//!
+//! The terminal is switched to raw mode and the alternate screen on startup, and restored on exit,
+//! even after a signal or panic.
 
 use super::app::App;
 use super::safe::sanitize_line;
@@ -22,33 +24,32 @@ use std::io::{self, BufWriter, Stdout, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Once;
 
-/// The write buffer: one frame of a large screen.
+/// Size of the write buffer: enough for one frame of a large screen.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Whether the terminal is taken over, for `restore_terminal`.
+/// Whether the terminal is in raw mode and still needs to be restored.
 static ACTIVE: AtomicBool = AtomicBool::new(false);
 static PANIC_HOOK: Once = Once::new();
 
-/// What the user wants from the terminal.
+/// Optional terminal features.
 #[derive(Debug, Clone, Copy)]
 pub struct ScreenOptions {
-    /// Whether it reports the mouse.
+    /// Whether to capture mouse events.
     pub mouse: bool,
-    /// Whether to set its title.
+    /// Whether to set the window title.
     pub title: bool,
 }
 
-/// The terminal, while it is taken over.
+/// The terminal in full-screen mode. Dropping it restores the terminal.
 pub struct Screen {
     terminal: Terminal<CrosstermBackend<BufWriter<Stdout>>>,
     options: ScreenOptions,
     title: String,
-    /// Whether the next frame redraws everything.
     needs_full_redraw: bool,
 }
 
 impl Screen {
-    /// Takes the terminal.
+    /// Enters full-screen mode and installs a panic hook that restores the terminal.
     pub fn open(options: ScreenOptions) -> io::Result<Screen> {
         PANIC_HOOK.call_once(|| {
             let previous_hook = std::panic::take_hook();
@@ -63,11 +64,12 @@ impl Screen {
         Ok(Screen { terminal, options, title: String::new(), needs_full_redraw: false })
     }
 
-    /// Shows the state.
+    /// Renders one frame and updates the window title.
     pub fn draw(&mut self, app: &mut App) -> io::Result<()> {
         queue!(self.terminal.backend_mut(), BeginSynchronizedUpdate)?;
         if std::mem::take(&mut self.needs_full_redraw) {
-            // `clear` would query the cursor position, and the event stream would swallow the answer.
+            // Resize instead of `clear`, which queries the cursor position; the event stream would
+            // consume the response.
             let size = self.terminal.size()?;
             self.terminal.resize(Rect::from((Position::ORIGIN, size)))?;
         }
@@ -85,7 +87,6 @@ impl Screen {
         Ok(())
     }
 
-    /// Rings.
     pub fn ring_bell(&mut self) -> io::Result<()> {
         execute!(self.terminal.backend_mut(), Bell)
     }
@@ -95,7 +96,8 @@ impl Screen {
         execute!(self.terminal.backend_mut(), CopyToClipboard::to_clipboard_from(text))
     }
 
-    /// Captures the mouse, or releases it for the terminal's own selection.
+    /// Enables mouse capture if configured, or disables it so that the terminal's own selection
+    /// works.
     pub fn set_mouse_capture(&mut self, on: bool) -> io::Result<()> {
         match on && self.options.mouse {
             true => execute!(self.terminal.backend_mut(), EnableMouseCapture),
@@ -103,13 +105,13 @@ impl Screen {
         }
     }
 
-    /// Redraws everything with the next frame.
+    /// Makes the next frame a full redraw.
     pub fn invalidate(&mut self) {
         self.needs_full_redraw = true;
     }
 
-    /// Restores the terminal, stops the process until somebody continues it, and takes the terminal over
-    /// again.
+    /// Restores the terminal and stops the process, then re-enters full-screen mode when it is
+    /// continued.
     pub fn suspend(&mut self) -> io::Result<()> {
         restore_terminal();
         let pid = rustix::process::getpid();
@@ -136,7 +138,7 @@ fn enter_full_screen(options: ScreenOptions) -> io::Result<()> {
     result.inspect_err(|_| restore_terminal())
 }
 
-/// Ends the process when the terminal accepts no more bytes. Restoring its modes needs none.
+/// Leaves raw mode and exits the process without writing to the terminal, which may be blocked.
 pub fn force_exit() -> ! {
     if ACTIVE.swap(false, Ordering::SeqCst) {
         let _ = disable_raw_mode();
@@ -144,12 +146,12 @@ pub fn force_exit() -> ! {
     std::process::exit(crate::exit::Exit::NoConnection as i32)
 }
 
-/// Restores the terminal. Does nothing the second time.
+/// Restores the terminal. Idempotent.
 fn restore_terminal() {
     if !ACTIVE.swap(false, Ordering::SeqCst) {
         return;
     }
-    // Separate calls: one failure must not prevent the rest.
+    // Use separate calls, so that one failure does not skip the rest.
     let mut out = io::stdout();
     let _ = execute!(out, EndSynchronizedUpdate, DisableMouseCapture);
     let _ = execute!(out, DisableFocusChange, DisableBracketedPaste);
@@ -158,11 +160,11 @@ fn restore_terminal() {
     let _ = out.flush();
 }
 
-/// Rings.
+/// The BEL control character.
 struct Bell;
-/// Saves the terminal's title (XTWINOPS).
+/// Pushes the window title onto the terminal's title stack (XTWINOPS 22).
 struct PushTitle;
-/// Restores it.
+/// Pops the window title from that stack (XTWINOPS 23).
 struct PopTitle;
 
 macro_rules! sequence {
@@ -187,7 +189,7 @@ mod tests {
     use portable_pty::{native_pty_system, CommandBuilder, PtySize};
     use std::io::Read;
 
-    /// Names the terminal that the test below has made for the one that breaks down in it.
+    /// The environment variable that makes [`panicking_child`] panic.
     const CHILD_ENV: &str = "HUBBUB_TEST_BREAKS_DOWN";
 
     #[test]
@@ -200,7 +202,7 @@ mod tests {
         drop(pair.slave);
         let mut output = pair.master.try_clone_reader().unwrap();
         let (mut written, mut chunk) = (Vec::new(), [0; 4096]);
-        // The end of a pseudo-terminal is an error on Linux.
+        // On Linux, reading from a closed pseudo-terminal fails instead of returning end of file.
         while let Ok(n @ 1..) = output.read(&mut chunk) {
             written.extend_from_slice(&chunk[..n]);
         }
@@ -217,7 +219,7 @@ mod tests {
         assert!(flags.contains("ICANON") && flags.contains("ECHO"), "{flags}");
     }
 
-    /// Does nothing, unless the test above runs it in a terminal of its own.
+    /// Does nothing unless spawned by [`panic_restores_terminal`].
     #[test]
     fn panicking_child() {
         if std::env::var_os(CHILD_ENV).is_some() {

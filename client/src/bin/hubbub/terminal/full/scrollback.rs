@@ -1,29 +1,28 @@
-//! The entries of a conversation, bounded in lines and bytes: the oldest are dropped. Pure.
+//! A conversation's entries, bounded in number and size by evicting the oldest.
 
 use super::entry::{Entry, ChatMessage, EntryKind};
 use std::collections::{HashMap, HashSet, VecDeque};
 
-/// Bytes of one conversation's entries. A guess: ten thousand messages of a few hundred bytes, or a few of
-/// the largest.
+/// Size limit of one scrollback: about ten thousand typical messages, or a few of the largest.
 const MAX_BYTES: usize = 8 << 20;
 
-/// The entries of one conversation, the oldest first.
+/// The entries of one conversation, oldest first.
 #[derive(Debug)]
 pub struct Scrollback {
     entries: VecDeque<Entry>,
     bytes: usize,
     next_id: u64,
     max_entries: usize,
-    /// The last message of each origin that was fetched: it may still arrive.
+    /// The highest sequence number fetched from history, per origin. Live messages up to it may be
+    /// duplicates.
     max_fetched_seq: HashMap<Box<str>, u64>,
 }
 
-/// Origins to remember. Beyond it all are dropped, and a fetched message that arrives late is shown twice. A guess: more
-/// servers than a cluster has.
+/// Capacity of `max_fetched_seq`, well above any cluster size. On overflow the map is cleared, so a
+/// fetched message may be displayed twice.
 const MAX_ORIGINS: usize = 256;
 
 impl Scrollback {
-    /// An empty one for this many entries.
     pub fn new(max_entries: usize) -> Self {
         Scrollback {
             entries: VecDeque::new(),
@@ -34,7 +33,7 @@ impl Scrollback {
         }
     }
 
-    /// Adds a new entry, and returns its id.
+    /// Appends an entry and returns its ID.
     pub fn push(&mut self, timestamp: i64, kind: EntryKind) -> u64 {
         let entry = self.new_entry(timestamp, kind);
         let id = entry.id;
@@ -43,7 +42,7 @@ impl Scrollback {
         id
     }
 
-    /// Adds a delivered message. `false` if it had been fetched already.
+    /// Appends a live message. Returns `false` if it duplicates a message fetched from history.
     pub fn push_live(&mut self, timestamp: i64, message: ChatMessage) -> bool {
         if let Some((origin, seq)) = &message.origin_seq {
             let is_same = |entry: &Entry| origin_seq(entry).is_some_and(|(o, s)| o == origin && s == seq);
@@ -67,7 +66,8 @@ impl Scrollback {
         self.trim_to(MAX_BYTES);
     }
 
-    /// Drops the oldest entries until the rest fits into this many bytes, or one is left.
+    /// Evicts the oldest entries until the rest fit in `max_bytes`. Always retains the newest
+    /// entry.
     pub fn trim_to(&mut self, max_bytes: usize) {
         while self.entries.len() > self.max_entries || (self.bytes > max_bytes && self.entries.len() > 1) {
             let Some(oldest) = self.entries.pop_front() else { break };
@@ -75,7 +75,8 @@ impl Scrollback {
         }
     }
 
-    /// Adds earlier messages that are not here yet, each at its time. Returns how many were new.
+    /// Inserts messages fetched from history in chronological order, skipping duplicates. Returns
+    /// the number inserted.
     pub fn merge_history(&mut self, history: Vec<(i64, EntryKind)>) -> usize {
         let existing: HashSet<(Box<str>, u64)> = self.entries.iter().filter_map(origin_seq).cloned().collect();
         let mut count = 0;
@@ -88,10 +89,12 @@ impl Scrollback {
             let max_seq = self.max_fetched_seq.entry(key.0.clone()).or_default();
             *max_seq = key.1.max(*max_seq);
             let entry = self.new_entry(timestamp, kind);
-            // Notices have this machine's time and messages the hub's, so only messages are compared.
+            // Compare only with messages, because notices use the local clock rather than the
+            // hub's.
             let is_earlier = |e: &Entry| matches!(e.kind, EntryKind::Message(_)) && e.timestamp <= timestamp;
             let index = self.entries.iter().rposition(is_earlier).map_or(0, |before| before + 1);
-            // Within one origin the sequence number decides: a millisecond is long.
+            // Within one origin, order by sequence number, because several messages can share a
+            // millisecond.
             let has_later_seq = |e: &Entry| self::origin_seq(e).is_some_and(|(o, s)| *o == key.0 && *s > key.1);
             let index = self.entries.iter().position(has_later_seq).map_or(index, |after| index.min(after));
             self.entries.insert(index, entry);
@@ -101,49 +104,45 @@ impl Scrollback {
         count
     }
 
-    /// Forgets everything.
     pub fn clear(&mut self) {
         self.entries.clear();
         self.bytes = 0;
     }
 
-    /// Bytes of the entries, roughly.
+    /// Returns the approximate memory usage in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// How many entries there are.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// The entry at a place.
     pub fn get(&self, index: usize) -> Option<&Entry> {
         self.entries.get(index)
     }
 
-    /// The index of an entry, if it is still there.
+    /// Returns the index of the entry with this ID, unless it was evicted.
     pub fn index_of(&self, id: u64) -> Option<usize> {
-        // Searched from the end, where most lookups find their entry.
+        // Most lookups are for recent entries.
         self.entries.iter().rposition(|entry| entry.id == id)
     }
 
-    /// The entry of this id.
     pub fn by_id_mut(&mut self, id: u64) -> Option<&mut Entry> {
         self.entries.iter_mut().rev().find(|entry| entry.id == id)
     }
 
-    /// The entries, the oldest first.
+    /// Iterates over the entries, oldest first.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Entry> + ExactSizeIterator {
         self.entries.iter()
     }
 
-    /// The same, for changes to how they are shown.
+    /// Iterates mutably over the entries. Callers must not change their size.
     pub fn iter_mut(&mut self) -> impl DoubleEndedIterator<Item = &mut Entry> {
         self.entries.iter_mut()
     }
 
-    /// The newest entry.
+    /// Returns the newest entry.
     pub fn last(&self) -> Option<&Entry> {
         self.entries.back()
     }

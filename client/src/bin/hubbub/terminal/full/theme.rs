@@ -1,87 +1,80 @@
-//! Colours: a style for each role, and a colour for each name. The terminal keeps its own background and text
-//! colour, which are only known to be dark or light. Roles use only the 16 colours that users choose for
-//! their terminal; names use the readable ones of the 256. Pure: the environment is an argument. It draws
-//! nothing.
+//! Color themes: a style for each interface element and a color for each user name.
+//!
+//! The terminal's default foreground and background are left unchanged. Interface elements use only
+//! the 16 ANSI colors, which users can customize. Names use a readable subset of the 256-color
+//! palette.
 
 use hubbub_shared::notification::DEFAULT_PRIORITY;
 use ratatui::style::{Color, Modifier, Style};
 
-/// The configured theme.
+/// The value of the `theme` setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ThemeChoice {
-    /// Follows the environment's background colour, or else dark.
+    /// Light if `COLORFGBG` indicates a light background, otherwise dark.
     Auto,
     /// For a dark background.
     Dark,
     /// For a light background.
     Light,
-    /// No colours.
+    /// No colors.
     None,
 }
 
-/// The choices as they are written.
+/// The name of each choice in the configuration file.
 pub const CHOICES: &[(&str, ThemeChoice)] =
     &[("auto", ThemeChoice::Auto), ("dark", ThemeChoice::Dark), ("light", ThemeChoice::Light), ("none", ThemeChoice::None)];
 
-/// Which colours names have.
+/// The colors available for user names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum NamePalette {
-    /// None: names are bold.
+    /// No colors; names are bold.
     Plain,
-    /// The eight of the oldest terminals, some of them bold.
+    /// The eight basic colors, extended with modifiers.
     Basic(&'static [(Color, Modifier)]),
-    /// Of the 256.
+    /// Indices into the 256-color palette.
     Indexed(&'static [u8]),
 }
 
-/// A style for each role.
+/// The style of each interface element.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Theme {
-    /// What people say.
+    /// Message text.
     pub text: Style,
-    /// Less important text: hints, counts, folded parts.
+    /// Secondary text, such as hints and counts.
     pub dim: Style,
-    /// The time of a message, and day separators.
+    /// Timestamps.
     pub time: Style,
-    /// The user's name.
+    /// The user's own name.
     pub own: Style,
-    /// Notices of the hub.
     pub notice: Style,
-    /// Messages that are missing.
+    /// Markers for missing messages.
     pub gap: Style,
-    /// Errors.
     pub error: Style,
     /// Messages that mention the user.
     pub mention: Style,
-    /// The current conversation in the list, and selected messages in copy mode.
+    /// The active conversation in the list, and the selection in copy mode.
     pub selected: Style,
     /// A conversation with unread messages.
     pub unread: Style,
     /// A conversation with unread mentions.
     pub mentioned: Style,
-    /// A conversation that is muted.
+    /// A muted conversation.
     pub muted: Style,
-    /// The bar with the topic.
+    /// The title bar.
     pub title: Style,
-    /// Lines between the parts of the screen.
+    /// Pane borders.
     pub border: Style,
     /// The status line.
     pub status: Style,
-    /// The same while there is no connection.
+    /// Connection warnings in the status line.
     pub status_warning: Style,
-    /// JSON: a key.
     pub json_key: Style,
-    /// JSON: a string.
     pub json_string: Style,
-    /// JSON: a number.
     pub json_number: Style,
-    /// JSON: true, false, null.
+    /// `true`, `false` and `null`.
     pub json_literal: Style,
-    /// JSON: brackets, commas, colons.
     pub json_punctuation: Style,
-    /// Matches of a search.
     pub search_match: Style,
-    /// A popup.
     pub popup: Style,
     /// The selected item of a popup.
     pub popup_selected: Style,
@@ -89,7 +82,8 @@ pub struct Theme {
 }
 
 impl Theme {
-    /// The looks for a choice and an environment: `NO_COLOR`, `TERM`, `COLORTERM`, `COLORFGBG`.
+    /// Builds the theme for `choice`, reading `NO_COLOR`, `TERM`, `COLORTERM` and `COLORFGBG`
+    /// through `env`.
     pub fn new(choice: ThemeChoice, env: impl Fn(&str) -> Option<String>) -> Theme {
         let var = |key| env(key).unwrap_or_default();
         let term = var("TERM").to_ascii_lowercase();
@@ -110,7 +104,7 @@ impl Theme {
         Theme::colored(light, name_palette)
     }
 
-    /// The style of a message with this priority.
+    /// Returns the style for messages of this priority.
     pub fn priority(&self, priority: u8) -> Style {
         match priority {
             ..DEFAULT_PRIORITY => self.dim,
@@ -120,7 +114,8 @@ impl Theme {
         }
     }
 
-    /// The style of a name. It is the same in every run and on every machine, and does not depend on case.
+    /// Returns the style for a user name. It is case-insensitive and stable across sessions and
+    /// machines.
     pub fn name(&self, name: &str) -> Style {
         match self.name_palette {
             NamePalette::Plain => Style::new().add_modifier(Modifier::BOLD),
@@ -166,15 +161,16 @@ impl Theme {
         }
     }
 
-    /// Dim is a modifier and not the colour "bright black", which some palettes make the background.
+    /// Uses the DIM modifier rather than "bright black", which some palettes make equal to the
+    /// background.
     fn colored(light: bool, name_palette: NamePalette) -> Theme {
         let plain = Style::new();
         let bold = plain.add_modifier(Modifier::BOLD);
         let dim = plain.add_modifier(Modifier::DIM);
         let reversed = plain.add_modifier(Modifier::REVERSED);
-        // The bright half cannot be read on white, and yellow and cyan neither.
+        // Bright colors, yellow and cyan are unreadable on white.
         let on = |on_light, on_dark| plain.fg(if light { on_light } else { on_dark });
-        // Where there are eight colours, bold makes them bright.
+        // Eight-color terminals have no bright colors, but render bold as bright.
         let is_basic = matches!(name_palette, NamePalette::Basic(_));
         let white = if is_basic { Color::Gray } else { Color::White };
         let bright = |color, bright| plain.fg(if light || is_basic { color } else { bright });
@@ -208,40 +204,42 @@ impl Theme {
     }
 }
 
-/// Whether `COLORFGBG` (`15;0`, `0;default;15`) tells of a light background.
+/// Returns `true` if a `COLORFGBG` value, such as `0;15` or `0;default;15`, indicates a light
+/// background.
 fn is_light(variable: &str) -> bool {
     let background = variable.rsplit(';').next().and_then(|field| field.trim().parse::<u8>().ok());
     matches!(background, Some(7 | 9..=15))
 }
 
-/// Whether a terminal has the 256 colours.
+/// Returns `true` if the terminal supports 256 colors.
 fn supports_256_colors(term: &str, colorterm: &str) -> bool {
-    // Terminals that do not say so in their name.
+    // Terminals that support 256 colors without advertising it in `TERM`.
     const KNOWN: &[&str] = &["alacritty", "contour", "foot", "ghostty", "iterm", "kitty", "wezterm"];
     let is_known = || KNOWN.iter().any(|known| term.contains(known));
     !colorterm.is_empty() || term.contains("256color") || term.ends_with("-direct") || is_known()
 }
 
-/// A number below `length` for a name: 64-bit FNV-1a of the name in small letters, since names are
-/// unique without regard to case.
+/// Maps `name` to an index below `length`, using the 64-bit FNV-1a hash of its ASCII lowercase
+/// form.
 fn palette_index(name: &str, length: usize) -> usize {
     const BASIS: u64 = 0xcbf2_9ce4_8422_2325;
     const PRIME: u64 = 0x0000_0100_0000_01b3;
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte.to_ascii_lowercase())).wrapping_mul(PRIME);
     let hash = name.bytes().fold(BASIS, step);
-    // The low bits alone know little of the last letters' high bits.
+    // Fold in the high half, because FNV's low bits do not depend on the high bits of the input
+    // bytes.
     ((hash ^ (hash >> 32)) % length as u64) as usize
 }
 
-/// Names on dark: light colours of the 256, far apart, none near the greys of other text.
+/// Name colors for dark backgrounds: light, well separated, and distinct from gray text.
 const ON_DARK: &[u8] = &[
     203, 208, 220, 148, 113, 78, 43, 45, 75, 111, 141, 177, 213, 205, 216, 180, 186, 117, //
 ];
-/// Names on light: the dark ones.
+/// Name colors for light backgrounds.
 const ON_LIGHT: &[u8] = &[
     124, 160, 130, 94, 64, 28, 22, 29, 30, 24, 25, 20, 57, 92, 127, 125, 161, 54, //
 ];
-/// Names where there are eight colours: blue is too dark unless it is bold, which makes it bright.
+/// Name colors for eight-color terminals with a dark background. Blue is readable only in bold.
 const BASIC_ON_DARK: &[(Color, Modifier)] = &[
     (Color::Red, Modifier::BOLD),
     (Color::Green, Modifier::empty()),
@@ -254,7 +252,8 @@ const BASIC_ON_DARK: &[(Color, Modifier)] = &[
     (Color::Cyan, Modifier::empty()),
     (Color::Cyan, Modifier::BOLD),
 ];
-/// The same on white, where the others cannot be read.
+/// Name colors for eight-color terminals with a light background, on which only red, blue and
+/// magenta are readable.
 const BASIC_ON_LIGHT: &[(Color, Modifier)] = &[
     (Color::Red, Modifier::empty()),
     (Color::Blue, Modifier::empty()),
@@ -333,7 +332,7 @@ mod tests {
         all
     }
 
-    /// The contrast of two luminances, from 1 to 21 (WCAG 2).
+    /// Returns the contrast ratio of two luminances, from 1 to 21 (WCAG 2).
     fn contrast(one: f64, other: f64) -> f64 {
         (one.max(other) + 0.05) / (one.min(other) + 0.05)
     }
@@ -346,7 +345,7 @@ mod tests {
         0.2126 * channel(rgb[0]) + 0.7152 * channel(rgb[1]) + 0.0722 * channel(rgb[2])
     }
 
-    /// A colour of the 6×6×6 cube, which has the same values in all terminals.
+    /// Returns the RGB value of a color in the 6×6×6 cube, which is the same in all terminals.
     fn rgb(index: u8) -> [u8; 3] {
         const LEVELS: [u8; 6] = [0, 95, 135, 175, 215, 255];
         assert!((16..232).contains(&index), "{index} is not of the cube");
@@ -361,7 +360,8 @@ mod tests {
             assert_eq!(palette.iter().collect::<HashSet<_>>().len(), palette.len());
             for index in palette {
                 let contrast = contrast(luminance(rgb(*index)), background);
-                // WCAG asks for 3 at least; more, since few backgrounds are quite black or white.
+                // WCAG requires at least 3. Add a margin, because few backgrounds are pure black or
+                // white.
                 assert!(contrast >= 4.0, "{index}: {contrast:.2}");
             }
         }
@@ -371,7 +371,7 @@ mod tests {
     fn name_color_is_stable() {
         let dark = theme_with(ThemeChoice::Dark, &[("TERM", "xterm-256color")]);
         assert_eq!(dark.name("bob"), dark.name("BOB"));
-        // Golden: another hash would give everybody another colour.
+        // Changing the hash would change every user's color.
         let golden = ["bob", "alice", "guest-1", "guest-2"].map(|name| palette_index(name, 1 << 16));
         assert_eq!(golden, [20045, 5052, 61776, 64889]);
     }
@@ -432,7 +432,7 @@ mod tests {
         {
             assert!(is_indexed(&theme_with(ThemeChoice::Auto, &variables).name("bob")), "{variables:?}");
         }
-        // Only the 16 in the roles, and no role sets the background of plain text.
+        // Plain text and popups keep the terminal's default colors.
         let theme = theme_with(ThemeChoice::Light, &[("TERM", "xterm-256color")]);
         assert_eq!((theme.text, theme.popup), (Style::new(), Style::new()));
     }

@@ -1,38 +1,41 @@
-//! Breaks a safe text into rows: at line breaks, between words, and inside words that are longer than a row.
-//! It returns byte ranges and copies nothing. Pure and linear in the text; called for every message that
-//! comes into view.
+//! Word wrapping for sanitized text.
+//!
+//! Rows are returned as byte ranges, without copying. The running time is linear in the length of
+//! the text.
 
 use super::safe::{cells, Cells};
 use hubbub_shared::encoding::escape::is_printable_ascii;
 use std::ops::Range;
 
-/// Only texts up to this length, wider than any screen, take the fast path: its check runs for every row, and
-/// would not be linear otherwise.
+/// Maximum row width for the ASCII fast path. Its check runs once per row, so without a bound
+/// wrapping would be quadratic.
 const MAX_FAST_PATH_WIDTH: usize = 1024;
 
-/// The rows of a safe text, as byte ranges: `first` columns on the first row, `rest` on all others
-/// (0 counts as 1). Spaces at which a row was broken belong to none; spaces that begin a line stay,
-/// as far as they fit. An empty line is an empty row, so there is always a first one. A wide
-/// character that does not fit a row of one column gets a row of its own.
+/// Wraps sanitized `text` and returns the byte range of each row.
+///
+/// The first row is `first` columns wide and the others `rest`; 0 is treated as 1. Spaces at a wrap
+/// point are dropped, while leading spaces of a line are preserved as far as they fit. An empty
+/// line yields an empty row, so the result is never empty. A wide character that does not fit in a
+/// one-column row overflows it.
 pub fn wrap(text: &str, first: usize, rest: usize) -> Vec<Range<usize>> {
     rows(text, first, rest).collect()
 }
 
-/// How many rows [`wrap`] gives.
+/// Returns the number of rows that [`wrap`] would produce.
 pub fn count_rows(text: &str, first: usize, rest: usize) -> usize {
     rows(text, first, rest).count()
 }
 
-/// The rows one by one, for callers that stop early.
+/// Lazy version of [`wrap`].
 pub fn rows(text: &str, first: usize, rest: usize) -> Rows<'_> {
     Rows { text: text, next_start: Some(0), width: first.max(1), rest: rest.max(1) }
 }
 
-/// See [`rows`].
+/// The iterator returned by [`rows`].
 #[derive(Debug, Clone)]
 pub struct Rows<'a> {
     text: &'a str,
-    /// Where the next row starts; none after the last.
+    /// The offset of the next row, or `None` after the last.
     next_start: Option<usize>,
     width: usize,
     rest: usize,
@@ -44,7 +47,7 @@ impl Iterator for Rows<'_> {
     fn next(&mut self) -> Option<Range<usize>> {
         let start = self.next_start?;
         let width = std::mem::replace(&mut self.width, self.rest);
-        // Most messages: a few words that fit.
+        // Fast path: the remainder is ASCII and fits in one row.
         if self.text.len() - start <= width.min(MAX_FAST_PATH_WIDTH) && is_printable_ascii(&self.text.as_bytes()[start..]) {
             self.next_start = None;
             return Some(start..self.text.len());
@@ -56,12 +59,12 @@ impl Iterator for Rows<'_> {
     }
 }
 
-/// [`break_row`] for a row of printable ASCII that is full, where bytes are columns.
+/// Fast path of [`break_row`] for a full row of printable ASCII, where each byte is one column.
 fn break_ascii_row(text: &str, start: usize, width: usize) -> Option<(usize, Option<usize>)> {
     let bytes = &text.as_bytes()[start..];
     let (row, tail) = bytes.split_at_checked(width.min(MAX_FAST_PATH_WIDTH + 1))?;
     let (&overflow, tail) = tail.split_first()?;
-    // Behind the first character that does not fit there may be marks of its own.
+    // The first character that does not fit may be followed by combining marks.
     if width > MAX_FAST_PATH_WIDTH
         || !is_printable_ascii(row)
         || !is_printable_ascii(&[overflow])
@@ -81,12 +84,13 @@ fn break_ascii_row(text: &str, start: usize, width: usize) -> Option<(usize, Opt
     Some((end, Some(next)))
 }
 
-/// Where the row that begins at `start` ends, and where the next begins. At most one row is read
-/// ahead, and what was read ahead is read once more: a word that is moved to the next row starts
-/// it, and from there it can only be broken.
+/// Returns the end of the row that begins at `start`, and the start of the next row.
+///
+/// Each byte is scanned at most twice: a word that is moved to the next row starts that row, so it
+/// cannot be moved again.
 fn break_row(text: &str, start: usize, width: usize) -> (usize, Option<usize>) {
     let (mut pos, mut used) = (start, 0);
-    // The end of the last word that is whole, and where the one behind it begins.
+    // The end of the last complete word, and the start of the following word.
     let mut last_break: Option<(usize, usize)> = None;
     let mut word_end: Option<usize> = None;
     let mut rest = cells(&text[start..]);
@@ -114,8 +118,8 @@ fn break_row(text: &str, start: usize, width: usize) -> (usize, Option<usize>) {
     (pos, None)
 }
 
-/// Where the next row begins after a row that ended with spaces: behind all of them, and behind
-/// the line break where they end the line.
+/// Skips the spaces at a wrap point, and a line break that follows them. Returns the start of the
+/// next row, if any.
 fn skip_spaces(text: &str, mut pos: usize, rest: Cells<'_>) -> Option<usize> {
     for (cell, _) in rest {
         match cell {
@@ -196,7 +200,7 @@ mod tests {
                 let text = text.repeat(length / text.len());
                 let start = Instant::now();
                 assert_ne!(count_rows(&text, first, rest), 0);
-                // Something quadratic would take hours.
+                // A quadratic algorithm would take hours.
                 assert!(start.elapsed() < Duration::from_secs(30), "{:?}", start.elapsed());
             }
         }

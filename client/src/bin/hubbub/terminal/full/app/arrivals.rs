@@ -1,4 +1,4 @@
-//! Adds what arrives from the hub to the right conversation, and decides whether to ring.
+//! Routes incoming messages and events to their conversations, and decides when to ring the bell.
 
 use super::super::config::BellPolicy;
 use super::super::conversation::ConversationKind;
@@ -14,11 +14,11 @@ use hubbub_shared::event::Direct;
 use hubbub_shared::notification::DEFAULT_PRIORITY;
 use serde_json::value::RawValue;
 
-/// After a key press the user is assumed to look at the screen for this long, in milliseconds. A guess.
-/// Terminals that report focus are asked, too.
+/// How long after the last input the user is presumed to be watching, unless the terminal reports
+/// that it lost focus.
 const ATTENTION_WINDOW_MS: i64 = 10_000;
 
-/// How important a message is.
+/// The importance of a message, which determines whether it rings the bell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Urgency {
     Low,
@@ -27,7 +27,7 @@ enum Urgency {
 }
 
 impl App {
-    /// Processes one arrival.
+    /// Handles an item from the session's inbox.
     pub fn handle_incoming(&mut self, incoming: Incoming) {
         match incoming {
             Incoming::Message(message) => self.handle_message(message),
@@ -66,7 +66,7 @@ impl App {
         }
     }
 
-    /// A channel's message as it is shown.
+    /// Converts a channel message for display, marking own messages and mentions.
     pub(super) fn prepare_message(&self, message: Message) -> ChatMessage {
         let own = self.is_own(&message);
         let message = ChatMessage::from_message(message);
@@ -78,7 +78,7 @@ impl App {
         ChatMessage { own, mention: !own && is_mention(&message), ..message }
     }
 
-    /// Whether a payload mentions the user or contains a highlighted word.
+    /// Returns `true` if the payload contains the user's name or a highlight word.
     fn is_mention(&self, raw: &str) -> bool {
         mention::mentions_any(raw, std::slice::from_ref(&self.identity.name))
             || (!self.config.highlight.is_empty() && mention::mentions_any(raw, &self.config.highlight))
@@ -94,7 +94,7 @@ impl App {
     }
 
     fn handle_direct(&mut self, direct: Direct) {
-        // An origin is the server's name, a dash and six hex digits.
+        // An origin has the form `SERVER-XXXXXX`, with six hex digits.
         let server = direct.origin.rsplit_once('-').map(|(server, _)| server.to_owned());
         let timestamp = parse_timestamp(&direct.at);
         let Some(index) = self.direct_for_sender(&direct.from, server.as_deref()) else {
@@ -117,12 +117,12 @@ impl App {
         self.notify(0, Urgency::Mention);
     }
 
-    /// Whether the user sees new messages of a conversation.
+    /// Returns `true` if new messages in this conversation are immediately visible to the user.
     fn is_visible(&self, index: usize) -> bool {
         index == self.active_index && self.focused && self.active().scroll.is_following()
     }
 
-    /// Shows a direct message that the user sent. The hub does not echo it.
+    /// Displays a direct message that the user sent, because the hub does not echo it.
     pub(super) fn push_sent_direct(&mut self, to: &str, data: Box<RawValue>) {
         let (index, now, from) = (self.open_direct(to), self.now, self.identity.name.clone());
         self.conversations[index].pinned = true;
@@ -146,7 +146,7 @@ impl App {
     fn handle_event(&mut self, event: Event) {
         match event {
             Event::Direct(direct) => return self.handle_direct(direct),
-            // The gap is shown in its channel.
+            // The subscription reports the same gap.
             Event::Gap(_) => return,
             Event::Rejected(error) => {
                 let now = self.now;
@@ -158,11 +158,11 @@ impl App {
                 self.connection.lost_at = Some(self.connection.lost_at.unwrap_or(self.now));
                 self.cancel_queries();
             }
-            // A server may have left.
+            // The notice may be about a server leaving, so refresh the server list.
             Event::Notice(ref notice) => {
                 self.poll_times.servers = 0;
                 if notice.code == "access" {
-                    // The conversation in which it stands may be closed with it.
+                    // Revoked access may close the conversation that displays the notice.
                     self.flash(notice.message.clone());
                 }
             }
@@ -175,7 +175,7 @@ impl App {
         }
     }
 
-    /// Adds something to the hub's conversation and the current one.
+    /// Applies `update` to the hub conversation and to the active one.
     fn update_hub_and_active(&mut self, mut update: impl FnMut(&mut super::Conversation)) {
         update(&mut self.conversations[0]);
         if self.active_index != 0 {
@@ -183,12 +183,12 @@ impl App {
         }
     }
 
-    /// The connection is back. What was said in channels meanwhile has come already.
+    /// Handles a reconnect. Missed channel messages have already been replayed at this point.
     fn handle_reconnect(&mut self) {
         let lost_at = self.connection.lost_at.take().unwrap_or(self.now);
         let now = self.now;
         let seconds = (now - lost_at) as f64 / 1000.0;
-        // The hub keeps no direct messages.
+        // Direct messages cannot be replayed.
         let is_direct = |c: &&mut super::Conversation| matches!(c.kind, ConversationKind::Direct(_) | ConversationKind::Anonymous);
         for conversation in self.conversations.iter_mut().filter(is_direct) {
             conversation.push_gap(now, format!("no connection for {seconds:.1} s, what was written is lost"));
@@ -201,7 +201,7 @@ impl App {
         }
     }
 
-    /// Sets the user's name and server.
+    /// Updates the client's identity, retaining the previous origin for [`Self::is_own`].
     pub fn set_identity(&mut self, identity: Identity) {
         if identity.origin != self.identity.origin {
             self.previous_origin = std::mem::take(&mut self.identity.origin);
@@ -209,7 +209,8 @@ impl App {
         self.identity = identity;
     }
 
-    /// Whether the user wrote a message here. One that the last server took may come late.
+    /// Returns `true` if this client sent `message`. The previous origin also counts, because its
+    /// messages can arrive after a failover.
     pub(super) fn is_own(&self, message: &Message) -> bool {
         message.from == self.identity.name && (message.origin == self.identity.origin || message.origin == self.previous_origin)
     }
@@ -230,7 +231,7 @@ impl App {
         }
     }
 
-    /// The terminal has gained or lost the focus.
+    /// Handles the terminal gaining or losing focus.
     pub fn set_focused(&mut self, focused: bool) {
         self.focused = focused;
         if focused {

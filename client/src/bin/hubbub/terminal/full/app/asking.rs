@@ -1,5 +1,5 @@
-//! Questions that the terminal asks by itself: people, topics, history, the round trip, the servers, and
-//! names for completion. Also the away state.
+//! Background queries for latency, servers, channel members, topics, history and completion names,
+//! and the away status.
 
 use super::super::completion::ArgType;
 use super::super::conversation::{ConversationKind, Member};
@@ -8,57 +8,57 @@ use super::{App, Away};
 use hubbub_client::reply::TopicReply;
 use hubbub_client::Message;
 
-/// How often the round trip is measured and the servers are counted, in milliseconds. A guess.
+/// Polling interval for the round-trip time and the server list.
 const STATUS_POLL_INTERVAL_MS: i64 = 5_000;
-/// How often the people of the current channel are asked for. A tenth as often for crowds, since the answer
-/// lists everybody.
+/// Polling interval for the members of the active channel. Large channels are polled a tenth as
+/// often, because the reply lists every member.
 const MEMBERS_POLL_INTERVAL_MS: i64 = 5_000;
-/// How often the topic of the current channel is asked for. The hub does not announce changes.
+/// Polling interval for the topic of the active channel. The hub does not announce topic changes.
 const TOPIC_POLL_INTERVAL_MS: i64 = 5_000;
-/// A channel with this many people is a crowd.
+/// Number of members at which a channel counts as large.
 const LARGE_CHANNEL_MEMBERS: usize = 500;
-/// How old a list for completion may be.
+/// Time after which a cached name list is fetched again.
 const NAME_CACHE_TTL_MS: i64 = 3_000;
-/// Names that are kept for completion.
+/// Maximum length of each cached name list.
 const MAX_CACHED_NAMES: usize = 10_000;
 
-/// A question to the hub.
+/// A request that the interface sends to the hub in the background.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Query {
-    /// The round-trip time.
+    /// Measures the round-trip time.
     Ping,
-    /// Which servers there are.
+    /// Lists the live servers.
     Servers,
-    /// Which server a person is on.
+    /// Finds the server that a user is connected to.
     UserServer(String),
-    /// Who is in a channel.
+    /// Lists the members of a channel.
     Members(String),
-    /// The topic of a channel.
+    /// Fetches the topic of a channel.
     Topic(String),
-    /// The last messages of a channel.
+    /// Fetches the recent messages of a channel.
     History(String),
-    /// Which channels there are.
+    /// Lists all channels.
     Channels,
-    /// Who is connected.
+    /// Lists all connected clients.
     Clients,
-    /// Which services there are.
+    /// Lists all services.
     Services,
-    /// Set the user away with this text. The answer contains the old welcome.
+    /// Replaces the user's welcome text with an away message, and returns the previous text.
     SetAway(String),
-    /// Set the user's welcome.
+    /// Sets the user's welcome text.
     SetWelcome(String),
 }
 
 impl Query {
-    /// Whether it is about a single channel. There may be many of those.
+    /// Returns `true` for the queries issued once per joined channel, which can be numerous.
     pub fn is_low_priority(&self) -> bool {
         matches!(self, Query::History(_) | Query::Topic(_))
     }
 }
 
-/// An answer.
+/// The result of a [`Query`].
 #[derive(Debug)]
-#[allow(missing_docs)] // each is named after its question
+#[allow(missing_docs)] // the variants mirror those of `Query`
 pub enum QueryResult {
     Ping(u64),
     Servers(Vec<String>),
@@ -74,27 +74,25 @@ pub enum QueryResult {
         text: String,
         previous_welcome: String,
     },
-    /// Done, or not answered.
+    /// The query failed, or succeeded without returning data.
     NoData(Query),
 }
 
-/// Names for completion, and when they were asked for.
+/// Names fetched from the hub for completion.
 #[derive(Debug, Default)]
 pub struct NameCache {
-    /// Channels.
     pub channels: Vec<String>,
-    /// Persons.
     pub users: Vec<String>,
-    /// Services.
     pub services: Vec<String>,
-    /// The line and cursor of a completion that still waits for names.
+    /// The line and cursor offset of a completion that is waiting for names.
     pub(super) pending: Option<(String, usize)>,
+    /// When the channel, user and service lists were last requested.
     requested_at: [i64; 3],
-    /// Which of the three lists are on their way.
+    /// Whether each of those three requests is in flight.
     in_flight: [bool; 3],
 }
 
-/// When the repeated questions were last asked.
+/// When the periodic queries were last issued.
 #[derive(Debug, Default)]
 pub struct PollTimes {
     ping: i64,
@@ -106,7 +104,7 @@ impl App {
         self.emit(super::Effect::Query(query));
     }
 
-    /// Asks for the topic and the last messages of a channel.
+    /// Requests the topic and recent history of a channel.
     pub(super) fn load_channel(&mut self, channel: &str) {
         self.send_query(Query::Topic(channel.to_owned()));
         if self.config.history > 0 {
@@ -114,7 +112,8 @@ impl App {
         }
     }
 
-    /// Asks what is due. To be called a few times a second.
+    /// Expires timers and issues the periodic queries that are due. Call this several times per
+    /// second.
     pub fn tick(&mut self) {
         let now = self.now;
         self.flash.take_if(|(_, until)| *until < now);
@@ -152,12 +151,12 @@ impl App {
         }
     }
 
-    /// Forces all topics to be asked for again, after they may have changed.
+    /// Marks all topics as stale.
     pub(super) fn invalidate_topics(&mut self) {
         self.conversations.iter_mut().for_each(|conversation| conversation.topic_polled_at = 0);
     }
 
-    /// Processes an answer.
+    /// Applies the result of a background query.
     pub fn handle_query_result(&mut self, result: QueryResult) {
         let slot = match result {
             QueryResult::Channels(_) | QueryResult::NoData(Query::Channels) => Some(0),
@@ -177,7 +176,7 @@ impl App {
             QueryResult::UserServer(name, server) => self.set_user_server(&name, server),
             QueryResult::Members(channel, mut members) => {
                 members.sort();
-                // Somebody may have several connections.
+                // A user can have several connections.
                 members.dedup();
                 self.update_channel(&channel, |conversation| conversation.members = members);
             }
@@ -193,7 +192,7 @@ impl App {
             QueryResult::Clients(names) => self.name_cache.users = truncate_names(names),
             QueryResult::Services(names) => self.name_cache.services = truncate_names(names),
             QueryResult::AwaySet { text, previous_welcome } => {
-                // The user may have come back in the meantime.
+                // If the user has already returned, restore the welcome text immediately.
                 match &mut self.away {
                     Some(away) => *away = Away { text, previous_welcome: Some(previous_welcome) },
                     None => self.send_query(Query::SetWelcome(previous_welcome)),
@@ -206,8 +205,8 @@ impl App {
         }
     }
 
-    /// Sets the server of a person, once it is known. Somebody with the same name elsewhere is a different
-    /// person.
+    /// Records the server of a direct conversation's user, unless it is already set. The same name
+    /// on another server is a different user.
     fn set_user_server(&mut self, name: &str, server: Option<String>) {
         let Some(index) = self.find_direct(name) else { return };
         let (now, conversation) = (self.now, &mut self.conversations[index]);
@@ -235,7 +234,7 @@ impl App {
         });
     }
 
-    /// Asks for names to complete, unless they are fresh.
+    /// Requests the names that complete `arg_type`, unless the cached list is still fresh.
     pub(super) fn fetch_names(&mut self, arg_type: ArgType) {
         let (slot, query) = match arg_type {
             ArgType::Channel => (0, Query::Channels),
@@ -250,19 +249,20 @@ impl App {
         }
     }
 
-    /// Whether names for completion are on their way.
+    /// Returns `true` if a request for completion names is in flight.
     pub(super) fn is_fetching_names(&self) -> bool {
         self.name_cache.in_flight.contains(&true)
     }
 
-    /// The connection is lost: drops all questions.
+    /// Cancels all queries after the connection was lost.
     pub(super) fn cancel_queries(&mut self) {
         self.connection.ping_pending_since = None;
         self.name_cache.in_flight = [false; 3];
         self.emit(super::Effect::CancelQueries);
     }
 
-    /// Sets the user away. The hub tells people who look or write.
+    /// Marks the user as away. Other users see `text` in `/whois` and when they send a direct
+    /// message.
     pub(super) fn set_away(&mut self, text: String) {
         if self.away.is_none() {
             self.away = Some(Away { text: text.clone(), previous_welcome: None });
@@ -270,9 +270,9 @@ impl App {
         }
     }
 
-    /// The user is back.
+    /// Clears the away status and restores the welcome text.
     pub(super) fn clear_away(&mut self) {
-        // If the old welcome is not known yet, the answer restores it.
+        // If the previous text is not known yet, `handle_query_result` restores it later.
         if let Some(previous_welcome) = self.away.take().and_then(|away| away.previous_welcome) {
             self.send_query(Query::SetWelcome(previous_welcome));
         }

@@ -1,4 +1,4 @@
-//! Completion, the switcher, the search in typed lines, and the search in messages.
+//! Tab completion, the conversation switcher, history search and scrollback search.
 
 use super::super::completion::{complete, arg_type_at_cursor, CompletionMenu, CompletionSources, CommandInfo};
 use super::super::conversation::ConversationKind;
@@ -9,7 +9,7 @@ use super::super::place::ScrollPosition;
 use super::{App, Mode};
 
 impl App {
-    /// Completes the word, or opens the popup if there are several candidates.
+    /// Completes the word at the cursor, opening the popup if there are several candidates.
     pub(super) fn complete(&mut self) {
         let commands = CommandInfo::all();
         let (line, cursor) = self.active().draft.cursor_line();
@@ -21,7 +21,7 @@ impl App {
             menu.next();
             let (text, cursor) = menu.apply();
             self.active_mut().draft.set_cursor_line(&text, cursor);
-            // A single candidate is taken at once, unless more are on their way.
+            // Accept a single candidate without a popup, unless more names may still arrive.
             if menu.candidates().len() > 1 || self.is_fetching_names() {
                 self.mode = Mode::Completion(menu);
             }
@@ -35,10 +35,10 @@ impl App {
         complete(line, cursor, &sources).map(|completion| CompletionMenu::new(line, cursor, completion))
     }
 
-    /// New names may add candidates to an open completion.
+    /// Recomputes the completion after new names have arrived.
     pub(super) fn refresh_completion(&mut self) {
         let Mode::Completion(menu) = &self.mode else {
-            // The user pressed Tab and has not typed since, so still wants it.
+            // Retry a Tab press that found no candidates, if the line has not changed since.
             let pending = self.name_cache.pending.take();
             let (line, cursor) = self.active().draft.cursor_line();
             if matches!(self.mode, Mode::Typing) && pending.is_some_and(|p| (p.0.as_str(), p.1) == (line, cursor))
@@ -58,7 +58,7 @@ impl App {
         self.mode = Mode::Completion(menu);
     }
 
-    /// Goes on in the popup.
+    /// Selects the next or previous candidate and inserts it into the draft.
     pub(super) fn cycle_completion(&mut self, forward: bool) {
         if let Mode::Completion(menu) = &mut self.mode {
             if forward {
@@ -71,7 +71,7 @@ impl App {
         }
     }
 
-    /// Closes the popup, and restores the typed text unless `taken`.
+    /// Closes the popup, restoring the original text unless `accept` is set.
     pub(super) fn close_completion(&mut self, accept: bool) {
         if let Mode::Completion(mut menu) = std::mem::replace(&mut self.mode, Mode::Typing) {
             if !accept {
@@ -81,7 +81,7 @@ impl App {
         }
     }
 
-    /// Joined channels, the current one first, then all others that are known.
+    /// Returns channel names for completion: the active channel, joined channels, then all others.
     fn channel_names(&self) -> Vec<String> {
         let active = self.active().channel();
         let joined = self.conversations.iter().filter(|c| matches!(c.kind, ConversationKind::Channel(_)));
@@ -89,8 +89,8 @@ impl App {
         unique(active.into_iter().chain(joined).chain(self.name_cache.channels.iter().cloned()))
     }
 
-    /// People for completion: recent senders, members of the channel, conversation partners, then everybody
-    /// who is connected.
+    /// Returns user names for completion: recent senders, direct conversations, channel members,
+    /// then all connected clients.
     fn user_names(&self) -> Vec<String> {
         let active = self.active();
         let senders = active.scrollback.iter().rev().take(500).filter_map(|entry| match &entry.kind {
@@ -104,12 +104,12 @@ impl App {
         unique(names)
     }
 
-    /// Opens the switcher, with the most unread conversation first.
+    /// Opens the switcher, listing conversations with mentions and unread messages first.
     pub(super) fn open_switcher(&mut self) {
         self.mode = Mode::Switcher(Picker::new(self.switcher_names()));
     }
 
-    /// Updates the names in an open switcher.
+    /// Updates the switcher's items if it is open.
     pub(super) fn refresh_switcher(&mut self) {
         let names = self.switcher_names();
         if let Mode::Switcher(picker) = &mut self.mode {
@@ -127,13 +127,13 @@ impl App {
         order.iter().map(|&index| self.conversations[index].label()).collect()
     }
 
-    /// Opens the search in typed lines.
+    /// Opens the fuzzy search over the input history.
     pub(super) fn open_history_search(&mut self) {
         let lines = unique(self.input_history.iter().rev().cloned());
         self.mode = Mode::HistorySearch(Picker::new(lines));
     }
 
-    /// Takes the selected item of a list.
+    /// Accepts the selected item of the switcher or history search.
     pub(super) fn accept_picker(&mut self) {
         match std::mem::replace(&mut self.mode, Mode::Typing) {
             Mode::Switcher(picker) => {
@@ -153,7 +153,7 @@ impl App {
         }
     }
 
-    /// Finds the next match above or below.
+    /// Moves to the next older or newer match and scrolls it into view.
     pub(super) fn find_next(&mut self, older: bool) {
         let (height, width) = (usize::from(self.last_frame.messages.height), self.last_frame.messages.width);
         let Mode::Search(search) = &self.mode else { return };
@@ -183,7 +183,7 @@ impl App {
         }
     }
 
-    /// The search text has changed: starts again from the newest message.
+    /// Edits the search text and restarts the search from the newest entry.
     pub(super) fn edit_search(&mut self, edit: impl FnOnce(&mut String)) {
         let Mode::Search(search) = &mut self.mode else { return };
         edit(&mut search.text);

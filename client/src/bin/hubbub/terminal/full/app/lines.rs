@@ -1,4 +1,4 @@
-//! Typed lines on their way to the hub, and their results.
+//! Submits input lines, runs local commands and displays the results.
 
 use super::super::conversation::ConversationKind;
 use super::super::entry::{text_payload, EntryKind};
@@ -10,38 +10,38 @@ use crate::terminal::local::{LocalCommand, LocalOp};
 use hubbub_shared::command::Op;
 use hubbub_shared::encoding::text::split_command;
 
-/// The result of a line.
+/// The result of executing an input line.
 #[derive(Debug, Default)]
 pub struct LineResult {
-    /// The text of the hub's answer.
+    /// The reply, in the hub's text encoding.
     pub output: String,
-    /// What failed.
+    /// Error messages.
     pub failures: Vec<String>,
-    /// Whether it may have worked anyway: no answer came in time.
+    /// Whether the line may have taken effect despite the failure, because no reply arrived.
     pub in_doubt: bool,
-    /// The receiver and text of a direct message.
+    /// The recipient and text of a sent direct message.
     pub sent_direct: Option<(String, String)>,
 }
 
-/// The word after the slash of a line, and the rest.
+/// Splits a slash command into its name and arguments. Returns `None` for message text.
 fn split_slash_command(line: &str) -> Option<(&str, &str)> {
     let rest = line.strip_prefix('/').filter(|rest| !rest.starts_with('/'))?;
     let end = rest.find(char::is_whitespace).unwrap_or(rest.len());
     Some((&rest[..end], rest[end..].trim()))
 }
 
-/// Whether a line is text and not a command.
+/// Returns `true` if `line` is message text rather than a command.
 fn is_message(line: &str) -> bool {
     split_slash_command(line).is_none()
 }
 
-/// The hub's command in a line.
+/// Returns the hub operation that `line` invokes, if any.
 fn hub_op(line: &str) -> Option<Op> {
     split_slash_command(line).and(split_command(line).0).map(|spec| spec.op)
 }
 
 impl App {
-    /// Sends the draft, or asks first.
+    /// Sends the draft, first asking for confirmation if it has more than `paste-lines` lines.
     pub(super) fn send_draft(&mut self) {
         let text = self.active().draft.text();
         if text.trim().is_empty() {
@@ -56,7 +56,6 @@ impl App {
         self.send(text);
     }
 
-    /// Sends the confirmed text.
     pub(super) fn send_confirmed(&mut self) {
         if let Mode::Confirm(confirm) = std::mem::replace(&mut self.mode, Mode::Typing) {
             self.send(confirm.text);
@@ -95,8 +94,8 @@ impl App {
         self.emit(Effect::Execute { line, target, source });
     }
 
-    /// Completes what the user may leave out: the pattern of `/part` in a conversation with a pattern, and
-    /// the server in `/msg NAME` for a known person.
+    /// Fills in implied arguments: the pattern for a bare `/part`, and the server for `/msg NAME`
+    /// if that user has a conversation.
     fn expand_arguments(&self, line: String) -> String {
         let Some((word, rest)) = split_slash_command(&line) else { return line };
         match (hub_op(&line), &self.active().kind) {
@@ -125,23 +124,23 @@ impl App {
         if self.input_history.len() > MAX_HISTORY_LINES {
             self.input_history.remove(0);
         }
-        // The history file has one entry per line.
+        // The history file cannot represent multi-line entries.
         if !line.contains('\n') {
             self.emit(Effect::SaveHistory(line.to_owned()));
         }
     }
 
-    /// Keeps an unsent text for the arrow keys.
+    /// Adds unsent text to the in-memory input history, so that it can be recalled.
     pub(super) fn stash_in_history(&mut self, text: &str) {
         if !text.trim().is_empty() && !contains_secret(text) && !self.input_history.iter().any(|entry| entry == text) {
             self.input_history.push(text.to_owned());
         }
     }
 
-    /// Processes the result of a line.
+    /// Displays the result of `line` in the conversation where it was typed.
     pub fn handle_line_result(&mut self, source: &ConversationKind, line: &str, result: LineResult) {
         let source_index = self.conversations.iter().position(|c| c.kind == *source);
-        // If the conversation is closed, the hub's shows the result.
+        // Fall back to the hub conversation if the source was closed.
         let index = source_index.unwrap_or(0);
         let now = self.now;
         if let Some(op) = hub_op(line) {
@@ -156,7 +155,7 @@ impl App {
             self.push_sent_direct(to, text_payload(text));
         }
         let output = result.output.trim_end_matches('\n');
-        // The last line is `ok` with a count, as in the hub's text encoding. Here it comes first.
+        // The text encoding ends a reply with an `ok` summary. Display that summary first.
         let (rows, summary) = output.rsplit_once('\n').map_or(("", output), |(rows, summary)| (rows, summary));
         let summary = summary.strip_prefix("ok ").unwrap_or(summary);
         let summary = if summary == "ok" { "" } else { summary };
@@ -166,7 +165,7 @@ impl App {
         } else if !summary.is_empty() {
             self.conversations[index].push_notice(now, summary);
         }
-        // The joins at the start have no line.
+        // The joins at startup are reported with an empty line.
         let is_text = !line.is_empty() && is_message(line);
         for failure in &result.failures {
             let text = match (is_text, result.in_doubt) {
@@ -180,16 +179,16 @@ impl App {
             return;
         }
         self.stash_in_history(line);
-        // A line that may have been sent does not return to the draft: one more Enter would send it again.
+        // Restore the draft only if the line was certainly not sent, or Enter could send it twice.
         if source_index.is_some() && !result.in_doubt && self.conversations[index].draft.is_empty() {
             self.conversations[index].draft.set(line);
         }
     }
 
-    /// Runs a command of the full screen.
+    /// Runs a full-screen command with the arguments `rest`.
     pub fn run_local(&mut self, op: LocalOp, rest: &str) {
         match op {
-            // The hub handles these two.
+            // The parser turns these into other actions.
             LocalOp::Me | LocalOp::Query => {}
             LocalOp::Go => self.activate_by_name(rest),
             LocalOp::Mute => self.toggle_mute(rest),
@@ -213,7 +212,7 @@ impl App {
         }
     }
 
-    /// A conversation by its name, or by its number in the list.
+    /// Finds a conversation by name or by its 1-based position in the list.
     fn find_by_name(&self, name: &str) -> Option<usize> {
         let name = name.trim_matches('"').trim_start_matches('#');
         let number = name.parse::<usize>().ok().and_then(|n| n.checked_sub(1));
@@ -237,7 +236,7 @@ impl App {
         }
     }
 
-    /// Mutes or unmutes a conversation.
+    /// Toggles muting of the named conversation, or of the active one if `name` is empty.
     pub(super) fn toggle_mute(&mut self, name: &str) {
         let index = if name.is_empty() { Some(self.active_index) } else { self.find_by_name(name) };
         let Some(index) = index else { return self.activate_by_name(name) };

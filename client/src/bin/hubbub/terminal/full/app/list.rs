@@ -1,4 +1,4 @@
-//! The list of conversations: which exist, who they are with, and how many there may be.
+//! Manages the conversation list: lookup, creation, eviction and persistence.
 
 use super::super::conversation::{Conversation, ConversationKind};
 use super::super::entry::{ChatMessage, EntryKind};
@@ -8,13 +8,13 @@ use crate::terminal::line::Target;
 use hubbub_shared::names::Pattern;
 use serde_json::value::RawValue;
 
-/// Conversations with people. Beyond it, messages of others appear in the hub's conversation, unless an old
-/// one can be closed.
+/// Maximum number of direct conversations. Beyond it, messages from new senders go to the hub
+/// conversation, unless an idle conversation can be evicted.
 const MAX_DIRECT_CONVERSATIONS: usize = 500;
-/// Bytes of all conversations together. A guess: several days of a busy team.
+/// Size limit of all scrollbacks together: several days of traffic for a busy team.
 const MAX_TOTAL_BYTES: usize = 128 << 20;
 
-/// `NAME@SERVER` in its parts.
+/// Splits `NAME@SERVER` into the name and the optional server.
 fn split_user(name: &str) -> (&str, Option<&str>) {
     match name.split_once('@') {
         Some((bare, server)) => (bare, Some(server)),
@@ -22,14 +22,15 @@ fn split_user(name: &str) -> (&str, Option<&str>) {
     }
 }
 
-/// Whether this is a name that a hub gives to clients without one: `anon-` and six hex digits.
+/// Returns `true` for the names that the hub generates for unnamed clients: `anon-` and six hex
+/// digits.
 fn is_anonymous(name: &str) -> bool {
     let digits = split_user(name).0.strip_prefix("anon-").unwrap_or_default();
     digits.len() == 6 && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 impl App {
-    /// Shows the conversation with a target.
+    /// Activates the conversation for `target`, creating it if the target is a user.
     pub fn activate_target(&mut self, target: &Target) {
         match target {
             Target::Channel(name) => {
@@ -39,7 +40,7 @@ impl App {
             }
             Target::User(name) => {
                 let index = self.open_direct(name);
-                // A name without a server means the client that has it now.
+                // Resolve a bare name again, because its owner may have changed.
                 if split_user(name).1.is_none() {
                     self.conversations[index].server = None;
                     self.send_query(Query::UserServer(name.clone()));
@@ -50,13 +51,14 @@ impl App {
         }
     }
 
-    /// The conversation of a channel: its own, or else the first pattern that matches.
+    /// Returns the index of the conversation for a channel: an exact match, or else the first
+    /// matching pattern.
     pub fn find_channel(&self, name: &str) -> Option<usize> {
         let is_exact = |conversation: &Conversation| match &conversation.kind {
             ConversationKind::Channel(pattern) => pattern.as_str() == name,
             _ => false,
         };
-        // Messages come in runs of one channel.
+        // Consecutive messages usually belong to the same channel.
         if self.conversations.get(self.last_channel_index).is_some_and(is_exact) {
             return Some(self.last_channel_index);
         }
@@ -68,8 +70,10 @@ impl App {
         all().position(is_exact).or_else(|| all().position(covers))
     }
 
-    /// The conversation with a person: with that name and server, or with that name and an unknown server. A
-    /// bare name matches by name alone.
+    /// Returns the index of the direct conversation for `NAME` or `NAME@SERVER`.
+    ///
+    /// A qualified name matches a conversation on that server, or else one whose server is unknown.
+    /// A bare name matches regardless of the server.
     pub(super) fn find_direct(&self, name: &str) -> Option<usize> {
         let (bare, server) = split_user(name);
         let is_named = |c: &Conversation, name: &str| {
@@ -87,12 +91,12 @@ impl App {
         }
     }
 
-    /// The same, or a new one.
+    /// Like [`Self::find_direct`], but creates the conversation if necessary.
     pub(super) fn open_direct(&mut self, name: &str) -> usize {
         let (bare, server) = split_user(name);
         let index = match self.find_direct(name) {
             Some(index) => index,
-            // Another person with that name gets the full name.
+            // The bare name is in use for another server, so keep the qualified name.
             None if self.find_direct(bare).is_some() => self.add(ConversationKind::Direct(name.to_owned())),
             None => self.add(ConversationKind::Direct(bare.to_owned())),
         };
@@ -102,11 +106,13 @@ impl App {
         index
     }
 
-    /// The conversation for a message from a person on a server. Never one where the user is typing to
-    /// somebody else. `None` if there are too many.
+    /// Returns the conversation for an incoming direct message, or `None` if the limit is reached.
+    ///
+    /// A conversation with a draft is never reassigned to another server, so that the draft cannot
+    /// reach the wrong user.
     pub(super) fn direct_for_sender(&mut self, name: &str, server: Option<&str>) -> Option<usize> {
-        // Each run of a script gets a new name. Only senders that the user has written to have their own
-        // conversation.
+        // Scripts get a new generated name on every connection, so they share one conversation
+        // unless the user has written to them.
         if is_anonymous(name) && self.find_direct(name).is_none() {
             return Some(self.open_anonymous());
         }
@@ -121,7 +127,7 @@ impl App {
                 return Some(index);
             }
         }
-        // If their server is gone, they have moved to another one.
+        // If the previous server is no longer alive, assume that the user has failed over.
         if let Some(index) = self.find_direct(name) {
             let c = &self.conversations[index];
             let server_is_dead = c.server.as_ref().is_some_and(|previous| !self.connection.live_servers.contains(previous));
@@ -143,23 +149,24 @@ impl App {
         Some(index)
     }
 
-    /// The conversation that all senders without a name share.
+    /// Returns the index of the anonymous conversation, creating it if necessary.
     fn open_anonymous(&mut self) -> usize {
         let existing = self.conversations.iter().position(|c| c.kind == ConversationKind::Anonymous);
         existing.unwrap_or_else(|| self.add(ConversationKind::Anonymous))
     }
 
-    /// Puts back what senders without a name wrote in the last session.
+    /// Restores the anonymous messages saved by the previous session.
     pub fn restore_anonymous(&mut self, messages: &[SavedMessage]) {
         for saved in messages {
-            // Somebody may have written in the file.
+            // The file may have been edited.
             let Ok(data) = RawValue::from_string(saved.data.clone()) else { continue };
             let index = self.open_anonymous();
             self.conversations[index].scrollback.push(saved.at, EntryKind::Message(ChatMessage::new(&*saved.from, data)));
         }
     }
 
-    /// Whether one more fits. Closes the least recent conversation for it if nothing in it matters.
+    /// Returns `true` if another direct conversation fits, evicting the least recently active idle
+    /// one if necessary.
     fn reserve_direct_slot(&mut self) -> bool {
         let is_direct = |c: &Conversation| matches!(c.kind, ConversationKind::Direct(_));
         if self.conversations.iter().filter(|c| is_direct(c)).count() < MAX_DIRECT_CONVERSATIONS {
@@ -176,7 +183,7 @@ impl App {
     }
 
     pub(super) fn add(&mut self, kind: ConversationKind) -> usize {
-        // Channels come before people.
+        // Channels are listed before direct conversations.
         let is_channel = |kind: &ConversationKind| matches!(kind, ConversationKind::Hub | ConversationKind::Channel(_));
         let channels = self.conversations.iter().take_while(|c| is_channel(&c.kind)).count();
         let index = if is_channel(&kind) { channels } else { self.conversations.len() };
@@ -194,7 +201,6 @@ impl App {
         }
         let was_active = index == self.active_index;
         let removed = self.conversations.remove(index);
-        // The draft goes to the history.
         self.stash_in_history(&removed.draft.text());
         if self.active_index >= index {
             self.active_index -= 1;
@@ -205,7 +211,8 @@ impl App {
         }
     }
 
-    /// Sets the joined patterns. Returns the new conversation, if there is one.
+    /// Synchronizes the channel conversations with the subscribed `patterns`. Returns the index of
+    /// the last one added, if any.
     pub fn sync_channels(&mut self, patterns: &[Pattern]) -> Option<usize> {
         let is_unsubscribed = |c: &Conversation| match &c.kind {
             ConversationKind::Channel(pattern) => !patterns.contains(pattern),
@@ -229,14 +236,14 @@ impl App {
         added
     }
 
-    /// Closes the conversation with a person.
+    /// Closes the direct conversation with `user`.
     pub fn close_direct(&mut self, user: &str) {
         if let Some(index) = self.find_direct(user) {
             self.remove(index);
         }
     }
 
-    /// Restores people and muted conversations of the last session.
+    /// Restores the direct conversations and mute settings of the previous session.
     pub fn restore(&mut self, saved: &SavedState) {
         for name in &saved.users {
             let index = self.open_direct(name);
@@ -251,7 +258,7 @@ impl App {
         }
     }
 
-    /// What to save for the next session. Only people that the user has written to.
+    /// Returns the state to save for the next session. Unpinned direct conversations are omitted.
     pub fn saved_state(&self) -> SavedState {
         let all = || self.conversations.iter();
         let channel = |c: &Conversation| match &c.kind {
@@ -259,7 +266,7 @@ impl App {
             _ => None,
         };
         let saved_user = |c: &Conversation| match c.target() {
-            // The next run of that client has another name.
+            // Generated names do not outlive their connection.
             Some(Target::User(name)) if c.pinned && !is_anonymous(&name) => Some(name),
             _ => None,
         };
@@ -278,8 +285,7 @@ impl App {
         }
     }
 
-    /// Keeps the total size within bounds: the largest conversations in the background lose their oldest
-    /// messages.
+    /// Enforces [`MAX_TOTAL_BYTES`] by repeatedly halving the largest inactive scrollback.
     pub(super) fn enforce_memory_limit(&mut self) {
         let size = |c: &Conversation| c.scrollback.bytes();
         let now = self.now;

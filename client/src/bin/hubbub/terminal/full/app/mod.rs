@@ -1,6 +1,7 @@
-//! The state of the full screen. Pure: keys, arrivals, answers and the time go in, effects come out.
-//! `press.rs` handles keys, `arrivals.rs` what the hub sends, `lines.rs` typed lines, `asking.rs` the
-//! questions to the hub.
+//! The sans-I/O state machine of the full-screen interface.
+//!
+//! Its inputs are terminal events, hub events, query results and the current time. Its outputs are
+//! [`Effect`]s for the event loop to perform. All times are Unix milliseconds.
 
 mod arrivals;
 mod asking;
@@ -24,190 +25,175 @@ pub use asking::{QueryResult, NameCache, Query};
 pub use lines::LineResult;
 use ratatui::layout::Rect;
 
-/// Lines that were typed, kept for the arrow keys.
+/// Capacity of the input history.
 const MAX_HISTORY_LINES: usize = 1_000;
-/// How long a short message stays in the status line, in milliseconds.
+/// How long a flash message stays in the status line.
 const FLASH_DURATION_MS: i64 = 4_000;
-/// A second Ctrl-C within this time quits, in milliseconds. A guess.
+/// A second Ctrl-C within this interval quits.
 const DOUBLE_INTERRUPT_WINDOW_MS: i64 = 2_000;
 
-/// What the loop around the state has to do.
+/// A side effect for the event loop to perform.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
-    /// Run a line with this target, and show the result in this conversation.
+    /// Executes an input line.
     Execute {
-        /// What was typed.
         line: String,
-        /// Where plain text goes.
+        /// The recipient if the line is not a command.
         target: Option<Target>,
-        /// Where it was typed.
+        /// The conversation in which the line was typed, and which displays the result.
         source: ConversationKind,
     },
-    /// Ask the hub something.
+    /// Queues a background query.
     Query(Query),
-    /// Drop all questions: the connection is lost.
+    /// Discards all queued queries, because the connection was lost.
     CancelQueries,
-    /// Ring.
+    /// Rings the terminal bell.
     Bell,
-    /// Put a text on the clipboard.
+    /// Copies text to the clipboard.
     Copy(String),
-    /// Keep a line that was typed.
+    /// Appends a line to the history file.
     SaveHistory(String),
-    /// Capture the mouse, or release it.
+    /// Enables or disables mouse capture.
     CaptureMouse(bool),
-    /// Redraw everything.
+    /// Forces a full redraw.
     Redraw,
-    /// Stop until the shell says `fg`.
+    /// Suspends the process, as Ctrl-Z does.
     Suspend,
-    /// End.
     Quit,
 }
 
-/// The user's name and server.
+/// The identity of this client on the hub.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Identity {
-    /// One's name.
     pub name: String,
-    /// The account that one has logged in with.
+    /// The account, if logged in.
     pub account: Option<String>,
-    /// The server of the connection.
+    /// The name of the connected server.
     pub server: String,
-    /// Its run.
+    /// The origin ID of that server's current incarnation.
     pub origin: String,
 }
 
-/// The state of the connection.
+/// Connection health, as displayed in the status line.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ConnectionStatus {
-    /// When it was lost.
+    /// When the connection was lost, or `None` while connected.
     pub lost_at: Option<i64>,
-    /// The last round trip to the hub, in microseconds.
+    /// The most recent round-trip time.
     pub latency_us: Option<u64>,
-    /// The names of the cluster's servers that are alive.
+    /// The names of the cluster's live servers.
     pub live_servers: Vec<String>,
     /// When the oldest unanswered ping was sent.
     pub ping_pending_since: Option<i64>,
 }
 
-/// What keys do at the moment.
+/// The input mode, which determines how keys are handled.
 #[derive(Debug)]
 pub enum Mode {
-    /// They are typed.
+    /// Editing the draft.
     Typing,
-    /// A completion is chosen.
+    /// The completion popup is open.
     Completion(CompletionMenu),
-    /// A line that was typed before is looked for.
+    /// Searching the input history.
     HistorySearch(Picker),
-    /// A conversation is chosen.
+    /// The conversation switcher is open.
     Switcher(Picker),
-    /// A text is looked for.
+    /// Searching the scrollback.
     Search(SearchState),
-    /// Messages are chosen to be copied.
+    /// Selecting messages to copy.
     Copy(Selection),
-    /// The keys are shown, from a row on.
+    /// The key help is open, scrolled down by this many rows.
     Help(usize),
-    /// A question waits for its answer.
+    /// Awaiting confirmation before sending a multi-line message.
     Confirm(SendConfirmation),
-    /// A password is typed, which is not shown.
+    /// Reading a password without echo.
     Password(PasswordPrompt),
 }
 
-/// A login that waits for its password.
+/// A `/login` that is waiting for its password.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct PasswordPrompt {
-    /// The account.
+    /// The account name.
     pub name: String,
-    /// What was typed so far.
+    /// The characters typed so far.
     pub password: String,
 }
 
-/// A search in a conversation.
+/// The state of a scrollback search.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct SearchState {
-    /// What is looked for.
     pub text: String,
-    /// Where it was found.
+    /// The entry ID of the current match.
     pub match_id: Option<u64>,
-    /// Whether there are no more matches.
+    /// Whether the last search step found no further match.
     pub exhausted: bool,
-    /// The place before the search.
+    /// The scroll position before the search, restored when the text is cleared.
     pub saved_scroll: ScrollPosition,
 }
 
-/// Messages that are chosen.
+/// The range of entries selected in copy mode.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Selection {
-    /// The one under the cursor.
+    /// The ID of the entry under the cursor.
     pub cursor: u64,
-    /// The other end, once it is set.
+    /// The ID of the entry at the other end of the range, if marked.
     pub mark: Option<u64>,
 }
 
-/// A question before sending.
+/// A multi-line message that is awaiting confirmation.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SendConfirmation {
-    /// The text to send.
     pub text: String,
-    /// How many lines it has.
     pub line_count: usize,
 }
 
-/// The layout of the last frame.
+/// The geometry of the last frame, used for scrolling and mouse hit-testing.
 #[derive(Debug, Clone, Default)]
 pub struct FrameLayout {
-    /// The messages.
+    /// The area of the message pane.
     pub messages: Rect,
-    /// The entries of the rows of messages.
+    /// The ID of the entry displayed in each row of the message pane.
     pub row_entries: Vec<Option<u64>>,
-    /// The rows of the list at the left, and which conversations they are.
+    /// The area and conversation index of each row in the conversation list.
     pub list_rows: Vec<(Rect, usize)>,
 }
 
-/// The state.
+/// The complete state of the full-screen interface.
 pub struct App {
-    /// How it is to be.
     pub config: Config,
-    /// Colours.
     pub theme: Theme,
-    /// What keys do.
     pub keymap: Keymap,
-    /// Who one is.
     pub identity: Identity,
-    /// The run of the server before this one.
+    /// The origin ID of the previously connected server.
     previous_origin: String,
-    /// The connection.
     pub connection: ConnectionStatus,
-    /// The conversations, in the order of the list. The first is the hub's.
+    /// All conversations in list order. Index 0 is always the hub conversation.
     pub conversations: Vec<Conversation>,
-    /// Which of them is shown.
+    /// The index of the displayed conversation.
     pub active_index: usize,
-    /// What keys mean.
     pub mode: Mode,
-    /// Whether the list at the left is shown.
+    /// Whether the conversation list is enabled.
     pub show_list: bool,
-    /// Whether the people at the right are.
+    /// Whether the member list is enabled.
     pub show_members: bool,
-    /// Lines that were typed, the oldest first.
+    /// The input history, oldest first.
     pub input_history: Vec<String>,
-    /// What can be completed.
     pub name_cache: NameCache,
-    /// A short message in the status line, and until when it stays.
+    /// A transient status line message and its expiry time.
     pub flash: Option<(String, i64)>,
-    /// The away state.
     pub away: Option<Away>,
-    /// Where things stand.
     pub last_frame: FrameLayout,
-    /// Whether the connection has ended for good.
+    /// Whether the connection is permanently closed.
     pub closed: bool,
-    /// When the line was sent that all others wait for.
+    /// When the exclusive command in flight was started.
     pub sending_since: Option<i64>,
-    /// Converts a time to the local clock.
+    /// Converts a timestamp to local time. Replaced in tests.
     pub clock: fn(i64) -> chrono::NaiveDateTime,
     now: i64,
     last_input_at: i64,
     interrupted_at: Option<i64>,
     last_bell_at: i64,
-    /// The conversation of the last message.
+    /// The index of the conversation that received the last channel message; a lookup cache.
     last_channel_index: usize,
     focused: bool,
     mouse_released: bool,
@@ -215,17 +201,16 @@ pub struct App {
     effects: Vec<Effect>,
 }
 
-/// Being away.
+/// The user's away status.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Away {
-    /// The text that others see.
+    /// The away message, which is published as the user's welcome text.
     pub text: String,
-    /// The user's welcome, to be restored. Unknown until the hub has answered.
+    /// The welcome text to restore on return. `None` until the hub has replied.
     pub previous_welcome: Option<String>,
 }
 
 impl App {
-    /// The state at the start.
     pub fn new(config: Config, theme: Theme, identity: Identity, now: i64) -> Self {
         let hub = Conversation::new(ConversationKind::Hub, config.scrollback);
         let live_servers = vec![identity.server.clone()];
@@ -261,7 +246,8 @@ impl App {
         }
     }
 
-    /// A line has opened another conversation: shows it, unless the user has moved on.
+    /// Switches to the conversation that a command selected or created, unless the user has since
+    /// left `source` or started typing.
     pub fn switch_after_command(&mut self, source: &ConversationKind, target: Option<&Target>, created: Option<usize>) {
         if self.active().kind != *source || !self.active().draft.is_empty() {
             if let Some(index) = created {
@@ -276,9 +262,10 @@ impl App {
         }
     }
 
-    /// What has to be done.
+    /// Returns and clears the pending effects.
     pub fn take_effects(&mut self) -> Vec<Effect> {
-        // In copy mode the terminal has the mouse, however that mode started or ended.
+        // Release the mouse during copy mode. Deriving this from the mode covers every way of
+        // entering or leaving it.
         let copying = matches!(self.mode, Mode::Copy(_));
         if std::mem::replace(&mut self.mouse_released, copying) != copying {
             self.effects.push(Effect::CaptureMouse(!copying));
@@ -290,27 +277,25 @@ impl App {
         self.effects.push(effect);
     }
 
-    /// Sets the time: milliseconds of UTC.
+    /// Sets the current time in Unix milliseconds.
     pub fn set_now(&mut self, now: i64) {
         self.now = now;
     }
 
-    /// The time.
     pub fn now(&self) -> i64 {
         self.now
     }
 
-    /// The conversation that is shown.
+    /// Returns the displayed conversation.
     pub fn active(&self) -> &Conversation {
         &self.conversations[self.active_index]
     }
 
-    /// The same, mutable.
     pub fn active_mut(&mut self) -> &mut Conversation {
         &mut self.conversations[self.active_index]
     }
 
-    /// How entries are laid out at the moment.
+    /// Returns the layout options for a message pane of `width` columns.
     pub fn layout_options(&self, width: usize) -> LayoutOptions<'_> {
         let search = match &self.mode {
             Mode::Search(search) => Some(search.text.as_str()),
@@ -326,17 +311,17 @@ impl App {
         }
     }
 
-    /// The key of an action, in readable form.
+    /// Returns the display name of the first key bound to `action`.
     pub fn key_name(&self, action: KeyAction) -> String {
         self.keymap.keys_for(action).into_iter().next().unwrap_or_else(|| "no key".to_owned())
     }
 
-    /// Shows a short message in the status line.
+    /// Shows a transient message in the status line.
     pub fn flash(&mut self, text: impl Into<String>) {
         self.flash = Some((text.into(), self.now + FLASH_DURATION_MS));
     }
 
-    /// Shows a conversation.
+    /// Switches to the conversation at `index`, if it exists.
     pub fn activate(&mut self, index: usize) {
         if index >= self.conversations.len() || index == self.active_index {
             return;
@@ -347,7 +332,7 @@ impl App {
         self.active_mut().mark_read();
     }
 
-    /// Says hello.
+    /// Adds the startup notice to the hub conversation.
     pub fn greet(&mut self, version: &str) {
         let (server, now) = (self.identity.server.clone(), self.now);
         let (keys, leave) = (self.key_name(KeyAction::Help), self.key_name(KeyAction::Interrupt));
@@ -356,8 +341,8 @@ impl App {
         self.conversations[0].push_notice(now, text);
     }
 
-    /// Shows the first of these conversations that exists, and moves the draft there: the hub's conversation
-    /// takes no text.
+    /// Activates the first existing conversation among `labels`. Anything typed during startup
+    /// moves with it, because the hub conversation cannot send messages.
     pub fn activate_initial(&mut self, labels: &[String]) {
         let index_of = |label: &String| self.conversations.iter().position(|c| c.label() == *label);
         let Some(index) = labels.iter().find_map(index_of).filter(|index| *index != self.active_index) else {
@@ -368,7 +353,7 @@ impl App {
         self.active_mut().draft.set(&draft);
     }
 
-    /// What the terminal's title says.
+    /// Returns the window title, prefixed with the number of unread mentions.
     pub fn title(&self) -> String {
         let mentions: u64 = self.conversations.iter().filter(|c| !c.muted).map(|c| c.mentions).sum();
         match mentions {
@@ -377,7 +362,7 @@ impl App {
         }
     }
 
-    /// Rings, at most once a second.
+    /// Rings the bell, at most once per second.
     fn ring_bell(&mut self) {
         if self.now - self.last_bell_at >= 1_000 {
             self.last_bell_at = self.now;

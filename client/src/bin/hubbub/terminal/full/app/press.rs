@@ -1,4 +1,4 @@
-//! Keys, pastes and the mouse. The key table says what a key does in each mode.
+//! Handles key presses, pastes and mouse events.
 
 use super::super::draft::MAX_DRAFT_BYTES;
 use super::super::keys::{KeyContext, KeyAction};
@@ -10,11 +10,10 @@ use crossterm::event::{KeyCode, KeyEvent, KeyModifiers, MouseButton, MouseEvent,
 use ratatui::layout::Position;
 use ratatui_textarea::CursorMove;
 
-/// Rows that one notch of the wheel moves. As most terminals do it.
+/// Rows scrolled per mouse wheel step, as in most terminals.
 const WHEEL_ROWS: isize = 3;
 
 impl App {
-    /// A key was pressed.
     pub fn handle_key(&mut self, key: &KeyEvent) {
         self.record_activity();
         let action = self.keymap.find(self.key_context(), key);
@@ -42,7 +41,7 @@ impl App {
         }
     }
 
-    /// A key without an action: a character, or nothing.
+    /// Inserts the character of an unbound key into the focused input.
     fn handle_unbound_key(&mut self, key: &KeyEvent) {
         let KeyCode::Char(c) = key.code else { return };
         if key.modifiers.intersects(KeyModifiers::CONTROL | KeyModifiers::ALT) {
@@ -66,7 +65,7 @@ impl App {
         }
     }
 
-    /// The user is present: they pressed a key, used the mouse or pasted.
+    /// Records user activity, which implies focus and clears the away status.
     fn record_activity(&mut self) {
         self.last_input_at = self.now;
         if !self.focused {
@@ -77,7 +76,6 @@ impl App {
         }
     }
 
-    /// A text was pasted.
     pub fn handle_paste(&mut self, text: &str) {
         self.record_activity();
         if let Mode::Completion(_) = self.mode {
@@ -93,7 +91,6 @@ impl App {
         }
     }
 
-    /// Keys while a password is typed.
     fn handle_password_key(&mut self, action: Option<KeyAction>, key: &KeyEvent) {
         let Mode::Password(login) = &mut self.mode else { return };
         match (action, key.code) {
@@ -110,7 +107,7 @@ impl App {
         }
     }
 
-    /// Keys while the help or a question is open.
+    /// Handles a key while the help or a confirmation is open.
     fn handle_popup_key(&mut self, action: Option<KeyAction>, key: &KeyEvent) {
         match (&mut self.mode, action, key.code) {
             (_, Some(KeyAction::Interrupt), _) | (_, _, KeyCode::Esc) => self.mode = Mode::Typing,
@@ -171,7 +168,7 @@ impl App {
             KeyAction::LineStart => self.move_cursor(CursorMove::Head),
             KeyAction::LineEnd => self.line_end(key),
             KeyAction::DeleteBack => { self.active_mut().draft.editor_mut().delete_char(); }
-            // As in a shell, where Ctrl-D on an empty line is the end of it.
+            // As in a shell, Ctrl-D on an empty line means end of input.
             KeyAction::DeleteForward if self.active().draft.is_empty() && key.code != KeyCode::Delete => self.interrupt(),
             KeyAction::DeleteForward => { self.active_mut().draft.editor_mut().delete_next_char(); }
             KeyAction::DeleteWord => { self.active_mut().draft.editor_mut().delete_word(); }
@@ -204,7 +201,8 @@ impl App {
         }
     }
 
-    /// The first Ctrl-C closes what is open or clears the draft, the second quits.
+    /// Handles Ctrl-C: the first press closes the popup or clears the draft, and a second one
+    /// quits.
     fn interrupt(&mut self) {
         if self.interrupted_at.is_some_and(|at| self.now - at < DOUBLE_INTERRUPT_WINDOW_MS) {
             return self.emit(Effect::Quit);
@@ -212,7 +210,6 @@ impl App {
         self.interrupted_at = Some(self.now);
         match self.mode {
             Mode::Typing => {
-                // The arrow keys bring it back.
                 let line = self.active_mut().draft.take();
                 self.stash_in_history(&line);
             }
@@ -229,7 +226,7 @@ impl App {
         self.activate((self.active_index + if next { 1 } else { count - 1 }) % count);
     }
 
-    /// Goes to the next unread conversation, mentions first.
+    /// Activates the next unread conversation, preferring those with mentions.
     fn activate_next_unread(&mut self) {
         let count = self.conversations.len();
         let following = (1..count).map(|n| (self.active_index + n) % count);
@@ -245,7 +242,7 @@ impl App {
         isize::try_from(self.last_frame.messages.height.saturating_sub(2)).unwrap_or(1).max(1)
     }
 
-    /// Scrolls up by this many rows.
+    /// Scrolls up by `up` rows, or down if negative.
     pub(super) fn scroll(&mut self, up: isize) {
         let (width, height) = (self.last_frame.messages.width, usize::from(self.last_frame.messages.height));
         let active = self.active();
@@ -306,7 +303,7 @@ impl App {
 
     fn list_accept(&mut self, key: &KeyEvent) {
         match &self.mode {
-            // Tab goes on, as in every shell; Enter takes.
+            // As in a shell, Tab cycles through the candidates and Enter accepts one.
             Mode::Completion(_) if key.code == KeyCode::Tab => self.cycle_completion(true),
             Mode::Completion(_) => self.close_completion(true),
             _ => self.accept_picker(),
@@ -336,7 +333,7 @@ impl App {
         self.mode = Mode::Typing;
     }
 
-    /// Expands all entries, or folds them again.
+    /// Expands all entries, or folds them if any recent entry is expanded.
     fn toggle_expand_all(&mut self) {
         let expand = !self.active().scrollback.iter().rev().take(500).any(|entry| entry.expanded);
         for entry in self.active_mut().scrollback.iter_mut() {
@@ -349,7 +346,7 @@ impl App {
         let newest = self.active().scrollback.last().map(|entry| entry.id);
         let Some(cursor) = last_visible.or(newest) else { return self.flash("there is nothing to copy here") };
         self.mode = Mode::Copy(Selection { cursor, mark: None });
-        // New messages must not move the view.
+        // Anchor the view so that new messages do not move it.
         if let (true, Some(id)) = (self.active().scroll.is_following(), newest) {
             self.active_mut().scroll = ScrollPosition::Anchored { id, below: 0 };
         }
@@ -397,7 +394,8 @@ impl App {
         }
     }
 
-    /// The places of the messages that are chosen.
+    /// Returns the scrollback indices selected in copy mode. `None` in other modes, or if an end of
+    /// the selection was evicted.
     pub fn selected_range(&self) -> Option<std::ops::RangeInclusive<usize>> {
         let Mode::Copy(Selection { cursor, mark }) = self.mode else { return None };
         let index = |id| self.active().scrollback.index_of(id);
@@ -412,14 +410,13 @@ impl App {
         };
         let count = range.clone().count();
         let entries = range.filter_map(|index| self.active().scrollback.get(index));
-        // Pasted into a shell, it must not contain control sequences.
+        // Sanitize the text, because it may be pasted into a shell.
         let lines: Vec<String> = entries.map(|entry| sanitize(&entry.plain_text()).into_owned()).collect();
         self.emit(Effect::Copy(lines.join("\n")));
         self.stop_copying();
         self.flash(format!("copied {count} message{}", if count == 1 { "" } else { "s" }));
     }
 
-    /// The mouse was moved or pressed.
     pub fn handle_mouse(&mut self, mouse: MouseEvent) {
         self.record_activity();
         let pointer = Position::new(mouse.column, mouse.row);

@@ -1,4 +1,4 @@
-//! What Tab offers.
+//! Tests for tab completion.
 
 use super::*;
 use proptest::prelude::*;
@@ -7,7 +7,7 @@ fn strings(words: &[&str]) -> Vec<String> {
     words.iter().map(|word| word.to_string()).collect()
 }
 
-/// Tab at the `|` of a line, among a few people and channels.
+/// Completes `line` at the cursor marker `|`, using a fixed set of names.
 fn tab(line: &str) -> Option<Completion> {
     let cursor = line.find('|').expect("the test has a cursor");
     let line = line.replacen('|', "", 1);
@@ -21,12 +21,12 @@ fn tab(line: &str) -> Option<Completion> {
     complete(&line, cursor, &sources)
 }
 
-/// What the candidates are.
+/// Returns the candidates for `line`.
 fn candidates(line: &str) -> Vec<String> {
     tab(line).map_or(Vec::new(), |completion| completion.candidates.into_iter().map(|c| c.text).collect())
 }
 
-/// The line after Tab was pressed once.
+/// Returns `line` after one press of Tab.
 fn after_tab(line: &str) -> String {
     let completion = tab(line).expect("there is a candidate");
     let mut menu = CompletionMenu::new(&line.replacen('|', "", 1), line.find('|').unwrap_or(0), completion);
@@ -57,7 +57,7 @@ fn aliases_are_offered_on_prefix_match() {
     assert_eq!(candidates("/nick|"), ["/nick "]);
     assert_eq!(candidates("/pub|"), ["/publish "]);
     assert_eq!(candidates("/bye|"), ["/bye "], "it is whole, so Tab adds the space");
-    // Names first, then other names, then what is inside.
+    // Name prefixes rank first, then aliases, then substrings.
     assert_eq!(candidates("/lea|"), ["/leave ", "/clear"]);
     assert_eq!(candidates("/scribe|"), ["/subscribe ", "/unsubscribe "]);
 }
@@ -98,7 +98,7 @@ fn names_are_completed_in_message_text() {
 #[test]
 fn candidates_are_ranked_and_limited() {
     assert_eq!(candidates("/who db|"), ["dbs ", "ops.db ", "adb.x "]);
-    // One letter is not looked for inside words.
+    // A single letter does not match inside words.
     assert_eq!(candidates("/who b|"), [] as [&str; 0]);
     assert_eq!(candidates("/whois eve|"), ["eve ", "bob.eve ", "steve "]);
     let many: Vec<String> = (0..1000).map(|n| format!("room{n}")).collect();

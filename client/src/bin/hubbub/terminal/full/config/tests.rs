@@ -1,4 +1,4 @@
-//! What a file may say, and what is said about one that is wrong.
+//! Tests for configuration parsing and its error messages.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -10,7 +10,7 @@ use proptest::prelude::*;
 fn empty_file_and_example_yield_defaults() {
     assert_eq!(parse(""), Ok(Config::default()));
     assert_eq!(parse(EXAMPLE), Ok(Config::default()));
-    // A setting is commented out without a space, so that prose stays a comment.
+    // Commented-out settings have no space after the `#`, unlike prose.
     let is_setting = |line: &str| line.starts_with('#') && !line.starts_with("# ");
     let line = |line: &str| if is_setting(line) { line[1..].to_owned() } else { line.to_owned() };
     let uncommented = EXAMPLE.lines().map(line).collect::<Vec<_>>().join("\n");
@@ -144,7 +144,7 @@ proptest! {
     #[test]
     fn arbitrary_config_does_not_panic(text in "\\PC{0,80}|(time|away-after|name|theme) = '\\PC{0,20}'|time = '(%[ -~]{1,3}){0,4}'") {
         if let Ok(config) = parse(&text) {
-            // What was accepted can be written without a panic.
+            // An accepted format must not panic when used.
             let _ = chrono::Local::now().format(&config.time).to_string();
         }
     }

@@ -1,5 +1,5 @@
-//! Parsers for the values of the configuration, one for each kind, with their bounds. A mistake says what was
-//! found and what would have been right; the caller adds key and line.
+//! Parsers for the individual configuration values. The caller adds the key and position to their
+//! errors.
 
 use super::{ConfigError, Value};
 use crate::terminal::full::keys::Keymap;
@@ -16,20 +16,20 @@ use toml::de::DeValue;
 use toml::Spanned;
 use unicode_width::UnicodeWidthStr;
 
-/// Columns that the time of a message may take. A guess: a third of the narrowest terminal.
+/// Maximum width of a formatted timestamp: about a third of a narrow terminal.
 const MAX_TIME_COLUMNS: usize = 12;
-/// Bytes of the format of the time; each takes a column at least, or is half of a field.
+/// Maximum size of the timestamp format string.
 const MAX_TIME_FORMAT_BYTES: usize = 64;
-/// Words that count as mentions. A guess: each message is searched for all of them.
+/// Maximum number of highlight words, because every message is searched for each of them.
 const MAX_WORDS: usize = 100;
-/// Characters of such a word. A guess: more than any name.
+/// Maximum length of a highlight word.
 const MAX_WORD_CHARS: usize = 100;
-/// Channels to join. A guess: more than anybody reads.
+/// Maximum number of channels in `join`.
 const MAX_JOIN: usize = 1000;
-/// The range of `away-after`. Guesses: reading takes some seconds, and for more than a week there is `never`.
+/// The valid range of `away-after`.
 const AWAY_AFTER_RANGE: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_secs(7 * 86_400);
 
-/// Describes a value for a mistake.
+/// Describes a value in an error message.
 fn describe(value: Value<'_>) -> String {
     match value.get_ref() {
         DeValue::String(text) => quote(text),
@@ -42,7 +42,7 @@ fn describe(value: Value<'_>) -> String {
     }
 }
 
-/// The mistake that a value is not what it should be.
+/// Returns an "expected …, found …" error for `value`.
 fn mismatch(value: Value<'_>, expected: impl AsRef<str>) -> ConfigError {
     ConfigError::new(value.span(), format!("{} is not {}", describe(value), expected.as_ref()))
 }
@@ -51,12 +51,11 @@ fn string<'a>(value: &'a Spanned<DeValue<'_>>, expected: &str) -> Result<&'a str
     value.get_ref().as_str().ok_or_else(|| mismatch(value, expected))
 }
 
-/// true or false.
 pub fn boolean(value: Value<'_>) -> Result<bool, ConfigError> {
     value.get_ref().as_bool().ok_or_else(|| mismatch(value, "true or false"))
 }
 
-/// A whole number within bounds.
+/// Parses an integer within `bounds`.
 pub fn integer<T>(value: Value<'_>, bounds: RangeInclusive<T>) -> Result<T, ConfigError>
 where
     T: TryFrom<i64> + PartialOrd + std::fmt::Display,
@@ -69,7 +68,7 @@ where
     number.ok_or_else(|| mismatch(value, format!("a whole number from {} to {}", bounds.start(), bounds.end())))
 }
 
-/// One of a few words.
+/// Parses one of the keywords in `words`, ignoring ASCII case.
 pub fn one_of<T: Copy>(value: Value<'_>, words: &[(&'static str, T)]) -> Result<T, ConfigError> {
     let all = words.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(", ");
     let given = string(value, &format!("one of {all}"))?;
@@ -81,14 +80,14 @@ pub fn one_of<T: Copy>(value: Value<'_>, words: &[(&'static str, T)]) -> Result<
     })
 }
 
-/// A client's name.
+/// Parses a client name.
 pub fn name(value: Value<'_>) -> Result<Option<String>, ConfigError> {
     let name = string(value, "a name in quotes")?;
     let name = ClientName::parse(name).map_err(|error| ConfigError::new(value.span(), error.message))?;
     Ok(Some(name.to_string()))
 }
 
-/// A list of texts, each checked.
+/// Parses a list of up to `max_len` strings, converting each with `check`.
 fn list<T>(
     value: Value<'_>,
     max_len: usize,
@@ -106,13 +105,13 @@ fn list<T>(
     items.iter().map(item).collect()
 }
 
-/// Channels and patterns to join.
+/// Parses a list of channels and patterns.
 pub fn patterns(value: Value<'_>) -> Result<Vec<Pattern>, ConfigError> {
     let check = |text: &str| Pattern::parse(text).map_err(|error| error.message.into());
     list(value, MAX_JOIN, "a list of channels, such as [\"ops\", \"build.>\"]", check)
 }
 
-/// Words that count as mentions.
+/// Parses a list of highlight words.
 pub fn words(value: Value<'_>) -> Result<Vec<String>, ConfigError> {
     let check = |text: &str| match text {
         text if text.trim().is_empty() => Err("an empty word would mark every message".to_owned()),
@@ -127,7 +126,7 @@ pub fn words(value: Value<'_>) -> Result<Vec<String>, ConfigError> {
     list(value, MAX_WORDS, "a list of words, such as [\"deploy\", \"outage\"]", check)
 }
 
-/// The idle time until the user is away.
+/// Parses an idle duration, or `"never"`.
 pub fn away_after(value: Value<'_>) -> Result<Option<Duration>, ConfigError> {
     let expected = "a time such as \"15m\" or \"1h 30m\", from 10s to 7days, or \"never\"";
     let given = string(value, expected)?.trim();
@@ -138,7 +137,7 @@ pub fn away_after(value: Value<'_>) -> Result<Option<Duration>, ConfigError> {
     time.map(Some).ok_or_else(|| mismatch(value, expected))
 }
 
-/// How the time of a message is written.
+/// Parses a `strftime` format and checks its maximum width.
 pub fn time(value: Value<'_>) -> Result<String, ConfigError> {
     let format = string(value, "a format of times, such as \"%H:%M\"")?;
     match max_time_width(format) {
@@ -151,8 +150,10 @@ pub fn time(value: Value<'_>) -> Result<String, ConfigError> {
     }
 }
 
-/// How wide a format of times gets at the most. Days of two digits in each month and of each weekday, at
-/// the last nanosecond of the day: nothing else changes the width.
+/// Returns the maximum width of a timestamp in this format.
+///
+/// Samples the last nanosecond of a two-digit day for every combination of month and weekday, which
+/// covers everything that affects the width.
 fn max_time_width(format: &str) -> Result<usize, String> {
     const INVALID: &str =
         "is no format of times: %H hour, %M minute, %S second, %d day, %m month, %% a percent sign";
@@ -160,13 +161,13 @@ fn max_time_width(format: &str) -> Result<usize, String> {
         return Err(format!("is too long: at most {MAX_TIME_FORMAT_BYTES} bytes"));
     }
     let items: Vec<Item<'_>> = StrftimeItems::new(format).collect();
-    // Writing such an item fails, and `to_string` makes a panic of that.
+    // Formatting an invalid item fails, which would make `to_string` panic.
     if items.contains(&Item::Error) {
         return Err(INVALID.to_owned());
     }
     let mut widest = 0;
     for (month, day) in (1..=12).flat_map(|month| (22..=28).map(move |day| (month, day))) {
-        // As in messages: local time without a zone.
+        // Messages are also formatted without a time zone.
         let day = NaiveDate::from_ymd_opt(2025, month, day).ok_or(INVALID)?;
         let time = day.and_hms_nano_opt(23, 59, 59, 999_999_999).ok_or(INVALID)?;
         let mut formatted = String::new();
@@ -179,7 +180,7 @@ fn max_time_width(format: &str) -> Result<usize, String> {
     Ok(widest)
 }
 
-/// The keys: each action with a key, or a list of keys.
+/// Parses the `[keys]` table, which maps each action to a key or a list of keys.
 pub fn keys(value: Value<'_>) -> Result<Keymap, ConfigError> {
     let DeValue::Table(table) = value.get_ref() else {
         return Err(mismatch(value, "a section: [keys], and below it lines such as switcher = \"ctrl-k\""));
@@ -189,7 +190,7 @@ pub fn keys(value: Value<'_>) -> Result<Keymap, ConfigError> {
     for (action, value) in table.iter() {
         let keys = match value.get_ref() {
             DeValue::String(key) => Ok(vec![key.to_string()]),
-            // More keys than there are would be a slip, and would take long to compare.
+            // Limit the list, because conflict detection is quadratic.
             _ => list(value, 20, "a key such as \"ctrl-k\", or a list of keys", |key| Ok(key.to_owned())),
         };
         overrides
@@ -202,7 +203,7 @@ pub fn keys(value: Value<'_>) -> Result<Keymap, ConfigError> {
     })
 }
 
-/// An action's name as it stands, or in quotes where it is none.
+/// Formats an action name for an error message, quoting it unless it is a short identifier.
 fn display_action(action: &str) -> String {
     let bare = !action.is_empty() && action.len() <= 40;
     let bare = bare && action.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');

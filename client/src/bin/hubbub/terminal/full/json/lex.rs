@@ -1,16 +1,15 @@
-//! Tokenizes JSON text and converts its strings for display. Only folding and expanding use it.
+//! A JSON tokenizer, and conversion of string tokens for display.
 
 use super::super::safe::{truncate, sanitize_with, width, Unprintable};
 use super::Highlight;
 use hubbub_shared::encoding::escape::needs_escape;
 use std::borrow::Cow;
 
-/// White space between tokens.
+/// Returns `true` for JSON whitespace.
 pub fn is_space(ch: char) -> bool {
     matches!(ch, ' ' | '\t' | '\n' | '\r')
 }
 
-/// What a token is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TokenKind {
     Open,
@@ -23,7 +22,6 @@ pub enum TokenKind {
 }
 
 impl TokenKind {
-    /// How it is coloured.
     pub fn highlight(self) -> Highlight {
         match self {
             TokenKind::Open | TokenKind::Close | TokenKind::Comma | TokenKind::Colon => Highlight::Punctuation,
@@ -34,16 +32,16 @@ impl TokenKind {
     }
 }
 
-/// Splits valid JSON into tokens. Other text gives some tokens, without harm.
+/// Splits valid JSON into tokens. On invalid input, it yields arbitrary tokens but does not panic.
 #[derive(Clone, Copy)]
 pub struct Lexer<'a> {
     pub raw: &'a str,
-    /// Where it stands.
+    /// The current byte offset.
     pub pos: usize,
 }
 
 impl<'a> Lexer<'a> {
-    /// Where the next token begins, and what it is.
+    /// Returns the offset and kind of the next token.
     fn locate_next(&self) -> Option<(usize, TokenKind)> {
         let bytes = &self.raw.as_bytes()[self.pos..];
         let space = bytes.iter().position(|b| !is_space(*b as char))?;
@@ -59,12 +57,12 @@ impl<'a> Lexer<'a> {
         Some((self.pos + space, kind))
     }
 
-    /// What the next token is.
+    /// Returns the kind of the next token without consuming it.
     pub fn peek(&self) -> Option<TokenKind> {
         self.locate_next().map(|(_, kind)| kind)
     }
 
-    /// The next token, as it was written.
+    /// Consumes the next token and returns its kind and source text.
     pub fn next(&mut self) -> Option<(TokenKind, &'a str)> {
         let (start, kind) = self.locate_next()?;
         let bytes = &self.raw.as_bytes()[start..];
@@ -80,8 +78,8 @@ impl<'a> Lexer<'a> {
         Some((kind, &self.raw[start..self.pos]))
     }
 
-    /// From the start of a member: how many members there are up to the end of the container. The
-    /// lexer then stands behind it.
+    /// Skips from the start of a member past the end of its container, and returns the number of
+    /// members skipped.
     pub fn skip_members(&mut self) -> usize {
         let (mut depth, mut members) = (0usize, 1);
         while let Some((kind, _)) = self.next() {
@@ -97,7 +95,7 @@ impl<'a> Lexer<'a> {
     }
 }
 
-/// The bytes of the string that a text begins with, quotes included.
+/// Returns the length of the string token at the start of `bytes`, including its quotes.
 fn string_len(bytes: &[u8]) -> usize {
     let mut pos = 1;
     while let Some(found) = memchr::memchr2(b'"', b'\\', &bytes[pos.min(bytes.len())..]) {
@@ -105,13 +103,14 @@ fn string_len(bytes: &[u8]) -> usize {
         if bytes[pos] == b'"' {
             return pos + 1;
         }
-        // What is escaped is ASCII in valid JSON; behind any other character it may be in its middle.
+        // Skip the escaped byte only if it is ASCII, to avoid stopping inside a character in
+        // invalid JSON.
         pos += 1 + usize::from(bytes.get(pos + 1).is_some_and(u8::is_ascii));
     }
     bytes.len()
 }
 
-/// A string as it was written, but for what does not fit cells: that is escaped as JSON has it.
+/// Returns a string token verbatim, except that unprintable characters become `\u` escapes.
 pub fn verbatim(token: &str) -> Cow<'_, str> {
     sanitize_with(token, |ch, _, out| escape(ch, out))
 }
@@ -122,14 +121,15 @@ fn escape(ch: char, out: &mut String) {
     }
 }
 
-/// A string for reading in at most `most` columns, and whether something was left out: escapes of
-/// characters that can be shown are resolved (many programs escape all but ASCII), what has no
-/// shape goes.
+/// Renders a string token in at most `max_columns`, and returns whether it was truncated.
+///
+/// Escapes of printable characters are decoded, because many encoders escape all non-ASCII text.
+/// Invisible characters are dropped.
 pub fn readable(token: &str, max_columns: usize) -> (String, bool) {
     let inner = &token[1..token.len() - usize::from(token.len() > 1 && token.ends_with('"'))];
     let mut text = String::from('"');
     let mut rest = inner;
-    // Marks take no column, so that the columns alone are no bound.
+    // Also bound the number of characters, because combining marks have no width.
     for _ in 0..4 * max_columns {
         let Some(ch) = rest.chars().next() else { break };
         let (resolved, len) = match ch {
@@ -159,8 +159,8 @@ pub fn readable(token: &str, max_columns: usize) -> (String, bool) {
     (format!("{}\"", truncate(&sanitized, max_columns.saturating_sub(1))), true)
 }
 
-/// The character that an escape at the start of a text stands for, and the escape's bytes. None is
-/// half a surrogate pair, or no escape.
+/// Decodes the escape at the start of `text`, returning the character and the escape's length. The
+/// character is `None` unless the escape is `\/` or a valid `\u` sequence.
 fn decode_escape(text: &str) -> (Option<char>, usize) {
     let unit = |pos: usize| {
         let hex = text.get(pos..pos + 6)?.strip_prefix("\\u")?;

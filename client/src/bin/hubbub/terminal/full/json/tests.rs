@@ -1,4 +1,4 @@
-//! What people see of payloads.
+//! Tests for folding and expanding JSON payloads.
 
 use super::*;
 use proptest::prelude::*;
@@ -112,7 +112,7 @@ fn deep_and_large_payloads_stay_bounded() {
         let start = Instant::now();
         assert!(width(&folded(&raw).text) <= MAX_FOLDED_COLUMNS);
         assert!(expanded(&raw).text.lines().count() <= MAX_EXPANDED_LINES + 1);
-        // Something quadratic would take hours.
+        // A quadratic algorithm would take hours.
         assert!(start.elapsed() < Duration::from_secs(30), "{:?}", start.elapsed());
     }
 }

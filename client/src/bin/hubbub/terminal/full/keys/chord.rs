@@ -1,19 +1,18 @@
-//! How a key is written (`ctrl-k`, `alt-up`, `shift-g`, `f1`) and which of the many events that
-//! terminals make of one key is meant: pure, a table of names and one normal form.
+//! Parses, formats and normalizes key chords such as `ctrl-k`, `alt-up` and `f1`.
 
 use crossterm::event::{KeyCode, KeyModifiers};
 use hubbub_shared::names::quote;
 
-/// A key with what is held down, in the normal form.
+/// A key and its modifiers, in the form produced by [`normalize`].
 pub type Chord = (KeyCode, KeyModifiers);
 
-/// The function keys that terminals know of.
+/// The highest function key number.
 const MAX_FUNCTION_KEY: u8 = 24;
 
 const MODIFIERS: &[(&str, KeyModifiers)] =
     &[("ctrl", KeyModifiers::CONTROL), ("alt", KeyModifiers::ALT), ("shift", KeyModifiers::SHIFT)];
 
-/// Named keys. The first name of a key is the one that is shown.
+/// Named keys. If a key has several names, the first is used for display.
 const NAMES: &[(&str, KeyCode)] = &[
     ("enter", KeyCode::Enter),
     ("return", KeyCode::Enter),
@@ -37,13 +36,14 @@ const NAMES: &[(&str, KeyCode)] = &[
     ("pagedown", KeyCode::PageDown),
 ];
 
-/// One form for all the events that a key may arrive as.
+/// Maps the different events that terminals report for the same key to one chord.
 pub fn normalize(code: KeyCode, modifiers: KeyModifiers) -> Chord {
     let ctrl = modifiers.contains(KeyModifiers::CONTROL);
     match code {
         KeyCode::BackTab => (KeyCode::Tab, modifiers | KeyModifiers::SHIFT),
         KeyCode::Char(c) if ctrl => match c {
-            // Terminals have one byte for each of these pairs, and crossterm reads 1C to 1F as digits.
+            // Terminals send the same byte for both keys of each pair, and crossterm reports 0x1C
+            // to 0x1F as Ctrl with a digit.
             'i' | 'I' => (KeyCode::Tab, modifiers - KeyModifiers::CONTROL),
             'm' | 'M' => (KeyCode::Enter, modifiers - KeyModifiers::CONTROL),
             '[' => (KeyCode::Esc, modifiers - KeyModifiers::CONTROL),
@@ -51,7 +51,8 @@ pub fn normalize(code: KeyCode, modifiers: KeyModifiers) -> Chord {
             '5' => (KeyCode::Char(']'), modifiers - KeyModifiers::SHIFT),
             '6' => (KeyCode::Char('^'), modifiers - KeyModifiers::SHIFT),
             '7' | '/' => (KeyCode::Char('_'), modifiers - KeyModifiers::SHIFT),
-            // Shift is told only where it can be: with Ctrl, an uppercase letter may be the lock's doing.
+            // With Ctrl, do not infer Shift from an uppercase letter, which may be due to Caps
+            // Lock.
             c => match lower(c) {
                 Some(lowercase) => (KeyCode::Char(lowercase), modifiers),
                 None => normalize_symbol(c, modifiers),
@@ -65,14 +66,14 @@ pub fn normalize(code: KeyCode, modifiers: KeyModifiers) -> Chord {
     }
 }
 
-/// A character that is no uppercase letter: Shift stays with small letters only, elsewhere it made the
-/// character what it is.
+/// Normalizes a character that is not an uppercase letter. Shift is dropped unless it is a
+/// lowercase letter, because a symbol already reflects it.
 fn normalize_symbol(c: char, modifiers: KeyModifiers) -> Chord {
     let keep_shift = upper(c).is_some();
     (KeyCode::Char(c), if keep_shift { modifiers } else { modifiers - KeyModifiers::SHIFT })
 }
 
-/// The small letter, where there is exactly one and it leads back.
+/// Returns the lowercase form of an uppercase letter, if the case mapping is one-to-one.
 fn lower(c: char) -> Option<char> {
     let lowercase = single_char(c.to_lowercase())?;
     (lowercase != c && single_char(lowercase.to_uppercase()) == Some(c)).then_some(lowercase)
@@ -87,8 +88,8 @@ fn single_char(mut chars: impl Iterator<Item = char>) -> Option<char> {
     chars.next().filter(|_| chars.next().is_none())
 }
 
-/// Reads a key: `ctrl-k`, `alt-1`, `shift-tab`, `page-up`, `f1`. Case does not matter, but that a
-/// letter alone may be written large instead of with `shift-`.
+/// Parses a chord such as `ctrl-k`, `shift-tab`, `page-up` or `f1`. Case is ignored, except that a
+/// lone uppercase letter implies `shift-`.
 pub fn parse_key(text: &str) -> Result<Chord, String> {
     let invalid = || {
         format!(
@@ -113,10 +114,10 @@ pub fn parse_key(text: &str) -> Result<Chord, String> {
         if c.is_control() || c.is_whitespace() {
             return Err(invalid());
         }
-        // `Ctrl-K` is how people write ctrl-k.
+        // With a modifier, case is ignored: `Ctrl-K` means `ctrl-k`.
         let c = if modifiers.is_empty() { c } else { lower(c).unwrap_or(c) };
         let shifted = if modifiers == KeyModifiers::SHIFT { upper(c) } else { None };
-        // `shift-1` would never arrive: what does depends on the keyboard.
+        // Terminals never report `shift-1`; they send a layout-dependent symbol instead.
         if modifiers.contains(KeyModifiers::SHIFT) && upper(c).is_none() {
             return Err(format!("{}: write the character that Shift makes of this key", quote(text)));
         }
@@ -129,7 +130,7 @@ pub fn parse_key(text: &str) -> Result<Chord, String> {
     }
 }
 
-/// A modifier in front of something, and that something.
+/// Splits a leading modifier such as `ctrl-` from the non-empty remainder.
 fn strip_modifier(text: &str) -> Option<(KeyModifiers, &str)> {
     MODIFIERS.iter().find_map(|(name, modifier)| {
         let front = text.get(..name.len()).filter(|front| front.eq_ignore_ascii_case(name))?;
@@ -138,7 +139,7 @@ fn strip_modifier(text: &str) -> Option<(KeyModifiers, &str)> {
     })
 }
 
-/// A key as [`parse_key`] reads it.
+/// Formats a chord in the syntax of [`parse_key`].
 pub fn format_key((code, modifiers): Chord) -> String {
     let mut out = String::new();
     for (name, modifier) in MODIFIERS {
@@ -151,13 +152,14 @@ pub fn format_key((code, modifiers): Chord) -> String {
         (Some((name, _)), _) => out.push_str(name),
         (None, KeyCode::Char(c)) => out.push(c),
         (None, KeyCode::F(number)) => out.push_str(&format!("f{number}")),
-        // Nothing else is ever bound.
+        // Other key codes cannot be bound.
         (None, other) => out.push_str(&format!("{other:?}").to_ascii_lowercase()),
     }
     out
 }
 
-/// A key as people like to see it: `Ctrl-K`, `Page-Up`, `k`. [`parse_key`] reads that too.
+/// Formats a chord for display, such as `Ctrl-K`, `Page-Up` or `k`. [`parse_key`] also accepts this
+/// form.
 pub fn pretty_key(chord: Chord) -> String {
     let text = format_key(chord);
     if single_char(text.chars()).is_some() {

@@ -1,5 +1,4 @@
-//! Maps keys to actions: the default keys with the changes of the configuration. The event loop and the help
-//! share one map, which never changes.
+//! Maps keys to actions by applying the configured overrides to the default bindings.
 
 use super::chord::{normalize, parse_key, pretty_key, format_key, Chord};
 use super::{KeyContext, KeyAction, Binding, BINDINGS};
@@ -7,29 +6,28 @@ use crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use hubbub_shared::names::{closest_match, quote};
 use std::collections::{BTreeMap, HashMap};
 
-/// The keys in force.
+/// The effective key bindings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Keymap {
-    /// The keys of each row of [`BINDINGS`], in its order.
+    /// The chords of each entry of [`BINDINGS`], in the same order.
     chords_by_binding: Vec<Vec<Chord>>,
     actions: HashMap<(KeyContext, KeyCode, KeyModifiers), KeyAction>,
 }
 
-/// A mistake in the configured keys.
+/// An invalid entry in the `[keys]` configuration section.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeymapError {
-    /// The action, as written.
+    /// The action name as written in the configuration.
     pub action: String,
-    /// What is wrong and what would have been right.
     pub message: String,
 }
 
-/// A line of the help.
+/// One row of the key help.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HelpLine {
-    /// The keys, in readable form.
+    /// The display names of the bound keys.
     pub keys: Vec<String>,
-    /// What they do.
+    /// The action's description.
     pub about: &'static str,
     /// The action's name in the configuration.
     pub name: &'static str,
@@ -42,7 +40,10 @@ impl Default for Keymap {
 }
 
 impl Keymap {
-    /// The default keys, with other keys for some actions. An empty list leaves an action without keys.
+    /// Builds a keymap in which `overrides` replace the default keys of the named actions. An empty
+    /// list unbinds an action.
+    ///
+    /// Fails on an unknown action, an invalid key or conflicting bindings.
     pub fn with_overrides(overrides: &BTreeMap<String, Vec<String>>) -> Result<Keymap, KeymapError> {
         for action in overrides.keys() {
             if !BINDINGS.iter().any(|binding| binding.name == action) {
@@ -59,7 +60,7 @@ impl Keymap {
             for (first, other) in BINDINGS.iter().enumerate().take(second) {
                 let conflict = chords_by_binding[second].iter().find(|chord| chords_by_binding[first].contains(chord));
                 if let Some(conflict) = conflict.filter(|_| binding.context.overlaps(other.context)) {
-                    // Said where somebody wrote it.
+                    // Report the conflict on the overridden action.
                     let (reported, conflicting) =
                         if overrides.contains_key(binding.name) { (binding, other) } else { (other, binding) };
                     let message = format!(
@@ -78,7 +79,7 @@ impl Keymap {
         Ok(Keymap { chords_by_binding, actions })
     }
 
-    /// The action of a key in a mode, if there is one. Releasing a key does nothing.
+    /// Returns the action bound to `key` in `context` or globally. Key releases are ignored.
     pub fn find(&self, context: KeyContext, key: &KeyEvent) -> Option<KeyAction> {
         if key.kind == KeyEventKind::Release {
             return None;
@@ -88,19 +89,19 @@ impl Keymap {
             let specific = self.actions.get(&(context, code, modifiers));
             specific.or_else(|| self.actions.get(&(KeyContext::Anywhere, code, modifiers))).copied()
         };
-        // With Alt, a large letter is more often the lock than Shift.
+        // With Alt, an uppercase letter is more likely due to Caps Lock than to Shift.
         let may_be_caps_lock = modifiers.contains(KeyModifiers::ALT) && matches!(code, KeyCode::Char(_));
         lookup(modifiers).or_else(|| may_be_caps_lock.then(|| lookup(modifiers - KeyModifiers::SHIFT)).flatten())
     }
 
-    /// The keys of an action, in readable form.
+    /// Returns the display names of the keys bound to `action`.
     pub fn keys_for(&self, action: KeyAction) -> Vec<String> {
         let bindings = BINDINGS.iter().zip(&self.chords_by_binding).filter(|(binding, _)| binding.action == action);
         bindings.flat_map(|(_, chords)| chords).map(|chord| pretty_key(*chord)).collect()
     }
 
-    /// The help for a place, in the table's order. Actions without a key are left out, and the nine
-    /// conversations are one line as long as nobody changed their keys.
+    /// Returns the help rows for `context`, omitting unbound actions. The nine conversation
+    /// shortcuts share one row unless any of them was rebound.
     pub fn help(&self, context: KeyContext) -> Vec<HelpLine> {
         let is_numbered = |binding: &Binding| matches!(binding.action, KeyAction::Conversation(_));
         let is_default = |(binding, chords): (&Binding, &Vec<Chord>)| default_chords(binding).as_ref() == Ok(chords);
@@ -128,7 +129,7 @@ fn default_chords(binding: &Binding) -> Result<Vec<Chord>, String> {
     binding.keys.iter().map(|key| parse_key(key)).collect()
 }
 
-/// The keys of an action, the configured ones or the usual ones.
+/// Returns the chords of `binding`: the configured ones if given, otherwise the defaults.
 fn resolve_chords(binding: &Binding, configured: Option<&Vec<String>>) -> Result<Vec<Chord>, KeymapError> {
     let error = |message: String| KeymapError { action: binding.name.to_owned(), message };
     let Some(keys) = configured else {

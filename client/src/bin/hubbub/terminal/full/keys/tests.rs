@@ -1,4 +1,4 @@
-//! Keys as they are written, as they arrive, and as they are changed.
+//! Tests for parsing, normalizing and rebinding keys.
 #![allow(clippy::unwrap_used)]
 
 use super::chord::{normalize, pretty_key};
@@ -13,7 +13,7 @@ fn event(code: KeyCode, modifiers: KeyModifiers) -> KeyEvent {
     KeyEvent::new(code, modifiers)
 }
 
-/// `"list-up = ctrl-y alt-y; undo ="` as the configuration gives it.
+/// Builds a keymap from overrides written as `"list-up = ctrl-y alt-y; undo ="`.
 fn rebind(overrides: &str) -> Result<Keymap, String> {
     let row = |row: &str| {
         let (action, keys) = row.split_once('=').unwrap();
@@ -39,7 +39,7 @@ fn default_bindings_are_valid() {
             assert_eq!(format_key(parse_key(key).unwrap()), *key, "written as it is shown");
             let (code, modifiers) = parse_key(key).unwrap();
             assert_eq!(Keymap::default().find(row.context, &event(code, modifiers)), Some(row.action), "{key}");
-            // The same keys given in the configuration are allowed.
+            // The default keys must also be valid as overrides.
             assert!(rebind(&format!("{} = {}", row.name, row.keys.join(" "))).is_ok(), "{row:?}");
         }
     }
@@ -135,7 +135,7 @@ fn actions_can_be_rebound_and_unbound() {
     assert_eq!(keymap.keys_for(KeyAction::Switcher), ["Alt-G", "Ctrl-G"]);
     assert!(keymap.keys_for(KeyAction::Undo).is_empty());
     assert!(keymap.help(KeyContext::Typing).iter().all(|line| line.name != "undo"));
-    // A key that one action gave away is free for another.
+    // Rebinding an action frees its default key.
     assert!(rebind("switcher = ctrl-f; search = ctrl-k").is_ok());
     assert!(rebind("copy-mark = x").is_ok());
 }

@@ -1,4 +1,4 @@
-//! The bottom: the status line and the input box.
+//! The status line and the input box.
 
 use super::super::app::{App, Mode};
 use super::super::conversation::ConversationKind;
@@ -12,10 +12,8 @@ use ratatui::layout::{Position, Rect};
 use ratatui::style::Modifier;
 use ratatui::widgets::Widget;
 
-/// Columns of the prompt.
 pub const PROMPT_WIDTH: usize = 2;
 
-/// Draws the status line.
 pub fn draw_status(app: &App, buffer: &mut Buffer, area: Rect) {
     if area.height == 0 {
         return;
@@ -49,7 +47,7 @@ fn copy_mode_hint(marked: bool) -> String {
     format!(" copy: arrows move, {mark}, Enter copies, Esc leaves")
 }
 
-/// The user's name, server, round trip, and the number of servers.
+/// Returns the default status: user, server, latency, connection state and cluster size.
 fn connection_summary(app: &App, columns: usize) -> Vec<Segment> {
     let plain = app.theme.status;
     let mut segments = vec![(
@@ -67,7 +65,7 @@ fn connection_summary(app: &App, columns: usize) -> Vec<Segment> {
         }
         None => {
             if let Some(micros) = app.connection.latency_us {
-                // Padded, so that what follows does not move.
+                // Pad to a fixed width, so that the following text does not shift.
                 segments.push((format!(" · {:>6}", format_latency(micros)), plain));
             }
             let wait_secs = app.connection.ping_pending_since.map_or(0, |since| (app.now() - since) / 1_000);
@@ -84,7 +82,7 @@ fn connection_summary(app: &App, columns: usize) -> Vec<Segment> {
         };
         segments.push((servers, plain));
     }
-    // Short waits are not shown.
+    // Show the indicator only for noticeable delays.
     if app.sending_since.is_some_and(|since| app.now() - since >= 1_000) {
         segments.push((" · sending".to_owned(), app.theme.status_warning));
     }
@@ -102,7 +100,8 @@ fn format_latency(micros: u64) -> String {
     }
 }
 
-/// Unread conversations, for screens without a list and for long lists.
+/// Lists the other conversations with unread messages, in case the conversation list is hidden or
+/// scrolled.
 fn unread_summary(app: &App) -> Vec<Segment> {
     let mut segments: Vec<Segment> = Vec::new();
     let unread = app.conversations.iter().enumerate().filter(|(index, c)| *index != app.active_index && c.unread > 0);
@@ -115,7 +114,7 @@ fn unread_summary(app: &App) -> Vec<Segment> {
     segments
 }
 
-/// Draws the draft, and returns the cursor position.
+/// Draws the input box and returns the cursor position.
 pub fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Option<Position> {
     if area.height == 0 {
         return None;
@@ -165,7 +164,7 @@ pub fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Option<Posi
     }
     let editor = app.active_mut().draft.editor_mut();
     editor.set_style(text_style);
-    // The terminal's own cursor is visible.
+    // Hide the editor's drawn cursor, because the terminal's own is used.
     editor.set_cursor_style(text_style);
     (&*editor).render(area, buffer);
     let (cursor, top) = (editor.screen_cursor(), editor.scroll_offset());

@@ -1,4 +1,4 @@
-//! The middle: the topic and the messages.
+//! The title bar and the message pane.
 
 use super::super::app::{App, Mode};
 use super::super::conversation::{Conversation, ConversationKind};
@@ -8,7 +8,7 @@ use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::Modifier;
 
-/// Draws the top row: name and topic.
+/// Draws the title bar with the conversation's name and topic.
 pub fn draw_title(app: &App, buffer: &mut Buffer, area: Rect) {
     if area.height == 0 {
         return;
@@ -34,19 +34,19 @@ pub fn draw_title(app: &App, buffer: &mut Buffer, area: Rect) {
     draw_segments(&segments, buffer, (area.x, area.y), area.right());
 }
 
-/// Draws the messages, the newest at the bottom, and returns the entry of each row.
+/// Draws the messages, aligned to the bottom, and returns the ID of the entry in each row.
 pub fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> Vec<Option<u64>> {
     if area.height == 0 || area.width == 0 {
         return Vec::new();
     }
     let height = usize::from(area.height);
-    // On a larger screen there may be nothing left below.
+    // Clamp the scroll position, because a larger screen may now reach the newest entry.
     if matches!(app.mode, Mode::Typing) && !app.active().scroll.is_following() {
         let options = app.layout_options(usize::from(area.width));
         let position = app.active().scroll.scrolled(0, &app.active().scrollback, &options, height);
         app.active_mut().scroll = position;
     }
-    // The bar includes what this draw skips, so it is counted first.
+    // Record this frame first, so that the indicator includes the messages it skips.
     let visible = app.active().scroll.visible_rows(&app.active().scrollback, &app.layout_options(usize::from(area.width)), height);
     let mut entries: Vec<u64> = visible.iter().filter_map(|row| row.entry_id).collect();
     entries.dedup();
@@ -83,7 +83,7 @@ pub fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> Vec<Opti
     row_entries
 }
 
-/// The text of the bar below, if some messages are not visible.
+/// Returns the text of the bottom indicator, if messages were skipped or are below the viewport.
 fn scroll_indicator(conversation: &Conversation) -> Option<String> {
     let below = conversation.scroll.entries_below(&conversation.scrollback);
     match (conversation.scroll.is_following(), conversation.skipped, below) {
@@ -95,7 +95,7 @@ fn scroll_indicator(conversation: &Conversation) -> Option<String> {
     }
 }
 
-/// Adds a rule before the first new message.
+/// Inserts a "new" separator above the first unread row.
 fn insert_unread_separator(app: &App, conversation: &Conversation, rows: &mut Vec<Row>, area: Rect, height: usize) {
     let Some(last_read) = conversation.last_read.filter(|_| !matches!(app.mode, Mode::Copy(_))) else { return };
     let first_new = rows.iter().position(|row| row.entry_id.is_some_and(|id| id > last_read));

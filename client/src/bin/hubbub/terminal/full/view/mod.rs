@@ -1,5 +1,4 @@
-//! Draws the state and returns the layout. It decides nothing about the content. One file for each part of
-//! the screen.
+//! Renders the application state, with one submodule per region of the screen.
 
 mod bottom;
 mod messages;
@@ -13,18 +12,18 @@ use super::conversation::ConversationKind;
 use ratatui::layout::Rect;
 use ratatui::Frame;
 
-/// From this width on the list of conversations is shown on the left.
+/// Minimum terminal width for showing the conversation list.
 const LIST_MIN_SCREEN_WIDTH: u16 = 64;
-/// From this width on the people of the channel are shown on the right.
+/// Minimum terminal width for showing the member list.
 const MEMBERS_MIN_SCREEN_WIDTH: u16 = 88;
-/// Columns of the list, border included.
+/// Width of the conversation list, including its border.
 const LIST_WIDTH: u16 = 18;
-/// Columns of the people, border included.
+/// Width of the member list, including its border.
 const MEMBERS_WIDTH: u16 = 17;
-/// Rows of the draft at the most; a third of the screen if that is less.
+/// Maximum height of the input box, which is also limited to a third of the screen.
 const MAX_DRAFT_ROWS: u16 = 8;
 
-/// Where the parts are.
+/// The area of each pane. Hidden panes are empty.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Panes {
     topic: Rect,
@@ -43,7 +42,7 @@ fn split_panes(app: &App, area: Rect) -> Panes {
     let draft_width = usize::from(area.width).saturating_sub(bottom::PROMPT_WIDTH);
     let max_rows = usize::from((area.height / 3).clamp(1, MAX_DRAFT_ROWS));
     let draft = u16::try_from(app.active().draft.height(draft_width, max_rows)).unwrap_or(1);
-    // One row for the topic, one for the status; the messages have what is left.
+    // The title bar and status line take one row each, and the messages get the rest.
     let draft = draft.min(area.height.saturating_sub(3)).max(1).min(area.height);
     let status = u16::from(area.height > draft);
     let topic = u16::from(area.height > draft + status + 1);
@@ -60,7 +59,7 @@ fn split_panes(app: &App, area: Rect) -> Panes {
     }
 }
 
-/// Draws everything, and returns where it is.
+/// Draws one frame and returns its layout.
 pub fn draw(app: &mut App, frame: &mut Frame<'_>) -> FrameLayout {
     let area = frame.area();
     if area.width == 0 || area.height == 0 {

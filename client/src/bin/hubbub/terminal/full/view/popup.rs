@@ -1,4 +1,4 @@
-//! Popups: completions, the switcher, the help, a question.
+//! Popups: the completion menu, pickers, key help and send confirmation.
 
 use super::super::app::{App, SendConfirmation, Mode};
 use super::super::completion::Candidate;
@@ -11,16 +11,17 @@ use ratatui::buffer::Buffer;
 use ratatui::layout::{Position, Rect};
 use ratatui::style::{Modifier, Style};
 
-/// Rows of a list at the most.
+/// Maximum number of visible list items.
 const MAX_ROWS: usize = 10;
-/// Maximum width of the help: longer lines are hard to read.
+/// Maximum width of the help, for readability.
 const HELP_COLUMNS: u16 = 84;
-/// Columns of the keys in it.
+/// Width of the key column in the help.
 const HELP_KEY_COLUMNS: usize = 24;
-/// From this width on the descriptions are beside the keys.
+/// Minimum width for placing descriptions beside their keys.
 const HELP_TWO_COLUMN_WIDTH: usize = 60;
 
-/// Draws the popup, if there is one, and returns the cursor position in it. Lists end above row `bottom`.
+/// Draws the open popup, if any, and returns the cursor position if it has a text input. Lists end
+/// just above row `bottom`.
 pub fn draw(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16) -> Option<Position> {
     match &app.mode {
         Mode::Typing | Mode::Password(_) | Mode::Search(_) | Mode::Copy(_) => None,
@@ -71,7 +72,8 @@ fn draw_picker(
     Some(Position::new(x.min(popup.right().saturating_sub(1)), popup.y))
 }
 
-/// Draws rows of columns above a row, one of them chosen, and gives where they stand.
+/// Draws a list that ends just above row `bottom` and returns its area. Each row has one or two
+/// columns and a flag that marks the selection.
 fn draw_list(
     app: &App,
     buffer: &mut Buffer,
@@ -83,7 +85,7 @@ fn draw_list(
     let first_width = rows.iter().map(|(columns, _)| columns.first().map_or(0, |c| width(c))).max().unwrap_or(0);
     let row_width = |columns: &Vec<String>| first_width + columns.get(1).map_or(0, |c| width(c) + 2);
     let widest = rows.iter().map(|(columns, _)| row_width(columns)).max().unwrap_or(0).max(width(title)).max(20);
-    // The last column is the edge.
+    // Allow for padding and the right border.
     let columns = (widest + 3).min(usize::from(area.width));
     let height = rows.len() + usize::from(!title.is_empty());
     let height = u16::try_from(height).unwrap_or(0).min(bottom.saturating_sub(area.y));
@@ -118,7 +120,7 @@ fn draw_list(
 
 fn clear(buffer: &mut Buffer, area: Rect, style: Style) {
     for y in area.top()..area.bottom() {
-        // A wide character that reaches into the popup from the left loses its other half.
+        // Blank a wide character that straddles the popup's left edge.
         if let Some(cell) = area.x.checked_sub(1).and_then(|x| buffer.cell_mut((x, y))) {
             if width(cell.symbol()) == 2 {
                 cell.set_symbol(" ");
@@ -133,7 +135,7 @@ fn clear(buffer: &mut Buffer, area: Rect, style: Style) {
     }
 }
 
-/// A line down one side, which marks the edge where there are no colours.
+/// Draws a vertical border, which delimits the popup even without colors.
 fn draw_border(app: &App, buffer: &mut Buffer, x: u16, area: Rect) {
     for y in area.top()..area.bottom() {
         if let Some(cell) = buffer.cell_mut((x, y)) {
@@ -142,7 +144,7 @@ fn draw_border(app: &App, buffer: &mut Buffer, x: u16, area: Rect) {
     }
 }
 
-/// The rows of the help: the key table, place by place.
+/// Lays out the key help, with one section per context.
 fn help_rows(app: &App, columns: usize) -> Vec<Vec<Segment>> {
     let (plain, bold) = (app.theme.popup, app.theme.popup.add_modifier(Modifier::BOLD));
     let mut rows = Vec::new();
@@ -209,7 +211,7 @@ fn draw_confirmation(app: &App, buffer: &mut Buffer, area: Rect, confirm: &SendC
     }
 }
 
-/// A rectangle in the middle of another, of this size or what fits.
+/// Returns a rectangle of the given size, centered in and clamped to `area`.
 fn centered(area: Rect, width: u16, height: u16) -> Rect {
     let (width, height) = (width.min(area.width), height.min(area.height));
     Rect { x: area.x + (area.width - width) / 2, y: area.y + (area.height - height) / 2, width, height }

@@ -1,4 +1,4 @@
-//! The two sides: conversations on the left, people on the right.
+//! The conversation list on the left and the member list on the right.
 
 use super::super::app::App;
 use super::super::conversation::Conversation;
@@ -8,7 +8,7 @@ use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::{Modifier, Style};
 
-/// Draws the list of conversations, and returns where each one is.
+/// Draws the conversation list and returns the area and conversation index of each row.
 pub fn draw_conversations(app: &App, buffer: &mut Buffer, area: Rect) -> Vec<(Rect, usize)> {
     if area.width < 2 {
         return Vec::new();
@@ -36,7 +36,7 @@ pub fn draw_conversations(app: &App, buffer: &mut Buffer, area: Rect) -> Vec<(Re
     row_areas
 }
 
-/// The first visible row of a list, so that the selected one is visible.
+/// Returns the scroll offset that keeps `selected` visible, centered if possible.
 fn scroll_offset(selected: usize, count: usize, height: usize) -> usize {
     if count <= height {
         return 0;
@@ -44,7 +44,7 @@ fn scroll_offset(selected: usize, count: usize, height: usize) -> usize {
     selected.saturating_sub(height / 2).min(count - height)
 }
 
-/// The number of unread messages, and its style.
+/// Returns the unread and mention counts as a styled badge.
 pub fn unread_badge(app: &App, conversation: &Conversation) -> (String, Style) {
     let abbreviate = |n: u64| match n {
         0..=999 => n.to_string(),
@@ -69,7 +69,7 @@ fn label_style(app: &App, conversation: &Conversation) -> Style {
     }
 }
 
-/// Draws who is in the channel.
+/// Draws the members of the active channel.
 pub fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
     if area.width < 2 {
         return;
@@ -80,7 +80,7 @@ pub fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
     let height = usize::from(area.height);
     let columns = usize::from(area.width);
     let count = match members.len() {
-        // Not known yet: at least the user is there.
+        // A joined channel has at least one member, so the list has not been loaded yet.
         0 => String::new(),
         1 => " 1 person".to_owned(),
         n => format!(" {n} people"),
@@ -91,7 +91,7 @@ pub fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
         let style = if own { app.theme.own } else { app.theme.name(&member.name) };
         let name = truncate(&format!(" {}", sanitize_line(&member.name)), columns).into_owned();
         let mut row = vec![(name.clone(), style)];
-        // Their server is shown if there is room.
+        // Show the server of remote members if it fits.
         let server = format!(" {}", sanitize_line(&member.server));
         if member.server != app.identity.server && width(&name) + width(&server) <= columns {
             row.push((server, app.theme.dim));

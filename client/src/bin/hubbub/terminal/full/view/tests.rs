@@ -1,4 +1,4 @@
-//! The state, drawn on a screen in memory: what stands where, at sizes from nothing to large.
+//! Rendering tests against an in-memory terminal.
 
 #![allow(clippy::unwrap_used)]
 
@@ -13,7 +13,7 @@ use ratatui::backend::TestBackend;
 use ratatui::Terminal;
 use serde_json::json;
 
-/// The rows of a screen, without what is blank at their ends.
+/// Renders a frame and returns its rows without trailing spaces.
 fn render(app: &mut App, columns: u16, rows: u16) -> Vec<String> {
     let mut terminal = Terminal::new(TestBackend::new(columns, rows)).unwrap();
     let mut layout = None;
@@ -123,7 +123,7 @@ fn popups_render_at_any_size() {
     }
 }
 
-/// Things that can happen, in any order.
+/// One step of a randomized session.
 #[derive(Debug, Clone)]
 enum Step {
     Keys(&'static str),
@@ -204,8 +204,7 @@ fn any_step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
 
-    /// Whatever happens, there is a screen; its borders stand where they belong, and no cell holds
-    /// what would move a cursor.
+    /// Rendering must not panic or emit control characters after any sequence of events.
     #[test]
     fn arbitrary_events_render_without_control_characters(steps in prop::collection::vec(any_step(), 0..80)) {
         let mut app = new_app("scrollback = 100");

@@ -1,4 +1,5 @@
-//! Transcripts of a person at the screen: keys, arrivals and answers in, effects and state out.
+//! State machine tests: each feeds keys and hub events to an [`App`] and checks its state and
+//! effects.
 
 #![allow(clippy::unwrap_used)]
 
@@ -23,7 +24,7 @@ use serde_json::json;
 /// A Thursday, 12:00 UTC.
 pub const NOON: i64 = 1_777_550_400_000;
 
-/// The state of bob on alpha, with a screen of 60 × 10 for messages.
+/// Creates an app for user `bob` on server `alpha`, with a 60 × 10 message pane.
 pub fn new_app(config: &str) -> App {
     let config: Config = parse(config).unwrap();
     let theme = Theme::new(super::super::theme::ThemeChoice::None, |_| None);
@@ -39,7 +40,7 @@ pub fn join(app: &mut App, channels: &[&str]) {
     app.sync_channels(&patterns);
 }
 
-/// Bob in `ops` and `dev`, looking at `ops`.
+/// Creates an app that has joined `ops` and `dev`, with `ops` active.
 fn app_in_ops() -> App {
     let mut app = new_app("");
     join(&mut app, &["ops", "dev"]);
@@ -74,7 +75,7 @@ fn receive_with_seq(app: &mut App, channel: &str, from: &str, origin: &str, seq:
     app.handle_incoming(Incoming::Message(serde_json::from_value(message).unwrap()));
 }
 
-/// Something with headers in `dev`.
+/// Delivers a message with these headers to `dev`.
 pub fn receive_notification(app: &mut App, headers: serde_json::Value) {
     let message = json!({
         "channel": "dev", "from": "eve", "seq": 1, "origin": "beta-0000bb", "at": "", "data": "disk full",
@@ -89,7 +90,7 @@ fn receive_direct(app: &mut App, from: &str, origin: &str, text: &str) {
     app.handle_incoming(Incoming::Event(Event::Direct(serde_json::from_value(direct).unwrap())));
 }
 
-/// The lines that were given to be done, each with whom it goes to.
+/// Drains the effects and returns the submitted lines with their targets.
 fn submitted_lines(app: &mut App) -> Vec<(String, Option<Target>)> {
     let line = |effect| match effect {
         Effect::Execute { line, target, .. } => Some((line, target)),
@@ -124,7 +125,7 @@ fn advance(app: &mut App, ms: i64) {
     app.tick();
 }
 
-/// The hub's word on which servers are alive.
+/// Reports `servers` as the live servers.
 fn set_live_servers(app: &mut App, servers: &[&str]) {
     app.handle_query_result(QueryResult::Servers(servers.iter().map(|name| name.to_string()).collect()));
 }
@@ -194,7 +195,7 @@ fn messages_received_while_inactive_are_not_skipped() {
     for n in 0..50 {
         receive(&mut app, "ops", "eve", json!(n));
     }
-    // `/part dev` shows the conversation above.
+    // Leaving `dev` activates the conversation above it.
     join(&mut app, &["ops"]);
     assert_eq!((app.active().name(), app.active().unread), ("ops", 0));
     app.active_mut().record_frame(10);
@@ -331,7 +332,7 @@ fn idle_sets_away_and_input_restores_welcome() {
     type_text(&mut app, "x");
     assert_eq!(app.take_effects(), [Effect::Query(Query::SetWelcome("hi, I am bob".into()))]);
     assert!(app.away.is_none());
-    // Back before the hub had answered.
+    // The user returns before the hub has replied.
     app.run_local(crate::terminal::local::LocalOp::Away, "at lunch");
     type_text(&mut app, "x");
     app.take_effects();

@@ -1,4 +1,4 @@
-//! Conversations with one person, and with those of the same name.
+//! Tests for direct conversations, including users with the same name on different servers.
 
 use super::*;
 
@@ -36,7 +36,7 @@ fn draft_never_reaches_other_user_with_same_name() {
     type_text(&mut app, "my secret is");
     receive_direct(&mut app, "Eve", "gamma-1234ab", "so am I");
     assert_eq!(names(&app), ["(hub)", "ops", "dev", "eve", "Eve@gamma"]);
-    // Not even when her server is gone: something is being typed to her.
+    // A conversation with a draft is not reassigned, even if its server is dead.
     set_live_servers(&mut app, &["alpha", "gamma", "delta"]);
     receive_direct(&mut app, "eve", "delta-1234ab", "me too");
     press(&mut app, "enter");
@@ -64,7 +64,7 @@ fn anonymous_senders_share_one_saved_conversation() {
     assert_eq!(app.active().draft.text(), "thanks");
     assert!(app.flash.as_ref().unwrap().0.contains("/msg NAME TEXT"));
 
-    // A sender who gets an answer has a conversation from then on, though not in the next session.
+    // Replying to an anonymous sender creates a separate conversation, which is not saved.
     let sent_direct = Some(("anon-000002@beta".into(), "thanks".into()));
     app.handle_line_result(&ConversationKind::Hub, "/msg anon-000002@beta thanks", LineResult { sent_direct, ..LineResult::default() });
     receive_direct(&mut app, "anon-000002", "beta-1234ab", "you are welcome");
@@ -97,7 +97,7 @@ fn message_to_disconnected_user_fails_without_redirect() {
     assert_eq!(submitted_lines(&mut app), []);
     assert_eq!(entry_texts(&app)[1..], ["! no-such-client: nobody is called eve@beta; not sent: still there?"]);
     assert_eq!(app.active().draft.text(), "still there?", "nothing that was typed is lost");
-    // A name alone is whoever has it now.
+    // A bare name is resolved again.
     app.activate_target(&Target::User("eve".into()));
     assert!(app.take_effects().contains(&Effect::Query(Query::UserServer("eve".into()))));
     app.handle_query_result(QueryResult::UserServer("eve".into(), Some("gamma".into())));

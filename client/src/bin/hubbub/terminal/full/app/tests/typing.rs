@@ -1,4 +1,4 @@
-//! What keys do: lines, completion, searching, copying, commands of the terminal itself.
+//! Tests for input handling: sending, completion, search, copy mode and local commands.
 
 use super::*;
 
@@ -282,7 +282,7 @@ fn disconnect_cancels_pending_queries() {
     press(&mut app, "tab");
     app.handle_incoming(Incoming::Event(Event::Disconnected { reason: "it went away".into() }));
     assert!(app.take_effects().contains(&Effect::CancelQueries) && !app.is_fetching_names());
-    // An answer that was under way comes all the same.
+    // A response that was already in flight is still applied.
     app.handle_query_result(QueryResult::Clients(vec!["eve".into()]));
     assert_eq!(app.active().draft.text(), "/query eve ");
     assert!(matches!(app.mode, Mode::Typing), "one candidate is no choice");
