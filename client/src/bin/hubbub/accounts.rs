@@ -1,5 +1,4 @@
-//! The subcommands by which admins decide who may do what: `account`, `token`, `allow`, `deny`, `kick`, `ban`, `unban`.
-//! What they decided is shown by `rights.rs`.
+//! The access control commands: `account`, `token`, `allow`, `deny`, `kick`, `ban` and `unban`.
 
 use crate::connect::{Globals, OnDisconnect};
 use crate::exit::Failure;
@@ -16,41 +15,41 @@ use serde_json::value::RawValue;
 use serde_json::{json, Map, Value};
 use std::io::IsTerminal;
 
-/// What was given of some optional arguments, for a command to the hub.
+/// Builds the parameters of a command, omitting those that are `None`.
 fn command_params<const N: usize>(args: [(&str, Option<String>); N]) -> Map<String, Value> {
     let present = args.into_iter().filter_map(|(key, value)| Some((key.to_owned(), Value::from(value?))));
     present.collect()
 }
 
-/// Several rules as one argument.
+/// Joins rules with commas, or returns `None` if there are none.
 fn join_rules(can: &[String]) -> Option<String> {
     (!can.is_empty()).then(|| can.join(","))
 }
 
-/// Words as one text, if there are any.
+/// Joins words with spaces, or returns `None` if there are none.
 fn join_words(words: &[String]) -> Option<String> {
     (!words.is_empty()).then(|| words.join(" "))
 }
 
 impl Globals {
-    /// A connection that may do what only admins may.
+    /// Connects to the hub and calls [`Self::login_as_operator`].
     pub async fn connect_as_admin(&self) -> Result<Client, Failure> {
         let client = self.connect(OnDisconnect::Exit).await?;
         self.login_as_operator(&client).await?;
         Ok(client)
     }
 
-    /// Has an admin's decision carried out, and says so.
+    /// Runs an admin command and prints `message` on success.
     async fn run_admin_command(&self, op: &str, args: Map<String, Value>, message: &str) -> Result<(), Failure> {
         let client = self.connect_as_admin().await?;
         self.run_command_on(client, op, args, |_: &Value, out| out.text(&format!("{}\n", escape_text(message)))).await
     }
 }
 
-/// List, add, change or delete accounts
+/// Manage accounts
 #[derive(Debug, Subcommand)]
 pub enum AccountCommand {
-    /// List the accounts
+    /// List accounts
     #[command(after_help = "\
 Examples:
   hubbub account list
@@ -66,7 +65,7 @@ Examples:
 
 This asks for a password twice. If standard input is no terminal, its first line is the password.")]
     Add(AddArgs),
-    /// Change the role, the password or the rights of an account
+    /// Change an account's role, password or permissions
     #[command(after_help = "\
 Examples:
   hubbub account change bob --admin
@@ -87,56 +86,52 @@ Examples:
     Password(PasswordArgs),
 }
 
-/// `hubbub account add`
 #[derive(Debug, Args)]
 pub struct AddArgs {
-    /// The name of the account
+    /// Account name
     #[arg(value_name = "NAME")]
     account: String,
-    /// Let it do everything
+    /// Make the account an admin
     #[arg(long)]
     admin: bool,
-    /// Give it no password: only tokens log in to it
+    /// Create the account without a password, for token logins only
     #[arg(long)]
     no_password: bool,
-    /// What it may do, such as read=ops.> or read-write=>; repeatable
+    /// Grant a permission, such as read=ops.> or read-write=> (repeatable)
     #[arg(long, value_name = "ACCESS=SUBJECT")]
     can: Vec<String>,
 }
 
-/// `hubbub account change`
 #[derive(Debug, Args)]
 pub struct ChangeArgs {
-    /// The name of the account
+    /// Account name
     #[arg(value_name = "NAME")]
     account: String,
-    /// Let it do everything
+    /// Make the account an admin
     #[arg(long)]
     admin: bool,
-    /// Let it do only what rules allow
+    /// Make the account a regular user, subject to access rules
     #[arg(long, conflicts_with = "admin")]
     user: bool,
-    /// Ask for a new password
+    /// Prompt for a new password
     #[arg(long)]
     password: bool,
-    /// What it may do, such as read=ops.>; repeatable. Other rules stay
+    /// Grant a permission, such as read=ops.>, keeping other rules (repeatable)
     #[arg(long, value_name = "ACCESS=SUBJECT")]
     can: Vec<String>,
 }
 
-/// `hubbub account delete`
 #[derive(Debug, Args)]
 pub struct DeleteArgs {
-    /// The name of the account
+    /// Account name
     #[arg(value_name = "NAME")]
     account: String,
 }
 
-/// `hubbub account password`
 #[derive(Debug, Args)]
 pub struct PasswordArgs {}
 
-/// `hubbub account`
+/// Runs `hubbub account`.
 pub async fn account(globals: &Globals, command: AccountCommand) -> Result<(), Failure> {
     match command {
         AccountCommand::List => rights::list_accounts(globals).await,
@@ -152,7 +147,7 @@ pub async fn account(globals: &Globals, command: AccountCommand) -> Result<(), F
 
 async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
     let client = globals.connect_as_admin().await?;
-    // What the hub would refuse is said before somebody types a password twice.
+    // Check for predictable errors before prompting for a password.
     let existing: AccessReply = client.command("access", ()).await?;
     if !args.admin && existing.accounts.is_empty() {
         let name = escape_text(&args.account);
@@ -200,7 +195,7 @@ async fn change(globals: &Globals, args: ChangeArgs) -> Result<(), Failure> {
     globals.run_admin_command("account", params, &format!("changed {}", args.account)).await
 }
 
-/// The hub takes a new password only from somebody who knows the old one.
+/// Changes the user's own password. The hub requires a login with the current password for this.
 async fn change_password(globals: &Globals) -> Result<(), Failure> {
     let saved = logins::find(&globals.addresses(None).join(","))?;
     let name = match (&globals.name, &saved) {
@@ -230,10 +225,10 @@ async fn change_password(globals: &Globals) -> Result<(), Failure> {
     out.flush()
 }
 
-/// List, create or delete tokens, with which programs log in
+/// Manage access tokens
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// List the tokens, without their secrets
+    /// List tokens, without their secrets
     #[command(after_help = "\
 Examples:
   hubbub token list
@@ -244,7 +239,7 @@ Only admins see the tokens of other accounts.")]
         /// List only the tokens of this account
         account: Option<String>,
     },
-    /// Create a token, and print it
+    /// Create a token and print it
     #[command(after_help = "\
 Examples:
   hubbub token create deploy --label ci --expires 90d
@@ -253,7 +248,7 @@ Examples:
 
 The hub cannot show a token again.")]
     Create(CreateTokenArgs),
-    /// Delete a token: who uses it is disconnected
+    /// Delete a token and disconnect the clients that use it
     #[command(after_help = "\
 Examples:
   hubbub token delete 3f9c01d2ab45
@@ -262,30 +257,28 @@ hubbub token list shows the ids.")]
     Delete(DeleteTokenArgs),
 }
 
-/// `hubbub token create`
 #[derive(Debug, Args)]
 pub struct CreateTokenArgs {
-    /// The account that it logs in to
+    /// Account that the token authenticates as
     account: String,
-    /// What it is for
+    /// Description of the token
     #[arg(long, value_name = "TEXT")]
     label: Option<String>,
-    /// Let it do no more than this, such as publish=builds.>; repeatable
+    /// Restrict the token to a permission, such as publish=builds.> (repeatable)
     #[arg(long, value_name = "ACCESS=SUBJECT")]
     can: Vec<String>,
-    /// When it ends: a time, or a length of time such as 90d
+    /// Expiration time, or a duration such as 90d
     #[arg(long, value_name = "TIME")]
     expires: Option<String>,
 }
 
-/// `hubbub token delete`
 #[derive(Debug, Args)]
 pub struct DeleteTokenArgs {
-    /// Its id
+    /// Token ID
     id: String,
 }
 
-/// `hubbub token`
+/// Runs `hubbub token`.
 pub async fn token(globals: &Globals, command: TokenCommand) -> Result<(), Failure> {
     let args = match command {
         TokenCommand::Delete(DeleteTokenArgs { id }) => {
@@ -317,7 +310,7 @@ pub async fn token(globals: &Globals, command: TokenCommand) -> Result<(), Failu
         .await
 }
 
-/// Say what somebody may do
+/// Grant access to a channel, service or user
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -326,15 +319,15 @@ Examples:
   hubbub allow deploy service:restart write
   hubbub allow ann 'team.>' default       (removes the rule)")]
 pub struct AllowArgs {
-    /// An account, or everyone
+    /// Account name, or everyone
     who: String,
-    /// A channel, a pattern, service:NAME or person:NAME; > stands for all of them
+    /// Channel, pattern, service:NAME or person:NAME; > matches all of them
     subject: String,
     /// read, write, read-write, none, or default to remove the rule
     access: String,
 }
 
-/// `hubbub allow`
+/// Runs `hubbub allow`.
 pub async fn allow(globals: &Globals, args: AllowArgs) -> Result<(), Failure> {
     let AllowArgs { who, subject, access } = args;
     let granted = (!access.eq_ignore_ascii_case("default")).then(|| access.parse()).transpose();
@@ -343,12 +336,13 @@ pub async fn allow(globals: &Globals, args: AllowArgs) -> Result<(), Failure> {
     globals.run_admin_command("allow", params, &message).await
 }
 
-/// Returns the text for a changed rule. The hub refuses an invalid one, so that is never shown.
+/// Returns the confirmation for a changed rule. It is empty for an invalid subject, which the hub
+/// rejects anyway.
 fn confirmation(who: &str, subject: &str, access: Option<Access>) -> String {
     subject.parse().map(|subject| describe_change(who, &subject, access)).unwrap_or_default()
 }
 
-/// Close something to somebody
+/// Deny access to a channel, service or user
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -357,19 +351,19 @@ Examples:
 
 Subscriptions that are no longer allowed end at once.")]
 pub struct DenyArgs {
-    /// An account, or everyone
+    /// Account name, or everyone
     who: String,
-    /// A channel, a pattern, service:NAME or person:NAME; > stands for all of them
+    /// Channel, pattern, service:NAME or person:NAME; > matches all of them
     subject: String,
 }
 
-/// `hubbub deny`
+/// Runs `hubbub deny`.
 pub async fn deny(globals: &Globals, args: DenyArgs) -> Result<(), Failure> {
     let message = confirmation(&args.who, &args.subject, Some(Access::None));
     globals.run_admin_command("deny", command_params([("who", Some(args.who)), ("subject", Some(args.subject))]), &message).await
 }
 
-/// Close somebody's connections
+/// Disconnect a client
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -378,57 +372,57 @@ Examples:
 
 They can connect again. To keep somebody out, use hubbub ban.")]
 pub struct KickArgs {
-    /// The name of the client
+    /// Client name
     #[arg(value_name = "NAME")]
     client: String,
-    /// What they are told
+    /// Reason to send to the client
     #[arg(allow_hyphen_values = true)]
     reason: Vec<String>,
 }
 
-/// `hubbub kick`
+/// Runs `hubbub kick`.
 pub async fn kick(globals: &Globals, args: KickArgs) -> Result<(), Failure> {
     let message = format!("kicked {}", args.client);
     let params = command_params([("name", Some(args.client)), ("reason", join_words(&args.reason))]);
     globals.run_admin_command("kick", params, &message).await
 }
 
-/// Keep an account or an address out
+/// Ban an account or IP address
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   hubbub ban bob
   hubbub ban 10.0.0.7 --for 1h too many connections")]
 pub struct BanArgs {
-    /// An account or an IP address
+    /// Account name or IP address
     #[arg(value_name = "NAME|ADDRESS")]
     target: String,
-    /// Until a time, or for a length of time such as 1h [default: until hubbub unban]
+    /// End time of the ban, or a duration such as 1h [default: permanent]
     #[arg(long = "for", value_name = "TIME")]
     until: Option<String>,
-    /// What they are told
+    /// Reason to send to the client
     reason: Vec<String>,
 }
 
-/// `hubbub ban`
+/// Runs `hubbub ban`.
 pub async fn ban(globals: &Globals, args: BanArgs) -> Result<(), Failure> {
     let message = format!("banned {}", args.target);
     let params = command_params([("whom", Some(args.target)), ("for", args.until), ("reason", join_words(&args.reason))]);
     globals.run_admin_command("ban", params, &message).await
 }
 
-/// Take a ban back
+/// Remove a ban
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   hubbub unban bob")]
 pub struct UnbanArgs {
-    /// An account or an IP address
+    /// Account name or IP address
     #[arg(value_name = "NAME|ADDRESS")]
     target: String,
 }
 
-/// `hubbub unban`
+/// Runs `hubbub unban`.
 pub async fn unban(globals: &Globals, args: UnbanArgs) -> Result<(), Failure> {
     let message = format!("{} may come back", args.target);
     globals.run_admin_command("unban", command_params([("whom", Some(args.target))]), &message).await

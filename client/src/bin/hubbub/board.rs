@@ -1,40 +1,38 @@
-//! How far a run is: some rows on standard error that are drawn over again, on a terminal only. All that
-//! draws so draws by this: `fleet client` and `fleet demo`, what a benchmark shows, and commands that send or fetch
-//! many messages.
+//! Progress output that is redrawn in place on standard error, if that is a terminal.
 
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 use unicode_width::UnicodeWidthChar;
 
-/// Between two drawings.
 pub const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
-/// Characters of a bar.
+/// The width of a progress bar, in columns.
 const BAR_WIDTH: usize = 24;
-/// Rows and columns of a terminal that does not tell.
+/// The rows and columns to assume if the terminal size is unknown.
 const DEFAULT_TERMINAL_SIZE: (u16, u16) = (24, 80);
 
-/// The rows.
+/// A block of status lines that is redrawn in place.
 pub struct StatusArea {
     enabled: bool,
     drawn: bool,
 }
 
 impl StatusArea {
-    /// Nothing is drawn yet; nothing ever is where it would not be seen as it is meant.
+    /// Creates an empty area. Drawing has no effect unless `enabled` is set and standard error is a
+    /// terminal.
     pub fn new(enabled: bool) -> StatusArea {
         StatusArea { enabled: enabled && std::io::stderr().is_terminal(), drawn: false }
     }
 
-    /// Draws the rows over the last ones, as wide as the terminal is now.
+    /// Replaces the displayed rows, truncating them to the current terminal size.
     pub fn draw(&mut self, rows: &[String]) {
         if self.enabled {
             self.drawn = true;
-            // What cannot be written there is missed by nobody.
+            // Progress output is best effort.
             let _ = std::io::stderr().write_all(render_frame(rows, terminal_size()).as_bytes());
         }
     }
 
-    /// Takes the rows away.
+    /// Erases the displayed rows.
     pub fn clear(&mut self) {
         if std::mem::take(&mut self.drawn) {
             let _ = std::io::stderr().write_all(ERASE.as_bytes());
@@ -42,7 +40,7 @@ impl StatusArea {
     }
 }
 
-/// A row that tells how many messages were sent or fetched, when that takes longer than a second.
+/// A message counter that appears once an operation has run for a second.
 pub struct Progress {
     status: StatusArea,
     started: Instant,
@@ -52,12 +50,11 @@ pub struct Progress {
 impl Progress {
     const INITIAL_DELAY: Duration = Duration::from_secs(1);
 
-    /// Begins now.
     pub fn new(enabled: bool) -> Self {
         Progress { status: StatusArea::new(enabled), started: Instant::now(), last_drawn: None }
     }
 
-    /// Draws the row, if it is time for that: with a bar, if it is known which part is done.
+    /// Redraws the counter if a refresh is due, with a bar if the completed `fraction` is known.
     pub fn tick(&mut self, messages: u64, fraction: Option<f64>) {
         let now = Instant::now();
         let elapsed = now - self.started;
@@ -70,7 +67,7 @@ impl Progress {
         self.last_drawn = Some(now);
     }
 
-    /// Takes the row away.
+    /// Erases the counter.
     pub fn clear(&mut self) {
         self.last_drawn = None;
         self.status.clear();
@@ -78,19 +75,21 @@ impl Progress {
 }
 
 impl Drop for Progress {
-    /// What is printed after a failure begins on an empty row.
+    /// Erases the counter, so that an error message starts on an empty line.
     fn drop(&mut self) {
         self.clear();
     }
 }
 
-/// Erases from the row of the cursor on.
+/// Erases from the start of the cursor's row to the end of the screen.
 const ERASE: &str = "\r\x1b[J";
 
-/// What draws the rows over the last ones. The cursor rests before the first of them: there a terminal that
-/// was made narrower, and wraps them, leaves it too; so nobody needs to know how many rows they have become.
+/// Returns the escape sequences and text that replace the displayed rows.
+///
+/// The cursor is left at the start of the first row, so erasing still works after a resize has
+/// rewrapped the rows.
 fn render_frame(rows: &[String], (height, width): (u16, u16)) -> String {
-    // One that fills the whole width is wrapped by some terminals.
+    // Some terminals wrap a row that fills the whole width.
     let width = usize::from(width).saturating_sub(1);
     let rows: Vec<&str> = rows.iter().take(usize::from(height).max(1)).map(|row| truncate(row, width)).collect();
     let mut out = format!("{ERASE}{}\r", rows.join("\r\n"));
@@ -100,7 +99,7 @@ fn render_frame(rows: &[String], (height, width): (u16, u16)) -> String {
     out
 }
 
-/// As much of a row as fits into these columns.
+/// Truncates `row` to a display width of `columns`.
 fn truncate(row: &str, columns: usize) -> &str {
     let mut used = 0;
     let overflow = row.char_indices().find(|(_, c)| {
@@ -110,7 +109,7 @@ fn truncate(row: &str, columns: usize) -> &str {
     overflow.map_or(row, |(index, _)| &row[..index])
 }
 
-/// Rows and columns of the terminal.
+/// Returns the terminal size as (rows, columns).
 fn terminal_size() -> (u16, u16) {
     match rustix::termios::tcgetwinsize(std::io::stderr()) {
         Ok(size) if size.ws_row > 0 && size.ws_col > 0 => (size.ws_row, size.ws_col),
@@ -118,14 +117,14 @@ fn terminal_size() -> (u16, u16) {
     }
 }
 
-/// `[######......]  50 %`, for a part of 1.
+/// Renders a fraction between 0 and 1 as `[######......]  50 %`.
 pub fn bar(fraction: f64) -> String {
     let fraction = if fraction.is_finite() { fraction.clamp(0.0, 1.0) } else { 0.0 };
     let filled = (fraction * BAR_WIDTH as f64) as usize;
     format!("[{}{}] {:>3} %", "#".repeat(filled), ".".repeat(BAR_WIDTH - filled), (fraction * 100.0) as u32)
 }
 
-/// The part of a length of time that has passed.
+/// Returns `elapsed / total`, avoiding a division by zero.
 pub fn elapsed_fraction(elapsed: Duration, total: Duration) -> f64 {
     elapsed.as_secs_f64() / total.as_secs_f64().max(1e-9)
 }

@@ -1,4 +1,4 @@
-//! The command line: what may be typed, and which file does it.
+//! Command-line definition, parsing and dispatch.
 
 use crate::connect::Globals;
 use crate::exit::{self, Exit, Failure};
@@ -22,16 +22,17 @@ Examples:
   hubbub request upper hello
   echo '/who ops' | hubbub            run a chat command from a script";
 
-/// Talk to a Hubbub hub; without a command, chat in the terminal
+/// Command-line client for Hubbub; without a command, starts a chat
 ///
-/// In the chat, F1 shows the keys and /help the commands. With --plain it works line by line, without taking
-/// the whole screen. If standard input is not a terminal, hubbub reads the same commands from it, one a line.
+/// In the chat, press F1 for key bindings or type /help for commands. Use --plain for a line-based
+/// interface instead of the full-screen one. If standard input is not a terminal, chat commands are
+/// read from it, one per line.
 #[derive(Debug, Parser)]
 #[command(name = "hubbub", version, help_template = help_template())]
 #[command(after_long_help = long_help())]
 #[command(args_conflicts_with_subcommands = false, max_term_width = 100)]
 pub struct Cli {
-    // First, since what follows is under the heading of the global options.
+    // Must come first: the help heading of `Globals` applies to all later fields.
     #[command(flatten)]
     pub terminal: terminal::TerminalArgs,
     #[command(flatten)]
@@ -44,8 +45,7 @@ fn long_help() -> String {
     format!("{EXAMPLES}\n\n{}", exit::HELP)
 }
 
-/// One variant a subcommand, in the order of `--help`; the file of the same name, or the one named beside it, has
-/// its arguments and runs it.
+/// The subcommands, in the order in which `--help` lists them.
 #[derive(Debug, Subcommand)]
 #[command(mut_subcommands(hide_legacy_aliases))]
 pub enum Command {
@@ -55,61 +55,61 @@ pub enum Command {
     /// Print messages as they arrive, or run a command for each
     #[command(alias = "subscribe")]
     Sub(subscribe::SubArgs),
-    /// Send a message to one client
+    /// Send a direct message to a client
     Msg(message::MsgArgs),
-    /// Print the last messages of a channel
+    /// Print the recent messages of a channel
     History(lists::HistoryArgs),
-    /// List scheduled messages, or cancel one
+    /// List or cancel scheduled messages
     Schedules(schedules::SchedulesArgs),
     /// Show or set the topic of a channel
     Topic(facts::TopicArgs),
-    /// Create a channel that stays without subscribers
+    /// Create a channel that persists without subscribers
     Create(facts::CreateArgs),
     /// Delete a channel with its topic and history
     Delete(facts::DeleteArgs),
-    /// List the clients
+    /// List clients
     Clients(lists::ClientsArgs),
     /// List the subscribers of a channel
     Who(lists::WhoArgs),
-    /// Show the details of one client
+    /// Show details of a client
     Whois(facts::WhoisArgs),
-    /// List the channels
+    /// List channels
     Channels(lists::ChannelsArgs),
-    /// List the services
+    /// List services
     Services(lists::ServicesArgs),
-    /// List the groups whose members acknowledge messages
+    /// List and manage consumer groups
     Groups(lists::GroupsArgs),
-    /// List the servers of the cluster
+    /// List the servers in the cluster
     Servers(lists::ServersArgs),
     /// List clients, servers, channels, services, groups or schedules
     #[command(subcommand, hide = true)]
     List(List),
-    /// Show your name or welcome
+    /// Show your name or welcome message
     #[command(subcommand, hide = true)]
     Get(Property),
-    /// Set your name or welcome
+    /// Set your name or welcome message
     #[command(subcommand, hide = true)]
     Set(Property),
-    /// Show the server's counters
+    /// Show server statistics
     Stats(facts::StatsArgs),
-    /// Send a request to a service, and print the response
+    /// Send a request to a service and print the response
     #[command(alias = "call")]
     Request(message::RequestArgs),
-    /// Offer a shell command as a service
+    /// Provide a service that runs a shell command
     Serve(serve::ServeArgs),
-    /// Reverse a text, character by character
+    /// Reverse text using the built-in service
     Reverse(facts::ReverseArgs),
-    /// Log in to a hub, for all later commands
+    /// Log in to a hub and save the credentials
     Login(login::LoginArgs),
-    /// Forget the login to a hub
+    /// Log out of a hub
     Logout(login::LogoutArgs),
-    /// Show who may do what
+    /// Show or check permissions
     Access(rights::AccessArgs),
-    /// Say what somebody may do
+    /// Grant access to a channel, service or user
     Allow(accounts::AllowArgs),
-    /// Close something to somebody
+    /// Deny access to a channel, service or user
     Deny(accounts::DenyArgs),
-    /// List, add, change or delete accounts
+    /// Manage accounts
     #[command(
         subcommand,
         after_help = "\
@@ -119,7 +119,7 @@ Examples:
   hubbub account password"
     )]
     Account(accounts::AccountCommand),
-    /// List, create or delete tokens, with which programs log in
+    /// Manage access tokens
     #[command(
         subcommand,
         after_help = "\
@@ -128,13 +128,13 @@ Examples:
   hubbub token delete 3f9c01d2ab45"
     )]
     Token(accounts::TokenCommand),
-    /// Close somebody's connections
+    /// Disconnect a client
     Kick(accounts::KickArgs),
-    /// Keep an account or an address out
+    /// Ban an account or IP address
     Ban(accounts::BanArgs),
-    /// Take a ban back
+    /// Remove a ban
     Unban(accounts::UnbanArgs),
-    /// Measure round trips to the server
+    /// Measure the round-trip time to the server
     #[command(after_help = "\
 Examples:
   hubbub ping
@@ -143,11 +143,11 @@ Examples:
     Ping(ping::PingArgs),
     /// Measure throughput and latency
     Bench(bench::BenchArgs),
-    /// Show or set your welcome, or the server's
+    /// Show or set a welcome message
     Welcome(facts::WelcomeArgs),
-    /// Read messages back that history --export has written
+    /// Import messages exported with history --export
     Import(transfer::ImportArgs),
-    /// List or delete what is stored for MQTT clients
+    /// Manage retained MQTT messages and persistent sessions
     #[command(
         subcommand,
         after_help = "\
@@ -158,14 +158,14 @@ Examples:
   hubbub mqtt discard 17"
     )]
     Mqtt(mqtt::MqttCommand),
-    /// Send all clients away, then stop the server
+    /// Disconnect all clients gracefully and stop the server
     #[command(alias = "shutdown")]
     Drain(drain::DrainArgs),
-    /// Print a completion script for a shell
+    /// Generate a shell completion script
     Completions(docs::CompletionsArgs),
-    /// Print the manual page
+    /// Generate manual pages
     Man(docs::ManArgs),
-    /// Commands for clients of older systems
+    /// Clients for legacy protocols
     #[command(
         subcommand,
         after_help = "\
@@ -176,7 +176,7 @@ Examples:
   hubbub legacy persistent ping"
     )]
     Legacy(LegacyCommand),
-    /// The same without `legacy`, for scripts that were written before it.
+    /// Hidden top-level aliases of the `legacy` subcommands, for backward compatibility.
     #[command(flatten)]
     LegacyAlias(LegacyCommand),
 }
@@ -199,7 +199,8 @@ pub enum Property {
     Welcome(facts::WelcomeArgs),
 }
 
-/// The groups of `--help`, each with its first command. A group goes on to the next one's.
+/// The headings in `--help`, as (first command, heading). Each group extends to the start of the
+/// next.
 const GROUPS: [(&str, &str); 5] = [
     ("pub", "Talk"),
     ("clients", "Look"),
@@ -208,7 +209,8 @@ const GROUPS: [(&str, &str); 5] = [
     ("ping", "Operate"),
 ];
 
-/// Commands that share a row of `--help`, so that it fits on a screen. They stand side by side in [`Command`].
+/// Commands that share a row so that `--help` fits on one screen. They must be adjacent in
+/// [`Command`].
 const COMBINED_ROWS: [(&str, &str); 11] = [
     ("create, delete", "Create a channel that stays, or delete one"),
     ("clients, who", "List the clients, or the subscribers of a channel"),
@@ -223,7 +225,7 @@ const COMBINED_ROWS: [(&str, &str); 11] = [
     ("completions, man", "Print a completion script for a shell, or the manual page"),
 ];
 
-/// `--help` with the commands in groups, which clap does not have.
+/// Builds the help template by hand, because clap cannot group subcommands under headings.
 fn help_template() -> String {
     let root = Command::augment_subcommands(clap::Command::new("hubbub"));
     let heading = root.get_styles().get_header();
@@ -246,13 +248,13 @@ fn help_template() -> String {
     )
 }
 
-/// Hides [`Command::LegacyAlias`]: under `legacy` the same commands are seen.
+/// Hides the subcommands of [`Command::LegacyAlias`].
 fn hide_legacy_aliases(command: clap::Command) -> clap::Command {
     let is_hidden = command.is_hide_set() || LegacyCommand::has_subcommand(command.get_name());
     command.hide(is_hidden)
 }
 
-/// Does what was typed.
+/// Runs the parsed command, adding a hint to permission errors.
 pub async fn run(cli: Cli) -> Result<Exit, Failure> {
     let globals = cli.globals.clone();
     dispatch(&globals, cli).await.map_err(|failure| globals.add_permission_hint(failure))
@@ -318,12 +320,14 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
     Ok(Exit::Success)
 }
 
-/// Reads the command line. Help and the version are printed here, and whatever is wrong becomes one
-/// line.
+/// Parses the process arguments.
+///
+/// For `--help` and `--version`, prints the output and returns a silent [`Failure`] with exit code 0.
+/// Usage errors are condensed to one line.
 pub fn parse() -> Result<Cli, Failure> {
     parse_from(words::reorder(Cli::command(), std::env::args_os())).map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
-            // `--help | head` is a quiet end, too.
+            // Ignore write errors, such as the broken pipe of `--help | head`.
             let _ = error.print();
             Failure::silent(Exit::Success)
         }
@@ -333,7 +337,7 @@ pub fn parse() -> Result<Cli, Failure> {
 }
 
 fn parse_from(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Cli, clap::Error> {
-    /// Where a command is missing clap would print help as an error.
+    /// Stops clap from printing the whole help as an error when a subcommand is missing.
     fn disable_help_on_error(command: clap::Command) -> clap::Command {
         command.arg_required_else_help(false).mut_subcommands(disable_help_on_error)
     }
@@ -345,7 +349,7 @@ fn parse_from(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Re
     Ok(cli)
 }
 
-/// What may stand where nothing stands.
+/// Formats the error for a missing subcommand, listing the valid ones.
 fn missing_subcommand_message(error: &clap::Error) -> String {
     let mut command = Cli::command();
     if let Some(ContextValue::String(path)) = error.get(ContextKind::InvalidSubcommand) {
@@ -358,14 +362,14 @@ fn missing_subcommand_message(error: &clap::Error) -> String {
     format!("missing command, one of: {}; see --help", names.join(", "))
 }
 
-/// What Rust says of numbers, and what would have been right.
+/// Replacements for the standard library's number parsing errors.
 const NUMBER_ERRORS: [(&str, &str); 3] = [
     ("invalid digit found in string", "try a whole number, such as 10"),
     ("cannot parse integer from empty string", "try a whole number, such as 10"),
     ("invalid float literal", "try a number, such as 10 or 12.5"),
 ];
 
-/// clap's message without its usage and its pointer to --help, which takes its place at the end.
+/// Condenses a clap error to one line, replacing the usage section with a reference to `--help`.
 fn one_line_message(error: &str) -> String {
     let message = error.split("\n\nUsage:").next().unwrap_or_default();
     let message = message.split("\n\nFor more information").next().unwrap_or_default();
@@ -388,7 +392,8 @@ mod tests {
         Cli::command().debug_assert();
     }
 
-    /// All commands below one, each with its words: `hubbub bench pub`.
+    /// Returns all visible descendants of `command` with their full paths, such as
+    /// `hubbub bench pub`.
     fn descendants(command: &clap::Command, path: &str) -> Vec<(String, clap::Command)> {
         let with_descendants = |sub: &clap::Command| {
             let path = format!("{path} {}", sub.get_name());
@@ -399,7 +404,7 @@ mod tests {
         visible.flat_map(with_descendants).collect()
     }
 
-    /// clap would fill both from one value.
+    /// clap would fill two arguments with the same ID from one value.
     #[test]
     fn subcommand_argument_ids_differ_from_global_ids() {
         let cli = Cli::command();
@@ -424,7 +429,6 @@ mod tests {
         assert!(commands.starts_with("Talk:") && commands.contains("\n  legacy "), "{help}");
     }
 
-    /// The page of a command has each of its options, with a text.
     #[test]
     fn man_pages_describe_all_options() {
         let mut cli = Cli::command();
@@ -447,7 +451,7 @@ mod tests {
     fn every_command_has_example() {
         for (path, command) in descendants(&Cli::command(), "hubbub") {
             let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-            // Examples stand as they are; paragraphs are one line each, and wrapped where they are read.
+            // Paragraphs are wrapped by clap, but examples must fit without wrapping.
             let examples = help.lines().filter(|line| line.starts_with(' '));
             for line in examples {
                 assert!(line.chars().count() <= 80, "{path} is wrapped: {line}");

@@ -1,4 +1,4 @@
-//! The options that every command takes, and what they lead to: a connection, and an operator's rights on it.
+//! Global options, and connecting and authenticating with them.
 
 use crate::exit::Failure;
 use crate::known;
@@ -21,46 +21,46 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The hub's default port.
 const DEFAULT_PORT: u16 = 7411;
 
-/// Options that every command takes.
+/// Options shared by all subcommands.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Options of every command")]
 pub struct Globals {
-    /// The hub's address, or several, separated by commas
+    /// Hub address, or a comma-separated list of addresses
     ///
-    /// Of several, the first that answers counts. tls://HOST is connected to over TLS, and https://HOST over a WebSocket. After
-    /// hubbub login SERVER, that server is the default
+    /// The first reachable address is used. Use tls://HOST for TLS and https://HOST for a secure
+    /// WebSocket. After hubbub login SERVER, that server is the default
     #[arg(long, short = 's', env = "HUBBUB_SERVER", default_value = "127.0.0.1:7411", value_name = "ADDR")]
     #[arg(global = true, hide_env_values = true)]
     pub server: String,
-    /// Your name on the hub
+    /// Client name to connect with
     #[arg(long, short = 'n', global = true, value_name = "NAME")]
     pub name: Option<String>,
-    /// Read payloads as JSON, and print replies as JSON
+    /// Parse payloads as JSON and print JSON output
     #[arg(long, global = true)]
     pub json: bool,
-    /// Time limit [default: 5s; 30s for pub, msg, request]
+    /// Timeout [default: 5s; 30s for pub, msg, request]
     ///
-    /// Such as 500ms or 2m. Most commands apply it to each step: connecting, and each answer
+    /// A duration such as 500ms or 2m. Most commands apply it separately to connecting and to each
+    /// reply
     #[arg(long, short = 't', global = true, value_name = "DURATION", value_parser = parse_timeout)]
     pub timeout: Option<Duration>,
-    /// The server's data folder, which has the operator token [default: that of the connected server, if you
-    /// run it on this machine]
+    /// Server data directory containing the operator token [default: detected if you run the server
+    /// on this machine]
     #[arg(long, env = "HUBBUB_DATA_DIR", global = true, value_name = "PATH", hide_short_help = true)]
     #[arg(hide_env_values = true)]
     pub data_dir: Option<PathBuf>,
-    /// The folder in which the running servers of this machine are listed [default:
-    /// $XDG_RUNTIME_DIR/hubbub, or hubbub-run-UID in the temporary directory]
+    /// Runtime directory in which local servers register [default: $XDG_RUNTIME_DIR/hubbub, or
+    /// hubbub-run-UID in the temporary directory]
     #[arg(long, env = "HUBBUB_RUN_DIR", global = true, value_name = "PATH", hide_short_help = true)]
     #[arg(hide_env_values = true)]
     pub run_dir: Option<PathBuf>,
-    /// A token to log in with, instead of the login that hubbub login has saved
+    /// Authenticate with this token instead of the credentials saved by hubbub login
     #[arg(long, env = "HUBBUB_TOKEN", global = true, value_name = "TOKEN", hide_short_help = true)]
     #[arg(hide_env_values = true)]
     pub token: Option<String>,
-    /// The fingerprint of the hub's certificate, for TLS if no authority vouches for it. It is remembered
+    /// Trust the server certificate with this fingerprint, and save it for later connections
     #[arg(
         long,
         env = "HUBBUB_FINGERPRINT",
@@ -70,32 +70,32 @@ pub struct Globals {
     )]
     #[arg(hide_env_values = true)]
     pub fingerprint: Option<Fingerprint>,
-    /// A PEM file with a certificate that proves who you are, for tls://
+    /// Client certificate (PEM) to authenticate with over tls://
     #[arg(long, env = "HUBBUB_CERT", global = true, value_name = "FILE", hide_short_help = true)]
     #[arg(hide_env_values = true)]
     pub cert: Option<PathBuf>,
-    /// A PEM file with the private key of --cert [default: the file of --cert]
+    /// Private key (PEM) for --cert [default: the --cert file]
     #[arg(long, env = "HUBBUB_KEY", global = true, value_name = "FILE", hide_short_help = true)]
     #[arg(hide_env_values = true)]
     pub key: Option<PathBuf>,
 }
 
-/// What becomes of a lost connection.
+/// The action to take when the connection is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnDisconnect {
-    /// The command ends. Its caller can repeat it.
+    /// Fail the command.
     Exit,
-    /// The connection is made again: the command is there to listen or to serve.
+    /// Reconnect automatically.
     Reconnect,
 }
 
 impl Globals {
-    /// Connects by these options.
+    /// Connects to the hub.
     pub async fn connect(&self, on_disconnect: OnDisconnect) -> Result<Client, Failure> {
         self.connect_with(on_disconnect, |options| options).await
     }
 
-    /// Connects by these options and some more.
+    /// Connects to the hub after applying `configure` to the client options.
     pub async fn connect_with(
         &self,
         on_disconnect: OnDisconnect,
@@ -111,16 +111,16 @@ impl Globals {
         }
     }
 
-    /// The library's options by these.
+    /// Builds the client options from the command line and the saved credentials.
     pub fn options(&self, on_disconnect: OnDisconnect) -> Result<Options, Failure> {
         let pinned = self.fingerprint;
         let mut options = Options::from_servers(&with_default_ports(&self.server))
             .agent(concat!("hubbub ", env!("CARGO_PKG_VERSION")))
             .reconnect(on_disconnect == OnDisconnect::Reconnect)
-            // Most commands show them to nobody.
+            // Most commands do not display direct messages.
             .direct_messages(false)
-            // Who stays for a while goes where there is room. Who asks one thing means the server that it
-            // named: `drain` and `stats` must not end up at another.
+            // Long-running commands may be redirected to another server. One-shot commands such as
+            // `drain` and `stats` must reach the specified one.
             .follow_redirects(on_disconnect == OnDisconnect::Reconnect)
             .fingerprint_verifier(move |addr, fingerprint| known::is_trusted(addr, fingerprint, pinned));
         if let Some(name) = &self.name {
@@ -142,7 +142,7 @@ impl Globals {
         }
         let globals = self.clone();
         Ok(options.fallback_token(move |local, peer| {
-            // `--data-dir` says nothing about servers on other machines.
+            // `--data-dir` applies only to servers on this machine.
             let explicit_dir =
                 globals.data_dir.clone().filter(|_| peer.ip().is_loopback() || peer.ip() == local.ip());
             read_token(&globals.local_data_dir((local, peer)).or(explicit_dir)?.join(TOKEN_FILE)).ok()
@@ -154,7 +154,7 @@ impl Globals {
         running::data_dir_of_peer(&self.runtime_dir(), default_data_dir(|key| std::env::var_os(key)), addrs)
     }
 
-    /// The token that was given, or that of the saved login.
+    /// Returns the `--token` value, or else the token saved for this server.
     fn login_token(&self) -> Result<Option<String>, Failure> {
         if self.token.is_some() {
             return Ok(self.token.clone());
@@ -162,7 +162,7 @@ impl Globals {
         Ok(logins::find(&with_default_ports(&self.server))?.map(|login| login.token))
     }
 
-    /// Says what to do next where rights are missing.
+    /// Appends a hint to a permission error. Returns other failures unchanged.
     pub fn add_permission_hint(&self, mut failure: Failure) -> Failure {
         let Some(message) = failure.message.strip_prefix("not-allowed: ") else { return failure };
         let default = logins::default_server();
@@ -189,7 +189,8 @@ impl Globals {
         failure
     }
 
-    /// Adds to a refused connection which servers run on this machine.
+    /// Converts a connection error to a failure. If the connection was refused, lists the servers
+    /// running on this machine.
     pub fn connect_failure(&self, error: Error) -> Failure {
         let refused =
             matches!(&error, Error::Connect { source, .. } if source.kind() == ErrorKind::ConnectionRefused);
@@ -207,18 +208,18 @@ impl Globals {
         failure
     }
 
-    /// The addresses for a legacy protocol on the client port: those given, or the server's.
+    /// Returns the addresses in `servers`, or else in `--server`, with default ports added.
     pub fn addresses(&self, servers: Option<&str>) -> Vec<String> {
         let all = with_default_ports(servers.unwrap_or(&self.server));
         all.split(',').filter(|addr| !addr.is_empty()).map(str::to_owned).collect()
     }
 
-    /// The folder where the servers of this machine tell of themselves.
+    /// Returns the runtime directory in which local servers register.
     pub fn runtime_dir(&self) -> PathBuf {
         self.run_dir.clone().unwrap_or_else(running::runtime_dir)
     }
 
-    /// How payloads and replies are written.
+    /// Returns the output format selected by `--json` and `--raw`.
     pub fn output_format(&self, raw: bool) -> OutputFormat {
         match (self.json, raw) {
             (true, _) => OutputFormat::Json,
@@ -227,8 +228,8 @@ impl Globals {
         }
     }
 
-    /// Connects, gives one command, and prints its reply: as it is with `--json`, else as `show` puts
-    /// it.
+    /// Connects, runs one command and prints its reply: verbatim with `--json`, otherwise through
+    /// `print`.
     pub async fn run_command<T: DeserializeOwned>(
         &self,
         op: &str,
@@ -239,7 +240,9 @@ impl Globals {
         self.run_command_on(client, op, args, print).await
     }
 
-    /// The same on a connection that is there already; it is closed afterwards.
+    /// Like [`Self::run_command`], but uses and then closes an existing connection.
+    ///
+    /// If the command requires a login and this user runs the server, retries it as the operator.
     pub async fn run_command_on<T: DeserializeOwned>(
         &self,
         client: Client,
@@ -264,13 +267,15 @@ impl Globals {
             print(&parse_reply(&reply)?, &mut out)?;
         }
         out.flush()?;
-        // The answer is printed: how the goodbye fares is of no interest any more.
+        // The command succeeded, so an error while closing is irrelevant.
         let _ = client.close().await;
         Ok(())
     }
 
-    /// Makes the connection an operator's if this user runs the server. Elsewhere somebody must have logged in, and the
-    /// hub says whether that is enough.
+    /// Logs in with the operator token, if one is available.
+    ///
+    /// Fails if there is none and the client is anonymous. Otherwise the hub decides whether the
+    /// current login suffices.
     pub async fn login_as_operator(&self, client: &Client) -> Result<(), Failure> {
         if let Some(token) = self.operator_token(client)? {
             let _: Box<RawValue> = client.command("login", json!({ "token": token })).await?;
@@ -285,7 +290,7 @@ impl Globals {
         Ok(())
     }
 
-    /// The operator token that was given, or that lies in the data folder that was.
+    /// Returns the `--token` value, or else the operator token in `--data-dir`.
     pub fn explicit_token(&self) -> Result<Option<String>, Failure> {
         if let Some(token) = &self.token {
             return Ok(Some(token.clone()));
@@ -293,9 +298,11 @@ impl Globals {
         self.data_dir.as_ref().map(|dir| read_token(&dir.join(TOKEN_FILE))).transpose()
     }
 
-    /// The operator token in the data folder that was given, or in that of the server that this client is connected to, if
-    /// this user runs it on this machine. No other program is sent a token that was not given. With a given token, the
-    /// client has logged in already.
+    /// Returns the operator token from `--data-dir`, or else that of the connected server if this
+    /// user runs it on this machine.
+    ///
+    /// A token that was found automatically is only ever sent to the process it belongs to. Returns
+    /// `None` with `--token`, because the client is then already logged in.
     pub fn operator_token(&self, client: &Client) -> Result<Option<String>, Failure> {
         if self.token.is_some() {
             return Ok(None);
@@ -306,7 +313,8 @@ impl Globals {
         self.local_operator_token(client)
     }
 
-    /// The operator token of the server that this client is connected to, if this user runs it on this machine.
+    /// Returns the operator token of the connected server, if the client is anonymous and this user
+    /// runs the server on this machine.
     fn local_operator_token(&self, client: &Client) -> Result<Option<String>, Failure> {
         if self.token.is_some() || client.account().is_some() {
             return Ok(None);
@@ -316,7 +324,7 @@ impl Globals {
     }
 }
 
-/// A list of addresses, each with a port: the hub's default port where none is given.
+/// Adds the default port to each address in a comma-separated list that lacks one.
 fn with_default_ports(servers: &str) -> String {
     let normalize = |addr: &str| {
         if addr.is_empty() {
@@ -335,11 +343,11 @@ fn with_default_ports(servers: &str) -> String {
     servers.split(',').map(|addr| normalize(addr.trim())).collect::<Vec<_>>().join(",")
 }
 
-/// An address with a port. A port alone is one of this machine.
+/// Adds the `default` port to `addr` if it has none. A bare port number refers to localhost.
 pub fn with_default_port(addr: &str, default: u16) -> String {
     match addr.rsplit_once(':') {
         None if !addr.is_empty() && addr.bytes().all(|byte| byte.is_ascii_digit()) => format!("127.0.0.1:{addr}"),
-        // An IPv6 address has its port after a bracket.
+        // In an IPv6 address, the port follows the closing bracket.
         Some((host, _)) if !host.contains(':') || host.ends_with(']') => addr.to_owned(),
         Some(_) if !addr.starts_with('[') => format!("[{addr}]:{default}"),
         _ => format!("{addr}:{default}"),
@@ -358,18 +366,18 @@ fn read_token(path: &Path) -> Result<String, Failure> {
     }
 }
 
-/// The data folder of a server that was not told another, by the rules of the XDG base directories:
-/// a relative path in the variable does not count.
+/// Returns the server's default data directory according to the XDG Base Directory Specification,
+/// which ignores relative paths.
 pub fn default_data_dir(env: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     xdg_dir(env, "XDG_DATA_HOME", ".local/share")
 }
 
-/// Where `hubbub` keeps what it remembers between runs.
+/// Returns the directory for state that persists between invocations.
 pub fn state_dir() -> Option<PathBuf> {
     xdg_dir(|key| std::env::var_os(key), "XDG_STATE_HOME", ".local/state")
 }
 
-/// Where `hubbub` looks for its configuration.
+/// Returns the user's `hubbub` configuration directory.
 pub fn config_dir() -> Option<PathBuf> {
     xdg_dir(|key| std::env::var_os(key), "XDG_CONFIG_HOME", ".config")
 }
@@ -380,7 +388,7 @@ fn xdg_dir(env: impl Fn(&str) -> Option<OsString>, variable: &str, fallback: &st
     Some(base.join("hubbub"))
 }
 
-/// Reads a reply of the hub as one of the known shapes.
+/// Deserializes a reply from the hub.
 pub fn parse_reply<T: DeserializeOwned>(reply: &RawValue) -> Result<T, Failure> {
     serde_json::from_str(reply.get()).map_err(|e| Error::BadReply(e.to_string()).into())
 }

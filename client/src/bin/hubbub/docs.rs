@@ -1,4 +1,4 @@
-//! `hubbub completions` and `hubbub man`: both are made from the command line's table, which is handed in.
+//! `hubbub completions` and `hubbub man`, both generated from the clap definition.
 
 use crate::exit::Failure;
 use crate::output::Output;
@@ -7,7 +7,7 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 use std::path::{Path, PathBuf};
 
-/// Print a completion script
+/// Generate a shell completion script
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -15,18 +15,18 @@ Examples:
   hubbub completions zsh > ~/.zfunc/_hubbub
   hubbub completions fish > ~/.config/fish/completions/hubbub.fish")]
 pub struct CompletionsArgs {
-    /// The shell
+    /// Shell to generate completions for
     shell: Shell,
 }
 
-/// `hubbub completions`
+/// Runs `hubbub completions`.
 pub fn completions(mut command: Command, args: CompletionsArgs) -> Result<(), Failure> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut command, "hubbub", &mut script);
     print(&script)
 }
 
-/// Print the manual page
+/// Generate manual pages
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -35,14 +35,14 @@ Examples:
   hubbub man bench pub | man -l -
   hubbub man --dir ~/.local/share/man/man1")]
 pub struct ManArgs {
-    /// The command to print the page of
+    /// Command whose page to print
     subcommand: Vec<String>,
-    /// Write all pages to this folder
+    /// Write all pages to this directory
     #[arg(long, value_name = "PATH", conflicts_with = "subcommand")]
     dir: Option<PathBuf>,
 }
 
-/// `hubbub man`
+/// Runs `hubbub man`.
 pub fn man(mut command: Command, args: ManArgs) -> Result<(), Failure> {
     command.build();
     if let Some(dir) = args.dir {
@@ -55,7 +55,7 @@ pub fn man(mut command: Command, args: ManArgs) -> Result<(), Failure> {
     print(&render_page(command)?)
 }
 
-/// A command and all below it.
+/// Returns `command` and all its visible descendants.
 fn with_subcommands(command: &Command) -> Vec<Command> {
     let children = command.get_subcommands().filter(|c| c.get_name() != "help" && !c.is_hide_set());
     std::iter::once(command.clone()).chain(children.flat_map(with_subcommands)).collect()
@@ -63,7 +63,7 @@ fn with_subcommands(command: &Command) -> Vec<Command> {
 
 fn write_pages(command: &Command, dir: &Path) -> Result<(), Failure> {
     for command in with_subcommands(command) {
-        // A built subcommand is called as its page is: `hubbub-pub`.
+        // After `build`, the display name is the page name, such as `hubbub-pub`.
         let name = command.get_display_name().unwrap_or_else(|| command.get_name());
         let path = dir.join(format!("{name}.1"));
         let write_error = |e| Failure::usage(format!("cannot write {}: {e}", path.display()));
@@ -74,7 +74,7 @@ fn write_pages(command: &Command, dir: &Path) -> Result<(), Failure> {
 
 pub fn render_page(command: Command) -> Result<Vec<u8>, Failure> {
     let mut page = Vec::new();
-    // clap_mangen leaves out the text of options that only `-h` hides.
+    // clap_mangen omits the description of options that are hidden from `-h`.
     let command = command.mut_args(|arg| arg.hide_short_help(false));
     Man::new(command).source(concat!("hubbub ", env!("CARGO_PKG_VERSION"))).render(&mut page)?;
     Ok(page)

@@ -1,4 +1,4 @@
-//! `hubbub drain`: ask the server to send its clients away and to stop.
+//! `hubbub drain`: graceful server shutdown.
 
 use crate::connect::Globals;
 use crate::exit::Failure;
@@ -8,7 +8,7 @@ use hubbub_shared::encoding::escape::escape_text;
 use serde_json::{json, Value};
 use std::time::Duration;
 
-/// Send all clients away, then stop the server
+/// Disconnect all clients gracefully and stop the server
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -19,12 +19,12 @@ Examples:
 This is for admins: log in as one. On the server's machine, whoever runs the server needs no login, because hubbub \
 reads the operator token from the server's data folder.")]
 pub struct DrainArgs {
-    /// Disconnect the remaining clients after this time
+    /// Disconnect any remaining clients after this time
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     deadline: Option<Duration>,
 }
 
-/// `hubbub drain`
+/// Runs `hubbub drain`.
 pub async fn run(globals: &Globals, args: DrainArgs) -> Result<(), Failure> {
     let client = globals.connect_as_admin().await?;
     let confirmation = format!("{} is draining\n", escape_text(&client.server_info().server));

@@ -1,6 +1,8 @@
-//! Runs one shell command for one message or request: data on its standard input, facts about it in
-//! its environment. Each run is a process group of its own, so that a time limit or the end of
-//! `hubbub` ends the whole pipeline and not only its shell.
+//! Runs a shell command for a message or request.
+//!
+//! The payload is passed on standard input and the metadata in the environment. Each command gets
+//! its own process group, so that a timeout or cancellation kills the whole pipeline rather than
+//! only the shell.
 
 use crate::exit::Failure;
 use async_io::Timer;
@@ -14,43 +16,43 @@ use std::os::unix::process::CommandExt;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-/// The longest value that goes into the environment; Linux refuses 128 KiB. Whoever needs longer
-/// data reads standard input, where it always is.
+/// The maximum length of an environment value; Linux rejects 128 KiB. Larger payloads are available
+/// only on standard input.
 const MAX_ENV_VALUE_BYTES: usize = 64 << 10;
-/// How much of the end of standard error is kept for the last line. A guess: a long line.
+/// The number of trailing bytes of standard error retained to find its last line.
 const STDERR_TAIL_BYTES: usize = 8 << 10;
 
-/// What to run.
+/// A shell command with its input and limits.
 pub struct ShellCommand<'a> {
-    /// For `sh -c`.
+    /// The script passed to `sh -c`.
     pub command: &'a str,
-    /// Variables; values that no environment can hold are left out.
+    /// Environment variables. Values that are too long or contain NUL are omitted.
     pub env: Vec<(&'static str, String)>,
-    /// For standard input.
+    /// The data written to standard input.
     pub input: Vec<u8>,
-    /// When to kill it.
+    /// The time after which the command is killed.
     pub timeout: Option<Duration>,
-    /// How many bytes of standard output to take; `None` lets it go to our own.
+    /// The maximum number of bytes of standard output to capture. With `None`, the command inherits
+    /// standard output and standard error.
     pub capture_limit: Option<usize>,
 }
 
-/// How it ended.
+/// The result of a command that ran to completion.
 pub struct ExecOutput {
-    /// Its exit code or signal.
     pub status: ExitStatus,
-    /// What it wrote, when captured.
+    /// The captured standard output.
     pub stdout: Vec<u8>,
-    /// The last line of standard error that is not blank, when captured.
+    /// The last non-blank line of standard error, if output was captured.
     pub last_error_line: Option<String>,
 }
 
-/// Why there is no end to report.
+/// The reason that a command did not run to completion.
 pub enum ExecError {
-    /// It could not be started or waited for.
+    /// Spawning, reading from or waiting for the command failed.
     Io(std::io::Error),
-    /// It was killed at the time limit.
+    /// The command was killed after this timeout.
     Timeout(Duration),
-    /// It was killed for writing more than was asked for.
+    /// The command was killed for writing more than this many bytes.
     OutputTooLarge(usize),
 }
 
@@ -66,7 +68,7 @@ impl std::fmt::Display for ExecError {
     }
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion. Dropping the future kills its process group.
 pub async fn run(run: ShellCommand<'_>) -> Result<ExecOutput, ExecError> {
     let mut command = std::process::Command::new("/bin/sh");
     command.arg("-c").arg(run.command).process_group(0);
@@ -95,12 +97,12 @@ pub async fn run(run: ShellCommand<'_>) -> Result<ExecOutput, ExecError> {
     result
 }
 
-/// Feeds a child, listens to it, and waits for it.
+/// Writes the child's input, collects its output and waits for it to exit.
 async fn communicate(child: &mut Child, input: &[u8], capture_limit: Option<usize>) -> Result<ExecOutput, ExecError> {
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let write_input = async {
         if let Some(mut stdin) = stdin {
-            // Whether it reads its input is the command's own affair.
+            // The command is not required to read its input.
             let _ = stdin.write_all(input).await;
             let _ = stdin.close().await;
         }
@@ -124,7 +126,7 @@ async fn read_up_to(reader: Option<impl AsyncRead + Unpin>, limit: usize) -> Res
     Ok(bytes)
 }
 
-/// Passes standard error on as it comes, and keeps its end.
+/// Forwards the child's standard error and returns its last non-blank line.
 async fn forward_stderr(reader: Option<impl AsyncRead + Unpin>) -> Option<String> {
     let mut reader = reader?;
     let mut tail = Vec::new();
@@ -143,7 +145,7 @@ fn last_line(bytes: &[u8]) -> Option<String> {
     text.lines().map(str::trim).rfind(|line| !line.is_empty()).map(str::to_owned)
 }
 
-/// A status in words: `exit code 3`, `signal 9`.
+/// Formats an exit status as `exit code 3` or `signal 9`.
 pub fn describe_status(status: ExitStatus) -> String {
     use std::os::unix::process::ExitStatusExt;
     match (status.code(), status.signal()) {
@@ -153,7 +155,7 @@ pub fn describe_status(status: ExitStatus) -> String {
     }
 }
 
-/// Kills a process group unless it ended by itself.
+/// Kills a process group on drop, unless disarmed.
 struct KillGuard(Option<Pid>);
 
 impl KillGuard {

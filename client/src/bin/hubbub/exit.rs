@@ -1,4 +1,4 @@
-//! How `hubbub` ends: the exit codes, and the one table from the library's errors to them.
+//! Exit codes, and the mapping from errors to them.
 
 use hubbub_client::{persistent, Error};
 use hubbub_shared::encoding::escape::escape_text;
@@ -6,23 +6,22 @@ use hubbub_shared::persistent::status_code;
 use hubbub_shared::refusal::{Code, ProtocolError};
 use std::io;
 
-/// The exit codes that scripts rely on. The larger of two is the worse one.
+/// The process exit code. Scripts rely on these values, which are ordered by severity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Exit {
-    /// All was done.
     Success = 0,
-    /// The server or a service refused, a response broke the protocol, or a benchmark lost messages.
+    /// The server or a service returned an error, a response violated the protocol, or a benchmark
+    /// lost messages.
     Rejected = 1,
-    /// The command line, the input or a local file is wrong.
+    /// The arguments or input are invalid, or a local file is unusable.
     Usage = 2,
-    /// No hub was reached, or it went away.
+    /// The hub is unreachable, or the connection was lost.
     NoConnection = 3,
-    /// A time limit was reached.
     Timeout = 4,
 }
 
-/// What is said about exit codes at the end of `--help`.
+/// The exit code section of `--help`.
 pub const HELP: &str = "\
 Exit codes:
   0  done
@@ -32,37 +31,35 @@ Exit codes:
   3  no connection
   4  time limit";
 
-/// The end of a command before its aim: an exit code, and a line for standard error, or several.
+/// An early termination of a command, with its exit code and error message.
 #[derive(Debug)]
 pub struct Failure {
-    /// With which code to end.
     pub exit: Exit,
-    /// What to say; empty says nothing.
+    /// The text for standard error, possibly several lines. Nothing is printed if it is empty.
     pub message: String,
 }
 
 impl Failure {
-    /// An end with a code and a line.
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
         Failure { exit, message: message.into() }
     }
 
-    /// Wrong usage or input, or a local file that cannot be used.
+    /// Creates a failure for invalid usage or input, or an unusable local file.
     pub fn usage(message: impl Into<String>) -> Self {
         Failure::new(Exit::Usage, message)
     }
 
-    /// A time limit.
     pub fn timeout(message: impl Into<String>) -> Self {
         Failure::new(Exit::Timeout, message)
     }
 
-    /// The end of a subscription or a service, by a refusal or with the connection.
+    /// Creates a failure for a subscription or service that ended with `error`, or because the
+    /// connection closed.
     pub fn stream_ended(error: Option<ProtocolError>) -> Self {
         error.map_or_else(|| Failure::new(Exit::NoConnection, "the connection ended"), Failure::from)
     }
 
-    /// An end without a word.
+    /// Creates a failure that exits without printing anything.
     pub fn silent(exit: Exit) -> Self {
         Failure::new(exit, "")
     }
@@ -85,14 +82,13 @@ impl From<Error> for Failure {
             Error::Connect { .. } | Error::Disconnected { .. } => Exit::NoConnection,
             Error::Timeout { .. } => Exit::Timeout,
             Error::BadArgument { .. } => Exit::Usage,
-            // What is no hub, or none of our kind, is no connection to a hub.
+            // This includes endpoints that do not implement the hub's protocol.
             _ => Exit::NoConnection,
         };
         Failure::new(exit, escape_text(&error.to_string()))
     }
 }
 
-/// For the persistent protocol, in which errors have numbers.
 impl From<persistent::Error> for Failure {
     fn from(error: persistent::Error) -> Self {
         match error {
@@ -105,8 +101,8 @@ impl From<persistent::Error> for Failure {
     }
 }
 
-/// For what is written to standard output. A reader that went away (`| head`) has seen enough: that
-/// is a quiet end, not a failure.
+/// Converts errors from writing to standard output. A broken pipe (`| head`) exits silently with
+/// code 0.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         match error.kind() {

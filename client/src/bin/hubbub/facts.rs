@@ -1,5 +1,5 @@
-//! The subcommands that ask or set one thing: `whois`, `stats`, `create`, `topic`, `reverse`,
-//! `welcome`.
+//! Commands that show or change a single client, channel or server: `whois`, `stats`, `create`,
+//! `delete`, `topic`, `welcome` and `get`/`set name`. Also `reverse`.
 
 use crate::connect::{Globals, OnDisconnect};
 use crate::exit::Failure;
@@ -12,7 +12,7 @@ use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::quoted_list;
 use serde_json::{json, Value};
 
-/// Show what the hub knows of a client
+/// Show details of a client
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -20,12 +20,12 @@ Examples:
   hubbub whois bob@alpha --json
   hubbub whois")]
 pub struct WhoisArgs {
-    /// The client's name, or NAME@SERVER in a cluster [default: this connection]
+    /// Client name, or NAME@SERVER in a cluster [default: this connection]
     #[arg(value_name = "NAME")]
     client: Option<String>,
 }
 
-/// `hubbub whois`
+/// Runs `hubbub whois`.
 pub async fn whois(globals: &Globals, args: WhoisArgs) -> Result<(), Failure> {
     let (op, params) = match args.client {
         Some(name) => ("whois", json!({ "name": name })),
@@ -62,7 +62,7 @@ fn client_details(info: &ClientInfo) -> Vec<(&'static str, String)> {
     details
 }
 
-/// Show the counters of the server
+/// Show server statistics
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -70,7 +70,7 @@ Examples:
   hubbub stats --json | jq .messages_out")]
 pub struct StatsArgs {}
 
-/// `hubbub stats`
+/// Runs `hubbub stats`.
 pub async fn stats(globals: &Globals, _: StatsArgs) -> Result<(), Failure> {
     globals
         .run_command("stats", (), |stats: &StatsReply, out| {
@@ -88,7 +88,7 @@ pub async fn stats(globals: &Globals, _: StatsArgs) -> Result<(), Failure> {
         .await
 }
 
-/// Create a channel that stays
+/// Create a channel that persists without subscribers
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -96,17 +96,17 @@ Examples:
   hubbub create ops 'Builds and deployments'
   hubbub create alerts keep=30d     (each message is on disk first)")]
 pub struct CreateArgs {
-    /// The channel
+    /// Channel name
     channel: String,
-    /// How long its messages are kept, as keep=TIME, and its topic
+    /// Channel topic, optionally preceded by keep=TIME to set the retention
     #[arg(allow_hyphen_values = true, value_parser = free_text())]
     topic: Vec<String>,
 }
 
-/// `hubbub create`
+/// Runs `hubbub create`.
 pub async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Failure> {
     let confirmation = format!("created {}\n", escape_text(&args.channel));
-    // As at the hub's own prompt.
+    // `keep=` follows the syntax of the text protocol's `create` command.
     let keep = args.topic.first().and_then(|word| word.strip_prefix("keep="));
     let mut params = with_text(json!({ "channel": args.channel }), "topic", &args.topic[keep.iter().len()..]);
     if let Some(keep) = keep {
@@ -123,11 +123,11 @@ Example:
 
 This is for admins, and for the account that created the channel.")]
 pub struct DeleteArgs {
-    /// The channel
+    /// Channel name
     channel: String,
 }
 
-/// `hubbub delete`
+/// Runs `hubbub delete`.
 pub async fn delete(globals: &Globals, args: DeleteArgs) -> Result<(), Failure> {
     let client = globals.connect_as_admin().await?;
     let confirmation = format!("deleted {}\n", escape_text(&args.channel));
@@ -136,21 +136,21 @@ pub async fn delete(globals: &Globals, args: DeleteArgs) -> Result<(), Failure> 
         .await
 }
 
-/// Show or set what a channel is about
+/// Show or set the topic of a channel
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   hubbub topic ops
   hubbub topic ops 'Builds and deployments'")]
 pub struct TopicArgs {
-    /// The channel
+    /// Channel name
     channel: String,
-    /// The new topic
+    /// New topic
     #[arg(allow_hyphen_values = true, value_parser = free_text())]
     topic: Vec<String>,
 }
 
-/// `hubbub topic`
+/// Runs `hubbub topic`.
 pub async fn topic(globals: &Globals, args: TopicArgs) -> Result<(), Failure> {
     let params = with_text(json!({ "channel": args.channel }), "topic", &args.topic);
     globals
@@ -167,18 +167,18 @@ pub async fn topic(globals: &Globals, args: TopicArgs) -> Result<(), Failure> {
         .await
 }
 
-/// Reverse a text
+/// Reverse text using the built-in service
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   hubbub reverse 'Grüße, Welt'")]
 pub struct ReverseArgs {
-    /// The text
+    /// Text to reverse
     #[arg(required = true, allow_hyphen_values = true, value_parser = free_text())]
     text: Vec<String>,
 }
 
-/// `hubbub reverse`
+/// Runs `hubbub reverse`.
 pub async fn reverse(globals: &Globals, args: ReverseArgs) -> Result<(), Failure> {
     let params = json!({ "text": args.text.join(" ") });
     globals
@@ -186,16 +186,16 @@ pub async fn reverse(globals: &Globals, args: ReverseArgs) -> Result<(), Failure
         .await
 }
 
-/// Whose welcome.
+/// The scope of a welcome message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Scope {
-    /// The server's, for all new clients
+    /// The server's message, shown to all new clients
     Server,
-    /// That of this connection
+    /// This connection's message
     Me,
 }
 
-/// Show or set a welcome
+/// Show or set a welcome message
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -204,15 +204,15 @@ Examples:
 
 Only admins can set the server's welcome. Your own lasts as long as the connection: to keep one, run hubbub --name bob and type /set welcome TEXT.")]
 pub struct WelcomeArgs {
-    /// The new greeting
+    /// New welcome message
     #[arg(allow_hyphen_values = true, value_parser = free_text())]
     text: Vec<String>,
-    /// Whose greeting
+    /// Which welcome message to show or set
     #[arg(long, value_enum, default_value = "me")]
     scope: Scope,
 }
 
-/// `hubbub welcome`
+/// Runs `hubbub welcome`.
 pub async fn welcome(globals: &Globals, args: WelcomeArgs) -> Result<(), Failure> {
     let scope = if args.scope == Scope::Server { "server" } else { "me" };
     let params = with_text(json!({ "scope": scope }), "text", &args.text);
@@ -241,11 +241,11 @@ Examples:
 
 A name lasts as long as the connection: to use one for a command, run hubbub --name bob COMMAND.")]
 pub struct NameArgs {
-    /// The new name
+    /// New name
     new_name: Option<String>,
 }
 
-/// `hubbub get name` and `hubbub set name`
+/// Runs `hubbub get name` and `hubbub set name`.
 pub async fn name(globals: &Globals, args: NameArgs) -> Result<(), Failure> {
     if args.new_name.is_some() {
         print_notice("a name ends with its connection; use --name for other commands");
@@ -259,7 +259,7 @@ pub async fn name(globals: &Globals, args: NameArgs) -> Result<(), Failure> {
         .await
 }
 
-/// Adds the words of a text to the arguments of a command, unless there are none.
+/// Sets `params[key]` to the joined `words`, unless there are none.
 fn with_text(mut params: Value, key: &str, words: &[String]) -> Value {
     if !words.is_empty() {
         params[key] = json!(words.join(" "));
@@ -275,7 +275,7 @@ mod tests {
     fn absent_text_is_omitted() {
         assert_eq!(with_text(json!({"a": 1}), "t", &[]), json!({"a": 1}));
         assert_eq!(with_text(json!({}), "t", &["x".into(), "y".into()]), json!({"t": "x y"}));
-        // An empty word is a text: it takes a topic away.
+        // An empty argument is sent, because it clears the topic.
         assert_eq!(with_text(json!({}), "t", &[String::new()]), json!({"t": ""}));
     }
 }

@@ -1,31 +1,31 @@
-//! Files in the user's state folder: only their owner can read them, and nobody reads half of one. It knows nothing of
-//! what they hold.
+//! Helpers for owner-only files and atomic file replacement.
 
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-/// Makes a folder that only its owner can read.
+/// Creates a directory and any missing parents with mode 0700.
 pub fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Opens a file that only its owner can read, and creates it if necessary.
+/// Opens or creates a file for writing, with mode 0600.
 pub fn open_private(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)?;
-    // An existing file may be open to others.
+    // An existing file may have wider permissions.
     file.set_permissions(Permissions::from_mode(0o600))?;
     Ok(file)
 }
 
-/// Replaces a whole file at once. It is not synced to disk, because that takes long: after a power cut, some file systems
-/// have an empty one.
+/// Replaces a file atomically, without the cost of syncing it. On some file systems, a power
+/// failure can leave it empty.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     replace_with(path, content, |_| Ok(()))
 }
 
-/// The same, synced to disk: a power cut leaves the old file or the new one.
+/// Replaces a file atomically and syncs it, so that a power failure leaves either the old or the
+/// new content.
 pub fn replace_synced(path: &Path, content: &[u8]) -> io::Result<()> {
     replace_with(path, content, File::sync_data)
 }

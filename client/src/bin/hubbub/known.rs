@@ -1,5 +1,6 @@
-//! Which hubs are trusted though no authority vouches for their certificates. As ssh does, `hubbub` asks once whether a
-//! fingerprint is right, and remembers it. Called where a command connects.
+//! Trust on first use for server certificates that no trusted CA has signed.
+//!
+//! Like `ssh`, the client asks the user to confirm a fingerprint once and then saves it.
 
 use crate::connect::config_dir;
 use crate::exit::{Exit, Failure};
@@ -9,7 +10,7 @@ use hubbub_shared::encoding::escape::escape_text;
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 
-/// The file in the configuration folder. Each line has `HOST:DEFAULT_PORT` and a fingerprint.
+/// The file in the configuration directory. Each line holds `HOST:DEFAULT_PORT` and a fingerprint.
 const FILE_NAME: &str = "known_servers";
 
 fn path() -> Option<PathBuf> {
@@ -21,17 +22,17 @@ fn read_lines() -> Vec<String> {
     text.lines().map(str::to_owned).collect()
 }
 
-/// Whether a line is about a server.
+/// Returns `true` if `line` is the entry for `addr`.
 fn is_entry_for(line: &str, addr: &str) -> bool {
     line.split_whitespace().next().is_some_and(|first| first.eq_ignore_ascii_case(addr))
 }
 
-/// The fingerprint that a server had before.
+/// Returns the saved fingerprint of a server.
 fn find(addr: &str) -> Option<Fingerprint> {
     read_lines().iter().find(|line| is_entry_for(line, addr))?.split_whitespace().nth(1)?.parse().ok()
 }
 
-/// Remembers the fingerprint of a server in place of an earlier one.
+/// Saves the fingerprint of a server, replacing any previous one.
 fn save(addr: &str, fingerprint: Fingerprint) {
     let Some(path) = path() else { return };
     let mut lines = read_lines();
@@ -46,7 +47,8 @@ fn save(addr: &str, fingerprint: Fingerprint) {
     }
 }
 
-/// Whether a server has the fingerprint that it had before, or the one that the user gave.
+/// Returns `true` if `fingerprint` matches the saved or the `pinned` one. A matching pinned
+/// fingerprint is saved.
 pub fn is_trusted(addr: &str, fingerprint: Fingerprint, pinned: Option<Fingerprint>) -> bool {
     if find(addr) == Some(fingerprint) {
         return true;
@@ -58,7 +60,10 @@ pub fn is_trusted(addr: &str, fingerprint: Fingerprint, pinned: Option<Fingerpri
     is_pinned
 }
 
-/// Asks the user about an unknown certificate, if that is why there is no connection. Returns whether to try again.
+/// If `error` reports an untrusted certificate, asks the user to confirm its fingerprint.
+///
+/// Returns `true` if the connection should be retried. Fails if the certificate has changed, the
+/// user declines, or there is no terminal.
 pub fn prompt_for_trust(error: &Error, servers: &str) -> Result<bool, Failure> {
     let Error::UntrustedCertificate { addr, fingerprint } = error else { return Ok(false) };
     let addr = escape_text(addr);
@@ -73,7 +78,7 @@ pub fn prompt_for_trust(error: &Error, servers: &str) -> Result<bool, Failure> {
         );
         return Err(Failure::new(Exit::NoConnection, message));
     }
-    // A proxy has a certificate of its own, which the hub does not know.
+    // A proxy presents its own certificate, which `hubbubd status` cannot show.
     let verify_hint = if scheme == "https" {
         "`hubbubd status` shows it on that server; behind a proxy, compare it with the proxy's certificate."
     } else {

@@ -1,23 +1,25 @@
-//! Standard input, line by line, read by a thread of its own so that a slow writer holds up nothing
-//! else. Lines come in batches: as many as one read brought.
+//! Reading of standard input.
+//!
+//! Lines are read on a dedicated thread, so that blocking reads do not stall the executor, and are
+//! delivered in one batch per read.
 
 use crate::exit::Failure;
 use async_channel::{Receiver, Sender};
 use hubbub_shared::encoding::lossy;
 use std::io::Read;
 
-/// The longest line: the hub takes no longer payload in any encoding.
+/// The maximum line length. The hub accepts no larger payload in any encoding.
 const MAX_LINE_BYTES: usize = 1 << 20;
-/// Bytes of one read. What a pipe holds.
+/// The read buffer size in bytes, equal to the default pipe capacity on Linux.
 const READ_SIZE: usize = 64 << 10;
-/// Batches that may wait. A guess: enough that neither side waits for the other all the time.
+/// The number of batches buffered between the reader thread and the consumer.
 const MAX_QUEUED_BATCHES: usize = 8;
 
-/// Some lines, without their ends.
+/// The lines completed by one read, without their terminators.
 pub type LineBatch = Result<Vec<String>, Failure>;
 
-/// Starts to read standard input. After a failure, or when the receiver is dropped, nothing more is
-/// read.
+/// Spawns a thread that reads lines from standard input until EOF, an error, or the receiver is
+/// dropped.
 pub fn stdin_lines() -> Receiver<LineBatch> {
     let (sender, receiver) = async_channel::bounded(MAX_QUEUED_BATCHES);
     std::thread::spawn(move || read_lines(std::io::stdin().lock(), &sender));
@@ -59,7 +61,7 @@ fn read_lines(mut input: impl Read, sender: &Sender<LineBatch>) {
     }
 }
 
-/// Cuts bytes into lines, however they arrive.
+/// An incremental line splitter.
 #[derive(Default)]
 struct LineSplitter {
     partial: Vec<u8>,
@@ -68,8 +70,8 @@ struct LineSplitter {
 }
 
 impl LineSplitter {
-    /// Takes bytes in; gives the lines that they complete. On failure, the good lines before it stay
-    /// in `lines`.
+    /// Consumes `bytes` and returns the lines they complete. On error, the preceding complete lines
+    /// remain in `self.lines`.
     fn push(&mut self, bytes: &[u8]) -> LineBatch {
         let mut pieces = bytes.split(|b| *b == b'\n');
         let last = pieces.next_back().unwrap_or_default();
@@ -81,7 +83,7 @@ impl LineSplitter {
         Ok(std::mem::take(&mut self.lines))
     }
 
-    /// The last line, where it has no end.
+    /// Returns the remaining lines, including an unterminated last one.
     fn finish(&mut self) -> Vec<String> {
         if !self.partial.is_empty() {
             self.finish_line();

@@ -1,6 +1,7 @@
-//! The connection of commands that ride out a restart of the hub: `pub`, `msg` and `request`. Waits for a hub that is not
-//! there yet, and says on a terminal what the command waits for. The library connects again and repeats what was not
-//! answered.
+//! A connection that survives a hub restart, used by `pub`, `msg` and `request`.
+//!
+//! This module retries the initial connection and shows the status on a terminal. After that, the
+//! client library reconnects and resends unacknowledged commands.
 
 use crate::board::StatusArea;
 use crate::connect::{Globals, OnDisconnect};
@@ -14,39 +15,37 @@ use std::future::Future;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-/// How long these commands wait for a hub, and then for its answer, unless `--timeout` says otherwise. A guess: a server
-/// that is updated is back by then.
+/// The default timeout for connecting and for each reply, long enough for a server upgrade.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-/// One attempt to connect. The library's default.
+/// The timeout of a single connection attempt, equal to the library's default.
 const MAX_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A hub that is silent for a shorter time may only be busy. A guess.
+/// The minimum time without traffic before a hub is considered dead rather than busy.
 const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first and the longest pause between attempts. A guess: soon enough for people, and no load for the machine.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
-/// How long a script waits before it says so in its output. A guess: a restart is no news.
+/// The delay before a wait is reported without a terminal, so that quick restarts stay out of logs.
 const NOTICE_DELAY: Duration = Duration::from_secs(3);
 
-/// A connection that may be away for a while.
+/// A client connection that tolerates temporary outages.
 pub struct RetryingConnection {
-    /// The client.
     pub client: Client,
     events: Events,
     timeout: Duration,
-    /// Why there is no connection at the moment.
+    /// The reason for the current outage, or `None` while connected.
     disconnect_reason: Option<String>,
-    /// The first refusal of something whose answer nobody waits for.
+    /// The first error for a command whose reply is not awaited.
     first_error: Option<ProtocolError>,
     status: StatusArea,
 }
 
 impl RetryingConnection {
-    /// Connects, and tries until the time limit if there is no hub.
+    /// Connects, retrying transient failures until the timeout.
     pub async fn open(globals: &Globals) -> Result<RetryingConnection, Failure> {
         let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
         let options = globals.options(OnDisconnect::Reconnect)?;
         let options = options.connect_timeout(timeout.min(MAX_ATTEMPT_TIMEOUT)).command_timeout(timeout);
-        // So that there is time for another server if this one hangs.
+        // Leave time to fail over to another server if this one hangs.
         let options = options.idle_timeout((timeout / 3).max(MIN_IDLE_TIMEOUT));
         let (started, mut backoff, mut status) = (Instant::now(), PAUSES.0, StatusArea::new(true));
         let mut is_reported = false;
@@ -83,7 +82,8 @@ impl RetryingConnection {
         }
     }
 
-    /// Waits for a result.
+    /// Awaits `work` while processing connection events. A timeout during an outage is reported as
+    /// a lost connection.
     pub async fn drive<T>(&mut self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Failure> {
         let work = work.fuse();
         pin_mut!(work);
@@ -95,7 +95,7 @@ impl RetryingConnection {
             };
             match event {
                 Some(event) => self.handle_event(event),
-                // The client has ended, and the work with it.
+                // The client has shut down, so `work` is about to complete.
                 None => break work.await,
             }
         };
@@ -110,7 +110,7 @@ impl RetryingConnection {
         }
     }
 
-    /// Waits until the hub refuses something, or the client ends.
+    /// Waits until the hub reports an error or the client shuts down.
     pub async fn wait_for_failure(&mut self) -> Failure {
         loop {
             if let Some(error) = self.first_error.take() {
@@ -123,7 +123,7 @@ impl RetryingConnection {
         }
     }
 
-    /// What the hub has refused so far, if anything.
+    /// Processes pending events and returns the first error that the hub has reported, if any.
     pub fn take_error(&mut self) -> Option<ProtocolError> {
         while let Some(Some(event)) = self.events.next().now_or_never() {
             self.handle_event(event);

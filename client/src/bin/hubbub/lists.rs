@@ -1,4 +1,5 @@
-//! The subcommands that print a list: `clients`, `servers`, `channels`, `who`, `services`, `history`.
+//! Commands that print a list: `clients`, `servers`, `channels`, `who`, `services`, `groups` and
+//! `history`.
 
 use crate::connect::{Globals, OnDisconnect};
 use crate::exit::Failure;
@@ -15,7 +16,7 @@ use hubbub_shared::encoding::escape::escape_text;
 use serde_json::json;
 use std::io::IsTerminal;
 
-/// Which clients.
+/// The connection state by which `clients` filters.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum State {
     Open,
@@ -23,7 +24,7 @@ enum State {
     All,
 }
 
-/// How far to look.
+/// The servers whose clients are listed.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Scope {
     Server,
@@ -39,18 +40,18 @@ Examples:
   hubbub clients closed --limit 20
   hubbub clients --json | jq -r '.clients[].name'")]
 pub struct ClientsArgs {
-    /// open, closed or all, and a pattern of names, in which * stands for any characters
+    /// Filter by state (open, closed or all) and by name, where * matches any characters
     #[arg(value_name = "STATE|PATTERN", num_args = 0..=2)]
     filters: Vec<String>,
-    /// List at most this many
+    /// Maximum number of clients to list
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
-    /// Clients of this server only, or of the whole cluster
+    /// List the clients of this server or of the whole cluster
     #[arg(long, value_enum)]
     scope: Option<Scope>,
 }
 
-/// `hubbub clients`
+/// Runs `hubbub clients`.
 pub async fn clients(globals: &Globals, args: ClientsArgs) -> Result<(), Failure> {
     let (state, pattern) = parse_filters(&args.filters)?;
     let mut params = serde_json::Map::new();
@@ -68,14 +69,14 @@ pub async fn clients(globals: &Globals, args: ClientsArgs) -> Result<(), Failure
     }
     globals
         .run_command("clients", params, |list: &ClientsReply, out| {
-            // A user who sets a limit knows that there may be more.
+            // Truncation is expected with an explicit limit, so do not warn about it.
             let truncated = list.truncated && args.limit.is_none();
             print_list(out, &show::clients(&list.clients, out.style), "no clients", truncated, &list.missing)
         })
         .await
 }
 
-/// The words of `clients [open|closed|all] [PATTERN]`.
+/// Parses the arguments of `clients [open|closed|all] [PATTERN]`.
 fn parse_filters(filters: &[String]) -> Result<(Option<State>, Option<&str>), Failure> {
     match filters {
         [] => Ok((None, None)),
@@ -90,7 +91,7 @@ fn parse_filters(filters: &[String]) -> Result<(Option<State>, Option<&str>), Fa
     }
 }
 
-/// List servers
+/// List the servers in the cluster
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -98,7 +99,7 @@ Examples:
   hubbub servers --json | jq '.servers[] | select(.state != \"alive\")'")]
 pub struct ServersArgs {}
 
-/// `hubbub servers`
+/// Runs `hubbub servers`.
 pub async fn servers(globals: &Globals, _: ServersArgs) -> Result<(), Failure> {
     globals
         .run_command("servers", (), |list: &ServersReply, out| {
@@ -120,7 +121,7 @@ pub struct ChannelsArgs {
     pattern: Option<String>,
 }
 
-/// `hubbub channels`
+/// Runs `hubbub channels`.
 pub async fn channels(globals: &Globals, args: ChannelsArgs) -> Result<(), Failure> {
     let params = args.pattern.map_or(json!({}), |p| json!({ "match": p }));
     globals
@@ -148,17 +149,17 @@ pub async fn channels(globals: &Globals, args: ChannelsArgs) -> Result<(), Failu
         .await
 }
 
-/// List who receives a channel
+/// List the subscribers of a channel
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   hubbub who ops")]
 pub struct WhoArgs {
-    /// The channel
+    /// Channel name
     channel: String,
 }
 
-/// `hubbub who`
+/// Runs `hubbub who`.
 pub async fn who(globals: &Globals, args: WhoArgs) -> Result<(), Failure> {
     globals
         .run_command("who", json!({ "channel": args.channel }), |list: &ClientsReply, out| {
@@ -174,7 +175,7 @@ Examples:
   hubbub services")]
 pub struct ServicesArgs {}
 
-/// `hubbub services`
+/// Runs `hubbub services`.
 pub async fn services(globals: &Globals, _: ServicesArgs) -> Result<(), Failure> {
     globals
         .run_command("services", (), |list: &ServicesReply, out| {
@@ -203,7 +204,7 @@ pub async fn services(globals: &Globals, _: ServicesArgs) -> Result<(), Failure>
         .await
 }
 
-/// List the groups whose members acknowledge messages
+/// List and manage consumer groups
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -212,15 +213,15 @@ Examples:
   hubbub groups --retry workers jobs
   hubbub groups --delete workers 'images.*'")]
 pub struct GroupsArgs {
-    /// Delete this group and the messages that wait in it
+    /// Delete a group and its pending messages
     #[arg(long, num_args = 2, value_names = ["GROUP", "CHANNEL"], conflicts_with = "retry")]
     delete: Option<Vec<String>>,
-    /// Give the dead letters of this group to its members again
+    /// Redeliver the dead letters of a group
     #[arg(long, num_args = 2, value_names = ["GROUP", "CHANNEL"])]
     retry: Option<Vec<String>>,
 }
 
-/// `hubbub groups`
+/// Runs `hubbub groups`.
 pub async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Failure> {
     let change = match (args.delete.as_deref(), args.retry.as_deref()) {
         (Some([group, channel]), _) => Some(("delete", group, channel)),
@@ -228,7 +229,7 @@ pub async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Failure> 
         _ => None,
     };
     if let Some((action, group, channel)) = change {
-        // The group may be the user's own, and then the operator's token is not needed.
+        // The group's owner does not need to be the operator, so ignore a failure.
         let client = globals.connect(OnDisconnect::Exit).await?;
         let _ = globals.login_as_operator(&client).await;
         let command = json!({ "action": action, "group": group, "channel": channel });
@@ -262,7 +263,7 @@ pub async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Failure> 
         .await
 }
 
-/// Print a channel's last messages
+/// Print the recent messages of a channel
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -272,23 +273,24 @@ Examples:
   hubbub history ops --export > ops.jsonl
   hubbub history ops --json | jq -c '.messages[].data'")]
 pub struct HistoryArgs {
-    /// The channel
+    /// Channel name
     channel: String,
     /// Print only the last N messages
     #[arg(value_name = "N")]
     limit: Option<u64>,
-    /// Print only messages after this: a sequence number, a time such as 2026-05-01T09:30:00Z, or an age such as 10m
+    /// Print only messages after a sequence number, a time such as 2026-05-01T09:30:00Z, or an age
+    /// such as 10m
     #[arg(long, value_name = "SEQ|TIME|AGE")]
     since: Option<String>,
-    /// Print only the payloads, without escapes
+    /// Print only the payloads, unescaped
     #[arg(long, conflicts_with = "json")]
     raw: bool,
-    /// Print all messages that are kept as JSON lines, for hubbub import
+    /// Print all retained messages as JSON Lines, for hubbub import
     #[arg(long, conflicts_with_all = ["limit", "raw"])]
     export: bool,
 }
 
-/// `hubbub history`
+/// Runs `hubbub history`.
 pub async fn history(globals: &Globals, args: HistoryArgs) -> Result<(), Failure> {
     if args.export {
         return transfer::export(globals, &args.channel, args.since).await;
@@ -327,7 +329,7 @@ fn push_history_line(message: &Message, format: OutputFormat, out: &Output, line
     show::push_message(message, format, out.style, lines);
 }
 
-/// Prints a table, and says what is missing.
+/// Prints a rendered table, with notices on standard error if it is incomplete or empty.
 pub fn print_list(
     out: &mut Output,
     table: &str,
@@ -343,15 +345,14 @@ pub fn print_list(
     report_empty(table.is_empty(), empty_notice)
 }
 
-/// Tells that the list is not the whole one: what is there is right all the same, so that this is no
-/// failure.
+/// Warns about servers that did not respond. A partial list does not fail the command.
 fn warn_missing(servers: &[String]) {
     if let Some(warning) = show::missing_servers_warning(servers) {
         print_error(&warning);
     }
 }
 
-/// Tells a person that there is nothing; a script sees it from the lack of lines.
+/// Reports an empty list on a terminal. Scripts just get no output.
 fn report_empty(empty: bool, empty_notice: &str) -> Result<(), Failure> {
     if empty && std::io::stdout().is_terminal() {
         print_notice(empty_notice);

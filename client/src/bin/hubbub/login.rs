@@ -1,4 +1,5 @@
-//! `hubbub login` and `hubbub logout`: a token for this machine, which every later command uses by itself.
+//! `hubbub login` and `hubbub logout`, which manage the token that later commands use
+//! automatically.
 
 use crate::connect::{Globals, OnDisconnect};
 use crate::exit::Failure;
@@ -11,7 +12,7 @@ use hubbub_client::{Client, Error, Options};
 use hubbub_shared::encoding::escape::escape_text;
 use serde_json::{json, Value};
 
-/// Log in to a hub, for all later commands
+/// Log in to a hub and save the credentials
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -23,15 +24,15 @@ Examples:
 This asks for your name and password, or reads them from standard input, one a line. What is saved is not the \
 password but a new token, in logins.json in the configuration folder. Scripts can set HUBBUB_TOKEN instead.")]
 pub struct LoginArgs {
-    /// The hub's address, which later commands use until you log out [default: that of --server]
+    /// Hub address, which becomes the default until you log out [default: the --server value]
     #[arg(value_name = "SERVER")]
     hub: Option<String>,
-    /// Log in with a token instead; it is read from standard input
+    /// Log in with a token read from standard input
     #[arg(long)]
     with_token: bool,
 }
 
-/// `hubbub login`
+/// Runs `hubbub login`.
 pub async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
     let has_server_arg = args.hub.is_some();
     let mut globals = with_server(globals, args.hub);
@@ -42,7 +43,7 @@ pub async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
         globals.connect(OnDisconnect::Exit).await?
     } else {
         let name = globals.name.take();
-        // Before anybody types a password: this may ask whether it is the right server.
+        // Connect first, so that the certificate is verified before the password prompt.
         let _ = globals.connect_with(OnDisconnect::Exit, Options::no_login).await?.close().await;
         let name = name.map_or_else(|| secret::read_text("Name"), Ok)?;
         let password = secret::read_secret(&format!("Password of {}", escape_text(&name)))?;
@@ -73,7 +74,7 @@ pub async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
     if let Some(previous) =
         previous.filter(|previous| *previous != saved && Some(&previous.token) != globals.token.as_ref())
     {
-        // The one of an earlier login is of no use any more, and perhaps ended long ago.
+        // The previous token is no longer needed, and may already be invalid.
         let _ = revoke_token(&globals, &previous).await;
     }
     if has_server_arg {
@@ -88,7 +89,7 @@ pub async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns whether the hub still accepts a saved login, for this account.
+/// Returns `true` if the hub still accepts `login` for `account`.
 async fn is_valid(globals: &Globals, login: &SavedLogin, account: &str) -> bool {
     let globals = Globals { token: Some(login.token.clone()), ..globals.clone() };
     let Ok(client) = globals.connect(OnDisconnect::Exit).await else { return false };
@@ -97,13 +98,14 @@ async fn is_valid(globals: &Globals, login: &SavedLogin, account: &str) -> bool 
     is_same_account
 }
 
-/// The options for the server that was named.
+/// Returns `globals` with the server replaced by `hub`, if given.
 fn with_server(globals: &Globals, hub: Option<String>) -> Globals {
     let server = hub.unwrap_or_else(|| globals.server.clone());
     Globals { server, ..globals.clone() }
 }
 
-/// A new token for this machine alone. A token that may do less than its account cannot make another: it is kept itself.
+/// Creates a token for this machine. A restricted token cannot create others, so in that case it is
+/// returned itself.
 pub async fn create_machine_token(globals: &Globals, client: &Client, account: &str) -> Result<String, Failure> {
     let host = rustix::system::uname();
     let label = format!("hubbub on {}", host.nodename().to_string_lossy());
@@ -115,7 +117,7 @@ pub async fn create_machine_token(globals: &Globals, client: &Client, account: &
     }
 }
 
-/// Has the hub delete a token.
+/// Deletes the token of `login` on the hub.
 async fn revoke_token(globals: &Globals, login: &SavedLogin) -> Result<(), Failure> {
     let globals = Globals { token: Some(login.token.clone()), ..globals.clone() };
     let delete = async {
@@ -124,13 +126,13 @@ async fn revoke_token(globals: &Globals, login: &SavedLogin) -> Result<(), Failu
         Ok(())
     };
     match delete.await {
-        // It was deleted before, or the hub has closed this connection with the token.
+        // The token was already deleted, or deleting it closed this connection.
         Err(Failure { message, .. }) if message.contains("not-allowed") => Ok(()),
         other => other,
     }
 }
 
-/// Forget the login to a hub
+/// Log out of a hub
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -139,12 +141,12 @@ Examples:
 
 The hub deletes the token, too, and the tokens that you created with it for your own account.")]
 pub struct LogoutArgs {
-    /// The hub's address [default: that of --server]
+    /// Hub address [default: the --server value]
     #[arg(value_name = "SERVER")]
     hub: Option<String>,
 }
 
-/// `hubbub logout`
+/// Runs `hubbub logout`.
 pub async fn logout(globals: &Globals, args: LogoutArgs) -> Result<(), Failure> {
     let globals = with_server(globals, args.hub);
     let addresses = globals.addresses(None).join(",");

@@ -1,5 +1,5 @@
-//! The logins that `hubbub login` has made: for each server, an account and its token. They are in a file of the
-//! configuration folder that only its owner can read.
+//! Credentials saved by `hubbub login`: an account and a token per server, in an owner-only file in
+//! the configuration directory.
 
 use crate::connect::config_dir;
 use crate::exit::Failure;
@@ -11,45 +11,45 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 const LOGINS_FILE: &str = "logins.json";
-/// The file with the address that was last named to `hubbub login`.
+/// The file that holds the address last passed to `hubbub login`.
 const DEFAULT_SERVER_FILE: &str = "default_server";
 
-/// One login. Has no `Debug`, so that the token is not shown by accident.
+/// The credentials for one server. Does not implement `Debug`, to keep the token out of logs.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedLogin {
-    /// The account.
     pub account: String,
-    /// Its token for this machine.
     pub token: String,
-    /// Whether the token was issued for the account's password, and so has all its rights.
+    /// Whether the token came from a password login, and therefore has all of the account's
+    /// permissions.
     #[serde(default)]
     pub from_password: bool,
 }
 
-/// By the server's address, as it is connected to.
+/// Saved logins by server address.
 type Logins = BTreeMap<String, SavedLogin>;
 
-/// The login for one of these servers, which are separated by commas.
+/// Returns the first login saved for any of the comma-separated `servers`.
 pub fn find(servers: &str) -> Result<Option<SavedLogin>, Failure> {
     let Some(dir) = config_dir() else { return Ok(None) };
     let logins = read(&dir).map_err(|error| file_error("read", &dir, &error))?;
     Ok(servers.split(',').find_map(|server| logins.get(server)).cloned())
 }
 
-/// Keeps a login for these servers, or forgets it.
+/// Saves `login` for the comma-separated `servers`, or removes their logins if it is `None`.
 pub fn save(servers: &str, login: Option<&SavedLogin>) -> Result<(), Failure> {
     let missing = || Failure::usage("there is no folder for logins: neither XDG_CONFIG_HOME nor HOME is set");
     let dir = config_dir().ok_or_else(missing)?;
     update(&dir, servers, login).map_err(|error| file_error("write", &dir, &error))
 }
 
-/// Returns the server for commands that name none, if a login has set one.
+/// Returns the default server set by `hubbub login SERVER`, if any.
 pub fn default_server() -> Option<String> {
     let text = std::fs::read_to_string(config_dir()?.join(DEFAULT_SERVER_FILE)).ok()?;
     Some(text.trim().to_owned()).filter(|server| !server.is_empty())
 }
 
-/// Sets or clears the server for commands that name none. The configuration folder must exist, as it does after [`save`].
+/// Sets or clears the default server. The configuration directory must exist, as it does after
+/// [`save`].
 pub fn set_default_server(server: Option<&str>) -> Result<(), Failure> {
     let Some(path) = config_dir().map(|dir| dir.join(DEFAULT_SERVER_FILE)) else { return Ok(()) };
     let result = match server {
@@ -73,7 +73,7 @@ fn read(dir: &Path) -> io::Result<Logins> {
 
 fn update(dir: &Path, servers: &str, login: Option<&SavedLogin>) -> io::Result<()> {
     create_private_dir(dir)?;
-    // Two of these at a time must not lose one.
+    // The lock prevents concurrent updates from overwriting each other.
     let lock = open_private(&dir.join("logins.lock"))?;
     flock(&lock, FlockOperation::LockExclusive)?;
     let mut logins = read(dir)?;

@@ -1,5 +1,4 @@
-//! `hubbub`: what a person or a script at a prompt does with a hub. Parse, run, exit code: the doing
-//! is in one file a subcommand, the exit codes are in `exit.rs`.
+//! The `hubbub` command-line client.
 
 mod accounts;
 mod bench;

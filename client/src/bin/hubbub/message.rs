@@ -1,4 +1,4 @@
-//! `hubbub msg` and `hubbub request`: send something to one client, or to a service.
+//! `hubbub msg` and `hubbub request`, which send to a single client or service.
 
 use crate::connect::Globals;
 use crate::exit::Failure;
@@ -11,7 +11,7 @@ use crate::words::free_text;
 use clap::Args;
 use hubbub_shared::encoding::escape::escape_text;
 
-/// Send a message to one client
+/// Send a direct message to a client
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -19,14 +19,14 @@ Examples:
   hubbub msg bob@alpha --json '{\"lunch\":true}'
   uptime | hubbub msg bob -")]
 pub struct MsgArgs {
-    /// The client's name, or NAME@SERVER in a cluster
+    /// Client name, or NAME@SERVER in a cluster
     to: String,
-    /// The message; `-` sends all of standard input
+    /// Message text, or `-` to read it from standard input
     #[arg(required = true, allow_hyphen_values = true, value_parser = free_text())]
     text: Vec<String>,
 }
 
-/// `hubbub msg`
+/// Runs `hubbub msg`.
 pub async fn msg(globals: &Globals, args: MsgArgs) -> Result<(), Failure> {
     let text = text_or_stdin(&args.text)?;
     let data = parse_payload(&text, globals.json).map_err(|e| invalid_json("the message", &e))?;
@@ -49,7 +49,7 @@ pub async fn msg(globals: &Globals, args: MsgArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Ask a service
+/// Send a request to a service and print the response
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -59,20 +59,20 @@ Examples:
 
 --timeout limits the wait for the response, 30s by default. With --json, the request and the response are JSON.")]
 pub struct RequestArgs {
-    /// The service
+    /// Service name
     service: String,
-    /// The request; `-` sends all of standard input
+    /// Request payload, or `-` to read it from standard input
     #[arg(allow_hyphen_values = true, value_parser = free_text())]
     text: Vec<String>,
-    /// Print the response without escapes
+    /// Print the response unescaped
     #[arg(long, conflicts_with = "json")]
     raw: bool,
 }
 
-/// `hubbub request`
+/// Runs `hubbub request`.
 pub async fn request(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
     let text = text_or_stdin(&args.text)?;
-    // No question at all is null, so that `hubbub request time --json` works.
+    // Default to `null`, so that `hubbub request time --json` works.
     let text = if globals.json && args.text.is_empty() { "null".to_owned() } else { text };
     let data = parse_payload(&text, globals.json).map_err(|e| invalid_json("the question", &e))?;
     let mut connection = RetryingConnection::open(globals).await?;
@@ -86,7 +86,7 @@ pub async fn request(globals: &Globals, args: RequestArgs) -> Result<(), Failure
     Ok(())
 }
 
-/// The words of a text, or for `-` all of standard input without its last line end.
+/// Joins `words` with spaces. For `-`, reads standard input instead and strips the final newline.
 fn text_or_stdin(words: &[String]) -> Result<String, Failure> {
     if words != ["-"] {
         return Ok(words.join(" "));

@@ -1,4 +1,4 @@
-//! `hubbub mqtt`: lists and deletes what the hub stores for MQTT clients.
+//! `hubbub mqtt`: lists and deletes retained messages and persistent sessions.
 
 use crate::connect::{Globals, OnDisconnect};
 use crate::exit::Failure;
@@ -12,7 +12,7 @@ use serde_json::{json, Value};
 
 #[derive(Debug, Subcommand)]
 pub enum MqttCommand {
-    /// List the retained messages
+    /// List retained messages
     #[command(after_help = "Example:\n  hubbub mqtt retained 'home.>'")]
     Retained {
         /// List only channels that match this pattern
@@ -21,26 +21,27 @@ pub enum MqttCommand {
     /// Delete a retained message
     #[command(after_help = "Example:\n  hubbub mqtt unretain home.kitchen.temp")]
     Unretain {
-        /// Its channel
+        /// Channel name
         channel: String,
     },
-    /// List the persistent sessions
+    /// List persistent sessions
     #[command(after_help = "Example:\n  hubbub mqtt sessions")]
     Sessions {
-        /// List only those with this client id or client name
+        /// List only sessions with this client ID or client name
         client: Option<String>,
     },
-    /// Delete a persistent session with its messages
+    /// Delete a persistent session and its queued messages
     #[command(after_help = "Example:\n  hubbub mqtt discard 17")]
     Discard {
-        /// Its id in the list
+        /// Session ID, as shown by hubbub mqtt sessions
         id: String,
     },
 }
 
+/// Runs `hubbub mqtt`.
 pub async fn run(globals: &Globals, command: MqttCommand) -> Result<(), Failure> {
     let client = globals.connect(OnDisconnect::Exit).await?;
-    // The user may be an admin already. If not, the hub refuses the command and says why.
+    // Ignore a failure: the hub rejects the command if the user lacks permission.
     let _ = globals.login_as_operator(&client).await;
     match command {
         MqttCommand::Retained { pattern } => retained(globals, client, pattern).await,

@@ -1,5 +1,4 @@
-//! Standard output of one command: buffered, flushed when there is nothing more to say for the
-//! moment, coloured only on a terminal. Standard error: one line a trouble.
+//! Buffered standard output, and diagnostics on standard error.
 
 use crate::exit::Failure;
 use crate::style::Style;
@@ -8,38 +7,37 @@ use hubbub_shared::encoding::{json, text, Payload};
 use serde_json::value::RawValue;
 use std::io::{self, BufWriter, StdoutLock, Write};
 
-/// How payloads and replies are written.
+/// The format in which payloads and replies are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OutputFormat {
-    /// For people: escaped, aligned, perhaps coloured.
+    /// Escaped, aligned and optionally colored.
     Human,
-    /// As the hub wrote it: one JSON value a line.
+    /// One JSON value per line.
     Json,
-    /// Payloads as they are, one a line.
+    /// Unescaped payloads, one per line.
     Raw,
 }
 
-/// Standard output.
+/// A buffered, locked handle to standard output.
 pub struct Output {
     writer: BufWriter<StdoutLock<'static>>,
-    /// Its colours.
     pub style: Style,
 }
 
 impl Output {
-    /// Takes standard output for the rest of the run.
+    /// Locks standard output until the value is dropped.
     pub fn new() -> Self {
         let stdout = io::stdout();
         let style = Style::detect(&stdout);
         Output { writer: BufWriter::with_capacity(64 << 10, stdout.lock()), style }
     }
 
-    /// Writes a text as it is.
+    /// Writes text without escaping.
     pub fn text(&mut self, text: &str) -> Result<(), Failure> {
         self.bytes(text.as_bytes())
     }
 
-    /// Writes bytes as they are.
+    /// Writes bytes without escaping.
     pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         Ok(self.writer.write_all(bytes)?)
     }
@@ -52,7 +50,7 @@ impl Output {
         self.bytes(&line)
     }
 
-    /// Writes one line that a payload is.
+    /// Writes a payload followed by a newline.
     pub fn payload(&mut self, data: &RawValue, format: OutputFormat) -> Result<(), Failure> {
         let mut line = Vec::with_capacity(data.get().len() + 1);
         push_payload(data, format, &mut line);
@@ -60,13 +58,12 @@ impl Output {
         self.bytes(&line)
     }
 
-    /// Hands everything on.
     pub fn flush(&mut self) -> Result<(), Failure> {
         Ok(self.writer.flush()?)
     }
 }
 
-/// Appends a payload in one of the forms, without a line end.
+/// Appends a payload in `format`, without a trailing newline.
 pub fn push_payload(data: &RawValue, format: OutputFormat, out: &mut Vec<u8>) {
     match format {
         OutputFormat::Human => text::push_payload(Payload::Json(data.get()), out),
@@ -78,8 +75,8 @@ pub fn push_payload(data: &RawValue, format: OutputFormat, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends valid JSON on one line, in which characters that could move a terminal's cursor are
-/// written as escapes: it stays the same JSON, since they stand in strings only.
+/// Appends valid JSON in compact form, escaping characters that could control a terminal. These
+/// only occur in strings, so the value is unchanged.
 pub fn push_json(raw: &str, out: &mut Vec<u8>) {
     let compact = json::compact(raw);
     if is_printable_ascii(compact.as_bytes()) {
@@ -95,14 +92,14 @@ pub fn push_json(raw: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// The payload as a command gets it on its standard input: a text as it is, other JSON compact.
+/// Returns a payload as a child process receives it: strings unquoted, other JSON compacted.
 pub fn raw_payload(data: &RawValue) -> String {
     let mut out = Vec::new();
     push_payload(data, OutputFormat::Raw, &mut out);
     String::from_utf8(out).expect("JSON is UTF-8")
 }
 
-/// A line for people about something that came from the hub: escaped, with `*` before it.
+/// Formats `message` as an escaped line prefixed with `* `.
 pub fn format_notice(message: &str) -> Vec<u8> {
     let mut line = b"* ".to_vec();
     push_escaped(message, &mut line);
@@ -110,13 +107,13 @@ pub fn format_notice(message: &str) -> Vec<u8> {
     line
 }
 
-/// Tells standard error, in one line, what happened without being the end.
+/// Prints an informational line to standard error.
 pub fn print_notice(message: &str) {
     let line = format_notice(message);
     let _ = io::stderr().write_all(&line);
 }
 
-/// Tells standard error why the command ends: a line for each reason.
+/// Prints an error to standard error, prefixing each line with `hubbub:`.
 pub fn print_error(message: &str) {
     let style = Style::detect(&io::stderr());
     for line in message.lines() {

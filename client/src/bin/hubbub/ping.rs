@@ -1,4 +1,4 @@
-//! `hubbub ping`: how long a command takes to the hub and back. `hubbub legacy persistent ping` uses it too.
+//! `hubbub ping`: measures the round-trip time to the hub.
 
 use crate::connect::{Globals, OnDisconnect};
 use crate::exit::Failure;
@@ -12,20 +12,22 @@ use serde_json::{json, Value};
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
-/// How many round trips to measure, and how often.
+/// Options shared by `hubbub ping` and `hubbub legacy persistent ping`.
 #[derive(Debug, Args)]
 pub struct PingArgs {
     /// Number of round trips
     #[arg(long, short = 'c', value_name = "N", default_value = "4", value_parser = parse_positive::<NonZeroU64>)]
     count: NonZeroU64,
-    /// Time to wait between them
+    /// Delay between round trips
     #[arg(long, short = 'i', value_name = "DURATION", default_value = "250ms", value_parser = parse_duration)]
     interval: Duration,
 }
 
 impl PingArgs {
-    /// Measures and prints the round trips, then a summary. `ping` makes one, and returns who answered: in words,
-    /// and as a JSON object.
+    /// Prints the time of each round trip, followed by a summary.
+    ///
+    /// `ping` performs one round trip and returns the responder's display name and the fields for
+    /// JSON output.
     pub async fn measure(
         &self,
         json: bool,
@@ -44,7 +46,7 @@ impl PingArgs {
             } else {
                 out.text(&format!("pong from {responder}: {}\n", format_latency(time)))?;
             }
-            // People watch: each line must appear at once.
+            // Show each result immediately.
             out.flush()?;
             times.push(time);
             if n < self.count.get() {
@@ -60,7 +62,7 @@ impl PingArgs {
     }
 }
 
-/// `hubbub ping`
+/// Runs `hubbub ping`.
 pub async fn run(globals: &Globals, args: &PingArgs) -> Result<(), Failure> {
     let client = globals.connect(OnDisconnect::Exit).await?;
     let server = client.server_info().server;
@@ -73,11 +75,11 @@ pub async fn run(globals: &Globals, args: &PingArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Sums up several round trips.
+/// Formats the minimum, median and maximum of `times`, which must not be empty.
 fn summary(mut times: Vec<Duration>) -> String {
     times.sort_unstable();
     let (min, max) = (times[0], times[times.len() - 1]);
-    // Of an even number there is no middle one: it is half way between the two.
+    // For an even count, the median is the mean of the two middle values.
     let (below, above) = (times[(times.len() - 1) / 2], times[times.len() / 2]);
     let median = below + (above - below) / 2;
     format!(

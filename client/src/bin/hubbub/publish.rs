@@ -1,8 +1,7 @@
-//! `hubbub pub`: one message, the same message many times, or each line of standard input.
+//! `hubbub pub`: publishes a message once or repeatedly, or each line of standard input.
 //!
-//! Lines are pipelined: nothing waits for the hub's word on each, and the flush at the end tells
-//! whether all were accepted. If the connection is lost, the library repeats what the hub has not
-//! answered.
+//! Multiple messages are pipelined, and a final flush confirms that all were accepted. After a
+//! reconnect, the client library resends unacknowledged messages.
 
 use crate::board::Progress;
 use crate::connect::Globals;
@@ -31,10 +30,11 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Messages between two looks at whether the hub is content. A guess: few enough that a refusal
-/// stops the rest within a fraction of a second, many enough to cost nothing.
+/// The number of messages between checks for errors from the hub. An error stops publishing within
+/// a fraction of a second.
 const MESSAGES_PER_CHECK: u64 = 256;
-/// Messages between two flushes, so that an error can say how far it got.
+/// The maximum number of messages between flushes, so that an error can report how many were
+/// accepted.
 const MESSAGES_PER_FLUSH: u64 = 20_000;
 
 const EXAMPLES: &str = "\
@@ -49,79 +49,79 @@ Examples:
   tail -f app.log | hubbub -t 1d pub logs.app -     (waits a day for a hub)
   git log -1 | hubbub pub commits     (all of standard input as one message)";
 
-/// Publish messages
+/// Publish a message, or each line of standard input
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{}", template::HELP))]
 pub struct PubArgs {
-    /// The channel
+    /// Channel name
     channel: String,
-    /// The message; `-` publishes each line of standard input; without TEXT, all of standard input is one
-    /// message
+    /// Message text, or `-` to publish each line of standard input [default: all of standard input
+    /// as one message]
     #[arg(allow_hyphen_values = true, value_parser = free_text())]
     text: Vec<String>,
-    /// Add a header; can be repeated
+    /// Add a header (repeatable)
     #[arg(long = "header", short = 'H', value_name = "K=V", value_parser = free_text().try_map(|text| parse_header(&text)))]
     headers: Vec<(String, String)>,
-    /// Attach a file; `-` reads it from standard input. Without TEXT, the message is its name
+    /// Attach a file, or `-` for standard input. TEXT defaults to the file name
     #[arg(long, value_name = "PATH")]
     file: Option<PathBuf>,
-    /// The name of the attached file [default: the last part of PATH, or stdin]
+    /// Name of the attachment [default: the file name in PATH, or stdin]
     #[arg(long, value_name = "NAME", requires = "file")]
     filename: Option<String>,
-    /// The channel for replies
+    /// Channel to which replies should be sent
     #[arg(long, value_name = "CHANNEL")]
     reply: Option<String>,
     /// Publish TEXT this many times
     #[arg(long, short = 'c', value_name = "N", value_parser = parse_positive::<NonZeroU64>)]
     count: Option<NonZeroU64>,
-    /// Time to wait between messages
+    /// Delay between messages
     #[arg(long, short = 'i', value_name = "DURATION", value_parser = parse_duration)]
     interval: Option<Duration>,
-    /// Publish it later: at 9:30, 'tomorrow 9:30' or '2026-12-24 18:00' of your time
+    /// Schedule the message for a local time, such as 9:30, 'tomorrow 9:30' or '2026-12-24 18:00'
     #[arg(long, value_name = "TIME", value_parser = schedules::parse_at, conflicts_with_all = ["count", "interval"])]
     #[arg(group = "later")]
     at: Option<ScheduleTime>,
-    /// Publish it after this time, such as 20m or 'two hours'
+    /// Schedule the message after a delay, such as 20m or 'two hours'
     #[arg(long = "in", value_name = "DURATION", value_parser = parse_delay)]
     #[arg(conflicts_with_all = ["count", "interval", "at"], group = "later")]
     after: Option<Duration>,
-    /// With --at or --in: replace the message that you scheduled with this key in the channel
+    /// With --at or --in, replace your scheduled message with this key in the channel
     #[arg(long, value_name = "KEY", requires = "later")]
     schedule_key: Option<String>,
-    /// Fill in {{…}} in TEXT and in headers
+    /// Expand {{…}} placeholders in TEXT and header values
     #[arg(long)]
     template: bool,
-    /// Was needed when templates were the default; scripts may still have it
+    /// Disable templates; accepted for backward compatibility
     #[arg(long, hide = true)]
     no_templates: bool,
     /// Print nothing on success
     #[arg(long, short = 'q')]
     quiet: bool,
-    // Last, because its heading is for all that follows.
+    // Must come last: its help heading applies to all later fields.
     #[command(flatten)]
     notification: NotificationArgs,
 }
 
-/// How the message is shown. Each becomes a header.
+/// Options that control how a message is displayed. Each sets a header.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "How it is shown")]
 struct NotificationArgs {
-    /// A title
+    /// Notification title
     #[arg(long, value_name = "TEXT", value_parser = free_text())]
     title: Option<String>,
-    /// min, low, default, high or max; the last two ring
+    /// Priority: min, low, default, high or max; high and max trigger an alert
     #[arg(long, value_name = "PRIORITY", value_parser = parse_priority)]
     priority: Option<String>,
-    /// A tag; can be repeated
+    /// Add a tag (repeatable)
     #[arg(long = "tag", value_name = "WORD", value_delimiter = ',', value_parser = free_text())]
     tags: Vec<String>,
-    /// What a click opens
+    /// URL to open when the notification is clicked
     #[arg(long, value_name = "URL", value_parser = free_text().try_map(|text| parse_url(&text)))]
     click: Option<String>,
-    /// A picture
+    /// URL of the notification icon
     #[arg(long, value_name = "URL", value_parser = free_text().try_map(|text| parse_url(&text)))]
     icon: Option<String>,
-    /// TEXT is Markdown
+    /// Render TEXT as Markdown
     #[arg(long)]
     markdown: bool,
 }
@@ -157,7 +157,7 @@ fn parse_header(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Publishes what the arguments say.
+/// Runs `hubbub pub`.
 pub async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Failure> {
     args.headers.extend(args.notification.headers());
     let expand = args.template && !args.no_templates;
@@ -195,7 +195,7 @@ fn file_name(args: &PubArgs, path: &Path) -> String {
     }
 }
 
-/// Stores a file on the hub.
+/// Uploads an attachment to the hub.
 async fn upload(globals: &Globals, args: &PubArgs, path: &Path) -> Result<Attachment, Failure> {
     let (mut content, limit) = (Vec::new(), MAX_ATTACHMENT_BYTES as u64 + 1);
     let read = if path == Path::new("-") {
@@ -218,7 +218,7 @@ async fn upload(globals: &Globals, args: &PubArgs, path: &Path) -> Result<Attach
     Ok(attachment)
 }
 
-/// Standard input as one message, without the line end that `echo` and editors leave.
+/// Reads all of standard input as one message, stripping the final line terminator.
 fn read_stdin_message() -> Result<String, Failure> {
     if std::io::stdin().is_terminal() {
         return Err(Failure::usage("nothing to publish: give TEXT, or - for the lines of standard input"));
@@ -232,7 +232,7 @@ fn read_stdin_message() -> Result<String, Failure> {
 }
 
 async fn publish_text(globals: &Globals, mut args: PubArgs, text: &str, expand: bool) -> Result<(), Failure> {
-    // What is wrong with the text is found before anybody is connected to.
+    // Validate the payload before connecting.
     let first_text = if expand { template::expand(text, &template_context(1)) } else { text.to_owned() };
     let data = parse_payload(&first_text, globals.json).map_err(|e| invalid_json("the message", &e))?;
     let Some(path) = &args.file else { return send(globals, &args, text, data, expand).await };
@@ -283,7 +283,7 @@ async fn send(
             publisher.push(&template::expand(text, &context), &expand_headers(&args.headers, &context)).await?;
         }
         if let Some(interval) = args.interval.filter(|_| n < count) {
-            // If it waits anyway, it reports a refusal at once.
+            // Flush before sleeping, so that an error is reported immediately.
             publisher.flush().await?;
             Timer::after(interval).await;
         }
@@ -299,7 +299,7 @@ async fn publish_lines(globals: &Globals, args: &PubArgs) -> Result<(), Failure>
         let batch = match input.try_recv() {
             Ok(batch) => batch,
             Err(_) => {
-                // Nothing to send for the moment: a time to learn how it stands.
+                // No input is ready, so use the pause to confirm the messages sent so far.
                 publisher.flush().await?;
                 let batch = futures::select_biased! {
                     batch = input.recv().fuse() => batch,
@@ -336,17 +336,17 @@ fn expand_headers(headers: &[(String, String)], context: &TemplateContext) -> Ve
     headers.iter().map(|(key, value)| (key.clone(), template::expand(value, context))).collect()
 }
 
-/// A payload on its way out: a text, or JSON as it was written.
+/// A payload to be sent.
 #[derive(Serialize)]
 #[serde(untagged)]
 pub enum OutgoingPayload<'a> {
-    /// Becomes a JSON string.
+    /// Text, serialized as a JSON string.
     Text(&'a str),
-    /// Stays as it is.
+    /// JSON, serialized verbatim.
     Json(&'a RawValue),
 }
 
-/// A text as a payload.
+/// Converts `text` to a payload, validating it as JSON if `json` is set.
 pub fn parse_payload(text: &str, json: bool) -> Result<OutgoingPayload<'_>, serde_json::Error> {
     if json {
         serde_json::from_str(text).map(OutgoingPayload::Json)
@@ -355,10 +355,10 @@ pub fn parse_payload(text: &str, json: bool) -> Result<OutgoingPayload<'_>, serd
     }
 }
 
-/// What to say of a text that should have been JSON.
+/// Creates the failure for invalid JSON. `source` names the input, such as `the message`.
 pub fn invalid_json(source: &str, error: &serde_json::Error) -> Failure {
     let reason = error.to_string();
-    // serde names a line and a column of the text; the text may be one line of many itself.
+    // Omit serde's "line 1", which is misleading when the text is itself one line of the input.
     let reason = reason.split(" at line ").next().unwrap_or_default();
     let location = match error.line() {
         0 | 1 => format!("column {}", error.column()),
@@ -367,7 +367,7 @@ pub fn invalid_json(source: &str, error: &serde_json::Error) -> Failure {
     Failure::usage(format!("{source} is not valid JSON: {reason} at {location}"))
 }
 
-/// Sends messages without waiting for each, and keeps count.
+/// Publishes messages in a pipeline and tracks how many were accepted.
 struct Publisher<'a> {
     connection: RetryingConnection,
     channel: &'a str,
@@ -375,7 +375,7 @@ struct Publisher<'a> {
     format: OutputFormat,
     quiet: bool,
     sent: u64,
-    /// How many of those the hub is known to have taken.
+    /// The number of sent messages that the hub has acknowledged.
     confirmed: u64,
     progress: Progress,
 }
@@ -394,7 +394,7 @@ impl<'a> Publisher<'a> {
         }
     }
 
-    /// One message, whose place and receivers are told.
+    /// Publishes a single message and prints its sequence number and subscriber count.
     async fn publish_one(mut self, args: &PubArgs, text: &str, expand: bool) -> Result<(), Failure> {
         let context = template_context(1);
         let text = if expand { template::expand(text, &context) } else { text.to_owned() };
@@ -421,7 +421,7 @@ impl<'a> Publisher<'a> {
         Ok(())
     }
 
-    /// Sends one message, and from time to time looks whether the hub is content.
+    /// Sends a message without waiting for its reply, periodically checking for errors.
     async fn push(&mut self, text: &str, headers: &[(String, String)]) -> Result<(), Failure> {
         let data = parse_payload(text, self.format == OutputFormat::Json).map_err(|e| invalid_json("the message", &e))?;
         let client = self.connection.client.clone();
@@ -439,7 +439,7 @@ impl<'a> Publisher<'a> {
         };
         match sent {
             Ok(()) => self.sent += 1,
-            // Not sent at all: what was sent before it is still to be accepted.
+            // This message was not sent, but earlier ones may still be in flight.
             Err(e) if e.exit == Exit::Rejected => return self.flush_on_error(Err(e)).await,
             Err(e) => return Err(self.with_progress(e)),
         }
@@ -453,13 +453,13 @@ impl<'a> Publisher<'a> {
         Ok(())
     }
 
-    /// Waits for something to go wrong.
+    /// Waits until the hub reports an error or the client shuts down.
     async fn wait_for_failure(&mut self) -> Failure {
         let failure = self.connection.wait_for_failure().await;
         self.with_progress(failure)
     }
 
-    /// Whether the hub refused something of what was sent.
+    /// Fails if the hub has rejected a message.
     fn check_errors(&mut self) -> Result<(), Failure> {
         match self.connection.take_error() {
             Some(error) => Err(self.with_progress(error.into())),
@@ -467,11 +467,11 @@ impl<'a> Publisher<'a> {
         }
     }
 
-    /// Waits until the hub has taken everything that was sent.
+    /// Waits until the hub has accepted all sent messages.
     async fn flush(&mut self) -> Result<(), Failure> {
         let client = self.connection.client.clone();
         let outcome = self.connection.drive(client.flush()).await;
-        // A refusal tells more than the end of the connection that may follow it.
+        // Report a rejection in preference to the disconnect that may follow it.
         self.check_errors()?;
         outcome.map_err(|e| self.with_progress(e))?;
         self.confirmed = self.sent;
@@ -479,8 +479,7 @@ impl<'a> Publisher<'a> {
         Ok(())
     }
 
-    /// Lets a failure of the input through only after all that came before it is accepted, and says
-    /// how much that was.
+    /// If `outcome` is an error, flushes the preceding messages and adds their count to it.
     async fn flush_on_error<T>(&mut self, outcome: Result<T, Failure>) -> Result<T, Failure> {
         match outcome {
             Ok(value) => Ok(value),
@@ -514,7 +513,7 @@ impl<'a> Publisher<'a> {
         Ok(())
     }
 
-    /// Adds to a failure what is known of the messages before it.
+    /// Appends to `failure` how many messages are known to have been accepted.
     fn with_progress(&mut self, mut failure: Failure) -> Failure {
         self.progress.clear();
         if self.sent > 0 {

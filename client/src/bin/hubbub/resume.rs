@@ -1,5 +1,5 @@
-//! `hubbub sub --resume NAME`: remembers between runs which messages were printed or handled, in a small file in the
-//! user's state folder. It reads no messages from the hub: `subscribe` tells it of each.
+//! The checkpoint of `hubbub sub --resume NAME`: a file in the user's state directory that records
+//! which messages have been processed.
 
 use crate::connect::state_dir;
 use crate::exit::{Exit, Failure};
@@ -15,70 +15,74 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How often the file is written at most. A guess: what a killed program repeats, at a cost that nobody notices.
+/// The interval between periodic saves, which bounds the messages repeated after the process is
+/// killed.
 const SAVE_INTERVAL: Duration = Duration::from_millis(100);
-/// How often a copy is synced to disk at most. A guess: what a power cut repeats, at a cost of some milliseconds.
+/// The minimum interval between syncs of the backup copy, which bounds the messages repeated after
+/// a power failure.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// How many channels the file lists, once for each server that took messages of them. Beyond that, the ones that were
-/// silent for longest are left out: then a repeated message is not recognised, and a missing one not noticed. A guess.
+/// The maximum number of (channel, origin) pairs in the file. The least recently active are
+/// evicted, so their duplicates and gaps go undetected.
 const MAX_SEEN: usize = 1000;
 
-/// The number of the last message of a channel and an origin.
+/// The last processed message per channel and origin.
 type Seen = HashMap<(String, String), LastSeen>;
 
 #[derive(Debug, Clone, Copy)]
 struct LastSeen {
     seq: u64,
-    /// When that was, counted in messages.
+    /// The value of [`Checkpoint::clock`] when the message was processed, for LRU eviction.
     tick: u64,
 }
 
-/// What the file holds.
+/// The serialized form of a checkpoint.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct CheckpointFile {
-    /// Where the next run starts.
+    /// The position at which the next invocation resumes.
     since: String,
-    /// The last messages of each channel: channel, origin and number.
+    /// The last processed messages, as (channel, origin, sequence number).
     #[serde(default)]
     seen: Vec<(String, String, u64)>,
 }
 
-/// The place that a subscriber has reached.
+/// The persistent read position of a named subscriber.
 #[derive(Debug)]
 pub struct Checkpoint {
     path: PathBuf,
-    /// No other run may use the same name.
+    /// Prevents concurrent use of the same name.
     lock: File,
     since: Option<Since>,
-    /// The cursor at which this run has started.
+    /// The cursor at which this invocation started.
     resumed_at: Option<Cursor>,
     seen: Seen,
-    /// What the last run had seen of those channels from which nothing new has come yet.
+    /// The previous invocation's last sequence numbers, for channels that have had no new message
+    /// since.
     previous: HashMap<(String, String), u64>,
+    /// A logical clock that advances with each processed message.
     clock: u64,
-    /// Messages that are being handled, the oldest first, and whether each is done.
+    /// The messages being processed, oldest first, each with a flag that is set on completion.
     in_flight: VecDeque<(Message, bool)>,
-    /// How many were done and taken from that list.
+    /// The number of messages removed from the front of `in_flight`.
     committed: u64,
     is_dirty: bool,
     saved_at: Option<Instant>,
     synced_at: Option<Instant>,
-    /// Whether the user knows that the file cannot be written.
+    /// Whether the current series of write errors has been reported.
     is_error_reported: bool,
 }
 
-/// What a message is to a run that goes on.
+/// How a message relates to those that the previous invocation processed.
 #[derive(Debug, PartialEq)]
 pub enum Continuity {
     InOrder,
-    /// The last run has handled it.
+    /// The previous invocation already processed the message.
     Duplicate,
-    /// Messages before it are gone.
+    /// Messages before this one are missing.
     AfterGap(Gap),
 }
 
 impl Checkpoint {
-    /// Opens the place of this name. A new one has no [`Self::since`].
+    /// Opens and locks the checkpoint called `name`. Fails if it is in use, unreadable or corrupt.
     pub fn open(name: &str) -> Result<Checkpoint, Failure> {
         let name = ClientName::parse(name).map_err(|_| {
             Failure::usage("--resume takes a name such as mailer: up to 32 letters, digits, _ - and .")
@@ -98,7 +102,7 @@ impl Checkpoint {
             Err(TryLockError::WouldBlock) => {
                 return Err(Failure::usage(format!("another program runs with --resume {name}")));
             }
-            // Without locks in the file system, the user has to take care.
+            // Proceed unlocked on file systems that do not support locking.
             Err(TryLockError::Error(e)) if e.kind() != ErrorKind::Unsupported => return Err(file_error(&e)),
             _ => {}
         }
@@ -135,19 +139,20 @@ impl Checkpoint {
         })
     }
 
-    /// Where a subscription resumes; `None` before the first run.
+    /// Returns the position at which to resume, or `None` for a new checkpoint.
     pub fn since(&self) -> Option<Since> {
         self.since
     }
 
-    /// Sets where the first run starts.
+    /// Sets and saves the initial position of a new checkpoint.
     pub fn start(&mut self, since: Since) {
         self.since = Some(since.to_absolute());
         self.is_dirty = true;
         self.save();
     }
 
-    /// Compares a message with what the last run has seen. The library does the same within one run.
+    /// Checks a message for duplicates and gaps across invocations. The client library does this
+    /// within one invocation.
     pub fn check_continuity(&mut self, message: &Message) -> Continuity {
         if self.previous.is_empty() || message.seq == TRANSIENT_SEQ {
             return Continuity::InOrder;
@@ -170,13 +175,15 @@ impl Checkpoint {
         }
     }
 
-    /// A message is being handled. Returns its number for [`Self::complete`].
+    /// Records that processing of `message` has started, and returns a ticket for
+    /// [`Self::complete`].
     pub fn begin(&mut self, message: &Message) -> u64 {
         self.in_flight.push_back((message.clone(), false));
         self.committed + self.in_flight.len() as u64 - 1
     }
 
-    /// A message is handled. It counts as soon as all before it are handled too.
+    /// Marks a message as processed. The checkpoint advances past it once all earlier messages are
+    /// processed too.
     pub fn complete(&mut self, ticket: u64) {
         let index = ticket.checked_sub(self.committed).map(|index| index as usize);
         if let Some((_, is_done)) = index.and_then(|index| self.in_flight.get_mut(index)) {
@@ -187,7 +194,7 @@ impl Checkpoint {
         }
     }
 
-    /// Everything so far is handled.
+    /// Marks all in-flight messages as processed.
     pub fn complete_all(&mut self) {
         for (message, _) in std::mem::take(&mut self.in_flight) {
             self.commit(message);
@@ -209,7 +216,7 @@ impl Checkpoint {
         }
     }
 
-    /// Forgets the channels that were silent for longest.
+    /// Evicts the least recently active channels beyond [`MAX_SEEN`].
     fn evict(&mut self) {
         let mut ticks: Vec<u64> = self.seen.values().map(|last| last.tick).collect();
         ticks.sort_unstable_by(|a, b| b.cmp(a));
@@ -218,17 +225,18 @@ impl Checkpoint {
         }
     }
 
-    /// When the file should be written; `None` if nothing has changed.
+    /// Returns the time of the next save, or `None` if nothing has changed.
     pub fn next_save(&self) -> Option<Instant> {
         self.is_dirty.then(|| self.saved_at.map_or_else(Instant::now, |at| at + SAVE_INTERVAL))
     }
 
-    /// Whether messages should be counted and the file written, though more messages are there.
+    /// Returns `true` if the save interval has elapsed.
     pub fn is_overdue(&self) -> bool {
         self.saved_at.is_none_or(|at| at.elapsed() > SAVE_INTERVAL)
     }
 
-    /// Writes the file if something has changed. The first of several failures in a row is told.
+    /// Writes the file if anything has changed. Of consecutive failures, only the first is
+    /// reported.
     pub fn save(&mut self) {
         if !self.is_dirty {
             return;
@@ -264,12 +272,12 @@ impl Drop for Checkpoint {
     }
 }
 
-/// The copy that is used if a power cut has damaged the file.
+/// Returns the path of the synced backup, which is used if a power failure corrupts the main file.
 fn backup_path(path: &Path) -> PathBuf {
     path.with_extension("json.synced")
 }
 
-/// For a hub that is too old.
+/// Returns the failure for a hub that is too old to provide message IDs.
 pub fn unsupported_hub() -> Failure {
     Failure::new(Exit::Rejected, "this hub cannot tell where you are: --resume needs a newer one")
 }
@@ -342,7 +350,7 @@ mod tests {
         let path = dir.path().join("mailer.json");
         std::fs::write(&path, "").unwrap();
         assert_eq!(since(&open(dir.path())), message("", 1).id.unwrap().to_string());
-        // Without the file, the next run starts now.
+        // Deleting the main file resets the checkpoint.
         std::fs::remove_file(path).unwrap();
         assert!(open(dir.path()).since().is_none());
     }

@@ -1,4 +1,4 @@
-//! `hubbub access`, `account list` and `token list`: who may do what, and by which rule.
+//! `hubbub access`, `account list` and `token list`, which display accounts and permissions.
 
 use crate::connect::{parse_reply, Globals};
 use crate::exit::{Exit, Failure};
@@ -13,7 +13,7 @@ use hubbub_shared::encoding::text::quoted_list;
 use serde_json::value::RawValue;
 use serde_json::{json, Value};
 
-/// Show who may do what
+/// Show or check permissions
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -25,15 +25,15 @@ Examples:
 Of several rules, those of the account come before those of everyone, and then the more specific one counts. \
 Without an admin's rights, you see what is said about yourself. --check exits with 1 if it is not allowed.")]
 pub struct AccessArgs {
-    /// Show only what counts for this account, in the order in which it counts
+    /// Show only the rules that apply to this account, in order of precedence
     #[arg(long = "as", value_name = "NAME")]
     account: Option<String>,
-    /// Say whether somebody may read or write something, and by which rule
+    /// Check whether an account can read or write a subject, and show the deciding rule
     #[arg(long, num_args = 3, value_names = ["NAME", "read|write", "SUBJECT"], conflicts_with = "account")]
     check: Vec<String>,
 }
 
-/// `hubbub access`
+/// Runs `hubbub access`.
 pub async fn access(globals: &Globals, args: AccessArgs) -> Result<(), Failure> {
     let client = globals.connect_as_admin().await?;
     if let [who, permission, subject] = args.check.as_slice() {
@@ -55,7 +55,7 @@ pub async fn access(globals: &Globals, args: AccessArgs) -> Result<(), Failure> 
         .await
 }
 
-/// Who may do what; then tokens and bans, if there are any.
+/// Renders the permissions, followed by the tokens and bans, if any.
 fn render_access(list: &AccessReply, style: Style) -> String {
     let mut permissions =
         Table::new(&[("WHO", Align::Left), ("MAY", Align::Left), ("ON", Align::Left), ("", Align::Left)]);
@@ -113,7 +113,7 @@ fn token_table(list: &[TokenInfo]) -> Table {
     tokens
 }
 
-/// `hubbub account list`
+/// Runs `hubbub account list`.
 pub async fn list_accounts(globals: &Globals) -> Result<(), Failure> {
     let accounts = fetch_access(globals).await?.accounts;
     let mut table = Table::new(&[("ACCOUNT", Align::Left), ("ROLE", Align::Left), ("PASSWORD", Align::Left)]);
@@ -124,7 +124,7 @@ pub async fn list_accounts(globals: &Globals) -> Result<(), Failure> {
     print(globals, &json!({ "accounts": accounts }), &table)
 }
 
-/// `hubbub token list`
+/// Runs `hubbub token list`.
 pub async fn list_tokens(globals: &Globals, account: Option<&str>) -> Result<(), Failure> {
     let AccessReply { accounts, mut tokens, .. } = fetch_access(globals).await?;
     if let Some(name) = account {

@@ -1,5 +1,5 @@
-//! The servers that this user runs on this machine: the run folder lists them. Finds the data folder of the one that
-//! this client is connected to, and the one that serves an older system. Writes nothing.
+//! Discovery of the servers that the current user runs on this machine, through the runtime
+//! directory.
 
 use hubbub_shared::run::{default_runtime_dir, RunFile, MAX_RUN_FILE_BYTES, MAX_RUN_FILES, RUN_FILE_SUFFIX, SERVICE_DATA_DIR};
 use rustix::fs::{flock, FlockOperation, Mode, OFlags};
@@ -11,28 +11,28 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The run folder of servers that were not told another.
+/// Returns the default runtime directory.
 pub fn runtime_dir() -> PathBuf {
     let user = geteuid().as_raw();
     let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
-    // After `su`, the variable may name the folder of another user: then it does not count.
+    // After `su`, the variable may point to another user's directory, which must be ignored.
     let is_owned = |path: &PathBuf| {
         path.is_absolute() && fs::metadata(path).is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == user)
     };
     default_runtime_dir(runtime.filter(is_owned).as_deref(), &std::env::temp_dir(), user)
 }
 
-/// Bytes read of a pid file at most: a process id has ten digits.
+/// The maximum number of bytes read from a pid file. A process ID has at most ten digits.
 const MAX_PID_FILE_BYTES: u64 = 64;
 
-/// The pid file in the data folder of a server that was not told another. Protocol.
+/// The default name of the pid file in a server's data directory. Must match the server.
 const PID_FILE: &str = "hubbubd.pid";
 
-/// The data folder of the server at the other end of a connection, given by its local and its peer address. `None` if
-/// this user does not run it on this machine.
+/// Returns the data directory of the server at the other end of a connection, or `None` unless this
+/// user runs it on this machine. `addrs` holds the local and the peer address.
 ///
-/// The kernel says which process has the other end. What the other end says about itself proves nothing: any program
-/// can take a port and repeat what a server says.
+/// The process is identified through the kernel, because any program could bind the port and
+/// impersonate a server.
 pub fn data_dir_of_peer(
     runtime_dir: &Path,
     default_dir: Option<PathBuf>,
@@ -40,7 +40,7 @@ pub fn data_dir_of_peer(
 ) -> Option<PathBuf> {
     let socket = peer_socket(addrs)?;
     let registered = run_files(runtime_dir).into_iter().map(|run| (run.data_dir, run.pid_file));
-    // A server that a service manager has started may have another run folder.
+    // A server started by a service manager may use a different runtime directory.
     let default_dirs = default_dir.into_iter().chain([SERVICE_DATA_DIR.into()]);
     let mut servers = registered.chain(default_dirs.map(|dir| (dir.clone(), dir.join(PID_FILE))));
     servers
@@ -48,8 +48,8 @@ pub fn data_dir_of_peer(
         .map(|(dir, _)| dir)
 }
 
-/// The socket at the other end of a connection within this machine, as the links in `/proc/PID/fd` name it. Only
-/// Linux tells.
+/// Returns the peer socket of a local connection, as named by the links in `/proc/PID/fd`. Works
+/// only on Linux.
 fn peer_socket((local, peer): (SocketAddr, SocketAddr)) -> Option<String> {
     // A server that listens on [::] sees IPv4 clients at mapped IPv6 addresses.
     let canonical = |addr: SocketAddr| SocketAddr::new(addr.ip().to_canonical(), addr.port());
@@ -65,7 +65,8 @@ fn peer_socket((local, peer): (SocketAddr, SocketAddr)) -> Option<String> {
     })
 }
 
-/// Parses an address of the kernel's tables: words of 32 bits in this machine's byte order, then the port.
+/// Parses an address in `/proc/net/tcp`: 32-bit words in native byte order followed by the port,
+/// all in hexadecimal.
 fn parse_proc_addr(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
     let word = |offset: usize| Some(u32::from_str_radix(ip.get(offset..offset + 8)?, 16).ok()?.to_ne_bytes());
@@ -79,10 +80,11 @@ fn parse_proc_addr(text: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
 }
 
-/// The servers that tell of themselves in a run folder. Whether they still live is told by
+/// Reads the run files in `runtime_dir`. They may be stale: check with
 /// [`LiveServer::from_run_file`].
 pub fn run_files(runtime_dir: &Path) -> Vec<RunFile> {
-    // Others who could write there could have this client read where they want.
+    // If other users could write to the directory, they could make this client read arbitrary
+    // files.
     let is_private = |metadata: fs::Metadata| {
         metadata.is_dir() && metadata.uid() == geteuid().as_raw() && metadata.mode() & 0o022 == 0
     };
@@ -96,24 +98,25 @@ pub fn run_files(runtime_dir: &Path) -> Vec<RunFile> {
     entries.filter_map(read_entry).collect()
 }
 
-/// Proof that a server lives: the lock on its pid file, which the kernel ends with the process.
+/// A server that was running when checked, as proven by the lock on its pid file. The kernel
+/// releases the lock when the process exits.
 pub struct LiveServer {
     pid: u32,
     pid_file: File,
 }
 
 impl LiveServer {
-    /// The proof for a run, if its process is there.
+    /// Returns the server described by `run`, if its process is still running.
     pub fn from_run_file(run: &RunFile) -> Option<LiveServer> {
         LiveServer::from_pid_file(&run.pid_file).filter(|server| server.pid == run.ready.pid)
     }
 
-    /// The proof for the server that has a pid file.
+    /// Returns the server that holds the lock on the pid file at `path`, if any.
     fn from_pid_file(path: &Path) -> Option<LiveServer> {
         let mut pid_file = File::open(path).ok()?;
         match flock(&pid_file, FlockOperation::NonBlockingLockShared) {
             Err(Errno::WOULDBLOCK) => {}
-            // Nobody holds it, or it cannot be known: then it is not that server.
+            // The file is unlocked, or its state cannot be determined.
             _ => return None,
         }
         let mut text = String::new();
@@ -121,7 +124,7 @@ impl LiveServer {
         Some(LiveServer { pid: text.trim_ascii().parse().ok()?, pid_file })
     }
 
-    /// Whether the process has this socket.
+    /// Returns `true` if the process has `socket` open.
     fn owns_socket(&self, socket: &str) -> bool {
         let Ok(files) = fs::read_dir(format!("/proc/{}/fd", self.pid)) else { return false };
         files
@@ -129,7 +132,7 @@ impl LiveServer {
             .any(|file| fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == socket))
     }
 
-    /// Waits until the process has ended. Blocks.
+    /// Blocks until the process exits.
     pub fn wait_for_exit(self) -> io::Result<()> {
         loop {
             match flock(&self.pid_file, FlockOperation::LockShared) {
@@ -159,7 +162,7 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
     use std::os::unix::fs::PermissionsExt;
 
-    /// Writes a run file, and the pid file that it names.
+    /// Writes a run file and its pid file, and returns the locked pid file.
     fn register(dir: &Path, id: &str, pid: u32, data_dir: &str) -> File {
         let pid_file = dir.join(format!("{id}.pid"));
         fs::write(&pid_file, format!("{pid}\n")).unwrap();

@@ -1,4 +1,4 @@
-//! Messages that are published later: `hubbub pub --at` and `--in`, and `hubbub schedules`.
+//! Scheduled messages: `hubbub pub --at`, `hubbub pub --in` and `hubbub schedules`.
 
 use crate::connect::{Globals, OnDisconnect};
 use crate::exit::Failure;
@@ -17,16 +17,16 @@ use serde_json::{json, Value};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// When to publish something.
+/// The time at which a scheduled message is published.
 #[derive(Debug, Clone)]
 pub enum ScheduleTime {
-    /// At this time.
+    /// An absolute time.
     At(DateTime<Local>),
-    /// So much later. The hub adds it to its own clock.
+    /// A delay, measured by the hub's clock.
     In(Duration),
 }
 
-/// Reads the value of `--at`.
+/// Parses the value of `--at`, rejecting times in the past.
 pub fn parse_at(text: &str) -> Result<ScheduleTime, String> {
     let now = Local::now();
     let time = clock::parse(text, &now)?;
@@ -36,7 +36,7 @@ pub fn parse_at(text: &str) -> Result<ScheduleTime, String> {
     Ok(ScheduleTime::At(time))
 }
 
-/// A message that is to be published later.
+/// The parameters of the `schedule` command.
 #[derive(Serialize)]
 pub struct ScheduleRequest<'a> {
     channel: &'a str,
@@ -50,7 +50,8 @@ pub struct ScheduleRequest<'a> {
 }
 
 impl<'a> ScheduleRequest<'a> {
-    /// Describes a message. It replaces the sender's schedule with the same `key` in the channel.
+    /// Creates a request. With a `key`, it replaces the sender's schedule with that key in the
+    /// channel.
     pub fn new(
         when: &ScheduleTime,
         channel: &'a str,
@@ -68,7 +69,7 @@ impl<'a> ScheduleRequest<'a> {
     }
 }
 
-/// Schedules a message, and prints when it will be published.
+/// Schedules a message and prints when it will be published.
 pub async fn schedule(globals: &Globals, request: ScheduleRequest<'_>, quiet: bool) -> Result<(), Failure> {
     let channel = request.channel;
     let client = globals.connect(OnDisconnect::Exit).await?;
@@ -86,7 +87,7 @@ pub async fn schedule(globals: &Globals, request: ScheduleRequest<'_>, quiet: bo
         .await
 }
 
-/// A time of the hub in words, in the user's time zone.
+/// Formats an RFC 3339 timestamp relative to now, in the local time zone.
 pub fn format_timestamp(at: &str) -> String {
     match DateTime::parse_from_rfc3339(at) {
         Ok(time) => clock::format_relative(&time.with_timezone(&Local), &Local::now()),
@@ -94,7 +95,7 @@ pub fn format_timestamp(at: &str) -> String {
     }
 }
 
-/// List scheduled messages, or cancel one
+/// List or cancel scheduled messages
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -108,7 +109,7 @@ Whoever scheduled a message under a name can cancel it with the same --name. Adm
 pub struct SchedulesArgs {
     /// List only channels that match this pattern
     pattern: Option<String>,
-    /// Cancel the message with this id
+    /// Cancel the message with this ID
     #[arg(long, value_name = "ID", conflicts_with = "pattern")]
     cancel: Option<String>,
     /// Cancel your message with this key in the channel PATTERN
@@ -116,13 +117,13 @@ pub struct SchedulesArgs {
     cancel_key: Option<String>,
 }
 
-/// `hubbub schedules`
+/// Runs `hubbub schedules`.
 pub async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<(), Failure> {
     if let Some(id) = args.cancel {
         return cancel(globals, &id).await;
     }
     if let Some(key) = args.cancel_key {
-        // Not as the operator, whose keys are in another namespace.
+        // Do not log in as the operator, whose keys are in a different namespace.
         let (params, confirmation) =
             (json!({ "channel": args.pattern, "key": key }), format!("cancelled {}\n", escape_text(&key)));
         let client = globals.connect(OnDisconnect::Exit).await?;
@@ -158,7 +159,7 @@ pub async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<(), Fai
 }
 
 async fn cancel(globals: &Globals, id: &str) -> Result<(), Failure> {
-    // It may be the user's own: then no rights are needed.
+    // The schedule's owner does not need to be the operator, so ignore a failed login.
     let client = globals.connect(OnDisconnect::Exit).await?;
     let _ = globals.login_as_operator(&client).await;
     let confirmation = format!("cancelled {}\n", escape_text(id));

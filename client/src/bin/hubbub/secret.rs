@@ -1,5 +1,7 @@
-//! Asks for names, passwords and tokens. On a terminal, secrets are not shown; else standard input has one answer a line.
-//! So no secret is on a command line, which every user of the machine can read.
+//! Prompts for names, passwords and tokens.
+//!
+//! Secrets are never passed as arguments, which other users of the machine could read. If standard
+//! input is not a terminal, each prompt consumes one line of it.
 
 use crate::exit::{Exit, Failure};
 use hubbub_shared::limits::MIN_PASSWORD_BYTES;
@@ -7,20 +9,21 @@ use rustix::io::Errno;
 use rustix::termios::{tcgetattr, tcsetattr, LocalModes, OptionalActions, SpecialCodeIndex, Termios};
 use std::io::{self, IsTerminal, Stdin, Write};
 
-/// What Ctrl-C sends.
+/// The byte that Ctrl-C produces (ETX).
 const INTERRUPT: u8 = 3;
 
-/// Asks for something that may be seen.
+/// Prompts for a value with echo enabled.
 pub fn read_text(label: &str) -> Result<String, Failure> {
     read(label, false)
 }
 
-/// Asks for a secret.
+/// Prompts for a value with echo disabled.
 pub fn read_secret(label: &str) -> Result<String, Failure> {
     read(label, true)
 }
 
-/// Asks for a new password: twice on a terminal, because it cannot be seen.
+/// Prompts for a new password, with confirmation on a terminal. `qualifier`, such as `for ann`, is
+/// appended to the prompt.
 pub fn read_new_password(qualifier: &str) -> Result<String, Failure> {
     let qualifier = if qualifier.is_empty() { String::new() } else { format!(" {qualifier}") };
     let password = read_secret(&format!("New password{qualifier} (at least {MIN_PASSWORD_BYTES} characters)"))?;
@@ -57,7 +60,7 @@ fn read(label: &str, is_secret: bool) -> Result<String, Failure> {
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// Reads a line from a terminal, which hands over whole lines, and after Ctrl-C what there is.
+/// Reads from a terminal in canonical mode until a newline, Ctrl-C or EOF.
 fn read_terminal_line(stdin: &Stdin, line: &mut Vec<u8>) -> io::Result<()> {
     let mut buffer = [0; 1024];
     while !matches!(line.last(), Some(b'\n' | &INTERRUPT)) {
@@ -71,7 +74,7 @@ fn read_terminal_line(stdin: &Stdin, line: &mut Vec<u8>) -> io::Result<()> {
     Ok(())
 }
 
-/// A terminal that does not show what is typed, until this is dropped.
+/// Disables terminal echo until dropped.
 struct EchoGuard<'a> {
     stdin: &'a Stdin,
     original: Termios,
@@ -81,7 +84,7 @@ impl<'a> EchoGuard<'a> {
     fn new(stdin: &'a Stdin) -> io::Result<EchoGuard<'a>> {
         let original = tcgetattr(stdin)?;
         let mut modes = original.clone();
-        // Ctrl-C ends the line and not the process, which would leave the terminal like this.
+        // Make Ctrl-C end the line instead of killing the process, which would leave echo disabled.
         modes.local_modes.remove(LocalModes::ECHO | LocalModes::ISIG);
         modes.local_modes.insert(LocalModes::ECHONL);
         modes.special_codes[SpecialCodeIndex::VEOL] = INTERRUPT;

@@ -1,5 +1,6 @@
-//! `hubbub serve`: a shell command becomes a service. Requests beyond those that may run at once wait
-//! in the library's queue.
+//! `hubbub serve`: provides a service that runs a shell command for each request.
+//!
+//! Requests beyond the `--parallel` limit wait in the client library's queue.
 
 use crate::connect::{Globals, OnDisconnect};
 use crate::exec::{self, describe_status, ExecOutput, ShellCommand};
@@ -22,11 +23,11 @@ use serde_json::value::RawValue;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-/// How long the answers that are under way may take after the first signal. A guess: a little less
-/// than what service managers grant.
+/// The time that in-flight requests get to finish after the first signal. It is slightly less than
+/// service managers allow.
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(8);
 
-/// Offer a shell command as a service
+/// Provide a service that runs a shell command
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -42,25 +43,25 @@ than 64 KiB and without NUL).
 A command that runs longer than --timeout is killed, and its caller gets an error. The first Ctrl-C or SIGTERM \
 ends the service and lets running commands finish; the second kills them.")]
 pub struct ServeArgs {
-    /// The name of the service
+    /// Service name
     service: String,
-    /// The command, run with sh for each request
+    /// Shell command to run for each request
     #[arg(long, value_name = "CMD")]
     exec: String,
-    /// A description, which hubbub services shows
+    /// Description shown by hubbub services
     #[arg(long, value_name = "TEXT", default_value = "")]
     about: String,
-    /// How many commands may run at once [default: the number of processors]
+    /// Maximum number of concurrent commands [default: the number of CPUs]
     #[arg(long, value_name = "N", value_parser = parse_positive::<NonZeroUsize>)]
     parallel: Option<NonZeroUsize>,
 }
 
-/// `hubbub serve`
+/// Runs `hubbub serve`.
 pub async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failure> {
     let mut signals = Signals::new([Signal::Int, Signal::Term])
         .map_err(|e| Failure::usage(format!("cannot listen to signals: {e}")))?
         .fuse();
-    // --timeout is for the command; connecting keeps its default.
+    // `--timeout` applies to the shell command, not to connecting.
     let connect_globals = Globals { timeout: None, ..globals.clone() };
     let client = connect_globals.connect(OnDisconnect::Reconnect).await?;
     let mut events = client.events().fuse();
@@ -69,7 +70,7 @@ pub async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failure> {
 
     let processors = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
     let parallel = args.parallel.unwrap_or(processors).get();
-    // Nobody waits longer than the hub lets requests wait.
+    // By default, run a command for as long as the hub lets a request wait.
     let timeout = globals.timeout.unwrap_or(MAX_REQUEST_TIMEOUT);
     let mut running = FuturesUnordered::new();
     loop {
@@ -108,7 +109,7 @@ pub async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failure> {
 
 async fn unserve(requests: Requests) -> Result<(), Failure> {
     match requests.unserve().await {
-        // A client that is no longer connected offers nothing.
+        // A disconnect has already withdrawn the service.
         Ok(()) | Err(Error::Disconnected { .. }) => Ok(()),
         Err(e) => Err(e.into()),
     }
@@ -135,7 +136,7 @@ async fn handle_request(request: IncomingRequest, command: &str, json: bool, tim
         }
     };
     match sent {
-        // The caller may have given up, or the connection may be gone: neither is this service's end.
+        // Neither a canceled request nor a lost connection stops the service.
         Ok(()) | Err(Error::Disconnected { .. }) => {}
         Err(e) => print_notice(&format!("{label}: {e}")),
     }
@@ -146,7 +147,7 @@ enum Response {
     Json(Box<RawValue>),
 }
 
-/// What a command's end means to the caller.
+/// Converts the output of a command to a response, or to an error message for the caller.
 fn to_response(output: ExecOutput, json: bool) -> Result<Response, String> {
     if !output.status.success() {
         let status = describe_status(output.status);

@@ -1,5 +1,4 @@
-//! How messages, events and replies look to people. Pure: values in, lines out. What other clients
-//! wrote is escaped.
+//! Formatting of messages, events and replies for display. Text from other clients is escaped.
 
 use crate::output::{push_json, push_payload, OutputFormat};
 use crate::style::Style;
@@ -12,18 +11,18 @@ use hubbub_shared::encoding::text::quoted_list;
 use hubbub_shared::notification::Attachment;
 use hubbub_shared::reply::{ClientInfo, PublishedReply, ServerInfo};
 
-/// `1 message`, `2 messages`.
+/// Formats a count with a singular or plural noun: `1 message`, `2 messages`.
 pub fn pluralize(n: u64, noun: &str) -> String {
     format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
 }
 
-/// The line after a publish.
+/// Formats the confirmation of a publish.
 pub fn publish_confirmation(channel: &str, reply: &PublishedReply) -> String {
     let receivers = pluralize(reply.subscribers, "subscriber");
     format!("published to {}, {receivers} (seq {})\n", escape_text(channel), reply.seq)
 }
 
-/// Appends the line of a channel's message.
+/// Appends a channel message as one line.
 pub fn push_message(message: &Message, format: OutputFormat, style: Style, out: &mut Vec<u8>) {
     match format {
         OutputFormat::Raw => push_payload(&message.data, format, out),
@@ -59,7 +58,7 @@ pub fn push_message(message: &Message, format: OutputFormat, style: Style, out: 
 /// Returns the text that follows a message's payload for its attached file: the name and the URL, each after a space.
 pub fn attachment(file: &Attachment, message: &Message) -> String {
     match json::parse_string(message.data.get()) {
-        // A file without a text has its name as the text.
+        // A file sent without text has its name as the payload.
         Some(text) if text == file.name => format!(" {}", file.url),
         _ => format!(" {} {}", file.name, file.url),
     }
@@ -74,8 +73,8 @@ pub fn binary_summary(message: &Message) -> Option<String> {
     Some(format!("(binary, {})", units::format_bytes(digits as u64 * 3 / 4)))
 }
 
-/// An event as the text that follows `* ` or, for direct messages, stands alone. `None` for what
-/// need not be told.
+/// Formats an event as a line, or returns `None` if it is not displayed. Status events are prefixed
+/// with `* `.
 pub fn event(event: &Event, style: Style) -> Option<String> {
     let status = |text: &str| Some(style.dim(&format!("* {}", escape_text(text))));
     match event {
@@ -96,19 +95,19 @@ pub fn event(event: &Event, style: Style) -> Option<String> {
             status(&format!("connected to {server} at {addr} as {name}"))
         }
         Event::Lagged(n) => status(&format!("{} not shown", pluralize(*n, "event"))),
-        // Told where the messages are missing: by the subscription.
+        // The subscription reports gaps at the point where messages are missing.
         Event::Gap(_) => None,
         _ => None,
     }
 }
 
-/// An event as what stands after `* ` on standard error.
+/// Formats an event without colors or the `* ` prefix.
 pub fn event_text(event: &Event) -> Option<String> {
     let text = self::event(event, Style::PLAIN)?;
     Some(text.strip_prefix("* ").unwrap_or(&text).to_owned())
 }
 
-/// An event as the code and words of a notice, for readers of JSON.
+/// Returns the notice code and text that represent an event in JSON output.
 pub fn event_as_notice(event: &Event) -> Option<(&str, String)> {
     let code = match event {
         Event::Notice(notice) => notice.code.as_str(),
@@ -120,12 +119,12 @@ pub fn event_as_notice(event: &Event) -> Option<(&str, String)> {
         _ => "lost",
     };
     let text = event_text(event)?;
-    // The code is told beside the words.
+    // The code is returned separately, so strip it from the text.
     let bare = text.strip_prefix(&format!("{code}: ")).map(str::to_owned);
     Some((code, bare.unwrap_or(text)))
 }
 
-/// A gap in words.
+/// Describes a gap in a subscription.
 pub fn gap(gap: &Gap) -> String {
     let missed = pluralize(gap.missed, "message");
     match gap.channel.as_str() {
@@ -134,12 +133,12 @@ pub fn gap(gap: &Gap) -> String {
     }
 }
 
-/// The servers from which there was no answer, if there are any.
+/// Returns a warning that names the servers that did not respond, if any.
 pub fn missing_servers_warning(servers: &[String]) -> Option<String> {
     (!servers.is_empty()).then(|| format!("no answer from {}; the list is incomplete", servers.join(", ")))
 }
 
-/// A list of servers. The one that answers has a star.
+/// Renders a table of servers. The connected server is marked with `*`.
 pub fn servers(servers: &[ServerInfo], style: Style) -> String {
     let mut table = Table::new(&[
         ("NAME", Align::Left),
@@ -168,7 +167,7 @@ pub fn servers(servers: &[ServerInfo], style: Style) -> String {
     table.render(style)
 }
 
-/// A list of clients.
+/// Renders a table of clients, with additional columns if any of them has disconnected.
 pub fn clients(clients: &[ClientInfo], style: Style) -> String {
     let any_closed = clients.iter().any(|c| c.closed_at.is_some());
     let common_cells = |c: &ClientInfo| {

@@ -1,45 +1,45 @@
-//! Colours, and whether to use them: only on a terminal, and not where `NO_COLOR` is set.
+//! ANSI colors for terminal output.
 
 use std::io::IsTerminal;
 
-/// Whether one output takes colours.
+/// Applies colors to text if they are enabled for an output stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Style {
     color: bool,
 }
 
 impl Style {
-    /// No colours.
+    /// A style with colors disabled.
     pub const PLAIN: Style = Style { color: false };
 
-    /// What suits an output, by the habits of no-color.org.
+    /// Enables colors if `output` is a terminal, unless `NO_COLOR` is set or `TERM` is `dumb`.
     pub fn detect(output: &impl IsTerminal) -> Style {
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
         Style { color: output.is_terminal() && !no_color && !dumb }
     }
 
-    /// Headers and whatever is said beside the matter.
+    /// Styles headers and secondary text.
     pub fn dim(self, text: &str) -> String {
         self.wrap("\x1b[2m", text)
     }
 
-    /// Names of channels.
+    /// Styles a channel name.
     pub fn channel(self, text: &str) -> String {
         self.wrap("\x1b[36m", text)
     }
 
-    /// Names of clients.
+    /// Styles a client name.
     pub fn name(self, text: &str) -> String {
         self.wrap("\x1b[1m", text)
     }
 
-    /// What went wrong.
+    /// Styles an error.
     pub fn error(self, text: &str) -> String {
         self.wrap("\x1b[31m", text)
     }
 
-    /// What comes before and after a message of this priority.
+    /// Returns the escape sequences to print before and after a message with this priority.
     pub fn priority(self, priority: Option<u8>) -> (&'static str, &'static str) {
         let start = match priority {
             _ if !self.color => "",

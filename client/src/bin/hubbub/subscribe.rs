@@ -1,5 +1,7 @@
-//! `hubbub sub`: prints the messages of channels as they arrive, or runs a command for each. The
-//! connection is kept up; what was missed meanwhile comes late, and what cannot be had any more is told on standard error.
+//! `hubbub sub`: prints messages as they arrive, or runs a command for each.
+//!
+//! After a reconnect, missed messages are replayed. Those that are no longer available are reported
+//! as a gap.
 
 use crate::connect::{Globals, OnDisconnect};
 use crate::exec::{self, describe_status, ShellCommand};
@@ -22,15 +24,15 @@ use std::num::{NonZeroU64, NonZeroUsize};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-/// The longest time limit to connect: the library's default.
+/// The maximum connect timeout, equal to the library's default.
 const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often to ask for more time while a command runs. A third of what the hub gives.
+/// The interval at which a running job's lease is extended: a third of the ack timeout.
 const LEASE_RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
-/// When a message is tried again after the first failure. Each time after that, it is four times as long. A guess: five
-/// attempts take twenty seconds.
+/// The redelivery delay after the first failure. It quadruples with each attempt, so five attempts
+/// take about 20 seconds.
 const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Print messages as they arrive
+/// Print messages as they arrive, or run a command for each
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -63,40 +65,41 @@ pub struct SubArgs {
     /// Channels or patterns
     #[arg(required = true, value_name = "CHANNEL")]
     channels: Vec<String>,
-    /// Print only the payloads, without escapes
+    /// Print only the payloads, unescaped
     #[arg(long, conflicts_with = "json")]
     raw: bool,
     /// Exit after this many messages
     #[arg(long, short = 'c', value_name = "N", value_parser = parse_positive::<NonZeroU64>)]
     count: Option<NonZeroU64>,
-    /// Join this group, in which each message goes to one member
+    /// Join a group, in which each message is delivered to one member
     #[arg(long, short = 'g', value_name = "NAME")]
     group: Option<String>,
-    /// Start with the messages since an age, a time or a message's id
+    /// Replay the history from an age, a time or a message ID
     #[arg(long, value_name = "WHEN", conflicts_with = "group")]
     since: Option<Since>,
-    /// Go on where the last run with this name ended
+    /// Resume where the last run with this name stopped
     #[arg(long, value_name = "NAME", conflicts_with = "group")]
     resume: Option<String>,
-    /// Run this command for each message
+    /// Shell command to run for each message
     #[arg(long, value_name = "CMD", conflicts_with = "raw")]
     exec: Option<String>,
-    /// Forget the message if the command fails or is killed
+    /// Do not redeliver a message if the command fails or is killed
     #[arg(long, requires = "exec", requires = "group")]
     no_ack: bool,
-    /// How many commands may run at once; only 1 keeps the order of the messages
+    /// Maximum number of concurrent commands; only 1 preserves message order
     #[arg(long, value_name = "N", default_value = "1", requires = "exec", value_parser = parse_positive::<NonZeroUsize>)]
     parallel: NonZeroUsize,
 }
 
-/// `hubbub sub`
+/// Runs `hubbub sub`.
 pub async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
     let deadline = globals.timeout.map(|limit| Instant::now() + limit);
-    // Who listens for an hour does not want to wait for a connection as long.
+    // `--timeout` bounds the whole subscription, and may be far too long for connecting.
     let connect_timeout = globals.timeout.map(|timeout| timeout.min(MAX_CONNECT_TIMEOUT));
     let mut checkpoint = args.resume.as_deref().map(Checkpoint::open).transpose()?;
     let connect_globals = Globals { timeout: connect_timeout, ..globals.clone() };
-    // Somebody may read what is printed, but not what a command does not get.
+    // Accept direct messages only when printing, because `--exec` does not pass them to the
+    // command.
     let accept_direct = args.exec.is_none();
     let client = connect_globals.connect_with(OnDisconnect::Reconnect, |options| options.direct_messages(accept_direct)).await?;
     let events = client.events();
@@ -127,51 +130,52 @@ pub async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
         None => print(subscriber, args.count).await?,
         Some(command) => execute(subscriber, &args, command, &client).await?,
     }
-    // A hub that still sends the past would answer only after that.
+    // During a replay, closing would wait until the hub has sent the remaining history.
     if since.is_none() {
         let _ = client.close().await;
     }
     Ok(())
 }
 
-/// Where to start: after what the last run handled, or else at `--since` or now.
+/// Returns the position at which to start: the checkpoint, or else `--since` or the current
+/// position.
 async fn start_position(checkpoint: &mut Checkpoint, client: &Client, args: &SubArgs) -> Result<Since, Failure> {
     if let Some(since) = checkpoint.since() {
         return Ok(since);
     }
     let since = match args.since {
         Some(since) => since,
-        // Only the hub knows where now is.
+        // Only the hub can provide the current position.
         None => client.subscribe(&args.channels).await?.start_cursor().ok_or_else(resume::unsupported_hub)?.into(),
     };
     checkpoint.start(since);
     Ok(since)
 }
 
-/// What comes from a subscription and its connection.
+/// Merges a subscription's deliveries with the events of its connection.
 struct Subscriber {
     subscription: Fuse<Subscription>,
     events: Fuse<Events>,
     deadline: Option<Instant>,
     timeout: Duration,
     format: OutputFormat,
-    /// With `--resume`.
+    /// Present with `--resume`.
     checkpoint: Option<Checkpoint>,
-    /// A message that comes after what was said last.
+    /// A message to return after the gap notice that precedes it.
     pending_message: Option<Message>,
 }
 
-/// Something that a listener heard.
-// Nearly all are messages.
+/// An item produced by a [`Subscriber`].
+// Nearly all items are messages, so boxing them would not help.
 #[allow(clippy::large_enum_variant)]
 enum Item {
     Message(Message),
-    /// For the reader, in words and as JSON.
+    /// A status notice as text, and as JSON if it also belongs in `--json` output.
     Notice(String, Option<Vec<u8>>),
 }
 
 impl Subscriber {
-    /// What is there already.
+    /// Returns the next item if one is ready.
     fn try_next(&mut self) -> Option<Result<Item, Failure>> {
         if self.is_expired() {
             return Some(Err(self.timeout_failure()));
@@ -189,7 +193,7 @@ impl Subscriber {
         None
     }
 
-    /// What comes next, until the deadline.
+    /// Waits for the next item, failing at the deadline.
     async fn next(&mut self) -> Result<Item, Failure> {
         loop {
             if self.is_expired() {
@@ -221,7 +225,7 @@ impl Subscriber {
         }
     }
 
-    /// The command for a message has ended.
+    /// Records in the checkpoint that the command for a message has exited.
     fn complete(&mut self, ticket: Option<u64>) {
         if let (Some(checkpoint), Some(ticket)) = (&mut self.checkpoint, ticket) {
             checkpoint.complete(ticket);
@@ -248,7 +252,7 @@ impl Subscriber {
                 }
             }
             Some(Delivery::Gap(gap)) => Ok(Some(gap_notice(&gap))),
-            // The events tell why.
+            // These are reported through the event stream, which includes the reason.
             Some(Delivery::Disconnected | Delivery::Reconnected) => Ok(None),
             None => Err(Failure::stream_ended(self.subscription.get_ref().error())),
         }
@@ -270,8 +274,7 @@ fn gap_notice(gap: &Gap) -> Item {
     Item::Notice(text, Some(object))
 }
 
-/// An event, for the reader's information. As JSON it stands among the messages only if messages may
-/// be missing there.
+/// Converts an event to a notice. It has a JSON form only if the event may indicate lost messages.
 fn event_notice(event: &Event) -> Option<Item> {
     let mut object = None;
     if matches!(event, Event::Disconnected { .. } | Event::Reconnected { .. }) {
@@ -288,7 +291,7 @@ async fn print(mut subscriber: Subscriber, count: Option<NonZeroU64>) -> Result<
     result
 }
 
-/// Hands everything on. Then it counts as printed.
+/// Flushes standard output, then marks the printed messages as processed.
 fn flush(out: &mut Output, subscriber: &mut Subscriber) -> Result<(), Failure> {
     out.flush()?;
     if let Some(checkpoint) = &mut subscriber.checkpoint {
@@ -306,12 +309,12 @@ async fn print_to(
     let mut line = Vec::new();
     let mut is_save_due = false;
     while remaining > 0 {
-        // In a flood there is never nothing more.
+        // Under sustained load, the idle flush below never happens.
         if std::mem::take(&mut is_save_due) {
             flush(out, subscriber)?;
             subscriber.save();
         }
-        // Lines are handed on when nothing more is there: many at once in a burst, each at once else.
+        // Flush only when no item is ready, which batches bursts without delaying single messages.
         let item = match subscriber.try_next() {
             Some(item) => item?,
             None => {
@@ -343,7 +346,7 @@ async fn print_to(
     Ok(())
 }
 
-/// Runs the command for each message, until the count, the deadline or a signal.
+/// Runs the command for each message until `--count`, the deadline or a signal.
 async fn execute(
     mut subscriber: Subscriber,
     args: &SubArgs,
@@ -366,7 +369,7 @@ async fn execute(
                 Either::Right(pending())
             };
             futures::select_biased! {
-                // The runs are dropped, and with each its process group.
+                // Dropping the futures kills their process groups.
                 _ = signals.next() => return Ok(()),
                 ticket = running.select_next_some() => Err(ticket),
                 item = FutureExt::fuse(next) => Ok(item),
@@ -387,7 +390,7 @@ async fn execute(
             }
             Ok(Item::Notice(text, _)) => print_notice(&text),
             Err(failure) => {
-                // What was begun is ended, whatever ended the listening.
+                // Let the running commands finish before failing.
                 while let Some(ticket) = running.next().await {
                     subscriber.complete(ticket);
                 }
@@ -397,7 +400,7 @@ async fn execute(
     }
 }
 
-/// Runs the command for a message, and acknowledges it if the group wants that.
+/// Runs the command for a message and, for a job, sends an ack or a nack.
 async fn process_message(command: &str, message: Message, format: OutputFormat, client: &Client) {
     let label = format!("{} {}", message.channel, message.seq);
     if message.delivery.is_none() {
@@ -409,7 +412,7 @@ async fn process_message(command: &str, message: Message, format: OutputFormat, 
         futures::select_biased! {
             succeeded = running => break succeeded,
             _ = FutureExt::fuse(Timer::after(LEASE_RENEWAL_INTERVAL)) => {
-                // If it comes too late, so does the answer below, which tells.
+                // If the lease has expired, the ack or nack below reports it.
                 let _ = client.in_progress(&message).await;
             }
         }
@@ -424,7 +427,7 @@ async fn process_message(command: &str, message: Message, format: OutputFormat, 
     }
 }
 
-/// Returns whether the command succeeded.
+/// Runs the command for a message and returns `true` if it succeeded.
 async fn run_command(command: &str, message: Message, format: OutputFormat, label: &str) -> bool {
     let data = match format {
         OutputFormat::Json => json::compact(message.data.get()).into_owned(),

@@ -1,38 +1,35 @@
-//! Lists for people: aligned columns under a header. Pure. Every cell is escaped here, so that what
-//! other clients wrote cannot move the reader's cursor.
+//! Aligned text tables. Cells are escaped, so that text from other clients cannot control the
+//! terminal.
 
 use crate::style::Style;
 use hubbub_shared::encoding::escape::escape_text;
 use unicode_width::UnicodeWidthStr;
 
-/// On which side a column's cells are flush.
+/// The alignment of a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Align {
-    /// Texts.
     Left,
-    /// Numbers.
     Right,
 }
 
-/// Rows under a header.
+/// A table with a fixed set of titled columns.
 pub struct Table {
     columns: &'static [(&'static str, Align)],
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    /// A table without rows.
     pub fn new(columns: &'static [(&'static str, Align)]) -> Self {
         Table { columns, rows: Vec::new() }
     }
 
-    /// Adds a row; it has one cell a column.
+    /// Adds a row, which must have one cell per column.
     pub fn add_row<const N: usize>(&mut self, cells: [String; N]) {
         debug_assert_eq!(N, self.columns.len());
         self.rows.push(cells.iter().map(|cell| escape_text(cell)).collect());
     }
 
-    /// The lines. A table without rows is empty, so that scripts see nothing where nothing is.
+    /// Renders the table. Without rows, the header is omitted too, so that scripts see no output.
     pub fn render(&self, style: Style) -> String {
         if self.rows.is_empty() {
             return String::new();
@@ -67,7 +64,7 @@ impl Table {
     }
 }
 
-/// `key: value` lines with the values under each other.
+/// Renders `key: value` lines with aligned values.
 pub fn key_values<'a>(pairs: impl IntoIterator<Item = (&'a str, String)>, style: Style) -> String {
     let pairs: Vec<(&str, String)> = pairs.into_iter().collect();
     let width = pairs.iter().map(|(key, _)| key.len() + 1).max().unwrap_or(0);
@@ -81,9 +78,9 @@ pub fn key_values<'a>(pairs: impl IntoIterator<Item = (&'a str, String)>, style:
     out
 }
 
-/// Seconds in the two largest units that matter: `4s`, `5m 2s`, `3days 4h`.
+/// Formats seconds using at most two units: `4s`, `5m 2s`, `3days 4h`.
 pub fn format_seconds(seconds: f64) -> String {
-    // A length of time from outside: negative, endless or not a number becomes nothing.
+    // The value comes from the server: treat negative and non-finite values as zero.
     let whole = std::time::Duration::try_from_secs_f64(seconds.floor()).unwrap_or_default();
     let text = humantime::format_duration(whole).to_string();
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")

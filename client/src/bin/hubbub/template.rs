@@ -1,9 +1,9 @@
-//! Placeholders in the text of `pub`: `{{Count}}`, `{{Time}}` and the like. Pure: the clock and the
-//! count come in as arguments. What is no known placeholder stays as it was typed.
+//! Expansion of placeholders such as `{{Count}}` for `hubbub pub --template`. Unknown placeholders
+//! are left unchanged.
 
 use chrono::{DateTime, Local, SecondsFormat, Utc};
 
-/// What `--help` says about placeholders, in the order of [`value`].
+/// The placeholder section of `hubbub pub --help`.
 pub const HELP: &str = "\
 Placeholders in TEXT and in header values, with --template:
   {{Count}}          1 for the first message, 2 for the second, …
@@ -13,24 +13,23 @@ Placeholders in TEXT and in header values, with --template:
   {{ID}}             a new uuid
   {{Random MIN MAX}} MIN to MAX random letters and digits";
 
-/// The longest random text, so that a slip of the finger does not fill the memory. A guess.
+/// The maximum length for `{{Random}}`, so that a typo cannot exhaust memory.
 const MAX_RANDOM_LENGTH: usize = 1 << 20;
 
-/// What the placeholders stand for.
+/// The values from which placeholders are expanded.
 #[derive(Debug, Clone, Copy)]
 pub struct TemplateContext {
-    /// Which message this is, from 1.
+    /// The number of the message, starting at 1.
     pub count: u64,
-    /// Now.
     pub now: DateTime<Utc>,
 }
 
-/// Whether a text holds anything that might be a placeholder.
+/// Returns `true` if `text` may contain a placeholder.
 pub fn is_template(text: &str) -> bool {
     text.contains("{{")
 }
 
-/// Fills in the placeholders of a text.
+/// Expands the placeholders in `text`.
 pub fn expand(text: &str, context: &TemplateContext) -> String {
     let mut out = String::with_capacity(text.len() + 16);
     let mut rest = text;
@@ -47,7 +46,7 @@ pub fn expand(text: &str, context: &TemplateContext) -> String {
                 rest = &candidate[length + 2..];
             }
             None => {
-                // Not ours. Go on behind its first brace: `{{{Count}}` holds one all the same.
+                // Not a placeholder. Skip only one brace, because `{{{Count}}` still contains one.
                 out.push('{');
                 rest = &candidate[1..];
             }

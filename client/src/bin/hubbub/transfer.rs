@@ -1,4 +1,4 @@
-//! Channels as files: `hubbub history --export` writes their messages as JSON lines, and `hubbub import` reads them back.
+//! `hubbub history --export` and `hubbub import`, which transfer channel history as JSON Lines.
 
 use crate::board::Progress;
 use crate::connect::{Globals, OnDisconnect};
@@ -19,9 +19,9 @@ use std::io::{stdin, BufRead, BufReader, IsTerminal};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How long a page or a part may take, unless `--timeout` says otherwise. The hub gives its disks ten seconds.
+/// The default timeout for a page or batch. It exceeds the hub's ten-second database timeout.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes of the messages that are sent together, if the hub takes so many. A guess at some milliseconds of its disk.
+/// The maximum size of an import batch, which the hub should commit within milliseconds.
 const MAX_BATCH_BYTES: usize = 256 << 10;
 
 async fn connect(globals: &Globals) -> Result<Client, Failure> {
@@ -29,11 +29,11 @@ async fn connect(globals: &Globals) -> Result<Client, Failure> {
     globals.connect_with(OnDisconnect::Exit, |options| options.command_timeout(timeout)).await
 }
 
-/// Writes all messages of a channel that are kept, from the oldest on.
+/// Writes the retained messages of a channel to standard output, oldest first.
 pub async fn export(globals: &Globals, channel: &str, since: Option<String>) -> Result<(), Failure> {
     let client = connect(globals).await?;
     let mut out = Output::new();
-    // Rows of progress between the lines would be no help.
+    // Progress output would interleave with the messages on a terminal.
     let mut progress = Progress::new(!std::io::stdout().is_terminal());
     let (mut count, mut first, mut missing) = (0, None, BTreeSet::new());
     let mut after = since.unwrap_or_else(|| MessageId::default().to_string());
@@ -42,7 +42,7 @@ pub async fn export(globals: &Globals, channel: &str, since: Option<String>) -> 
             client.command("history", json!({ "channel": channel, "after": after })).await?;
         let mut lines = Vec::new();
         for message in &page.messages {
-            // The server has written it, and so it can be written.
+            // The message was parsed from JSON, so serializing it cannot fail.
             push_json(&serde_json::to_string(message).unwrap_or_default(), &mut lines);
             lines.push(b'\n');
         }
@@ -71,7 +71,7 @@ pub async fn export(globals: &Globals, channel: &str, since: Option<String>) -> 
     Err(Failure::new(Exit::Rejected, format!("no answer from {}; its messages are missing", names.join(", "))))
 }
 
-/// Read messages back that were exported
+/// Import messages exported with history --export
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -84,11 +84,11 @@ kept (hubbub create ops keep=30d) remembers only the last ones.
 
 This is for admins.")]
 pub struct ImportArgs {
-    /// The file; without it, or with -, standard input is read
+    /// File to import, or - for standard input [default: -]
     file: Option<PathBuf>,
 }
 
-/// `hubbub import`
+/// Runs `hubbub import`.
 pub async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> {
     let read_error = |source: &str, error: std::io::Error| Failure::usage(format!("cannot read {source}: {error}"));
     let args = ImportArgs { file: args.file.filter(|file| file.as_os_str() != "-") };
@@ -148,17 +148,17 @@ pub async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Sends messages in parts.
+/// Sends messages to the hub in batches.
 struct Importer {
     client: Client,
-    /// The line on which the part begins.
+    /// The line number at which the current batch starts.
     first_line: u64,
     batch: Vec<Box<RawValue>>,
     added: u64,
 }
 
 impl Importer {
-    /// Sends the part that ends with this line.
+    /// Sends the current batch, which ends at line `last`.
     async fn send(&mut self, last: u64) -> Result<(), Failure> {
         let batch = std::mem::take(&mut self.batch);
         let first = std::mem::replace(&mut self.first_line, last + 1);

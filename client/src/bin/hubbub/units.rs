@@ -1,14 +1,14 @@
-//! How numbers and lengths of time are typed, and how they are printed. Pure; every command uses it.
+//! Parsing and formatting of numbers, sizes and durations.
 
 use hubbub_shared::{clock, duration};
 use std::str::FromStr;
 use std::time::Duration;
 
-/// The longest time that may be named: ten years. A guess: more is a slip, and a moment so far away must
-/// still be one that a clock can tell.
+/// The longest accepted duration: ten years. The bound catches typos and prevents overflow in
+/// deadlines.
 const MAX_DURATION: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
-/// A length of time that is not nothing, for limits.
+/// Parses a duration greater than zero.
 pub fn parse_timeout(text: &str) -> Result<Duration, String> {
     match parse_duration(text)? {
         Duration::ZERO => {
@@ -18,7 +18,7 @@ pub fn parse_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// A length of time: `500ms`, `2m 30s`; a bare number is seconds.
+/// Parses a duration such as `500ms` or `2m 30s`. A bare number means seconds.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let time = match text.parse::<f64>() {
         Ok(seconds) if seconds.is_nan() || seconds < 0.0 => None,
@@ -36,17 +36,17 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Parses a [`duration()`], or one in words: `two hours`.
+/// Like [`parse_duration`], but also accepts words, such as `two hours`.
 pub fn parse_delay(text: &str) -> Result<Duration, String> {
     parse_duration(text).or_else(|error| clock::parse_delay(text).filter(|delay| *delay <= MAX_DURATION).ok_or(error))
 }
 
-/// A number of things, of which there is one at least.
+/// Parses a positive integer. `T` must be a `NonZero` type.
 pub fn parse_positive<T: FromStr>(text: &str) -> Result<T, String> {
     text.parse().map_err(|_| "try a whole number from 1 on, such as 4".to_owned())
 }
 
-/// A number of at least 1: `5000`, `100_000`, `10k`, `2M`.
+/// Parses a positive count with optional underscores and suffix: `5000`, `100_000`, `10k`, `2M`.
 pub fn parse_count(text: &str) -> Result<u64, String> {
     let (digits, unit) = match text.strip_suffix(['k', 'K']) {
         Some(digits) => (digits, 1_000),
@@ -56,7 +56,7 @@ pub fn parse_count(text: &str) -> Result<u64, String> {
     number.filter(|n| *n > 0).ok_or_else(|| "try a number such as 5000, 10k or 2M".to_owned())
 }
 
-/// `1234567` as `1,234,567`.
+/// Formats a number with thousands separators: `1,234,567`.
 pub fn format_count(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3);
@@ -78,7 +78,7 @@ pub fn format_bytes(count: u64) -> String {
     }
 }
 
-/// A length of time in the unit that suits it.
+/// Formats a duration in microseconds or milliseconds.
 pub fn format_latency(time: Duration) -> String {
     match time.as_micros() {
         us @ 0..=999 => format!("{us} µs"),

@@ -1,5 +1,7 @@
-//! Tells options from text on a command line, for commands that take a text: `hubbub pub ops '-5 degrees'` has no
-//! option `-5`. clap alone would refuse that text, or take the options after a text for a part of it.
+//! Separates options from free text on the command line.
+//!
+//! In `hubbub pub ops '-5 degrees'`, `-5` is not an option. By itself, clap would either reject
+//! such text or treat options that follow it as more text.
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Arg, Command};
@@ -11,8 +13,10 @@ pub fn free_text() -> impl TypedValueParser<Value = String> {
     OsStringValueParser::new().map(|word| lossy::decode(word.as_encoded_bytes()).into_owned())
 }
 
-/// Moves the options of a command that takes a text before its other words, with `--` between them. Such a command
-/// has a positional argument that allows hyphens. The words of all others stay as they are.
+/// Moves options before positional arguments and inserts `--` between them.
+///
+/// This applies only to subcommands that accept free text, that is, have a positional argument that
+/// allows hyphens.
 pub fn reorder(mut root: Command, args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     root.build();
     let mut args = args.into_iter();
@@ -44,9 +48,11 @@ pub fn reorder(mut root: Command, args: impl IntoIterator<Item = OsString>) -> V
     reordered
 }
 
-/// Whether a word is an option, and if so, whether the next word is its value. Every `--name` counts, so that a
-/// typo is an error; `-x` counts if there is such an option. White space before a `=` makes it text. After the first
-/// word of text, `-new` is text too, although there may be an option `-n`.
+/// Returns `None` if `word` is text. For an option, returns whether the next argument is its value.
+///
+/// Any `--name` is an option, so that typos are reported, whereas `-x` is one only if it is
+/// defined. A word with whitespace before its first `=` is text. Once the text has started, `-new`
+/// is text even if `-n` is an option.
 fn classify_option(command: &Command, word: &str, is_in_text: bool) -> Option<bool> {
     let (name, value) = word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));
     let dashed = name.strip_prefix('-').filter(|name| !name.contains(char::is_whitespace))?;
@@ -56,7 +62,7 @@ fn classify_option(command: &Command, word: &str, is_in_text: bool) -> Option<bo
         let takes_next = value.is_none() && known.is_some_and(|arg| arg.get_action().takes_values());
         return long.starts_with(|c: char| c.is_ascii_alphabetic()).then_some(takes_next);
     }
-    // Several may stand together, and the first that takes a value takes the rest: `-qc3`.
+    // Short options can be combined, and the first that takes a value consumes the rest: `-qc3`.
     let mut letters = dashed.chars();
     let first = letters.next()?;
     let find = |letter| command.get_arguments().find(|arg| arg.get_short() == Some(letter));

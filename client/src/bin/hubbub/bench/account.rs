@@ -1,41 +1,40 @@
-//! What one subscriber has received of each publisher of the run, so that no loss goes by unseen.
-//! Pure.
+//! Loss and duplicate detection for a benchmark subscriber.
 
 use super::stamp::Stamp;
 
-/// The books of one subscriber.
+/// One subscriber's counts of the messages from each publisher.
 #[derive(Debug)]
 pub struct Tally {
     publishers: Vec<Publisher>,
-    /// Where the last message came from: the next one is likely from there, too.
+    /// The index of the most recent publisher, which likely also sent the next message.
     last: usize,
-    /// Messages that came for the first time, in their order.
+    /// The number of messages received in order.
     pub received: u64,
-    /// Messages that came a second time, or behind later ones.
+    /// The number of duplicate or out-of-order messages.
     pub repeated: u64,
-    /// Messages of clients that have nothing to do with the run.
+    /// The number of messages from clients outside the benchmark.
     pub unrelated: u64,
 }
 
 #[derive(Debug)]
 struct Publisher {
     name: String,
-    /// How many it sends.
+    /// The number of messages that the publisher will send.
     total: u64,
-    /// The number that comes next.
+    /// The next expected message number.
     next: u64,
 }
 
 impl Tally {
-    /// The books of a subscriber to publishers of these names, that send so many messages each.
+    /// Creates a tally from the name and message total of each publisher.
     pub fn new(publishers: impl IntoIterator<Item = (String, u64)>) -> Self {
         let publishers = publishers.into_iter();
         let publishers = publishers.map(|(name, total)| Publisher { name, total, next: 0 }).collect();
         Tally { publishers, last: 0, received: 0, repeated: 0, unrelated: 0 }
     }
 
-    /// Enters a message. Returns its publisher, when it belongs to the run and comes for the first
-    /// time, and how far that publisher's messages are now.
+    /// Records a message. If it belongs to the benchmark and is in order, returns its publisher's
+    /// index and next expected message number.
     pub fn record(&mut self, from: &str, stamp: Option<Stamp>) -> Option<(usize, u64)> {
         let is_sender = |index: &usize| self.publishers.get(*index).is_some_and(|p| p.name == from);
         let index =
@@ -55,12 +54,12 @@ impl Tally {
         Some((index, publisher.next))
     }
 
-    /// Whether nothing more is to come.
+    /// Returns `true` if the last message of every publisher has arrived.
     pub fn is_complete(&self) -> bool {
         self.publishers.iter().all(|p| p.next >= p.total)
     }
 
-    /// How many messages are missing, those included that may still come.
+    /// Returns the number of messages not received, including those that may still arrive.
     pub fn missing(&self) -> u64 {
         let total: u64 = self.publishers.iter().map(|p| p.total).sum();
         total.saturating_sub(self.received)

@@ -1,4 +1,4 @@
-//! One subscriber's ear: the next message, or why there is none.
+//! A benchmark subscription with an idle timeout.
 
 use crate::exit::Failure;
 use crate::show;
@@ -7,35 +7,35 @@ use futures::{select_biased, FutureExt, StreamExt};
 use hubbub_client::{Client, Delivery, Event, Events, Message, Subscription};
 use std::time::Duration;
 
-/// A subscription and what is told beside it.
+/// A subscription together with the events of its connection.
 pub struct Receiver {
     subscription: Subscription,
     events: Events,
     idle_timeout: Duration,
 }
 
-/// What an ear hears next.
-// Nearly all are messages.
+/// The result of [`Receiver::next`].
+// Nearly all items are messages, so boxing them would not help.
 #[allow(clippy::large_enum_variant)]
 pub enum Item {
     Message(Message),
-    /// So many messages did not arrive.
+    /// This many messages were missed.
     Gap(u64),
-    /// Nothing for as long as the patience lasts.
+    /// Nothing arrived within the idle timeout.
     Idle,
-    /// Nothing more, ever.
+    /// The connection or subscription has closed.
     Closed,
 }
 
 impl Receiver {
-    /// Subscribes; what is published after that is heard.
+    /// Subscribes to `patterns`.
     pub async fn subscribe(client: &Client, patterns: &[String], idle_timeout: Duration) -> Result<Receiver, Failure> {
         let events = client.events();
         Ok(Receiver { subscription: client.subscribe(patterns).await?, events, idle_timeout })
     }
 
     pub async fn next(&mut self) -> Item {
-        // A timer is not set for messages that are there already.
+        // Avoid creating a timer if a message is ready.
         let delivery = match self.subscription.next().now_or_never() {
             Some(delivery) => delivery,
             None => select_biased! {
@@ -46,12 +46,13 @@ impl Receiver {
         match delivery {
             Some(Delivery::Message(message)) => Item::Message(message),
             Some(Delivery::Gap(gap)) => Item::Gap(gap.missed),
-            // The connection is not made again: what was missed could not be told from what was lost.
+            // Do not continue after a disconnect, because its gap would be indistinguishable from
+            // message loss.
             Some(Delivery::Disconnected | Delivery::Reconnected) | None => Item::Closed,
         }
     }
 
-    /// Why it ended, as far as was told.
+    /// Returns the reason that the connection closed, as far as its events report one.
     pub fn close_reason(&mut self) -> String {
         let mut reason = None;
         while let Some(Some(event)) = self.events.next().now_or_never() {

@@ -1,6 +1,6 @@
-//! `hubbub bench`: measures your own hub, with messages and requests like your own. It measures what
-//! clients see, this process included: on a machine that is busy with both, the hub alone is faster than
-//! the figures. Here is the table of its kinds; what they share is in `run.rs`.
+//! `hubbub bench`: throughput and latency benchmarks.
+//!
+//! The results are measured at the clients, so they include the overhead of this process.
 
 mod account;
 mod hearing;
@@ -17,7 +17,7 @@ use crate::connect::Globals;
 use crate::exit::Failure;
 use clap::{Args, Subcommand};
 
-/// Measure a hub: messages a second, and how long they take
+/// Measure throughput and latency
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -41,7 +41,7 @@ enum BenchCommand {
     Request(requesting::RequestArgs),
 }
 
-/// `hubbub bench`
+/// Runs `hubbub bench`.
 pub async fn run(globals: &Globals, args: BenchArgs) -> Result<(), Failure> {
     match args.kind {
         BenchCommand::Pub(args) => publishing::run(globals, args).await,

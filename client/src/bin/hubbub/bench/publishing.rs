@@ -1,4 +1,4 @@
-//! `hubbub bench pub`: publishers, and subscribers that account for every message of theirs.
+//! `hubbub bench pub`: runs publishers, and optionally subscribers that verify delivery.
 
 use super::account::Tally;
 use super::hearing::{Receiver, Item};
@@ -20,15 +20,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Messages between two looks at whether the hub is content. A guess, as in `hubbub pub`.
+/// The number of messages between checks for errors from the hub.
 const MESSAGES_PER_CHECK: u64 = 256;
 
-/// Measure publishing, with or without subscribers
+/// Benchmark publishing, with or without subscribers
 ///
-/// With --subs, this measures the latency from the publishers to each subscriber, and counts lost messages.
-/// With --rate, messages are due at even intervals, and latency counts from when a message was due, even if it
-/// was sent late. Without --rate, publishers send as fast as they can, up to --window messages ahead of the
-/// slowest subscriber; the latency is then that of a full window.
+/// With --subs, measures the latency from the publishers to each subscriber and counts lost
+/// messages. With --rate, messages are scheduled at even intervals, and latency is measured from
+/// the scheduled time, even if a message is sent late. Without --rate, publishers send as fast as
+/// possible, up to --window messages ahead of the slowest subscriber, so the latency is that of a
+/// full window.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -38,12 +39,12 @@ Examples:
   hubbub bench pub test --subs 4 --rate 10k   latency at this rate
   hubbub bench pub test --ack --json | jq .acknowledged_us.p99")]
 pub struct PubArgs {
-    /// The channel
+    /// Channel name
     channel: String,
-    /// Messages of all publishers together
+    /// Total number of messages across all publishers
     #[arg(long, value_name = "N", default_value = "100k", value_parser = parse_count)]
     msgs: u64,
-    /// Bytes of each message
+    /// Message size in bytes
     #[arg(long, value_name = "B", default_value = "128", value_parser = parse_size)]
     size: usize,
     /// Number of publishers, each with its own connection
@@ -52,18 +53,19 @@ pub struct PubArgs {
     /// Number of subscribers, each with its own connection; each receives all messages
     #[arg(long, value_name = "S", default_value = "0", value_parser = clap::value_parser!(u64).range(0..=MAX_CLIENTS))]
     subs: u64,
-    /// Messages a second of all publishers together [default: as many as possible]
+    /// Total messages per second across all publishers [default: unlimited]
     #[arg(long, value_name = "R", value_parser = parse_count)]
     rate: Option<u64>,
-    /// Wait for the acknowledgement of each message, and measure how long it takes
+    /// Wait for each acknowledgment and measure its latency
     #[arg(long)]
     ack: bool,
-    /// Messages in flight to a subscriber, without --rate [default: 1000, or fewer large ones]
+    /// Maximum messages in flight per subscriber, without --rate [default: 1000, fewer for large
+    /// messages]
     #[arg(long, value_name = "N", value_parser = parse_count)]
     window: Option<u64>,
 }
 
-/// What all workers of a run share.
+/// The state shared by all benchmark tasks.
 struct Benchmark {
     args: PubArgs,
     start: Instant,
@@ -72,11 +74,11 @@ struct Benchmark {
     idle_timeout: Duration,
     sent: AtomicU64,
     received: AtomicU64,
-    /// All publishers have been told that the hub has everything.
+    /// Set once the hub has accepted the messages of all publishers.
     published: AtomicBool,
 }
 
-/// `hubbub bench pub`
+/// Runs `hubbub bench pub`.
 pub async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure> {
     let (mut publishers, mut totals, mut subscribers) = (Vec::new(), Vec::new(), Vec::new());
     for number in 0..args.pubs {
@@ -119,13 +121,13 @@ pub async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure> {
     report(&bench, &sent, &received).finish(globals.json)
 }
 
-/// What a publisher has done.
+/// The results of one publisher.
 struct PublisherStats {
     elapsed: Duration,
     ack_latencies: Latencies,
 }
 
-/// Sends one publisher's share, and waits until the hub has taken it.
+/// Sends one publisher's share of the messages and waits until the hub has accepted them.
 async fn publish(bench: Arc<Benchmark>, index: u64, client: Client) -> Result<PublisherStats, Failure> {
     let args = &bench.args;
     let mut events = client.events();
@@ -161,17 +163,19 @@ async fn publish(bench: Arc<Benchmark>, index: u64, client: Client) -> Result<Pu
     Ok(PublisherStats { elapsed, ack_latencies })
 }
 
-/// How many messages may be under way to a subscriber.
+/// Returns the maximum number of messages in flight to a subscriber.
 fn window_size(args: &PubArgs) -> u64 {
-    /// Guesses: as much as keeps all sides busy, and half of what the hub holds for one client.
+    /// Enough messages to keep both sides busy.
     const MAX_MESSAGES: u64 = 1_000;
+    /// Half of the hub's default queue limit per client.
     const MAX_BYTES: u64 = 4 << 20;
-    /// Beside the payload, about.
+    /// The approximate overhead per message.
     const ENVELOPE_BYTES: u64 = 256;
     args.window.unwrap_or_else(|| (MAX_BYTES / (args.size as u64 + ENVELOPE_BYTES)).clamp(1, MAX_MESSAGES))
 }
 
-/// Waits until the slowest subscriber is near enough; there may be a good reason why it is not.
+/// Waits until the window permits message `number`, and returns the new limit. Fails on a hub error
+/// or a stalled subscriber.
 async fn wait_for_window(bench: &Benchmark, index: u64, number: u64, limit: u64, events: &mut Events) -> Result<u64, Failure> {
     let Some(window) = bench.window.as_ref().filter(|_| number >= limit) else { return Ok(limit) };
     if let Some(limit) = window.wait_for_capacity(index as usize, number, limit).now_or_never() {
@@ -193,7 +197,7 @@ async fn wait_for_window(bench: &Benchmark, index: u64, number: u64, limit: u64,
     }
 }
 
-/// Whether the hub refused something.
+/// Fails if a pending event reports an error or a disconnect.
 fn check_events(events: &mut Events) -> Result<(), Failure> {
     while let Some(Some(event)) = events.next().now_or_never() {
         check_event(Some(event))?;
@@ -210,7 +214,7 @@ fn check_event(event: Option<Event>) -> Result<(), Failure> {
     }
 }
 
-/// What a subscriber has received.
+/// The results of one subscriber.
 struct SubscriberStats {
     tally: Tally,
     gaps: u64,
@@ -218,7 +222,7 @@ struct SubscriberStats {
     latencies: Latencies,
 }
 
-/// Receives until everything is there or nothing more comes.
+/// Receives until all messages have arrived, the subscription goes idle or the connection closes.
 async fn receive(bench: Arc<Benchmark>, index: usize, mut receiver: Receiver, client: Client, mut tally: Tally) -> SubscriberStats {
     let (mut gaps, mut last, mut latencies) = (0, Duration::ZERO, Latencies::new());
     let mut idle_periods = 0;
@@ -235,7 +239,7 @@ async fn receive(bench: Arc<Benchmark>, index: usize, mut receiver: Receiver, cl
                 }
             }
             Item::Gap(missed) => gaps += missed,
-            // The first silence may have begun before the publishers' end.
+            // The first idle period may have started before the publishers finished.
             Item::Idle if bench.published.load(Ordering::Relaxed) => {
                 idle_periods += 1;
                 if idle_periods > 1 {

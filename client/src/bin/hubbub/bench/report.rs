@@ -1,4 +1,4 @@
-//! The figures of a run, as tables for people or as one line of JSON. Pure but for its last step.
+//! Benchmark results, printed as tables or as one line of JSON.
 
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -9,13 +9,13 @@ use hdrhistogram::Histogram;
 use serde_json::{json, Map, Value};
 use std::time::Duration;
 
-/// The longest delay that is told apart; three digits of each are kept.
+/// The largest recordable latency: one hour. Values are recorded with three significant digits.
 const MAX_LATENCY_NS: u64 = 3_600_000_000_000;
-/// Which percentiles are told, and their keys in JSON.
+/// The reported percentiles, with their column titles and JSON keys.
 const PERCENTILES: [(f64, &str, &str); 4] =
     [(50.0, "P50", "p50"), (90.0, "P90", "p90"), (99.0, "P99", "p99"), (99.9, "P99.9", "p99_9")];
 
-/// Delays of one kind.
+/// A latency histogram.
 #[derive(Debug, Clone)]
 pub struct Latencies(Histogram<u64>);
 
@@ -32,12 +32,12 @@ impl Latencies {
         self.0.add(&other.0).expect("all have the same bounds");
     }
 
-    /// The delay that so many percent do not exceed.
+    /// Returns the latency at a percentile between 0 and 100.
     pub fn percentile(&self, percentile: f64) -> Duration {
         Duration::from_nanos(self.0.value_at_percentile(percentile).min(self.0.max()))
     }
 
-    /// The percentiles and the longest delay as cells of a table; `-` if there are none.
+    /// Returns the percentiles and the maximum as table cells, or `-` if the histogram is empty.
     pub fn cells(&self) -> [String; 5] {
         let [p50, p90, p99, p99_9] = PERCENTILES.map(|(percentile, ..)| self.percentile(percentile));
         [p50, p90, p99, p99_9, self.max()].map(|latency| match self.count() {
@@ -46,24 +46,23 @@ impl Latencies {
         })
     }
 
-    /// The same in microseconds, as JSON.
+    /// Returns the percentiles and the maximum in microseconds, as JSON fields.
     pub fn json(&self) -> Map<String, Value> {
         let all = PERCENTILES.map(|(percentile, _, key)| (key, self.percentile(percentile)));
         let us = |latency: Duration| round(latency.as_nanos() as f64 / 1e3, 1).into();
         all.into_iter().chain([("max", self.max())]).map(|(key, latency)| (key.to_owned(), us(latency))).collect()
     }
 
-    /// The longest one.
     pub fn max(&self) -> Duration {
         Duration::from_nanos(self.0.max())
     }
 
-    /// How many were recorded.
+    /// Returns the number of samples.
     pub fn count(&self) -> u64 {
         self.0.len()
     }
 
-    /// The delays in their order, as exact as they are kept, each with how many are not longer.
+    /// Returns the recorded latencies in ascending order, each with its cumulative sample count.
     pub fn cumulative_counts(&self) -> impl Iterator<Item = (Duration, u64)> + '_ {
         self.0.iter_recorded().scan(0, |sum, step| {
             *sum += step.count_at_value();
@@ -72,38 +71,38 @@ impl Latencies {
     }
 }
 
-/// What the clients of one role did together.
+/// The combined totals of the clients in one role, such as the publishers.
 #[derive(Debug)]
 pub struct Role {
     pub name: &'static str,
     pub clients: u64,
     pub messages: u64,
-    /// Bytes of their payloads.
+    /// The total payload size.
     pub bytes: u64,
     pub time: Duration,
 }
 
-/// The figures of a run.
+/// The results of a benchmark.
 #[derive(Debug)]
 pub struct Report {
     pub kind: &'static str,
     /// The channels or the service.
     pub target: String,
     pub roles: Vec<Role>,
-    /// What was measured, with its key in JSON.
+    /// The latency histograms, each with the label from which its JSON key is derived.
     pub latencies: Vec<(&'static str, Latencies)>,
-    /// Since when delays count.
+    /// The point from which latency is measured: `due` or `sending`.
     pub since: &'static str,
-    /// The rate that was asked for, and that was reached by the first role.
+    /// The target rate of the first role, in messages per second.
     pub rate: Option<u64>,
-    /// What was counted beside, with its key in JSON.
+    /// Additional counters, with their JSON keys.
     pub counts: Vec<(&'static str, u64)>,
-    /// What must not be, in words; empty when all went well.
+    /// A description of lost or failed messages, or empty on success.
     pub error: String,
 }
 
 impl Report {
-    /// Prints the figures; what was lost makes it a failure.
+    /// Prints the report, then fails if it has an error.
     pub fn finish(&self, json: bool) -> Result<(), Failure> {
         let mut out = Output::new();
         match json {
@@ -195,7 +194,7 @@ impl Report {
         text
     }
 
-    /// Whether the rate was missed by more than the end of the run explains.
+    /// Returns a warning if the achieved rate is more than 5% below the target.
     fn rate_warning(&self) -> Option<String> {
         let (rate, role) = (self.rate?, self.roles.first()?);
         let reached = per_second(role.messages, role.time)?;
@@ -209,7 +208,7 @@ impl Report {
     }
 }
 
-/// How many a second that is; none in no time.
+/// Returns the rate per second, or `None` if `time` is zero.
 pub fn per_second(count: u64, time: Duration) -> Option<f64> {
     (!time.is_zero()).then(|| count as f64 / time.as_secs_f64())
 }
@@ -218,7 +217,7 @@ fn mib_per_second(bytes: u64, time: Duration) -> Option<f64> {
     per_second(bytes, time).map(|rate| rate / f64::from(1 << 20))
 }
 
-/// A number with so many digits behind the point.
+/// Rounds `value` to `digits` decimal places.
 pub fn round(value: f64, digits: i32) -> f64 {
     let scale = 10f64.powi(digits);
     (value * scale).round() / scale

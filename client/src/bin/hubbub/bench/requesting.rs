@@ -1,4 +1,4 @@
-//! `hubbub bench request`: callers of a service, and with `--serve` its provider, an echo.
+//! `hubbub bench request`: runs callers of a service and, with `--serve`, an echo provider.
 
 use super::report::{Latencies, Report, Role};
 use super::run::{connect, parse_size, spawn, sleep_until, with_progress, MAX_CLIENTS, DEFAULT_TIMEOUT};
@@ -16,16 +16,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// So many failures end the run: it would only show how long failing takes. A guess.
+/// The number of failures after which the benchmark is aborted.
 const MAX_FAILURES: u64 = 100;
-/// Requests under way at once with --serve: what the library keeps for one provider.
+/// The maximum number of requests in flight with `--serve`, equal to the library's queue limit per
+/// provider.
 const MAX_SERVE_IN_FLIGHT: u64 = 1_000;
 
-/// Measure requests to a service
+/// Benchmark requests to a service
 ///
-/// Each caller keeps --in-flight requests open on one connection. With --rate, requests are due at even
-/// intervals, and latency counts from when a request was due. A request fails if the response is an error or
-/// takes longer than --timeout (5s by default).
+/// Each caller keeps --in-flight requests outstanding on one connection. With --rate, requests are
+/// scheduled at even intervals, and latency is measured from the scheduled time. A request fails if
+/// the response is an error or takes longer than --timeout (5s by default).
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -35,42 +36,41 @@ Examples:
   hubbub bench request upper --msgs 1k --rate 200
   hubbub bench request echo --json | jq .answered_us.p99")]
 pub struct RequestArgs {
-    /// The service
+    /// Service name
     service: String,
-    /// Requests of all callers together
+    /// Total number of requests across all callers
     #[arg(long, value_name = "N", default_value = "10k", value_parser = parse_count)]
     msgs: u64,
-    /// Bytes of each request
+    /// Request size in bytes
     #[arg(long, value_name = "B", default_value = "128", value_parser = parse_size)]
     size: usize,
     /// Number of callers, each with its own connection
     #[arg(long, value_name = "C", default_value = "1", value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
     callers: u64,
-    /// Open requests of each caller
+    /// Concurrent requests per caller
     #[arg(long, value_name = "F", default_value = "1", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     in_flight: u64,
-    /// Requests a second of all callers together [default: as many as possible]
+    /// Total requests per second across all callers [default: unlimited]
     #[arg(long, value_name = "R", value_parser = parse_count)]
     rate: Option<u64>,
-    /// Also offer the service from this process; it responds with the request
+    /// Also provide the service from this process, echoing each request
     #[arg(long)]
     serve: bool,
 }
 
-/// What all workers of a run share.
+/// The state shared by all benchmark tasks.
 struct Benchmark {
     args: RequestArgs,
     schedule: Schedule,
     timeout: Duration,
-    /// The request that is asked next.
+    /// The number of the next request to send.
     next: AtomicU64,
     succeeded: AtomicU64,
     failed: AtomicU64,
-    /// The first failure in words.
     first_error: Mutex<Option<String>>,
 }
 
-/// `hubbub bench request`
+/// Runs `hubbub bench request`.
 pub async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
     if args.serve && args.callers.saturating_mul(args.in_flight) > MAX_SERVE_IN_FLIGHT {
         let message =
@@ -83,14 +83,14 @@ pub async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
     };
     if let Some(provider) = &provider {
         let requests = provider.serve(&args.service, "hubbub bench: answers with the question").await?;
-        // It ends with the connection.
+        // The detached task ends when the connection closes.
         drop(spawn(echo(requests)));
     }
     let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let mut callers = Vec::new();
     for number in 0..args.callers {
         let client = connect(globals, "caller", number + 1).await?;
-        // Whether the service is there at all is found out before anything is measured.
+        // Check that the service exists before measuring.
         client.request_timeout(&args.service, stamp::blank(args.size), timeout).await?;
         callers.push(client);
     }
@@ -114,17 +114,17 @@ pub async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
     report(&bench, &latencies, elapsed).finish(globals.json)
 }
 
-/// Answers with the question, as many at a time as come.
+/// Responds to each request with its own payload, with unlimited concurrency.
 async fn echo(requests: Requests) {
     let respond = |request: hubbub_client::IncomingRequest| async move {
         let data = request.data.clone();
-        // A caller that is gone, or gave up, counts the failure itself.
+        // The caller counts a failed response.
         let _ = request.respond(data).await;
     };
     requests.for_each_concurrent(None, respond).await;
 }
 
-/// Asks one request after the other until all are asked.
+/// Sends requests sequentially until none remain or too many have failed.
 async fn send_requests(bench: Arc<Benchmark>, client: Client) -> Result<Latencies, Failure> {
     let mut latencies = Latencies::new();
     let mut text = stamp::blank(bench.args.size);

@@ -1,5 +1,4 @@
-//! What the kinds of `hubbub bench` share: connecting clients, waiting for the end of a run, and the row that
-//! shows how far it is.
+//! Helpers shared by the benchmarks.
 
 use super::stamp;
 use crate::board::{bar, StatusArea, REFRESH_INTERVAL};
@@ -12,30 +11,30 @@ use hubbub_client::Client;
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-/// How long silence is borne where something must come, unless `--timeout` says otherwise.
+/// The default of `--timeout` for benchmarks.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
-/// More clients than this are a slip of the finger: the hub's own default is fewer.
+/// The maximum number of clients per role. A larger value is likely a typo.
 pub const MAX_CLIENTS: u64 = 10_000;
 
-/// Bytes of a payload.
+/// Parses the value of `--size`.
 pub fn parse_size(text: &str) -> Result<usize, String> {
     let size = text.parse::<usize>().ok().filter(|size| (stamp::SIZE..1 << 30).contains(size));
     size.ok_or_else(|| format!("try a number from {}, since each carries a stamp", stamp::SIZE))
 }
 
-/// Connects one of several clients; a name that was asked for is numbered.
+/// Connects a benchmark client. With `--name`, the role and number are appended to the name.
 pub async fn connect(globals: &Globals, role: &str, number: u64) -> Result<Client, Failure> {
     let name = globals.name.as_ref().map(|name| format!("{name}-{role}{number}"));
     Globals { name, ..globals.clone() }.connect(OnDisconnect::Exit).await
 }
 
-/// Runs something on another thread where one is free.
+/// Spawns a task on the multi-threaded executor.
 pub fn spawn<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> impl Future<Output = T> {
-    // The client library's own executor.
+    // The client library uses the same executor.
     async_std::task::spawn(work)
 }
 
-/// Waits for the end of a run, and shows meanwhile how far it is.
+/// Awaits `work` while displaying its progress.
 pub async fn with_progress<T>(work: impl Future<Output = T>, total: u64, done: impl Fn() -> u64) -> T {
     let (mut status, started) = (StatusArea::new(true), Instant::now());
     let work = work.fuse();
@@ -51,14 +50,13 @@ pub async fn with_progress<T>(work: impl Future<Output = T>, total: u64, done: i
     }
 }
 
-/// Waits until a moment, if it is still to come.
+/// Sleeps until `deadline`, returning immediately if it has passed.
 pub async fn sleep_until(deadline: Instant) {
     if deadline > Instant::now() {
         Timer::at(deadline).await;
     }
 }
 
-/// The row that shows how far a run is.
 fn progress_line(done: u64, total: u64, elapsed: Duration) -> String {
     let (done, total) = (done.min(total), total.max(1));
     let rate = done as f64 / elapsed.as_secs_f64().max(1e-9);

@@ -1,12 +1,12 @@
-//! When which message is due, and who sends how many. Pure.
+//! Pacing of messages, and their distribution among clients.
 
 use std::time::{Duration, Instant};
 
-/// Messages at even distances from a start, or each as soon as it can be.
+/// Send times at even intervals, or no pacing if there is no rate.
 #[derive(Debug, Clone, Copy)]
 pub struct Schedule {
     start: Instant,
-    /// Messages a second.
+    /// Messages per second.
     rate: Option<u64>,
 }
 
@@ -15,7 +15,7 @@ impl Schedule {
         Schedule { start, rate }
     }
 
-    /// When the message of this number, from 0, is due; `None` where there is no hurry and no rest.
+    /// Returns the send time of the zero-based message `number`, or `None` if there is no rate.
     pub fn due(&self, number: u64) -> Option<Instant> {
         let rate = u128::from(self.rate?.max(1));
         let nanos = u128::from(number) * 1_000_000_000 / rate;
@@ -23,7 +23,8 @@ impl Schedule {
     }
 }
 
-/// How many of `total` are for the one at `index` (from 0) of `among`, when dealt out in turn.
+/// Returns how many of `total` items go to client `index` when they are distributed round-robin
+/// among `clients`.
 pub fn share(total: u64, clients: u64, index: u64) -> u64 {
     total / clients + u64::from(index < total % clients)
 }

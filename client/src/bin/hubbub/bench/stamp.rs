@@ -1,30 +1,30 @@
-//! What a message of the benchmark says: when it was due or sent, and which of its publisher's it is.
-//! The rest is filling. Pure.
+//! The benchmark payload: a timestamp and a message number in base 64, followed by padding.
 
 use std::time::Duration;
 
-/// Bytes of a stamp; no payload that carries one is shorter.
+/// The encoded size of a stamp in bytes, and thus the minimum payload size.
 pub const SIZE: usize = 16;
 
 const TIME_DIGITS: usize = 9;
 const ALPHABET: &[u8; 64] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ-_";
 
-/// A message's stamp.
+/// The send time and number of a benchmark message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
-    /// Since the run's start. Two years fit.
+    /// The scheduled or actual send time, relative to the start of the benchmark. Must be less than
+    /// 2^54 ns (208 days).
     pub at: Duration,
-    /// The publisher's count, from 0. 2^42 fit.
+    /// The publisher's zero-based message number. Must be less than 2^42.
     pub number: u64,
 }
 
-/// A text of so many bytes with room for a stamp.
+/// Returns a padding payload of `size` bytes, but at least [`SIZE`].
 pub fn blank(size: usize) -> String {
     ".".repeat(size.max(SIZE))
 }
 
 impl Stamp {
-    /// Writes the stamp over the start of a text that [`blank`] made.
+    /// Overwrites the start of a payload from [`blank`] with this stamp.
     pub fn write(&self, text: &mut String) {
         let nanos = u64::try_from(self.at.as_nanos()).unwrap_or(u64::MAX);
         let mut bytes = std::mem::take(text).into_bytes();
@@ -33,7 +33,7 @@ impl Stamp {
         *text = String::from_utf8(bytes).expect("digits and filling are ASCII");
     }
 
-    /// Reads the stamp of a payload, a JSON string; `None` when it has none.
+    /// Reads the stamp from a JSON string payload, or returns `None` if it has none.
     pub fn read(payload: &str) -> Option<Stamp> {
         let text = payload.strip_prefix('"')?.strip_suffix('"')?.as_bytes();
         let at = Duration::from_nanos(decode(text.get(..TIME_DIGITS)?)?);

@@ -1,4 +1,4 @@
-//! `hubbub bench sub`: subscribers to what others publish, timed from the first message.
+//! `hubbub bench sub`: runs subscribers for messages from external publishers.
 
 use super::hearing::{Receiver, Item};
 use super::report::{Report, Role};
@@ -14,10 +14,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Measure receiving what others publish
+/// Benchmark receiving from other publishers
 ///
-/// The run starts with the first message, however long that takes. It ends when all messages have arrived, or
-/// after a silence of --timeout (5s by default); missing messages then count as lost.
+/// Timing starts with the first message, however long it takes to arrive. The benchmark ends when
+/// all messages have arrived, or when none arrives within --timeout (5s by default). Missing
+/// messages count as lost.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -28,7 +29,7 @@ pub struct SubArgs {
     /// Channels or patterns
     #[arg(required = true, value_name = "CHANNEL")]
     channels: Vec<String>,
-    /// Messages for each subscriber to receive
+    /// Number of messages for each subscriber to receive
     #[arg(long, value_name = "N", default_value = "100k", value_parser = parse_count)]
     msgs: u64,
     /// Number of subscribers, each with its own connection
@@ -36,7 +37,7 @@ pub struct SubArgs {
     subs: u64,
 }
 
-/// What a subscriber has received.
+/// The results of one subscriber.
 #[derive(Default)]
 struct SubscriberStats {
     messages: u64,
@@ -46,7 +47,7 @@ struct SubscriberStats {
     last: Option<Instant>,
 }
 
-/// `hubbub bench sub`
+/// Runs `hubbub bench sub`.
 pub async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
     let idle_timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let mut subscribers = Vec::new();
@@ -94,7 +95,7 @@ async fn receive(number: u64, mut receiver: Receiver, client: Client, expected: 
     stats
 }
 
-/// A text's bytes as they stand in JSON without the quotes; other JSON's as it is.
+/// Returns the size of a JSON payload, excluding the quotes of a string.
 fn payload_bytes(json: &str) -> u64 {
     json.len() as u64 - if json.starts_with('"') { 2 } else { 0 }
 }

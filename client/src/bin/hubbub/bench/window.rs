@@ -1,15 +1,16 @@
-//! Keeps publishers from running further ahead of the slowest subscriber of the same run than the hub
-//! and this process would hold for it: without it, full speed would only show when queues overflow.
+//! Flow control that limits how far publishers can get ahead of the slowest subscriber.
+//!
+//! Without it, publishing at full speed would only overflow the queues.
 
 use event_listener::Event;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// How far every subscriber has come with every publisher.
+/// A sliding window over each subscriber's position in each publisher's messages.
 #[derive(Debug)]
 pub struct Window {
-    /// One row a subscriber, one column a publisher.
+    /// Indexed by subscriber, then by publisher.
     positions: Vec<Vec<AtomicU64>>,
-    /// Messages of one publisher that may be under way.
+    /// The maximum number of messages in flight per publisher.
     size: u64,
     advanced: Event,
 }
@@ -24,7 +25,7 @@ impl Window {
         }
     }
 
-    /// A subscriber has everything of a publisher up to this count.
+    /// Records that `subscriber` has reached `position` in the messages of `publisher`.
     pub fn advance(&self, subscriber: usize, publisher: usize, position: u64) {
         let previous = self.positions[subscriber][publisher].swap(position, Ordering::Release);
         // A waiting task is a whole window ahead, so a few wake-ups per window are enough.
@@ -34,7 +35,7 @@ impl Window {
         }
     }
 
-    /// A subscriber receives nothing more: nobody waits for it.
+    /// Removes a subscriber, so that it no longer holds back publishers.
     pub fn remove_subscriber(&self, subscriber: usize) {
         for position in &self.positions[subscriber] {
             position.store(u64::MAX, Ordering::Release);
@@ -42,8 +43,10 @@ impl Window {
         self.advanced.notify(usize::MAX);
     }
 
-    /// Waits until this publisher may send the message of this number. `limit` is what it was told the
-    /// last time; the new one is returned: all numbers below it may be sent.
+    /// Waits until `publisher` may send message `number`, and returns the exclusive upper bound of
+    /// the numbers that it may send.
+    ///
+    /// `limit` is the previously returned bound, which serves as a fast path.
     pub async fn wait_for_capacity(&self, publisher: usize, number: u64, limit: u64) -> u64 {
         if number < limit {
             return limit;

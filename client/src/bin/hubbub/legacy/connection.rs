@@ -1,5 +1,5 @@
-//! What the clients of legacy protocols share: finding a server's address, time limits, file descriptors for
-//! many connections, and errors in words. The protocols themselves are in the other files.
+//! Connection helpers shared by the legacy clients: address resolution, timeouts, the file
+//! descriptor limit and errors.
 
 use crate::connect::with_default_port;
 use crate::exit::{Exit, Failure};
@@ -13,29 +13,29 @@ use std::io;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
-/// File descriptors that a process needs beside its connections: outputs, files, the runtime's, and some spare.
+/// File descriptors reserved for standard streams, files and the runtime, with some headroom.
 const RESERVED_FDS: u64 = 64;
 
-/// What a server did in the case of [`RequestError::Closed`].
+/// The message for [`RequestError::Closed`].
 pub const CLOSED_MESSAGE: &str = "closed the connection without a byte";
 
-/// Why a request failed.
+/// The error of a failed request.
 #[derive(Debug)]
 pub enum RequestError {
-    /// It could not connect, or the connection broke.
+    /// Connecting, reading or writing failed.
     Io(io::Error),
-    /// The time limit was reached.
+    /// The operation timed out after this duration.
     Timeout(Duration),
-    /// The server closed the connection without sending a byte.
+    /// The server closed the connection without sending any data.
     Closed,
     /// The server closed the connection in the middle of its response.
     Truncated(String),
-    /// The response does not follow the protocol.
+    /// The request or the response violates the protocol.
     Protocol(String),
 }
 
 impl RequestError {
-    /// The same as the end of a command, with the server's address.
+    /// Converts the error into a command failure that names the server's address.
     pub fn into_failure(self, addr: impl std::fmt::Display) -> Failure {
         match self {
             RequestError::Io(error) => Failure::new(Exit::NoConnection, format!("{addr}: {error}")),
@@ -59,7 +59,7 @@ impl From<io::Error> for RequestError {
     }
 }
 
-/// Awaits a result, up to a time limit.
+/// Awaits `future`, or fails with [`RequestError::Timeout`] after `timeout`.
 pub async fn with_timeout<T>(timeout: Duration, future: impl Future<Output = Result<T, RequestError>>) -> Result<T, RequestError> {
     let future = future.fuse();
     pin_mut!(future);
@@ -69,13 +69,14 @@ pub async fn with_timeout<T>(timeout: Duration, future: impl Future<Output = Res
     }
 }
 
-/// The help text of `--at`.
+/// Returns the help text for `--at`.
 pub fn at_help(protocol: &LegacyProtocol) -> String {
     format!("The server's address [default: {}]", protocol.addr())
 }
 
-/// The address that `--at` names, or the protocol's default. If a name has several addresses, the first that
-/// accepts a connection.
+/// Resolves `--at`, or returns the protocol's default address if it is absent.
+///
+/// If the host has several addresses, returns the first one that accepts a connection.
 pub async fn select_address(at: Option<&str>, protocol: &LegacyProtocol, timeout: Duration) -> Result<SocketAddr, Failure> {
     let Some(at) = at else { return Ok(protocol.addr()) };
     let at = with_default_port(at, protocol.port);
@@ -93,10 +94,10 @@ pub async fn select_address(at: Option<&str>, protocol: &LegacyProtocol, timeout
     Err(last_failure)
 }
 
-/// All addresses of `HOST:DEFAULT_PORT`.
+/// Resolves `HOST:DEFAULT_PORT` to all of its addresses.
 pub async fn resolve(at: &str, timeout: Duration) -> Result<Vec<SocketAddr>, Failure> {
     let host_port = at.to_owned();
-    // The standard library's resolver: its error message is just the reason.
+    // Use the standard library's resolver, whose error message contains only the cause.
     let lookup = async_std::task::spawn_blocking(move || host_port.to_socket_addrs());
     with_timeout(timeout, async { Ok(lookup.await?.collect()) }).await.map_err(|error| match error {
         RequestError::Io(error) => resolve_failure(at, &error.to_string()),
@@ -109,7 +110,8 @@ fn resolve_failure(at: &str, reason: &str) -> Failure {
     Failure::new(Exit::NoConnection, format!("no address is known for {}: {reason}; {hint}", escape_text(at)))
 }
 
-/// Raises the limit of file descriptors as far as possible, and checks that this many connections fit.
+/// Raises the soft file descriptor limit to the hard limit, and fails if that is too low for
+/// `connections`.
 pub fn raise_fd_limit(connections: u64) -> Result<(), Failure> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };

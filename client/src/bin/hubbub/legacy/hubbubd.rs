@@ -1,5 +1,4 @@
-//! Starting a `hubbubd`: where the program is, whether it serves, and how its log ends. `blob start` and
-//! `fleet demo` use it.
+//! Helpers for launching `hubbubd`, shared by `blob start` and `fleet demo`.
 
 use crate::exit::Failure;
 use async_io::Timer;
@@ -12,15 +11,16 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
-/// The name of the program.
+/// The file name of the server executable.
 pub const PROGRAM: &str = "hubbubd";
-/// How often to check whether it serves.
+/// The interval between checks of the ready file.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How much of the end of a log is shown: this many bytes at most, and this many lines.
+/// The maximum number of bytes and lines that [`tail`] returns.
 const TAIL_BYTES: u64 = 8 << 10;
 const TAIL_LINES: usize = 12;
 
-/// The program: the given one, else the one beside this program, else the one in `PATH`.
+/// Locates the server executable: `explicit_path` if set, otherwise next to the current executable
+/// or in `PATH`.
 pub fn find_program(explicit_path: Option<&Path>) -> Result<PathBuf, Failure> {
     if let Some(explicit_path) = explicit_path {
         let absolute = std::path::absolute(explicit_path).map_err(|error| path_failure(explicit_path, error))?;
@@ -44,13 +44,14 @@ fn is_executable(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|metadata| metadata.is_file() && metadata.mode() & 0o111 != 0)
 }
 
-/// What to say of a file or folder that cannot be used.
+/// Converts an I/O error on `path` into a command failure.
 pub fn path_failure(path: &Path, error: io::Error) -> Failure {
     Failure::usage(format!("cannot use {}: {error}", path.display()))
 }
 
-/// Waits until the server serves, as its ready file tells. The error is how it ended instead, or `None` if it
-/// does neither in time.
+/// Waits until the server has written its ready file.
+///
+/// Fails with the exit status if the server exits first, or with `None` on timeout.
 pub async fn wait_until_ready(
     child: &mut Child,
     ready_file: &Path,
@@ -72,7 +73,7 @@ pub async fn wait_until_ready(
     }
 }
 
-/// The last lines of a log.
+/// Returns the last non-empty lines of a log file.
 pub fn tail(log: &Path) -> io::Result<Vec<String>> {
     let mut file = File::open(log)?;
     let start = file.metadata()?.size().saturating_sub(TAIL_BYTES);

@@ -1,5 +1,7 @@
-//! `hubbub legacy`: clients of the older systems whose protocols the server still speaks. Here is the table of the
-//! commands. `hubbub blob` and the others without `legacy` come from the same table, for old scripts.
+//! `hubbub legacy`: clients for the legacy protocols.
+//!
+//! For compatibility with old scripts, the subcommands are also available at the top level, as in
+//! `hubbub blob`.
 
 mod blob;
 mod connection;
@@ -12,7 +14,7 @@ use crate::connect::Globals;
 use crate::exit::{Exit, Failure};
 use clap::Subcommand;
 
-/// One variant a protocol.
+/// The subcommands of `hubbub legacy`, one per protocol.
 #[derive(Debug, Subcommand)]
 pub enum LegacyCommand {
     Blob(blob::BlobArgs),
@@ -21,7 +23,7 @@ pub enum LegacyCommand {
     Points(points::PointsArgs),
 }
 
-/// `hubbub legacy`
+/// Runs `hubbub legacy`.
 pub async fn run(globals: &Globals, command: LegacyCommand) -> Result<Exit, Failure> {
     match command {
         LegacyCommand::Blob(args) => return blob::run(globals, args).await,

@@ -1,4 +1,5 @@
-//! `hubbub legacy persistent`: a client of the persistent protocol, in plain JSON or as jsonpickle writes it.
+//! `hubbub legacy persistent`: a client for the persistent protocol, in plain JSON or jsonpickle
+//! form.
 
 use crate::bench::report::{round, Latencies};
 use crate::connect::Globals;
@@ -15,12 +16,12 @@ use serde_json::value::RawValue;
 use serde_json::{json, Value};
 use std::time::{Duration, Instant};
 
-/// How long a request takes when it waits for a delayed acknowledgement: the shortest delay of Linux.
+/// The latency that indicates a TCP delayed ACK. This is Linux's minimum delay.
 const STALL_THRESHOLD: Duration = Duration::from_millis(40);
-/// Bytes of the longest title.
+/// The maximum `--size`, in bytes.
 const MAX_SIZE: u64 = 1 << 20;
 
-/// Send small requests over one connection in the persistent protocol
+/// Send requests over one connection using the persistent protocol
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -39,7 +40,7 @@ pub struct PersistentArgs {
 
 #[derive(Debug, Subcommand)]
 enum PersistentCommand {
-    /// Measure round trips over one open connection
+    /// Measure round-trip time over one connection
     #[command(after_help = "\
 Examples:
   hubbub legacy persistent ping
@@ -60,39 +61,39 @@ runs with --allow-shutdown lets any client on the same machine stop it.")]
     Shutdown,
 }
 
-/// What all of them take.
+/// Connection options shared by all subcommands.
 #[derive(Debug, Args)]
 struct ConnectArgs {
     /// The server's address [default: --server]
     #[arg(long, global = true, value_name = "ADDR")]
     at: Option<String>,
-    /// Write messages as jsonpickle does, with class names
+    /// Encode messages as jsonpickle, with class names
     #[arg(long, global = true)]
     pickle: bool,
 }
 
-/// Get a new uuid
+/// Generate a UUID
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   hubbub legacy persistent uuid
   hubbub legacy persistent uuid 'Build 512' --json")]
 struct UuidArgs {
-    /// What it is for; the response repeats it
+    /// A title to echo in the response
     title: Vec<String>,
 }
 
-/// Get the canonical form of names
+/// Convert names to their canonical form
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   hubbub legacy persistent normalize 'DR. MÜLLER,  Anna'
   hubbub legacy persistent normalize 'acme  gmbh' --kind organisation")]
 struct NormalizeArgs {
-    /// The names, one an argument
+    /// The names to normalize, one per argument
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
-    /// Whose names they are, if known
+    /// The kind of name, if known
     #[arg(long)]
     kind: Option<NameKind>,
 }
@@ -103,9 +104,9 @@ enum NameKind {
     Organisation,
 }
 
-/// Measure small requests over one open connection
+/// Benchmark small requests over one connection
 ///
-/// Each request waits for the response to the one before.
+/// Requests are sent sequentially: each waits for the previous response.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -116,7 +117,7 @@ struct BenchArgs {
     /// Number of requests
     #[arg(long, value_name = "N", default_value = "10k", value_parser = parse_count)]
     msgs: u64,
-    /// The service to request; the request is {"title":TEXT}
+    /// The service to call; each request is {"title":TEXT}
     #[arg(long, value_name = "NAME", default_value = "echo")]
     service: String,
     /// Length of TEXT in bytes
@@ -124,7 +125,7 @@ struct BenchArgs {
     size: u64,
 }
 
-/// `hubbub legacy persistent`
+/// Runs `hubbub legacy persistent`.
 pub async fn run(globals: &Globals, args: PersistentArgs) -> Result<(), Failure> {
     let connect = args.connect;
     match args.command {
@@ -137,7 +138,7 @@ pub async fn run(globals: &Globals, args: PersistentArgs) -> Result<(), Failure>
 }
 
 impl ConnectArgs {
-    /// Opens a connection; of several addresses, to the first that answers.
+    /// Connects to the first reachable address.
     async fn open(&self, globals: &Globals) -> Result<Connection, Failure> {
         let addrs = globals.addresses(self.at.as_deref());
         let mut last_failure = None;
@@ -171,7 +172,6 @@ async fn ping(globals: &Globals, connect: &ConnectArgs, ping_args: &PingArgs) ->
     Ok(())
 }
 
-/// `hubbub legacy persistent bench`
 async fn bench(globals: &Globals, connect: &ConnectArgs, args: BenchArgs) -> Result<(), Failure> {
     let connection = connect.open(globals).await?;
     let request = json!({ "title": "x".repeat(args.size as usize) });
@@ -263,7 +263,10 @@ async fn shutdown(globals: &Globals, connect: &ConnectArgs) -> Result<(), Failur
     out.flush()
 }
 
-/// Prints the one member that was asked for, if the response has it: clients can replace the hub's services.
+/// Prints `field` of the response, or the whole response with `--json`.
+///
+/// Also prints the whole response if the field is missing, which happens when a client overrides a
+/// built-in service.
 fn print_field(response: &RawValue, field: &str, globals: &Globals, out: &mut Output) -> Result<(), Failure> {
     if globals.json {
         return out.json(response);

@@ -1,5 +1,7 @@
-//! `hubbub legacy blob busy`: many clients at once. Each sends the four requests of the old benchmark, on a
-//! connection each, and checks every response. The figures of the old servers are printed beside.
+//! `hubbub legacy blob busy`: a load test with concurrent clients.
+//!
+//! Each client sends the four requests of the original benchmark, one per connection, and verifies
+//! the responses. The original server's published results are printed for comparison.
 
 use super::wire::{Framing, Endpoint};
 use crate::bench::report::{per_second, round, Latencies};
@@ -20,24 +22,23 @@ use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// More clients than this are a slip of the finger.
+/// The maximum `--clients`; a larger value is probably a typo.
 const MAX_CLIENTS: u64 = 10_000;
-/// The same for clients that are processes: each has its memory.
+/// The maximum `--clients` with `--processes`, which needs more memory per client.
 const MAX_PROCESSES: u64 = 1_000;
-/// Descriptors of a client that is a process: its output, its error output, what tells of its end.
+/// File descriptors per child process: stdout, stderr and exit notification.
 const FDS_PER_PROCESS: u64 = 4;
-/// What ten clients took with the old servers, their start included: at first, and when optimised.
+/// The original server's published run times in seconds, including client startup.
 const BASELINES: [(&str, f64); 2] = [("the old server at first", 24.059), ("the old server optimised", 0.059)];
-/// How many clients those were.
+/// The number of clients in the baseline runs.
 const BASELINE_CLIENTS: u64 = 10;
-/// Requests of a client.
 const REQUESTS_PER_CLIENT: u64 = 4;
 
-/// Measure many clients at once, each with the four requests of the old benchmark
+/// Run the original benchmark with many concurrent clients
 ///
-/// Each client asks for the factors of 75757575, a palindrome, the Fibonacci number of 121212 and the
-/// factors of 757575, and checks the responses. With --processes each client is a process and its start
-/// counts, as it did in the old servers' figures, which are printed beside.
+/// Each client requests the factors of 75757575, a palindrome check, Fibonacci number 121212 and
+/// the factors of 757575, and verifies the responses. The original server's results are printed for
+/// comparison. They include process startup, as this test does with --processes.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -51,13 +52,13 @@ pub struct BusyArgs {
     /// Number of clients
     #[arg(long, value_name = "N", default_value = "100", value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
     clients: u64,
-    /// Run each client in a process of its own
+    /// Run each client in a separate process
     #[arg(long)]
     processes: bool,
 }
 
-/// The requests of the old benchmark, and how their responses begin, end, and how long they are. Python's integers
-/// gave the numbers.
+/// The benchmark's requests, each with the prefix, suffix and length of its expected response. The
+/// expected values were computed with Python.
 const WORKLOAD: [(&str, &str, &str, usize); REQUESTS_PER_CLIENT as usize] = [
     ("{\"factor\": 75757575}", "[3, 5, 5, 73, 101, 137]", "", 23),
     ("{\"palindrome\": \"was it a cat i saw\"}", "true", "", 4),
@@ -65,28 +66,28 @@ const WORKLOAD: [(&str, &str, &str, usize); REQUESTS_PER_CLIENT as usize] = [
     ("{\"factor\": 757575}", "[3, 3, 5, 5, 7, 13, 37]", "", 23),
 ];
 
-/// What one client found.
+/// The results of one client.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct ClientResult {
-    /// Microseconds that each right answer took, from connecting on.
+    /// The latency of each successful request in microseconds, including the time to connect.
     latencies_us: Vec<f64>,
-    /// What went wrong with the others, and the exit codes of that.
+    /// The exit code and message of each failed request.
     failures: Vec<(u8, String)>,
 }
 
-/// The figures of a run.
+/// The aggregated results of all clients.
 struct Report {
     clients: u64,
     processes: bool,
     elapsed: Duration,
     request_latencies: Latencies,
     completion_times: Latencies,
-    /// Right answers.
+    /// The number of correct responses.
     succeeded: u64,
     failures: Vec<(u8, String)>,
 }
 
-/// `hubbub legacy blob busy`
+/// Runs `hubbub legacy blob busy`.
 pub async fn run(
     globals: &Globals,
     args: BusyArgs,
@@ -135,7 +136,8 @@ pub async fn run(
     report.failure().map_or(Ok(()), Err)
 }
 
-/// `hubbub legacy blob busy-client`: run by `busy --processes`, which reads its one line.
+/// Runs `hubbub legacy blob busy-client`, the child process of `busy --processes`. Prints its
+/// result as one line of JSON.
 pub async fn run_child(server: &Endpoint) -> Result<(), Failure> {
     let result = run_client(server).await;
     let mut out = Output::new();
@@ -143,7 +145,7 @@ pub async fn run_child(server: &Endpoint) -> Result<(), Failure> {
     out.flush()
 }
 
-/// The four requests, one after the other.
+/// Sends the benchmark's requests sequentially and verifies the responses.
 async fn run_client(server: &Endpoint) -> ClientResult {
     let mut result = ClientResult::default();
     for (request, prefix, suffix, length) in WORKLOAD {
@@ -166,7 +168,7 @@ async fn run_client(server: &Endpoint) -> ClientResult {
     result
 }
 
-/// One client in a process of its own; its end is waited for.
+/// Runs one client in a child process. If the process fails, all of its requests count as failed.
 async fn run_client_process(server: &Endpoint) -> ClientResult {
     spawn_and_collect(server).await.unwrap_or_else(|message| {
         let failure = (Exit::Usage as u8, format!("a client's process: {message}"));
@@ -272,7 +274,8 @@ impl Report {
         })
     }
 
-    /// What failed makes the command fail: as the first failure did, where nothing was answered at all.
+    /// Returns a failure if any request failed. If none succeeded, it has the exit code of the
+    /// first failed request.
     fn failure(&self) -> Option<Failure> {
         let (code, first_error) = self.failures.first()?;
         let message = format!(

@@ -1,5 +1,5 @@
-//! `hubbub legacy blob demo`: one request of each kind, each on a connection of its own, with the log that the
-//! old clients wrote: date and time, and what was sent and received.
+//! `hubbub legacy blob demo`: sends one request of each kind and logs the traffic in the original
+//! clients' format.
 
 use super::wire::{self, Request, Endpoint};
 use crate::connect::Globals;
@@ -10,7 +10,7 @@ use hubbub_shared::encoding::escape::escape_text;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-/// `hubbub legacy blob demo`
+/// Runs `hubbub legacy blob demo`.
 pub async fn run(globals: &Globals, server: &Endpoint) -> Result<(), Failure> {
     let mut out = Output::new();
     let mut first_error = None;
@@ -29,7 +29,7 @@ async fn send_logged(server: &Endpoint, request: &str, json: bool, out: &mut Out
     let into_failure = |error: crate::legacy::connection::RequestError| error.into_failure(server.addr);
     let mut connection = server.connect().await.map_err(into_failure)?;
     connection.send(request).await.map_err(into_failure)?;
-    // A person watches: each line is handed on at once.
+    // Flush each line so that it appears as the event happens.
     out.text(&log_line("Sent", request, Local::now(), json))?;
     out.flush()?;
     let response = connection.receive().await.map_err(into_failure)?;

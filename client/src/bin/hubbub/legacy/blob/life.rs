@@ -1,6 +1,7 @@
-//! `hubbub legacy blob status` and `shutdown`: finds running servers of the blob protocol by the run folder and
-//! the locks on their pid files, and stops the one that `hubbub legacy blob start` started. It never stops
-//! another.
+//! `hubbub legacy blob status` and `shutdown`.
+//!
+//! Running servers are discovered through the runtime directory and the locks on their pid files.
+//! `shutdown` only stops a server that was launched by `hubbub legacy blob start`.
 
 use crate::board::StatusArea;
 use crate::connect::Globals;
@@ -19,41 +20,41 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
-/// The protocol, and the name and the cluster of the servers that are started for it.
+/// The protocol name, which `start` also uses as the server name and the cluster name.
 pub const BLOB: &str = legacy::BLOB.name;
-/// How long a server may take to stop, unless `--timeout` says otherwise: it drains first.
+/// The default `--timeout` for `shutdown`, long enough for the server to drain.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
-/// How often the progress line on a terminal is renewed.
+/// The redraw interval of the progress line.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A running server of the protocol.
+/// A running server with a blob listener.
 pub struct RunningServer {
-    /// What it tells of itself.
+    /// The server's entry in the runtime directory.
     pub run_file: RunFile,
-    /// Where it listens for the protocol.
+    /// The address of the blob listener.
     pub addr: SocketAddr,
     process: LiveServer,
 }
 
 impl RunningServer {
-    /// Whether `hubbub legacy blob start` started it.
+    /// Returns `true` if the server was launched by `hubbub legacy blob start`.
     pub fn is_managed(&self) -> bool {
         let is_blob = |name: &str| name.eq_ignore_ascii_case(BLOB);
         is_blob(&self.run_file.ready.name) && is_blob(&self.run_file.cluster)
     }
 
-    /// Whether this address leads to it.
+    /// Returns `true` if the blob listener accepts connections at `at`.
     fn listens_on(&self, at: SocketAddr) -> bool {
         let is_wildcard = self.addr.ip().is_unspecified();
         self.addr.port() == at.port() && (is_wildcard || self.addr.ip() == at.ip())
     }
 
-    /// `pid 123, 127.0.0.1:9500`
+    /// Formats the pid and address, as in `pid 123, 127.0.0.1:9500`.
     pub fn pid_and_addr(&self) -> String {
         format!("pid {}, {}", self.run_file.ready.pid, self.addr)
     }
 
-    /// When it started: the id of its run holds the time.
+    /// Returns the start time, taken from the timestamp in the run ID (a UUIDv7).
     fn started_at(&self) -> Option<DateTime<Local>> {
         let (seconds, _) = Uuid::parse_str(&self.run_file.id).ok()?.get_timestamp()?.to_unix();
         Some(DateTime::from_timestamp(i64::try_from(seconds).ok()?, 0)?.with_timezone(&Local))
@@ -87,7 +88,7 @@ impl RunningServer {
         })
     }
 
-    /// How to stop a hub that does other work too.
+    /// Returns the error message for an attempt to stop a server that `start` did not launch.
     fn unmanaged_message(&self) -> String {
         let RunFile { cluster, ready: info, .. } = &self.run_file;
         format!(
@@ -98,7 +99,8 @@ impl RunningServer {
     }
 }
 
-/// The running servers of the protocol; the one that `hubbub legacy blob start` started comes first.
+/// Returns the running servers that have a blob listener, starting with the one launched by
+/// `start`.
 pub fn find_servers(globals: &Globals) -> Vec<RunningServer> {
     let to_server = |run_file: RunFile| {
         let addr = *run_file.ready.legacy.get(BLOB)?;
@@ -109,7 +111,7 @@ pub fn find_servers(globals: &Globals) -> Vec<RunningServer> {
     servers
 }
 
-/// Only those at an address, if one is given.
+/// Returns the running servers that listen on `at`, or all of them if it is `None`.
 fn find_servers_at(globals: &Globals, at: Option<SocketAddr>) -> Vec<RunningServer> {
     let mut servers = find_servers(globals);
     servers.retain(|server| at.is_none_or(|at| server.listens_on(at)));
@@ -120,7 +122,7 @@ fn addr_suffix(at: Option<SocketAddr>) -> String {
     at.map_or(String::new(), |at| format!(" at {at}"))
 }
 
-/// `hubbub legacy blob status`
+/// Runs `hubbub legacy blob status`.
 pub fn status(globals: &Globals, at: Option<SocketAddr>) -> Result<Exit, Failure> {
     let (servers, now) = (find_servers_at(globals, at), Local::now());
     let mut out = Output::new();
@@ -144,7 +146,7 @@ pub fn status(globals: &Globals, at: Option<SocketAddr>) -> Result<Exit, Failure
     Ok(if servers.is_empty() { Exit::Rejected } else { Exit::Success })
 }
 
-/// `hubbub legacy blob shutdown`
+/// Runs `hubbub legacy blob shutdown`.
 pub async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Result<(), Failure> {
     let mut servers = find_servers_at(globals, at);
     let Some(server) = servers.iter().position(RunningServer::is_managed).map(|index| servers.swap_remove(index)) else {
@@ -154,7 +156,7 @@ pub async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Result<(), F
     };
     let pid = server.run_file.ready.pid;
     let target = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("a living process has such an id");
-    // The lock was held a moment ago: it is still that server.
+    // The pid file was locked a moment ago, so the pid still belongs to this server.
     kill_process(target, Signal::TERM).map_err(|error| {
         Failure::usage(format!("cannot stop the blob server ({}): {error}", server.pid_and_addr()))
     })?;
@@ -171,7 +173,8 @@ pub async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Result<(), F
 async fn wait_for_exit(process: LiveServer, pid: u32, timeout: Duration) -> Result<(), Failure> {
     let started = Instant::now();
     let mut status_area = StatusArea::new(true);
-    // A lock cannot be waited for with a time limit: at the limit the thread is left and ends with us.
+    // `flock` has no timeout, so on timeout the blocked thread is abandoned and exits with the
+    // process.
     let exited = async_std::task::spawn_blocking(move || process.wait_for_exit()).fuse();
     pin_mut!(exited);
     loop {

@@ -1,5 +1,5 @@
-//! `hubbub legacy blob`: a client of the blob protocol, and the commands that its old server had. Here are the
-//! table of the commands and those that send one request; the others have a file each.
+//! `hubbub legacy blob`: a client for the blob protocol, plus the original server's management
+//! commands.
 
 mod busy;
 mod demo;
@@ -19,11 +19,11 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 use wire::{parse_integer, Framing, Request, Endpoint};
 
-/// How long each step of a request may take, unless `--timeout` says otherwise. A guess: the longest
-/// permitted request takes far less, and many may be in front of it.
+/// The default `--timeout` for each step of a request. The largest allowed request takes far less,
+/// but may be queued behind many others.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Send requests in the blob protocol, or run a server for it
+/// Send requests using the blob protocol, or run a server for it
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -39,7 +39,7 @@ Each request has a connection of its own.")]
 pub struct BlobArgs {
     #[arg(long, global = true, value_name = "ADDR", help = at_help(&BLOB))]
     at: Option<String>,
-    /// Send JSON alone, without its length before it
+    /// Send JSON without a length prefix
     #[arg(long, global = true)]
     bare: bool,
     #[command(subcommand)]
@@ -54,31 +54,31 @@ Examples:
   hubbub legacy blob factor 75
   hubbub legacy blob factor 18446744073709551557 --at 127.0.0.1:9500")]
     Factor {
-        /// The number
+        /// The number to factor
         #[arg(value_parser = parse_integer, allow_negative_numbers = true)]
         number: String,
     },
-    /// Tell whether a text is a palindrome; white space does not count
+    /// Check whether a text is a palindrome, ignoring whitespace
     #[command(after_help = "\
 Examples:
   hubbub legacy blob palindrome was it a cat i saw
   hubbub legacy blob palindrome --bare 'was it a cat i saw'")]
     Palindrome {
-        /// The text
+        /// The text to check
         #[arg(required = true)]
         text: Vec<String>,
     },
-    /// Print a Fibonacci number, exactly
+    /// Print a Fibonacci number with full precision
     #[command(after_help = "\
 Examples:
   hubbub legacy blob fibonacci 12
   hubbub legacy blob fibonacci 121212 | wc -c")]
     Fibonacci {
-        /// Its index; the numbers of 0 and 1 are 0 and 1
+        /// The index in the sequence, where F(0) = 0 and F(1) = 1
         #[arg(value_parser = parse_integer, allow_negative_numbers = true)]
         index: String,
     },
-    /// Send one request of each kind, and log what is sent and received
+    /// Send one request of each kind and log the traffic
     #[command(after_help = "\
 Examples:
   hubbub legacy blob demo
@@ -87,7 +87,7 @@ Examples:
     Demo,
     Busy(busy::BusyArgs),
     Start(start::StartArgs),
-    /// Tell whether a server of the blob protocol is running, where, and since when
+    /// Show whether a blob server is running, with its address and uptime
     #[command(after_help = "\
 Examples:
   hubbub legacy blob status
@@ -95,20 +95,20 @@ Examples:
 
 With --at, only a server at that address counts. The exit code is 0 if one is running, and 1 if not.")]
     Status,
-    /// Stop the server that `hubbub legacy blob start` started
+    /// Stop the server started by `hubbub legacy blob start`
     #[command(after_help = "\
 Examples:
   hubbub legacy blob shutdown
   hubbub legacy blob shutdown --timeout 1m")]
     Shutdown,
-    /// One client of `busy --processes`
+    /// Run one client for `busy --processes`
     #[command(hide = true)]
     BusyClient,
     #[command(hide = true)]
     InSession(start::SessionArgs),
 }
 
-/// `hubbub legacy blob`
+/// Runs `hubbub legacy blob`.
 pub async fn run(globals: &Globals, args: BlobArgs) -> Result<Exit, Failure> {
     let at = args.at.as_deref();
     let framing = if args.bare { Framing::Bare } else { Framing::LengthPrefixed };
@@ -129,8 +129,8 @@ pub async fn run(globals: &Globals, args: BlobArgs) -> Result<Exit, Failure> {
     Ok(Exit::Success)
 }
 
-/// The address of a server that need not be there: it is compared, or told to a new server. If a name has
-/// several, the first of IPv4, where the default is.
+/// Resolves `--at` without connecting, since the server may not be running. Prefers IPv4, like the
+/// default address.
 fn resolve_listen_addr(at: Option<&str>) -> Result<Option<SocketAddr>, Failure> {
     let Some(at) = at else { return Ok(None) };
     let port = BLOB.port;
@@ -143,7 +143,7 @@ fn resolve_listen_addr(at: Option<&str>) -> Result<Option<SocketAddr>, Failure> 
     })
 }
 
-/// Sends one request and prints the response as it came; with `--json` without its spaces.
+/// Sends one request and prints the response verbatim, or compacted with `--json`.
 async fn send_and_print(globals: &Globals, server: &Endpoint, request: Request) -> Result<(), Failure> {
     let response = server.request(&request.json()).await.map_err(|error| error.into_failure(server.addr))?;
     if let Some(failure) = wire::parse_error(&response) {

@@ -1,5 +1,7 @@
-//! `hubbub legacy blob start`: runs a `hubbubd` for the blob protocol in the background, in a session of its own,
-//! so that it outlives this command and its terminal. One such server runs at a time.
+//! `hubbub legacy blob start`: launches `hubbubd` as a background server for the blob protocol.
+//!
+//! The server runs in a new session so that it outlives this command and its terminal. Only one
+//! instance runs at a time.
 
 use super::life::{find_servers, RunningServer, BLOB};
 use crate::connect::{default_data_dir, Globals};
@@ -24,15 +26,16 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Its log, in its data folder. The previous log is kept beside it, with `.old` after its name.
+/// The server's log file in the data directory. The previous log is renamed with an `.old` suffix.
 const LOG_FILE: &str = "hubbubd.log";
-/// The file in the data folder that `start` locks, so that two at the same moment run one after the other.
+/// The lock file in the data directory that serializes concurrent `start` commands.
 const LOCK_FILE: &str = "start.lock";
-/// The file in the data folder that appears when it serves.
+/// The file that the server creates in the data directory once it accepts connections.
 const READY_FILE: &str = "ready.json";
-/// How long it may take to serve, unless `--timeout` says otherwise. It takes milliseconds.
+/// The default `--timeout` for startup, which normally takes milliseconds.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
-/// Variables that this server must not inherit: they say who another server is, what it serves and when it stops.
+/// Environment variables that the server must not inherit, because they set another server's
+/// identity, listeners or lifetime.
 const EXCLUDED_ENV_VARS: &[&str] = &[
     "HUBBUB_CONFIG",
     "HUBBUB_JOIN",
@@ -43,15 +46,15 @@ const EXCLUDED_ENV_VARS: &[&str] = &[
     "HUBBUB_DOORS",
     "HUBBUB_LEGACY",
     "HUBBUB_PID_FILE",
-    // Its input is empty, so it would stop at once.
+    // The server's stdin is `/dev/null`, so it would stop immediately.
     "HUBBUB_UNTIL_STDIN_ENDS",
 ];
 
 /// Start a server for the blob protocol in the background
 ///
-/// The server is a hubbubd with the name and the cluster `blob`, on free ports. Its data and its log are in
-/// --data-dir [default: blob in $XDG_DATA_HOME/hubbub or ~/.local/share/hubbub]. If a server of the blob
-/// protocol is running already, this command says so and exits with 1.
+/// Runs hubbubd on free ports, with `blob` as its server name and cluster name. Its data and log
+/// are stored in --data-dir [default: blob in $XDG_DATA_HOME/hubbub or ~/.local/share/hubbub].
+/// Exits with 1 if a blob server is already running.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -60,12 +63,12 @@ Examples:
   hubbub legacy blob start --at localhost:0          on a free port
   hubbub legacy blob start --hubbubd ./hubbubd --data-dir /tmp/blob")]
 pub struct StartArgs {
-    /// The server program [default: hubbubd beside this program, else in PATH]
+    /// Path to the server executable [default: hubbubd next to this program, or in PATH]
     #[arg(long, value_name = "PATH")]
     hubbubd: Option<PathBuf>,
 }
 
-/// Run a program in a session of its own
+/// Run a program in a new session
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -76,7 +79,7 @@ pub struct SessionArgs {
     program: Vec<OsString>,
 }
 
-/// `hubbub legacy blob start`
+/// Runs `hubbub legacy blob start`.
 pub async fn run(globals: &Globals, at: Option<SocketAddr>, args: StartArgs) -> Result<(), Failure> {
     if let Some(server) = find_servers(globals).first() {
         return Err(already_running(server));
@@ -109,7 +112,7 @@ pub async fn run(globals: &Globals, at: Option<SocketAddr>, args: StartArgs) -> 
     let protocol = at.map_or(BLOB.to_owned(), |addr| format!("{BLOB}={addr}"));
     command.args(["--name", BLOB, "--cluster", BLOB, "--legacy", &protocol]);
     command.args(["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--log-format", "text"]);
-    // At level info each connection is a line, and nothing rotates this log.
+    // The `info` level logs every connection, and this log is never rotated.
     if std::env::var_os("HUBBUB_LOG_LEVEL").is_none() {
         command.args(["--log-level", "warn"]);
     }
@@ -128,13 +131,13 @@ pub async fn run(globals: &Globals, at: Option<SocketAddr>, args: StartArgs) -> 
         }
         Err(None) => {
             let _ = child.kill();
-            // Until it has ended, it counts as a running server.
+            // Reap the child, or the check below would find it as a running server.
             let _ = child.status().await;
             let timeout = humantime::format_duration(timeout);
             Failure::timeout(format!("{PROGRAM} was not ready after {timeout} and was stopped"))
         }
     };
-    // Somebody else may have started one at the same moment.
+    // The cause may be another server that was started concurrently.
     Err(find_servers(globals).first().map_or_else(|| with_log_tail(failure, &log_path), already_running))
 }
 
@@ -150,10 +153,10 @@ fn print_started(globals: &Globals, info: &ReadyInfo, log: &Path) -> Result<(), 
     out.flush()
 }
 
-/// `hubbub legacy blob in-session`: `start` runs it to give the server a session of its own. It returns only if
-/// that fails.
+/// Runs `hubbub legacy blob in-session`, through which `start` executes the server in a new
+/// session. Returns only on failure.
 pub fn exec_in_new_session(args: SessionArgs) -> Failure {
-    // This fails for the leader of a process group, which has no terminal here either way.
+    // `setsid` fails only for a process group leader, which `start` never creates.
     let _ = rustix::process::setsid();
     if let Err(error) = set_cloexec_on_inherited_fds() {
         return Failure::usage(format!("cannot look at the descriptors of this process: {error}"));
@@ -164,8 +167,10 @@ pub fn exec_in_new_session(args: SessionArgs) -> Failure {
     Failure::usage(format!("cannot run {}: {error}", program.display()))
 }
 
-/// Closes all descriptors but the first three when this process becomes the server. It may have inherited a lock,
-/// or a pipe that somebody reads to its end.
+/// Marks all file descriptors except the standard streams as close-on-exec.
+///
+/// Otherwise the server could hold an inherited lock, or keep a pipe open whose reader is waiting
+/// for EOF.
 fn set_cloexec_on_inherited_fds() -> io::Result<()> {
     let names = fs::read_dir("/proc/self/fd")?.map(|entry| Ok(entry?.file_name()));
     for name in names.collect::<io::Result<Vec<_>>>()? {
@@ -173,7 +178,7 @@ fn set_cloexec_on_inherited_fds() -> io::Result<()> {
             continue;
         };
         match fcntl(fd, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC)) {
-            // The descriptor that read the folder is closed already.
+            // `EBADF`: the descriptor used to list the directory is already closed.
             Ok(_) | Err(nix::errno::Errno::EBADF) => {}
             Err(errno) => return Err(errno.into()),
         }
@@ -190,7 +195,8 @@ fn already_running(server: &RunningServer) -> Failure {
     Failure::new(Exit::Rejected, format!("already running: {location}{suffix}"))
 }
 
-/// Waits until no other `start` uses this folder. The lock lasts as long as the file is open.
+/// Takes an exclusive lock on `path`, waiting for any other `start` command. Closing the returned
+/// file releases the lock.
 async fn acquire_start_lock(path: &Path, timeout: Duration) -> Result<File, Failure> {
     let opened = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path);
     let file = opened.map_err(|error| path_failure(path, error))?;
@@ -212,7 +218,8 @@ async fn acquire_start_lock(path: &Path, timeout: Duration) -> Result<File, Fail
     })
 }
 
-/// The command without the server's own arguments: this program, which becomes the server.
+/// Builds a command that runs `program` through `in-session`. The caller adds the server's
+/// arguments.
 fn detached_command(program: &Path, log: File) -> io::Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["legacy", "blob", "in-session", "--"]).arg(program);
@@ -223,7 +230,7 @@ fn detached_command(program: &Path, log: File) -> io::Result<Command> {
     Ok(command)
 }
 
-/// A new log; the previous one is kept beside it.
+/// Creates an empty log file after renaming the previous one to `.old`.
 fn rotate_log(path: &Path) -> io::Result<File> {
     let mut old = path.as_os_str().to_owned();
     old.push(".old");
@@ -234,7 +241,7 @@ fn rotate_log(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create_new(true).mode(0o600).open(path)
 }
 
-/// Shows the end of the server's log, and adds the log's path to the message.
+/// Prints the tail of the server's log and adds the log's path to the failure message.
 fn with_log_tail(failure: Failure, log: &Path) -> Failure {
     let lines = tail(log).unwrap_or_default();
     lines.iter().for_each(|line| print_notice(line));

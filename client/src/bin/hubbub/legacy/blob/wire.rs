@@ -1,5 +1,7 @@
-//! The blob protocol from the client's side: a request, its framing, and one response of bounded length. One
-//! connection carries one request. Reading a response is pure; [`Connection`] has the connection.
+//! The client side of the blob protocol.
+//!
+//! Each connection carries one request and one response. The response decoder performs no I/O;
+//! [`Connection`] owns the socket.
 
 use crate::exit::{Exit, Failure};
 use crate::legacy::connection::{with_timeout, RequestError};
@@ -10,24 +12,23 @@ use serde_json::value::RawValue;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// Bytes of an answer at most. A guess with much room: the millionth Fibonacci number has 208,988 digits.
+/// The maximum response size in bytes. For comparison, the millionth Fibonacci number has 208,988
+/// digits.
 pub const MAX_RESPONSE_LEN: usize = 16 << 20;
-/// Bytes read at once.
 const READ_BUFFER_SIZE: usize = 8 << 10;
 
-/// A request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
-    /// The prime factors of a number, given by its digits.
+    /// Requests the prime factors of a decimal number.
     Factor(String),
-    /// Whether a text reads the same from both ends.
+    /// Checks whether a text is a palindrome.
     Palindrome(String),
-    /// The Fibonacci number of an index, given by its digits.
+    /// Requests the Fibonacci number at a decimal index.
     Fibonacci(String),
 }
 
 impl Request {
-    /// As Python's `json.dumps` writes it: a space after the colon, and ASCII only.
+    /// Encodes the request like Python's `json.dumps`: ASCII only, with a space after the colon.
     pub fn json(&self) -> String {
         match self {
             Request::Factor(number) => format!("{{\"factor\": {number}}}"),
@@ -52,7 +53,7 @@ fn quote_ascii(text: &str) -> String {
     out
 }
 
-/// A whole number as JSON has it: without zeros before it.
+/// Validates a decimal integer of any size and strips leading zeros, which JSON does not allow.
 pub fn parse_integer(text: &str) -> Result<String, String> {
     let (sign, digits) = text.strip_prefix('-').map_or(("", text), |digits| ("-", digits));
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -62,16 +63,16 @@ pub fn parse_integer(text: &str) -> Result<String, String> {
     Ok(if digits.is_empty() { "0".into() } else { format!("{sign}{digits}") })
 }
 
-/// How requests and answers are told from what follows them.
+/// How requests and responses are delimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Framing {
-    /// Four bytes of length, the lowest first.
+    /// A 4-byte little-endian length precedes the JSON.
     LengthPrefixed,
-    /// JSON alone; an answer ends with its line.
+    /// There is no length prefix; a line feed terminates the response.
     Bare,
 }
 
-/// An answer on its way.
+/// An incremental decoder for one response.
 #[derive(Debug)]
 struct ResponseDecoder {
     framing: Framing,
@@ -83,8 +84,9 @@ impl ResponseDecoder {
         ResponseDecoder { framing, bytes: Vec::new() }
     }
 
-    /// Takes what has come; the answer, when it is whole. Only what is there takes memory, whatever
-    /// length is announced.
+    /// Appends received bytes and returns the response once it is complete.
+    ///
+    /// The buffer grows only as data arrives, regardless of the declared length.
     fn feed(&mut self, bytes: &[u8]) -> Result<Option<String>, String> {
         let offset = self.bytes.len();
         self.bytes.extend_from_slice(bytes);
@@ -103,7 +105,7 @@ impl ResponseDecoder {
                     _ => Err(format!("it goes on after the {declared} bytes that it announced")),
                 }
             }
-            // The end was not in what came before.
+            // Only the new bytes need searching: earlier ones contained no line feed.
             Framing::Bare => match memchr::memchr(b'\n', bytes) {
                 Some(end) if end + 1 == bytes.len() => validate_json(&self.bytes[..offset + end]).map(Some),
                 Some(_) => Err("it goes on after its line".into()),
@@ -113,7 +115,7 @@ impl ResponseDecoder {
         }
     }
 
-    /// The connection has ended before the answer has.
+    /// Returns the error message for a connection that closed before the response was complete.
     fn truncation_message(&self) -> String {
         match (self.framing, self.bytes.split_first_chunk::<4>()) {
             (_, None) if self.bytes.is_empty() => "it closed the connection without an answer".into(),
@@ -133,7 +135,7 @@ fn validate_json(response: &[u8]) -> Result<String, String> {
     }
 }
 
-/// The server's refusal, if the response is one.
+/// Returns a failure if the response is an error object.
 pub fn parse_error(response: &str) -> Option<Failure> {
     #[derive(Deserialize)]
     struct ErrorResponse {
@@ -143,31 +145,28 @@ pub fn parse_error(response: &str) -> Option<Failure> {
     Some(Failure::new(Exit::Rejected, parsed.error))
 }
 
-/// A server of the blob protocol, and how to talk to it.
+/// The address of a blob server and the settings for connecting to it.
 #[derive(Debug, Clone, Copy)]
 pub struct Endpoint {
-    /// Where it is.
     pub addr: SocketAddr,
-    /// How requests are framed.
     pub framing: Framing,
-    /// For each step: to connect, to send, to answer.
+    /// The timeout for each of connecting, sending and receiving.
     pub timeout: Duration,
 }
 
-/// One request and its answer.
+/// A connection, which carries one request and its response.
 pub struct Connection {
     stream: Async<TcpStream>,
     endpoint: Endpoint,
 }
 
 impl Endpoint {
-    /// Connects.
     pub async fn connect(&self) -> Result<Connection, RequestError> {
         let connect = async { Ok(Async::<TcpStream>::connect(self.addr).await?) };
         Ok(Connection { stream: with_timeout(self.timeout, connect).await?, endpoint: *self })
     }
 
-    /// Sends a request on a new connection, and reads the response.
+    /// Sends a request on a new connection and returns the response.
     pub async fn request(&self, request: &str) -> Result<String, RequestError> {
         let mut connection = self.connect().await?;
         connection.send(request).await?;
@@ -176,7 +175,7 @@ impl Endpoint {
 }
 
 impl Connection {
-    /// Sends the request.
+    /// Frames and sends the request.
     pub async fn send(&mut self, request: &str) -> Result<(), RequestError> {
         let mut bytes = Vec::with_capacity(4 + request.len());
         if self.endpoint.framing == Framing::LengthPrefixed {
@@ -188,7 +187,7 @@ impl Connection {
         with_timeout(self.endpoint.timeout, async { Ok(self.stream.write_all(&bytes).await?) }).await
     }
 
-    /// Reads the answer. The connection is of no use after it.
+    /// Reads the response and closes the connection.
     pub async fn receive(self) -> Result<String, RequestError> {
         let Connection { mut stream, endpoint } = self;
         let read_response = async {

@@ -1,5 +1,6 @@
-//! `hubbub legacy fleet client`: one client of a test fleet. Another process writes the files, so that a slow disk
-//! never keeps this one from talking to the coordinator.
+//! `hubbub legacy fleet client`: one test client of a fleet.
+//!
+//! A child process writes the files, so a slow disk never delays messages to the coordinator.
 
 use super::early::{local_error, stop_signals, interruptible, Abort};
 use super::folder::{self, WorkDir};
@@ -21,14 +22,15 @@ use hubbub_shared::encoding::escape::escape_text;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// Between two heartbeats. The protocol's.
+/// The heartbeat interval, as defined by the protocol.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
-/// Between two looks at the writer. The protocol's.
+/// The interval between `send_stats` messages, as defined by the protocol.
 const STATS_INTERVAL: Duration = Duration::from_secs(10);
-/// How long connecting may take, and the coordinator to close after `done`, unless `--timeout` says
-/// otherwise: the client library's own limit.
+/// The default timeout for connecting and for the coordinator's responses to `ready` and `done`.
+/// Matches the client library's default.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
-/// After this time without an id the client says that it waits. A guess: beyond any network.
+/// How long to wait for an id before assuming that the client is queued. Well above normal network
+/// latency.
 const QUEUED_NOTICE_DELAY: Duration = Duration::from_millis(700);
 
 /// Run one test client
@@ -47,13 +49,13 @@ pub struct ClientArgs {
     /// How long to write, in seconds
     #[arg(long, value_name = "SECONDS", default_value = "15", value_parser = parse_timeout)]
     runtime: Duration,
-    /// Size of a chunk in MB, at least 10
+    /// Chunk size in MB, at least 10
     #[arg(long, value_name = "MB", default_value = "10", value_parser = parse_megabytes)]
     chunk_size: f64,
-    /// Size of a file in MB
+    /// File size in MB
     #[arg(long, value_name = "MB", default_value = "50", value_parser = parse_megabytes)]
     file_size: f64,
-    /// The folder to write in [default: the temporary directory]
+    /// The directory to write to [default: the temporary directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Print only the result
@@ -65,7 +67,7 @@ fn parse_megabytes(text: &str) -> Result<f64, String> {
     text.parse().map_err(|_| "try a number of MB, such as 10 or 12.5".to_owned())
 }
 
-/// `hubbub legacy fleet client`
+/// Runs `hubbub legacy fleet client`.
 pub async fn run(globals: &Globals, at: Option<&str>, args: ClientArgs) -> Result<(), Abort> {
     let plan = Plan::new(args.runtime, args.chunk_size, args.file_size).map_err(local_error)?;
     let mut signals = stop_signals()?;
@@ -73,7 +75,7 @@ pub async fn run(globals: &Globals, at: Option<&str>, args: ClientArgs) -> Resul
     let dir = create_work_dir(&parent, &plan)?;
     let mut writer = WriterProcess::spawn(&dir, &plan)?;
     let result = run_test(globals, at, &args, &plan, &mut writer, &mut signals).await;
-    // Whatever happened: nobody writes any more when the folder goes.
+    // Stop the writer before removing its directory, whatever the result.
     match writer.kill().await {
         Ok(()) => drop(dir),
         Err(abort) => {
@@ -93,7 +95,7 @@ pub async fn run(globals: &Globals, at: Option<&str>, args: ClientArgs) -> Resul
     Ok(out.flush()?)
 }
 
-/// A folder in which there is room for two files.
+/// Creates a temporary directory in `parent` and checks that there is space for two files.
 fn create_work_dir(parent: &std::path::Path, plan: &Plan) -> Result<WorkDir, Abort> {
     let write_error = |error: std::io::Error| {
         local_error(format!("cannot write in {}: {error}; name another folder with --dir", parent.display()))
@@ -112,15 +114,15 @@ fn create_work_dir(parent: &std::path::Path, plan: &Plan) -> Result<WorkDir, Abo
     Ok(dir)
 }
 
-/// What a client did.
+/// The results of a completed test.
 struct Summary {
     id: String,
     elapsed: Duration,
     files: u64,
     bytes: u64,
-    /// Of the whole run: processor time by run time.
+    /// CPU usage over the whole test, in percent of one core.
     cpu: f64,
-    /// At each look.
+    /// Memory usage at each sample, in percent of physical memory.
     memory_samples: Vec<f64>,
 }
 
@@ -143,7 +145,7 @@ impl Summary {
 
     fn json(&self) -> serde_json::Value {
         let round = |value: f64| (value * 1000.0).round() / 1000.0;
-        // A number, as it is everywhere; another coordinator may have others.
+        // Hubbub assigns numeric ids, but another coordinator might not.
         let id = self.id.parse::<u64>().map_or_else(|_| self.id.clone().into(), serde_json::Value::from);
         serde_json::json!({
             "id": id, "ran_s": round(self.elapsed.as_secs_f64()), "files": self.files, "bytes": self.bytes,
@@ -152,7 +154,7 @@ impl Summary {
     }
 }
 
-/// From the trial to `done`.
+/// Checks the plan against a trial write, then connects to the coordinator and runs the test.
 async fn run_test(
     globals: &Globals,
     at: Option<&str>,
@@ -213,8 +215,8 @@ impl Session<'_> {
         let (writes, runs) = (writer.dir.display(), humantime::format_duration(self.plan.runtime));
         self.log(&format!("started: writing into {writes} for {runs}"));
         let elapsed = self.supervise_writer(writer, signals, &mut monitor, started).await?;
-        // A run shorter than the time between two looks has one too. The coordinator takes all for equal: a
-        // short rest is told to nobody.
+        // Send a final sample if there has been none yet. Otherwise skip it if it covers less than
+        // half an interval, because the coordinator weights all samples equally.
         if self.memory_samples.is_empty() || monitor.time_since_last_sample() >= STATS_INTERVAL / 2 {
             self.send_stats(&mut monitor, started).await?;
         }
@@ -234,7 +236,8 @@ impl Session<'_> {
         }
     }
 
-    /// Asks for an id. Where five run already that takes until one of them has gone.
+    /// Requests an id. If five clients are already running, the response arrives only after one of
+    /// them disconnects.
     async fn request_id(&mut self, signals: &mut Signals, queue_timeout: Option<Duration>) -> Result<String, Abort> {
         self.coordinator.send("get_cid").await?;
         let deadline = queue_timeout.map(|limit| Instant::now() + limit);
@@ -271,7 +274,7 @@ impl Session<'_> {
         }
     }
 
-    /// Waits until it is told to run.
+    /// Waits for the coordinator's `wait_for_run_tests` line.
     async fn wait_for_run_tests(&mut self, signals: &mut Signals, timeout: Duration) -> Result<(), Abort> {
         let wait = async {
             loop {
@@ -291,7 +294,7 @@ impl Session<'_> {
         }
     }
 
-    /// The coordinator's next line, with heartbeats while it does not come.
+    /// Receives the coordinator's next line, sending heartbeats while waiting.
     async fn recv_with_heartbeats(&mut self, signals: &mut Signals) -> Result<String, Abort> {
         loop {
             {
@@ -308,7 +311,7 @@ impl Session<'_> {
     async fn heartbeat_if_due(&mut self) -> Result<(), Abort> {
         let now = Instant::now();
         if now >= self.next_heartbeat {
-            // From the last due moment, not from now: they do not drift apart.
+            // Schedule from the previous deadline instead of from now, to avoid drift.
             self.next_heartbeat = (self.next_heartbeat + HEARTBEAT_INTERVAL).max(now);
             self.coordinator.send("hb").await?;
             self.log("heartbeat");
@@ -316,8 +319,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Until the writer says that its time is over, and how long it was: what it tells is passed on, and
-    /// heartbeats and stats are sent when they are due.
+    /// Relays the writer's progress and sends heartbeats and stats until the writer finishes.
+    /// Returns how long it wrote.
     async fn supervise_writer(
         &mut self,
         writer: &mut WriterProcess,
@@ -332,7 +335,7 @@ impl Session<'_> {
             let now = Instant::now();
             self.heartbeat_if_due().await?;
             if now >= next_stats {
-                // From the last due moment, unless this one was missed, too.
+                // Schedule from the previous deadline, unless a whole interval was missed.
                 next_stats = Some(next_stats + STATS_INTERVAL).filter(|next| *next > now).unwrap_or(now + STATS_INTERVAL);
                 self.send_stats(monitor, started).await?;
             }
@@ -345,7 +348,8 @@ impl Session<'_> {
                 select_biased! {
                     line = self.coordinator.recv(signals).fuse() => Event::Coordinator(line?),
                     progress = writer.next_progress().fuse() => Event::Writer(progress?),
-                    // Only when the writer has nothing to say: who stood still reads all that it said before.
+                    // Lowest priority, so that a client resumed after SIGSTOP reads the writer's
+                    // pending output before it checks the deadline.
                     _ = FutureExt::fuse(Timer::at(due)) => Event::Tick,
                 }
             };
@@ -391,7 +395,7 @@ impl Session<'_> {
         self.status_area.draw(&[row]);
     }
 
-    /// Waits for the coordinator to close, as it does after `done`.
+    /// Waits for the coordinator to close the connection after `done`.
     async fn wait_for_close(&mut self, signals: &mut Signals, timeout: Duration) -> Result<(), Abort> {
         let deadline = Instant::now() + timeout;
         loop {
@@ -408,7 +412,7 @@ impl Session<'_> {
             };
             match line {
                 Ok(Some(line)) => self.log(&unexpected_line_message(&line)),
-                // A reset comes after all was said.
+                // A reset is harmless here, since all messages have been sent.
                 Ok(None) | Err(_) => return Ok(()),
             }
         }

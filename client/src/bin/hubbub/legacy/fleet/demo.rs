@@ -1,5 +1,5 @@
-//! `hubbub legacy fleet demo`: starts a hub with a coordinator and three different clients, and prints their
-//! report. Nothing of it is left afterwards.
+//! `hubbub legacy fleet demo`: runs a temporary coordinator and three differently configured
+//! clients, and prints their report.
 
 use super::early::{local_error, stop_signals, interruptible, Abort};
 use super::folder::WorkDir;
@@ -26,12 +26,12 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long the hub may take to serve, and beyond their run time the clients to end. A guess: a busy
-/// machine's worst.
+/// The time allowed for the hub to start, and for the clients to finish after their run time.
+/// Generous, for heavily loaded machines.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// How long what was told to end may take. A guess.
+/// The time allowed for a child process to exit gracefully.
 const GRACE_PERIOD: Duration = Duration::from_secs(8);
-/// Parts of the run time, and sizes of chunk and file in MB: three clients that differ.
+/// Each client's fraction of the run time, chunk size in MB and file size in MB.
 const CLIENTS: [(f64, u32, u32); 3] = [(0.8, 10, 10), (0.9, 10, 20), (1.0, 20, 20)];
 
 /// Run a coordinator and three clients, and print their report
@@ -44,32 +44,32 @@ Examples:
 The coordinator is a separate hub on free ports. The clients write to the disk as fast as it allows, and \
 need some hundred MB there. Everything is removed at the end. The exit code is 1 if a client was aborted.")]
 pub struct DemoArgs {
-    /// How long the slowest client writes, in seconds
+    /// How long the longest-running client writes, in seconds
     #[arg(long, value_name = "SECONDS", default_value = "15", value_parser = parse_timeout)]
     runtime: Duration,
-    /// The server program [default: hubbubd beside this program, else in PATH]
+    /// Path to the server executable [default: hubbubd next to this program, or in PATH]
     #[arg(long, value_name = "PATH")]
     hubbubd: Option<PathBuf>,
-    /// The folder to work in [default: the temporary directory]
+    /// The directory for temporary files [default: the temporary directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
 
-/// `hubbub legacy fleet demo`
+/// Runs `hubbub legacy fleet demo`.
 pub async fn run(globals: &Globals, args: DemoArgs) -> Result<(), Abort> {
-    // The longest client's, before anything is started for it.
+    // Validate the longest-running client's plan before starting any process.
     let (_, chunk, file) = CLIENTS[CLIENTS.len() - 1];
     Plan::new(args.runtime, chunk.into(), file.into()).map_err(local_error)?;
     let mut signals = stop_signals()?;
     let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
-    // The hub works in the folder: what is named from here would be another place there.
+    // The path must be absolute because the hub runs with a different working directory.
     let created = std::path::absolute(&parent).and_then(|absolute| WorkDir::create(&absolute, "hubbub-fleet-demo"));
     let dir = created.map_err(|error| {
         local_error(format!("cannot write in {}: {error}; name another folder with --dir", parent.display()))
     })?;
     let mut children = Vec::new();
     let result = run_demo(&args, dir.path(), &mut children, &mut signals).await;
-    // Clients first, the latest child first: the hub is there to see them go.
+    // Stop the children in reverse order, so that the hub outlives its clients.
     for child in children.iter_mut().rev() {
         terminate(child).await;
     }
@@ -91,7 +91,7 @@ pub async fn run(globals: &Globals, args: DemoArgs) -> Result<(), Abort> {
     Ok(())
 }
 
-/// Starts all, watches, and returns the report.
+/// Starts the hub and the clients, displays their progress, and returns the report.
 async fn run_demo(
     args: &DemoArgs,
     dir: &Path,
@@ -127,7 +127,7 @@ async fn run_demo(
     let (mut status_area, mut last_draw) = (StatusArea::new(true), None);
     let report = loop {
         let all_exited = children.iter_mut().skip(1).all(|child| matches!(child.try_status(), Ok(Some(_))));
-        // Where a client was late or refused there are others than one run of all.
+        // If a client started late or was rejected, no single report covers all clients.
         if let Some(report) =
             monitor.report.take_if(|report| all_exited || report.clients.len() == CLIENTS.len())
         {
@@ -165,7 +165,8 @@ async fn run_demo(
     report
 }
 
-/// A program without options from outside, in a process group of its own: Ctrl-C is this process's.
+/// Builds a command without `HUBBUB_*` variables that runs in its own process group, so that only
+/// this process receives Ctrl-C.
 fn isolated_command(name: &str, path: std::io::Result<PathBuf>) -> Result<Command, Failure> {
     let path = path.map_err(|error| Failure::usage(format!("cannot find {name}: {error}")))?;
     let mut command = std::process::Command::new(path);
@@ -180,7 +181,7 @@ fn isolated_command(name: &str, path: std::io::Result<PathBuf>) -> Result<Comman
     Ok(command)
 }
 
-/// Starts a hub for fleets on free ports, and waits until it serves.
+/// Starts a hub with a fleet listener on free ports and waits until it is ready.
 async fn start_hub(
     args: &DemoArgs,
     dir: &Path,
@@ -202,7 +203,7 @@ async fn start_hub(
     ]);
     command.args(["--name", "demo"]).arg("--run-dir").arg(dir.join("run"));
     command.arg("--data-dir").arg(dir.join("data")).arg("--ready-file").arg(&ready_file);
-    // The pipe ends with this process, however it ends, and with the pipe the hub.
+    // The pipe closes however this process exits, which stops the hub.
     command.arg("--until-stdin-ends").current_dir(dir).stdin(Stdio::piped());
     command.stdout(output().map_err(spawn_error)?).stderr(output().map_err(spawn_error)?);
     let mut child = command.spawn().map_err(spawn_error)?;
@@ -217,8 +218,10 @@ async fn start_hub(
     })
 }
 
-/// Ends a child: kindly, and then not. The hub is asked by the end of its input, which waiting for it is: a
-/// signal beside it would be a second request, and no kind one.
+/// Stops a child gracefully, and kills it after the grace period.
+///
+/// The hub stops when `Child::status` closes its stdin. It is not also sent SIGTERM, because a
+/// second shutdown request forces an immediate exit.
 async fn terminate(child: &mut Child) {
     let stops_on_eof = child.stdin.is_some();
     if let Some(pid) = i32::try_from(child.id()).ok().and_then(Pid::from_raw) {
@@ -237,7 +240,7 @@ async fn terminate(child: &mut Child) {
     }
 }
 
-/// What is known of the run by its events.
+/// The state of the run, built from its events.
 struct RunMonitor {
     events: Subscription,
     rows: Vec<ClientRow>,
@@ -255,7 +258,7 @@ struct ClientRow {
 }
 
 impl RunMonitor {
-    /// Waits for the next event.
+    /// Waits for the next event and applies it.
     async fn process_next_event(&mut self) -> Result<(), Failure> {
         match self.events.next().await {
             Some(Delivery::Message(message)) => {

@@ -1,4 +1,4 @@
-//! Why a command of the fleet ends early: a failure, or a signal, after which everything is cleaned up.
+//! Early termination of fleet commands by an error or a signal.
 
 use crate::exit::{Exit, Failure};
 use crate::output::print_error;
@@ -7,11 +7,9 @@ use futures::future::{select, Either};
 use futures::StreamExt;
 use std::future::Future;
 
-/// Why a command ends early.
+/// The reason a command was aborted. Signals are propagated like errors so that cleanup code runs.
 pub enum Abort {
-    /// Something went wrong.
     Failure(Failure),
-    /// It was told to stop.
     Signal(Signal),
 }
 
@@ -22,7 +20,8 @@ impl<T: Into<Failure>> From<T> for Abort {
 }
 
 impl Abort {
-    /// The failure to report. After a signal, the process ends here with the exit code that shells use.
+    /// Returns the failure to report. For a signal, exits the process with 128 plus the signal
+    /// number instead.
     pub fn into_failure(self) -> Failure {
         let signal = match self {
             Abort::Failure(failure) => return failure,
@@ -39,18 +38,18 @@ impl Abort {
     }
 }
 
-/// A failure of this machine: its disk, its processes, or what was typed.
+/// Creates an error for a local problem: invalid arguments, the disk or a child process.
 pub fn local_error(message: impl Into<String>) -> Abort {
     Abort::Failure(Failure::new(Exit::Usage, message))
 }
 
-/// The signals that stop a command.
+/// Registers handlers for the signals that stop a command.
 pub fn stop_signals() -> Result<Signals, Failure> {
     Signals::new([Signal::Int, Signal::Term, Signal::Hup])
         .map_err(|error| Failure::usage(format!("cannot listen to signals: {error}")))
 }
 
-/// Awaits something, unless a signal comes first.
+/// Awaits `future`, unless a signal arrives first.
 pub async fn interruptible<T>(signals: &mut Signals, future: impl Future<Output = T>) -> Result<T, Abort> {
     futures::pin_mut!(future);
     match select(signals.next(), future).await {

@@ -1,5 +1,7 @@
-//! The folder of one test client: its own from the first to the last moment, with everything in it. It
-//! goes when this is dropped, and when its writer finds itself alone.
+//! The temporary working directory of a test client.
+//!
+//! The client removes the directory on drop. If the client dies first, its writer process removes
+//! it.
 
 use rustix::process::geteuid;
 use std::fs::{self, DirBuilder};
@@ -8,17 +10,18 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How often a folder is tried to be removed in which somebody may still write. A guess.
+/// The number of attempts to remove a directory in which another thread or process may still be
+/// creating files.
 const REMOVE_ATTEMPTS: u32 = 50;
 
-/// A folder that goes with this.
+/// A temporary directory that is removed on drop.
 pub struct WorkDir(PathBuf);
 
-/// How the names of the folders of test clients begin.
+/// The name prefix of a test client's directory.
 pub const PREFIX: &str = "hubbub-fleet";
 
 impl WorkDir {
-    /// Makes a folder of its own in another one.
+    /// Creates a private directory with a random name in `parent`.
     pub fn create(parent: &Path, prefix: &str) -> io::Result<WorkDir> {
         loop {
             let path = parent.join(format!("{prefix}-{:08x}", fastrand::u32(..)));
@@ -30,12 +33,11 @@ impl WorkDir {
         }
     }
 
-    /// Leaves it where it is: to remove it would last for ever.
+    /// Leaves the directory in place, for when removing it could block indefinitely.
     pub fn leak(self) {
         std::mem::forget(self);
     }
 
-    /// Where it is.
     pub fn path(&self) -> &Path {
         &self.0
     }
@@ -47,7 +49,8 @@ impl Drop for WorkDir {
     }
 }
 
-/// Whether this is a folder that [`WorkDir::create`] has just made, of this user: what is in it may go.
+/// Returns `true` if `path` looks newly created by [`WorkDir::create`]: it has the prefix, belongs
+/// to this user and is empty.
 pub fn is_fresh(path: &Path) -> io::Result<bool> {
     let metadata = fs::symlink_metadata(path)?;
     let has_prefix = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
@@ -55,7 +58,7 @@ pub fn is_fresh(path: &Path) -> io::Result<bool> {
     Ok(has_prefix && is_owned && fs::read_dir(path)?.next().is_none())
 }
 
-/// Removes a folder with all that is in it, also while somebody makes more.
+/// Removes a directory recursively, retrying in case files are being created concurrently.
 pub fn remove(path: &Path) {
     for _ in 0..REMOVE_ATTEMPTS {
         match fs::remove_dir_all(path) {
@@ -66,7 +69,7 @@ pub fn remove(path: &Path) {
     }
 }
 
-/// Bytes that this user may still write where a path is.
+/// Returns the bytes available to unprivileged users on the file system that contains `path`.
 pub fn available_space(path: &Path) -> io::Result<u64> {
     let stats = rustix::fs::statvfs(path)?;
     Ok(stats.f_bavail.saturating_mul(stats.f_frsize))

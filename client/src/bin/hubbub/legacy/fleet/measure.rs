@@ -1,30 +1,30 @@
-//! What a process takes of its machine: processor time and memory, as `/proc` tells them.
+//! Sampling of a process's CPU and memory usage from `/proc`.
 
 use std::fs;
 use std::io;
 use std::time::{Duration, Instant};
 
-/// A process that is looked at from time to time.
+/// Samples the resource usage of one process.
 pub struct ProcessMonitor {
     pid: u32,
-    /// At the beginning, and at the last look.
+    /// CPU time in clock ticks, when monitoring started and at the last sample.
     initial_ticks: u64,
     last_ticks: u64,
     last_sampled_at: Instant,
     total_memory: u64,
 }
 
-/// What it took.
+/// The resource usage of a process.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Sample {
-    /// Processor time since the last look, in percent of one processor.
+    /// CPU usage since the previous sample, in percent of one core.
     pub cpu: f64,
-    /// Memory now, in percent of the machine's.
+    /// Resident memory, in percent of physical memory.
     pub memory: f64,
 }
 
 impl ProcessMonitor {
-    /// Looks at a process for the first time.
+    /// Starts monitoring the process.
     pub fn new(pid: u32) -> io::Result<ProcessMonitor> {
         let info = rustix::system::sysinfo();
         let total_memory = (info.totalram as u64).saturating_mul(u64::from(info.mem_unit));
@@ -32,18 +32,17 @@ impl ProcessMonitor {
         Ok(ProcessMonitor { pid, initial_ticks: ticks, last_ticks: ticks, last_sampled_at: Instant::now(), total_memory })
     }
 
-    /// Processor time from the first look to now, in percent of one processor, where it ran so long.
+    /// Returns the CPU time used since monitoring started, in percent of `elapsed`.
     pub fn average_cpu(&self, elapsed: Duration) -> io::Result<f64> {
         let (ticks, _) = read_stat(self.pid)?;
         Ok(cpu_percent(ticks.saturating_sub(self.initial_ticks), elapsed))
     }
 
-    /// How long ago the last look was.
     pub fn time_since_last_sample(&self) -> Duration {
         self.last_sampled_at.elapsed()
     }
 
-    /// What it took since the last look.
+    /// Samples the current memory usage and the CPU usage since the previous sample.
     pub fn sample(&mut self) -> io::Result<Sample> {
         let (ticks, pages) = read_stat(self.pid)?;
         let now = Instant::now();
@@ -54,13 +53,13 @@ impl ProcessMonitor {
     }
 }
 
-/// Processor time in percent of a time.
+/// Converts CPU time in clock ticks to a percentage of `time`.
 fn cpu_percent(ticks: u64, time: Duration) -> f64 {
     let used = ticks as f64 / rustix::param::clock_ticks_per_second() as f64;
     100.0 * used / time.as_secs_f64().max(1e-3)
 }
 
-/// Ticks of processor time that a process used, and pages that it occupies.
+/// Returns a process's CPU time in clock ticks and its resident set size in pages.
 fn read_stat(pid: u32) -> io::Result<(u64, u64)> {
     let path = format!("/proc/{pid}/stat");
     let stat = fs::read_to_string(&path)?;
@@ -68,8 +67,8 @@ fn read_stat(pid: u32) -> io::Result<(u64, u64)> {
 }
 
 fn parse_stat(stat: &str) -> Option<(u64, u64)> {
-    // The name in parentheses may hold anything. After it: utime and stime are the 12th and 13th field,
-    // the pages in memory the 22nd.
+    // The parenthesized command name may contain any character. Counting from after it, `utime` and
+    // `stime` are fields 12 and 13, and `rss` is field 22.
     let (_, fields) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = fields.split_ascii_whitespace().collect();
     let number = |index: usize| fields.get(index)?.parse::<u64>().ok();
@@ -93,7 +92,7 @@ mod tests {
     fn current_process_reports_nonzero_usage() {
         let mut monitor = ProcessMonitor::new(std::process::id()).unwrap();
         let started = Instant::now();
-        // Spin for CPU ticks: a busy machine may grant none in a fixed time.
+        // Spin until ticks accumulate; under load, a fixed duration may not yield any.
         while read_stat(monitor.pid).unwrap().0 < monitor.initial_ticks + 6 {
             assert!(started.elapsed() < Duration::from_secs(60), "the CPU time does not advance");
         }

@@ -1,5 +1,5 @@
-//! `hubbub legacy fleet`: the table of its commands. The coordinator of a test fleet is part of the server; here
-//! are a client, a demonstration with a coordinator and three clients, and the reports of runs.
+//! `hubbub legacy fleet`: a test client, a demo and run reports for the fleet protocol. The
+//! coordinator is part of the server.
 
 mod client;
 mod demo;
@@ -48,7 +48,7 @@ enum FleetCommand {
     Writer(writer::WriterArgs),
 }
 
-/// `hubbub legacy fleet`
+/// Runs `hubbub legacy fleet`.
 pub async fn run(globals: &Globals, args: FleetArgs) -> Result<(), Failure> {
     let hint = match args.command {
         FleetCommand::Demo(_) => Some("fleet demo starts a coordinator of its own"),

@@ -1,29 +1,27 @@
-//! What a test client is to do: how long, and in which sizes. Pure; it says why a plan cannot be.
+//! The parameters of a test client and their validation.
 
 use std::time::Duration;
 
-/// Bytes of a MB.
+/// Bytes per megabyte.
 pub const MB: f64 = 1e6;
-/// The least that a chunk has, in MB. The old client's bound.
+/// The minimum chunk size, as in the original client.
 const MIN_CHUNK_MB: f64 = 10.0;
-/// The most that a file has, in MB: a terabyte. A guess; more is a slip.
+/// The maximum file size (1 TB); a larger value is probably a typo.
 const MAX_FILE_MB: f64 = 1e6;
-/// The longest run. A guess: a week.
+/// The maximum run time (one week).
 const MAX_RUNTIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// A plan that can be.
+/// The validated parameters of a test.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Plan {
     /// How long to write.
     pub runtime: Duration,
-    /// Size of a chunk, in MB.
     pub chunk_mb: f64,
-    /// Size of a file, in MB.
     pub file_mb: f64,
 }
 
 impl Plan {
-    /// Checks the numbers. The error says what would have been right.
+    /// Validates the parameters. The error names the option to change.
     pub fn new(runtime: Duration, chunk_mb: f64, file_mb: f64) -> Result<Plan, String> {
         if !(chunk_mb.is_finite() && chunk_mb >= MIN_CHUNK_MB) {
             return Err(format!(
@@ -45,27 +43,26 @@ impl Plan {
         Ok(Plan { runtime, chunk_mb, file_mb })
     }
 
-    /// Bytes of a chunk.
     pub fn chunk_bytes(&self) -> u64 {
         (self.chunk_mb * MB) as u64
     }
 
-    /// Bytes of a file.
     pub fn file_bytes(&self) -> u64 {
         (self.file_mb * MB) as u64
     }
 
-    /// How long to write, in microseconds. A week has fewer than there are.
+    /// Returns the run time in microseconds.
     pub fn runtime_us(&self) -> u64 {
         u64::try_from(self.runtime.as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// Bytes on the disk at the most: a file that is full, and the one that is being written.
+    /// Returns the peak disk usage in bytes: one complete file plus the file being written.
     pub fn required_space(&self) -> u64 {
         2 * self.file_bytes()
     }
 
-    /// Whether two files fit into the run time, where one chunk took so long.
+    /// Checks that two files can be written within the run time, given the time that a trial chunk
+    /// took.
     pub fn check_feasible(&self, trial_time: Duration) -> Result<(), String> {
         let mb_per_second = self.chunk_mb / trial_time.as_secs_f64().max(1e-6);
         let needed = 2.0 * self.file_mb / mb_per_second;

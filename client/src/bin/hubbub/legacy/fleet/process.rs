@@ -1,4 +1,4 @@
-//! The process that writes for a test client: starts it, reads its progress, measures it, and always ends it.
+//! The test client's handle to its writer process.
 
 use super::early::{local_error, Abort};
 use super::folder::WorkDir;
@@ -14,37 +14,37 @@ use futures::AsyncWriteExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How long a writer may take to end by itself, beyond its time too. A guess: a disk's slow moment.
+/// The time allowed for the writer to finish or exit, which covers a temporarily slow disk.
 pub const WRITER_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// What the writer tells.
+/// A progress message from the writer.
 pub enum Progress {
-    /// A chunk was written in this time.
+    /// The trial chunk was written in this time.
     Trial(Duration),
-    /// So many bytes are written.
+    /// A chunk was written. Holds the total number of bytes so far.
     Wrote(u64),
-    /// So many files are full.
+    /// A file was completed. Holds the total number of files so far.
     Rolled(u64),
-    /// It writes no more: its time is over, which was so long.
+    /// The run time has elapsed. Holds the actual time spent writing.
     Finished(Duration),
 }
 
-/// The process that writes.
+/// A running writer process, which is killed on drop.
 pub struct WriterProcess {
     child: Child,
-    /// Where it writes.
+    /// The directory that the process writes to.
     pub dir: PathBuf,
     lines: Lines<ChildStdout>,
-    /// Its input; its end is the writer's.
+    /// The child's stdin. Closing it makes the child exit.
     stdin: Option<ChildStdin>,
 }
 
 impl WriterProcess {
-    /// Starts it; it makes its trial at once.
+    /// Spawns the writer, which immediately writes its trial chunk.
     pub fn spawn(dir: &WorkDir, plan: &Plan) -> Result<WriterProcess, Abort> {
         let spawn_error = |error: std::io::Error| local_error(format!("cannot start the writer: {error}"));
         let mut command = std::process::Command::new(std::env::current_exe().map_err(spawn_error)?);
-        // In a group of its own: a Ctrl-C is this process's to deal with.
+        // Use a separate process group so that only this process receives Ctrl-C.
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         let mut command = Command::from(command);
         command.args(["legacy", "fleet", "writer"]).arg(dir.path());
@@ -58,7 +58,7 @@ impl WriterProcess {
         Ok(WriterProcess { child, dir, lines: Lines::new(stdout), stdin: Some(stdin) })
     }
 
-    /// How long a chunk takes.
+    /// Waits for the trial write and returns its duration.
     pub async fn wait_for_trial(&mut self) -> Result<Duration, Abort> {
         loop {
             if let Progress::Trial(elapsed) = self.next_progress().await? {
@@ -67,7 +67,7 @@ impl WriterProcess {
         }
     }
 
-    /// Lets it write, and begins to measure it.
+    /// Signals the writer to start writing, and returns a monitor for its resource usage.
     pub async fn start_writing(&mut self) -> Result<ProcessMonitor, Abort> {
         let monitor = ProcessMonitor::new(self.child.id())
             .map_err(|error| local_error(format!("cannot measure the writer: {error}")))?;
@@ -81,7 +81,8 @@ impl WriterProcess {
         Ok(monitor)
     }
 
-    /// What it tells next. Its end is a failure: it writes until it is stopped.
+    /// Returns the next progress message. EOF is an error, because the writer must not exit until
+    /// it is stopped.
     pub async fn next_progress(&mut self) -> Result<Progress, Abort> {
         loop {
             let line = self.lines.next().await.map_err(|error| local_error(format!("the writer: {error}")))?;
@@ -103,10 +104,10 @@ impl WriterProcess {
         }
     }
 
-    /// Lets it write a chunk more, for one that it has written.
+    /// Acknowledges one chunk, which allows the writer to write another.
     pub async fn acknowledge(&mut self) {
         if let Some(stdin) = &mut self.stdin {
-            // Where it has ended, that is told by the end of what it says.
+            // Ignore errors: if the writer has exited, `next_progress` reports it.
             let _ = async {
                 stdin.write_all(&[ACK_BYTE]).await?;
                 stdin.flush().await
@@ -115,7 +116,7 @@ impl WriterProcess {
         }
     }
 
-    /// Ends it by the end of its input, and waits for that: all of its work is done.
+    /// Closes the writer's stdin and waits for it to exit.
     pub async fn finish(&mut self) -> Result<(), Abort> {
         self.stdin = None;
         match self.wait_for_exit().await? {
@@ -124,7 +125,7 @@ impl WriterProcess {
         }
     }
 
-    /// Ends it at once.
+    /// Kills the writer and waits for it to exit.
     pub async fn kill(&mut self) -> Result<(), Abort> {
         let _ = self.child.kill();
         match self.wait_for_exit().await? {
@@ -136,6 +137,7 @@ impl WriterProcess {
         }
     }
 
+    /// Returns `true` if the writer exits within the grace period.
     async fn wait_for_exit(&mut self) -> Result<bool, Abort> {
         let status = self.child.status();
         futures::pin_mut!(status);
@@ -147,7 +149,7 @@ impl WriterProcess {
     }
 }
 
-/// It did not end after its time, or after its work.
+/// Creates the error for a writer that is still running a grace period after `event`.
 pub fn hang_error(event: &str) -> Abort {
     let seconds = WRITER_GRACE_PERIOD.as_secs();
     local_error(format!("the writer did not end within {seconds} s after its {event}: a disk that hangs?"))

@@ -1,4 +1,5 @@
-//! `hubbub legacy fleet report` and `runs`: the reports of ended runs, from the hub's history.
+//! `hubbub legacy fleet report` and `runs`, which read the reports of finished runs from the hub's
+//! history.
 
 use crate::connect::{Globals, OnDisconnect};
 use crate::exit::{Exit, Failure};
@@ -14,7 +15,7 @@ use hubbub_shared::refusal::Code;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-/// Print the report of the last run, or of another one
+/// Print the report of a run, by default the latest
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -22,7 +23,7 @@ Examples:
   hubbub legacy fleet report alpha-20260501T093000Z
   hubbub legacy fleet report --json | jq '.clients[].status'")]
 pub struct ReportArgs {
-    /// The run's name, as `fleet runs` lists it
+    /// The run's name, as listed by `fleet runs`
     run: Option<String>,
 }
 
@@ -34,7 +35,7 @@ Examples:
   hubbub legacy fleet runs --json | jq -r .run")]
 pub struct RunsArgs {}
 
-/// `hubbub legacy fleet report`
+/// Runs `hubbub legacy fleet report`.
 pub async fn report(globals: &Globals, args: ReportArgs) -> Result<(), Failure> {
     let reports = fetch_reports(globals).await?;
     let found = match &args.run {
@@ -61,7 +62,7 @@ pub async fn report(globals: &Globals, args: ReportArgs) -> Result<(), Failure> 
     out.flush()
 }
 
-/// `hubbub legacy fleet runs`
+/// Runs `hubbub legacy fleet runs`.
 pub async fn runs(globals: &Globals, _: RunsArgs) -> Result<(), Failure> {
     let reports = fetch_reports(globals).await?;
     let mut out = Output::new();
@@ -93,12 +94,13 @@ pub async fn runs(globals: &Globals, _: RunsArgs) -> Result<(), Failure> {
     out.flush()
 }
 
-/// A report as text. It came over a channel on which anybody may publish: nothing in it moves a cursor.
+/// Formats a report for the terminal. Control characters are escaped because any client can publish
+/// to the reports channel.
 pub fn format_report(report: &Report) -> String {
     report.to_text().lines().map(|line| escape_text(line) + "\n").collect()
 }
 
-/// The reports that the hub has, the oldest first, as they came and as they are read.
+/// Fetches the reports in the hub's history, oldest first, each as raw JSON and in parsed form.
 async fn fetch_reports(globals: &Globals) -> Result<Vec<(Box<RawValue>, Report)>, Failure> {
     let client = globals.connect(OnDisconnect::Exit).await?;
     let result: Result<HistoryReply, Error> = client.command("history", json!({ "channel": REPORTS_CHANNEL })).await;

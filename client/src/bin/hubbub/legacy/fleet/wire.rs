@@ -1,5 +1,4 @@
-//! The connection of a test client to its coordinator: lines in both directions, and what it means when the
-//! connection ends.
+//! A test client's line-based connection to the coordinator.
 
 use super::early::{interruptible, Abort};
 use crate::connect::with_default_port;
@@ -13,38 +12,37 @@ use hubbub_shared::legacy::FLEET;
 use std::io;
 use std::time::Duration;
 
-/// The longest line, in bytes. A guess: both ends send far shorter ones.
+/// The maximum line length in bytes, far above any valid line.
 const MAX_LINE_LEN: usize = 8 << 10;
 
-/// What to do when there is no coordinator.
+/// The hint in errors about a missing coordinator.
 const HINT: &str = "start one with: hubbubd --legacy fleet";
 
-/// How far a run is: it decides what a lost connection means.
+/// The client's progress through the protocol, which selects the error message for a lost
+/// connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// The client has asked for an id, and the coordinator has not answered.
+    /// The client has requested an id and has no response yet.
     IdRequested,
-    /// The client waits in line for its id.
+    /// The client is queued for a free slot.
     Queued,
-    /// The client has an id, and has written nothing.
+    /// The client has an id but has not started writing.
     IdAssigned,
-    /// The writer writes.
+    /// The writer process is writing files.
     Writing,
 }
 
 /// The connection to the coordinator.
 pub struct Coordinator {
-    /// Where it is.
+    /// The coordinator's address, as `HOST:DEFAULT_PORT`.
     pub addr: String,
     stream: TcpStream,
-    /// How far the run is.
     pub stage: Stage,
-    /// The lines that it sends.
     pub lines: Lines<TcpStream>,
 }
 
 impl Coordinator {
-    /// Connects to this address, or to the default one.
+    /// Connects to `at`, or to the default address.
     pub async fn connect(at: Option<&str>, timeout: Duration) -> Result<Coordinator, Failure> {
         let at = &at.map_or_else(|| FLEET.addr().to_string(), |at| with_default_port(at, FLEET.port));
         let connect_failure =
@@ -55,7 +53,7 @@ impl Coordinator {
             RequestError::Io(error) => connect_failure(error.to_string()),
             _ => connect_failure("it does not answer".to_owned()),
         })?;
-        // Heartbeats must leave at once.
+        // Disable Nagle's algorithm so that heartbeats are not delayed.
         let _ = stream.set_nodelay(true);
         Ok(Coordinator { addr: at.to_owned(), lines: Lines::new(stream.clone()), stream, stage: Stage::IdRequested })
     }
@@ -75,7 +73,8 @@ impl Coordinator {
         }
     }
 
-    /// No coordinator answers a request for an id like this.
+    /// Creates the error for an invalid response to `get_cid`, which suggests that the peer is not
+    /// a coordinator.
     pub fn not_a_coordinator(&self, response: &str) -> Abort {
         let message = format!("no coordinator at {}: it said {}; {HINT}", self.addr, escape_text(response));
         Failure::new(Exit::NoConnection, message).into()
@@ -99,19 +98,19 @@ impl Coordinator {
     }
 }
 
-/// A stream that is read line by line. Waiting for a line can be given up without losing anything.
+/// A cancel-safe line reader: dropping a pending [`Lines::next`] loses no data.
 pub struct Lines<R> {
     reader: R,
     buffer: Vec<u8>,
 }
 
 impl<R: AsyncRead + Unpin> Lines<R> {
-    /// Reads from here.
     pub fn new(reader: R) -> Self {
         Lines { reader, buffer: Vec::new() }
     }
 
-    /// The next line without its end; `None` when there is no more. An unfinished one is none.
+    /// Returns the next line without its terminator, or `None` at EOF. An unterminated last line is
+    /// discarded.
     pub async fn next(&mut self) -> io::Result<Option<String>> {
         loop {
             if let Some(end) = memchr::memchr(b'\n', &self.buffer) {

@@ -28,39 +28,39 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{sync_channel, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-/// Bytes that are written at once. A guess: large enough that the calls cost nothing.
+/// Bytes per write call, large enough to make the system call overhead negligible.
 const BLOCK_SIZE: usize = 1 << 20;
 
-/// Chunks that are written and not acknowledged, at the most. A guess: the parent acknowledges at once, and
-/// on a disk in memory this is some 25 ms of its time; it is 80 MB of the smallest chunks.
+/// The maximum number of unacknowledged chunks. At the minimum chunk size this is 80 MB, or about
+/// 25 ms of writing to a RAM disk.
 const MAX_UNACKED_CHUNKS: usize = 8;
-/// What acknowledges a chunk.
+/// The byte that acknowledges a chunk.
 pub const ACK_BYTE: u8 = b'.';
 
-/// Write files (what `hubbub legacy fleet client` runs)
+/// Write files for `hubbub legacy fleet client`
 #[derive(Debug, Args)]
 pub struct WriterArgs {
-    /// The folder, which goes at the end
+    /// The directory to write to, which is removed on exit
     dir: PathBuf,
-    /// Bytes of a chunk
+    /// Chunk size in bytes
     chunk: u64,
-    /// Bytes of a file
+    /// File size in bytes
     file: u64,
     /// How long to write, in microseconds
     runtime: u64,
 }
 
-/// `hubbub legacy fleet writer`
+/// Runs `hubbub legacy fleet writer`.
 pub fn run(args: &WriterArgs) -> Result<(), Failure> {
-    // It is removed with all that is in it.
+    // The directory is removed recursively on exit, so reject one that may hold other data.
     if !folder::is_fresh(&args.dir).unwrap_or(false) {
         let message = "the writer takes a fresh folder of `hubbub legacy fleet client`, which starts it";
         return Err(Failure::usage(message));
     }
-    // What asks for an end removes the folder: so it is in place before anything can.
+    // Install the cleanup handler before requesting the parent-death signal.
     let signal_handler = spawn_signal_handler(args.dir.clone());
-    // The parent's death is told by a signal, and by the end of the input, whichever is first; one that has
-    // died before this line, by the input alone.
+    // The parent's death is detected by this signal or by EOF on stdin, whichever comes first. EOF
+    // also covers a parent that has already died.
     let death_signal = set_parent_process_death_signal(Some(rustix::process::Signal::TERM));
     signal_handler.and(death_signal.map_err(io::Error::from))
         .map_err(|error| Failure::usage(format!("cannot watch over the parent process: {error}")))?;
@@ -81,13 +81,13 @@ pub fn run(args: &WriterArgs) -> Result<(), Failure> {
         let acks = spawn_ack_reader(args.dir.clone())?;
         writer.write_until(started + Duration::from_micros(args.runtime), &acks)?;
         report(&format!("over {}", started.elapsed().as_micros()))?;
-        // What it took is still to be looked at.
+        // Stay alive until stdin closes, so that the parent can take its final sample.
         while acks.recv().is_ok() {}
         Ok(())
     })();
     if let Err(error) = result {
         let message = writer.describe_error(&error);
-        // Who hears it removes the folder too; nobody may be there to hear it.
+        // The parent also removes the directory, but it may already have exited.
         let _ = report(&format!("failed {message}"));
         folder::remove(&args.dir);
         return Err(Failure::silent(Exit::Usage));
@@ -102,7 +102,7 @@ fn report(line: &str) -> io::Result<()> {
     out.flush()
 }
 
-/// Removes the folder and ends the process at a signal.
+/// Spawns a thread that removes the directory and exits the process on a termination signal.
 fn spawn_signal_handler(dir: PathBuf) -> io::Result<()> {
     let mut signals = Signals::new([Signal::Term, Signal::Int, Signal::Hup])?;
     spawn_thread("signals", move || {
@@ -112,9 +112,10 @@ fn spawn_signal_handler(dir: PathBuf) -> io::Result<()> {
     })
 }
 
-/// The same when the input ends; each byte that comes before is passed on.
+/// Spawns a thread that forwards each byte on stdin as an acknowledgment. On EOF, it removes the
+/// directory and exits the process.
 fn spawn_ack_reader(dir: PathBuf) -> io::Result<Receiver<()>> {
-    // More are not under way.
+    // The parent cannot acknowledge more chunks than are outstanding.
     let (sender, receiver) = sync_channel(MAX_UNACKED_CHUNKS);
     spawn_thread("input", move || {
         for byte in io::stdin().lock().bytes() {
@@ -134,10 +135,10 @@ fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<
 
 struct Writer<'a> {
     args: &'a WriterArgs,
-    /// What is written again and again: nothing that a disk could make smaller.
+    /// The block that is written repeatedly. It is random so that the storage cannot compress it.
     block: Vec<u8>,
+    /// The file being written and its size in bytes.
     current_file: Option<(File, u64)>,
-    /// Files that are full.
     completed_files: u64,
     bytes_written: u64,
 }
@@ -153,7 +154,7 @@ impl<'a> Writer<'a> {
         self.args.dir.join(format!("file-{number}"))
     }
 
-    /// Fills one file after the other until the time is over; never far ahead of what is acknowledged.
+    /// Writes files until `deadline`, pausing while too many chunks are unacknowledged.
     fn write_until(&mut self, deadline: Instant, acks: &Receiver<()>) -> io::Result<()> {
         let mut unacked = 0;
         loop {
@@ -162,7 +163,7 @@ impl<'a> Writer<'a> {
                 match acks.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
                     Ok(()) => unacked -= 1,
                     Err(RecvTimeoutError::Timeout) => return Ok(()),
-                    // Where its input has ended, the process ends, too.
+                    // Stdin has closed, so the process is about to exit.
                     Err(RecvTimeoutError::Disconnected) => return Err(ErrorKind::UnexpectedEof.into()),
                 }
             }
@@ -175,7 +176,7 @@ impl<'a> Writer<'a> {
             if self.current_file.as_ref().is_some_and(|(_, bytes)| *bytes >= self.args.file) {
                 self.current_file = None;
                 self.completed_files += 1;
-                // Two files are on the disk at the most: the last full one, and the next.
+                // Keep at most two files on disk: the last complete one and the next.
                 if let Some(oldest) = self.completed_files.checked_sub(2) {
                     remove_file(&self.path(oldest))?;
                 }
@@ -184,8 +185,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Writes one chunk to the disk. One that is begun when the time is over stays a part, which counts for
-    /// nothing: then it is not whole.
+    /// Writes and syncs one chunk. Returns `false` if `deadline` passes before the chunk is
+    /// complete.
     fn write_chunk(&mut self, bytes: u64, deadline: Option<Instant>) -> io::Result<bool> {
         if self.current_file.is_none() {
             let file = OpenOptions::new().write(true).create_new(true).open(self.path(self.completed_files))?;
@@ -209,7 +210,7 @@ impl<'a> Writer<'a> {
         Ok(true)
     }
 
-    /// Forgets what was written for a trial.
+    /// Deletes the trial file and resets the counters.
     fn discard_trial(&mut self) -> io::Result<()> {
         (self.current_file, self.bytes_written) = (None, 0);
         remove_file(&self.path(0))

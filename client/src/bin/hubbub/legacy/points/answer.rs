@@ -1,4 +1,4 @@
-//! Gets the 81 bytes that a points server sends, and the two points in them.
+//! Fetching and parsing of a points server's 81-byte response.
 
 use crate::legacy::connection::{with_timeout, RequestError};
 use async_io::Async;
@@ -8,20 +8,20 @@ use std::fmt;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// Two points in the square from -1 to 1.
+/// Two points with coordinates from -1 to 1.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Points {
     pub a: [f64; 2],
     pub b: [f64; 2],
-    /// The random bytes that they are made of.
+    /// The random bytes from which the coordinates were decoded.
     pub bytes: [u8; RANDOM_LEN],
 }
 
-/// Connects and reads to the end, which must come after the right bytes.
+/// Connects to a points server, reads until EOF and parses the response.
 pub async fn fetch_points(addr: SocketAddr, timeout: Duration) -> Result<Points, RequestError> {
     let receive = async {
         let mut stream = Async::<TcpStream>::connect(addr).await?;
-        // One byte more than expected: nothing more is read, whatever this server is.
+        // One extra byte detects an oversized response while keeping the read bounded.
         let mut bytes = [0; RESPONSE_LEN + 1];
         let mut len = 0;
         while len < bytes.len() {
@@ -35,7 +35,7 @@ pub async fn fetch_points(addr: SocketAddr, timeout: Duration) -> Result<Points,
     with_timeout(timeout, receive).await
 }
 
-/// Reads a response that has ended.
+/// Validates and decodes all bytes received before EOF.
 fn parse_response(bytes: &[u8]) -> Result<Points, RequestError> {
     let protocol_error = |message| Err(RequestError::Protocol(message));
     if bytes.is_empty() {

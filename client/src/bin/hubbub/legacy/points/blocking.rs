@@ -1,5 +1,6 @@
-//! The server that `hubbub legacy points` compares with. Like the old server, it blocks: it accepts one client,
-//! writes the response, closes, and only then accepts the next.
+//! The baseline server for the `hubbub legacy points` load test.
+//!
+//! Like the original server, it uses blocking I/O and serves one client at a time.
 
 use hubbub_shared::points::{encode_response, RANDOM_LEN};
 use rustix::net::{bind, listen, socket_with, sockopt, AddressFamily, SocketFlags, SocketType};
@@ -10,12 +11,12 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Connections that may wait to be accepted: the old server's number.
+/// The listen backlog, as in the original server.
 pub const BACKLOG: i32 = 128;
-/// How long stopping it waits for the connection that wakes it.
+/// The timeout for the connection that unblocks `accept` during shutdown.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The server, in a thread. Dropping it ends it.
+/// A blocking points server on a background thread, which stops on drop.
 pub struct BlockingServer {
     addr: SocketAddr,
     stop: Arc<AtomicBool>,
@@ -23,7 +24,7 @@ pub struct BlockingServer {
 }
 
 impl BlockingServer {
-    /// Starts it on a free port.
+    /// Starts the server on a free loopback port.
     pub fn start() -> io::Result<BlockingServer> {
         let listener = listen_with_backlog(BACKLOG)?;
         let addr = listener.local_addr()?;
@@ -34,14 +35,13 @@ impl BlockingServer {
                 if stopped.load(Ordering::Relaxed) {
                     return;
                 }
-                // What becomes of one client is for that client to report.
+                // Clients report their own failures.
                 let _ = client.and_then(serve);
             }
         })?;
         Ok(BlockingServer { addr, stop, thread: Some(thread) })
     }
 
-    /// Where it is.
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
@@ -63,7 +63,7 @@ fn serve(mut client: TcpStream) -> io::Result<()> {
     client.write_all(&encode_response(&random))
 }
 
-/// The standard library's own listener leaves the backlog to the library's version.
+/// Binds a listener with an explicit backlog, which `TcpListener::bind` does not support.
 fn listen_with_backlog(backlog: i32) -> io::Result<TcpListener> {
     let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
     sockopt::set_socket_reuseaddr(&socket, true)?;

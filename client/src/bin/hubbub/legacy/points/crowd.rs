@@ -1,5 +1,5 @@
-//! Many clients of a points server at the same time, and how each of them fared. All run on one thread: ten
-//! thousand clients are ten thousand sockets.
+//! The load generator, which runs many concurrent clients on one thread and classifies their
+//! results.
 
 use super::answer::fetch_points;
 use crate::bench::report::Latencies;
@@ -16,18 +16,18 @@ use std::time::{Duration, Instant};
 pub enum FailureKind {
     Refused,
     Reset,
-    /// Closed without a byte: what a server does that is full.
+    /// The connection was closed before any data arrived, which is how a server at its limit
+    /// behaves.
     Closed,
     TimedOut,
     WrongBytes,
-    /// Anything else: no local port, no route.
+    /// Any other error, such as port exhaustion or an unreachable network.
     Other,
 }
 
-/// How many reasons there are.
 pub const FAILURE_KIND_COUNT: usize = 6;
 
-/// All reasons, with their names in tables and in JSON.
+/// Each failure kind with its table heading and its JSON key.
 pub const FAILURE_KINDS: [(FailureKind, &str, &str); FAILURE_KIND_COUNT] = [
     (FailureKind::Refused, "REFUSED", "refused"),
     (FailureKind::Reset, "RESET", "reset"),
@@ -37,17 +37,17 @@ pub const FAILURE_KINDS: [(FailureKind, &str, &str); FAILURE_KIND_COUNT] = [
     (FailureKind::Other, "OTHER", "other"),
 ];
 
-/// What became of a crowd.
+/// The result of a load test against one server.
 #[derive(Debug)]
 pub struct LoadResult {
     pub clients: u64,
-    /// From connecting to the end of the answer, of those that were served.
+    /// The time from connecting to the end of the response, for each served client.
     pub latencies: Latencies,
-    /// How many failed, in the order of [`FAILURE_KINDS`].
+    /// Failure counts, in the order of [`FAILURE_KINDS`].
     pub failed: [u64; FAILURE_KIND_COUNT],
-    /// The first failure in words.
+    /// The message of the first failure.
     pub first_failure: Option<String>,
-    /// The most clients that were under way at the same time, from connecting on.
+    /// The peak number of clients that were connecting or connected.
     pub peak_concurrency: u64,
     pub elapsed: Duration,
 }
@@ -64,12 +64,12 @@ impl LoadResult {
         }
     }
 
-    /// How many were served.
+    /// Returns the number of clients that were served.
     pub fn served(&self) -> u64 {
         self.latencies.count()
     }
 
-    /// How many failed for a reason.
+    /// Returns the number of clients that failed with `kind`.
     pub fn failure_count(&self, kind: FailureKind) -> u64 {
         FAILURE_KINDS.iter().zip(self.failed).find(|((candidate, ..), _)| *candidate == kind).map_or(0, |(_, count)| count)
     }
@@ -97,14 +97,14 @@ fn classify(error: &RequestError) -> FailureKind {
             io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted | io::ErrorKind::BrokenPipe => {
                 FailureKind::Reset
             }
-            // The kernel's own limit on connecting.
+            // The kernel's connect timeout expired.
             io::ErrorKind::TimedOut => FailureKind::TimedOut,
             _ => FailureKind::Other,
         },
     }
 }
 
-/// Counts a client as long as it is under way.
+/// Counts a client as in flight until dropped.
 struct InFlightGuard<'a>(&'a Cell<u64>);
 
 impl<'a> InFlightGuard<'a> {
@@ -121,8 +121,8 @@ impl Drop for InFlightGuard<'_> {
     }
 }
 
-/// Has so many clients ask, `concurrency` of them at the same time: each that ends makes room for another.
-/// `done` counts those that have ended.
+/// Runs `clients` clients, at most `concurrency` at a time, and increments `completed` as each one
+/// finishes.
 pub async fn run_load(
     addr: SocketAddr,
     clients: u64,
@@ -164,7 +164,7 @@ mod tests {
     use std::io::Write;
     use std::net::{TcpListener, TcpStream};
 
-    /// A server that does this with each client, one after the other.
+    /// Spawns a server that calls `serve` for each client in turn.
     fn spawn_server(serve: impl Fn(TcpStream) + Send + 'static) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let addr = listener.local_addr().expect("an address");
@@ -196,7 +196,8 @@ mod tests {
 
     #[test]
     fn failures_are_classified() {
-        // Bound and not listening: nobody else can have the port meanwhile.
+        // Bind without listening, so that connections are refused and no other process can take the
+        // port.
         let reserved = socket(AddressFamily::INET, SocketType::STREAM, None).expect("a socket");
         bind(&reserved, &SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
         let closed = getsockname(&reserved).ok().and_then(|addr| addr.try_into().ok()).expect("an address");
@@ -214,7 +215,7 @@ mod tests {
         let unresponsive = run_test(unresponsive, 2, 1, Duration::from_millis(50));
         assert_eq!((unresponsive.failure_count(FailureKind::TimedOut), unresponsive.peak_concurrency), (2, 1));
         let reset = spawn_server(|client| {
-            // Without waiting for anything, the close is a reset.
+            // With a zero linger time, closing sends a reset.
             rustix::net::sockopt::set_socket_linger(&client, Some(Duration::ZERO)).expect("an option");
         });
         assert_eq!(run_test(reset, 2, 2, TIMEOUT).failure_count(FailureKind::Reset), 2);

@@ -1,6 +1,7 @@
-//! `hubbub legacy points`: gets two random points, or with `--clients` measures how many clients a server serves at
-//! once, compared with a blocking server. What this machine's limits do not allow is refused before anything
-//! starts.
+//! `hubbub legacy points`: fetches two random points, or load-tests a server with `--clients`.
+//!
+//! The load test checks the local port and file descriptor limits first, and compares the results
+//! with a blocking server.
 
 mod answer;
 mod blocking;
@@ -26,17 +27,17 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// How long a single client waits, unless `--timeout` says otherwise.
+/// The default `--timeout` for a single request.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for each of many clients. TCP retries a connection that was not accepted after 1, 3, 7 and 15
-/// seconds.
+/// The default `--timeout` per client in a load test. It allows for TCP's SYN retransmissions after
+/// 1, 3, 7 and 15 seconds.
 const LOAD_TEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The range of local ports that Linux uses for connections.
+/// The file that holds Linux's ephemeral port range.
 const PORT_RANGE_PATH: &str = "/proc/sys/net/ipv4/ip_local_port_range";
-/// More clients than this are a typo.
+/// The maximum `--clients`; a larger value is probably a typo.
 const MAX_CLIENTS: u64 = 1_000_000;
 
-/// Get two random points, or measure how many clients get them at once
+/// Fetch two random points, or load-test a points server
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -51,21 +52,21 @@ counts as served when it has received the whole response, and as failed after --
 pub struct PointsArgs {
     #[arg(long, value_name = "ADDR", help = at_help(&POINTS))]
     at: Option<String>,
-    /// Measure with this many clients
+    /// Run a load test with this many clients
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
     clients: Option<u64>,
-    /// How many of them connect at the same time [default: all]
+    /// Maximum number of concurrent clients [default: all]
     #[arg(long, value_name = "N", requires = "clients", value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
     at_once: Option<u64>,
     /// Plot the clients served over time to this file
     #[arg(long, value_name = "FILE", requires = "clients")]
     svg: Option<PathBuf>,
-    /// Leave out the comparison with a blocking server
+    /// Skip the comparison with a blocking server
     #[arg(long, requires = "clients")]
     no_comparison: bool,
 }
 
-/// `hubbub legacy points`
+/// Runs `hubbub legacy points`.
 pub async fn run(globals: &Globals, args: PointsArgs) -> Result<(), Failure> {
     if let Some(clients) = args.clients {
         return load_test(globals, &args, clients).await;
@@ -84,7 +85,7 @@ pub async fn run(globals: &Globals, args: PointsArgs) -> Result<(), Failure> {
     out.flush()
 }
 
-/// `hubbub legacy points --clients N`
+/// Runs `hubbub legacy points --clients N`.
 async fn load_test(globals: &Globals, args: &PointsArgs, clients: u64) -> Result<(), Failure> {
     let concurrency = args.at_once.unwrap_or(clients).min(clients);
     check_ports(concurrency, std::fs::read_to_string(PORT_RANGE_PATH).ok().as_deref())?;
@@ -122,7 +123,7 @@ async fn measure(addr: SocketAddr, clients: u64, concurrency: u64, timeout: Dura
     with_progress(load, clients, || completed.load(Ordering::Relaxed)).await
 }
 
-/// Opens the plot's file before anything is measured, so that no run is lost for it.
+/// Opens the plot file. Call this before the test, so that a bad path does not waste a run.
 fn open_plot_file(path: &Path) -> Result<File, Failure> {
     let opened = OpenOptions::new().write(true).create(true).truncate(false).open(path);
     opened.map_err(|error| write_failure(path, error))
@@ -132,7 +133,8 @@ fn write_failure(path: &Path, error: std::io::Error) -> Failure {
     Failure::usage(format!("cannot write {}: {error}", path.display()))
 }
 
-/// All connections of one machine to one address and port differ by their local port only.
+/// Checks that there are enough ephemeral ports: each concurrent connection to the same address
+/// needs its own.
 fn check_ports(concurrency: u64, range: Option<&str>) -> Result<(), Failure> {
     let Some((first, last)) = range.and_then(|range| {
         let mut bounds = range.split_whitespace().map(|bound| bound.parse::<u64>().ok());

@@ -1,4 +1,4 @@
-//! The result of the measurement: two tables for people, one object for programs. Pure.
+//! The load test report, as text tables or JSON.
 
 use super::blocking::BACKLOG;
 use super::crowd::{LoadResult, FailureKind, FAILURE_KINDS};
@@ -10,14 +10,14 @@ use crate::units::format_count;
 use serde_json::{json, Map, Value};
 use std::time::Duration;
 
-/// How one server fared.
+/// The load test result of one server.
 #[derive(Debug)]
 pub struct ServerResult {
     pub name: String,
     pub result: LoadResult,
 }
 
-/// The result: the measured server first, then the one that it is compared with.
+/// The results for the server under test, followed by those for the blocking server if it was run.
 #[derive(Debug)]
 pub struct Report {
     pub clients: u64,
@@ -26,11 +26,11 @@ pub struct Report {
     pub servers: Vec<ServerResult>,
 }
 
-/// Keys of the sides in JSON.
+/// The JSON keys of the two servers. The first is named `door` for compatibility.
 const JSON_KEYS: [&str; 2] = ["door", "blocking"];
 
 impl Report {
-    /// For people.
+    /// Renders the report as text tables.
     pub fn text(&self, style: Style) -> String {
         let mut text = format!(
             "{} clients, {} at once, {} for each\n\n",
@@ -90,7 +90,7 @@ impl Report {
         text
     }
 
-    /// For programs.
+    /// Renders the report as a JSON object.
     pub fn json(&self) -> Value {
         let mut object = Map::new();
         object.insert("clients".into(), self.clients.into());
@@ -117,7 +117,8 @@ impl Report {
         object.into()
     }
 
-    /// The command fails if the measured server did not serve everybody. Failures of the other one are a result.
+    /// Returns a failure if the server under test left a client unserved. Failures of the blocking
+    /// server are expected and ignored.
     pub fn failure(&self) -> Option<Failure> {
         let ServerResult { name, result } = self.servers.first()?;
         let first_error = result.first_failure.as_ref()?;
@@ -142,7 +143,7 @@ pub mod tests {
     use super::*;
     use crate::bench::report::Latencies;
 
-    /// A thousand clients, of which the blocking server lets five time out.
+    /// Returns a report for 1,000 clients, five of which time out on the blocking server.
     pub fn example() -> Report {
         let result = |scale: u64, served: u64| {
             let mut latencies = Latencies::new();

@@ -1,5 +1,7 @@
-//! The plot: for each server, the share of clients served over time on a logarithmic axis, as one SVG without
-//! scripts or fonts, for light and dark backgrounds. Pure.
+//! An SVG plot of each server's latency distribution.
+//!
+//! Shows the fraction of clients served over a logarithmic time axis. The SVG is self-contained and
+//! supports light and dark color schemes.
 
 use super::outcome::{Report, ServerResult};
 use crate::units::{format_count, format_latency};
@@ -12,10 +14,10 @@ const MARGIN_LEFT: f64 = 60.0;
 const MARGIN_RIGHT: f64 = 25.0;
 const MARGIN_TOP: f64 = 70.0;
 const MARGIN_BOTTOM: f64 = 50.0;
-/// Steps closer together than this are one.
+/// The minimum width of a step in pixels. Narrower steps are merged.
 const MIN_STEP_WIDTH: f64 = 0.5;
 
-/// Colours that people with colour blindness can tell apart (Okabe and Ito), seen on white and on black.
+/// The CSS class of each server's line. Colors are from the colorblind-safe Okabe-Ito palette.
 const CLASSES: [&str; 2] = ["door", "blocking"];
 const STYLE: &str = "\
 .back{fill:#ffffff}text{fill:#222222}.grid{stroke:#dddddd}.line{fill:none;stroke-width:2}\
@@ -23,9 +25,9 @@ const STYLE: &str = "\
 @media (prefers-color-scheme: dark){.back{fill:#14171a}text{fill:#e6e6e6}.grid{stroke:#3a3f44}\
 .door{stroke:#56b4e9}.blocking{stroke:#e69f00}}";
 
-/// Where things are.
+/// The logarithmic time axis.
 struct TimeAxis {
-    /// Powers of ten, in microseconds.
+    /// The bounds, as base-10 exponents of a time in microseconds.
     low: i32,
     high: i32,
 }
@@ -56,7 +58,7 @@ fn y(fraction: f64) -> f64 {
     HEIGHT - MARGIN_BOTTOM - fraction * (HEIGHT - MARGIN_TOP - MARGIN_BOTTOM)
 }
 
-/// Draws it.
+/// Renders the report as an SVG document.
 pub fn draw(report: &Report) -> String {
     let axis = TimeAxis::covering(&report.servers);
     let mut out = format!(
@@ -113,7 +115,7 @@ fn draw_grid(axis: &TimeAxis, out: &mut String) {
     );
 }
 
-/// Stairs: a step up for each client, as far as the eye can tell them apart.
+/// Returns the SVG path data of a server's cumulative distribution, as a step function.
 fn cdf_path(server: &ServerResult, axis: &TimeAxis) -> String {
     let mut path = format!("M{MARGIN_LEFT} {:.1}", y(0.0));
     let (mut last_x, mut last_fraction) = (MARGIN_LEFT, 0.0);
@@ -127,7 +129,7 @@ fn cdf_path(server: &ServerResult, axis: &TimeAxis) -> String {
         }
         last_fraction = fraction;
     }
-    // Who was not served then never was.
+    // Extend the line to the right edge; the remaining clients were never served.
     let _ = write!(path, "V{:.1}H{}", y(last_fraction), WIDTH - MARGIN_RIGHT);
     path
 }
