@@ -1,8 +1,8 @@
-//! What a typed message of 295 kB costs in the persistent protocol, beside the same content as a plain
-//! JSON value: to dump (the type into a frame, or the value into JSON) and to load (the frame into the
-//! type, or JSON into a value). A table of ratios first, then divan's figures.
+//! Compares serializing and deserializing a typed 295 kB message in the persistent protocol with
+//! doing so for the same content as a `serde_json::Value`.
 //!
-//! `cargo bench -p hubbub-client --bench typed_message`
+//! Prints a table of ratios, followed by divan's results. Run with
+//! `cargo bench -p hubbub-client --bench typed_message`.
 
 use divan::counter::BytesCount;
 use divan::{black_box, Bencher};
@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// The size of the message that the old system was measured with.
+/// The message size in bytes that the legacy system was benchmarked with.
 const SIZE: usize = 295_000;
-/// What the ratios may be at the most.
+/// The maximum acceptable ratio of typed to plain time.
 const MAX_RATIO: f64 = 1.1;
-/// Rounds of the table; each measures both sides, so that a slow moment meets both.
+/// The number of samples per table row.
 const ROUNDS: usize = 151;
 
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq)]
@@ -53,7 +53,7 @@ struct Address {
     country: String,
 }
 
-/// Records of people and companies, as many as make up the size.
+/// Generates records totaling about [`SIZE`] bytes of JSON.
 fn batch() -> Batch {
     let record = |n: u64| Record {
         id: 1_000_000 + n,
@@ -95,7 +95,7 @@ fn dump_plain(value: &Value, out: &mut Vec<u8>) {
     serde_json::to_writer(out, value).expect("a value can be written");
 }
 
-/// As the client library reads an answer.
+/// Decodes a response the way the client library does.
 fn load_typed(dialect: Dialect, frame: &[u8]) -> Batch {
     let text = std::str::from_utf8(&frame[4..]).expect("frames are UTF-8");
     let message = Message::parse_canonical(text, dialect).expect("an answer as the hub writes it");
@@ -107,7 +107,7 @@ fn load_plain(json: &[u8]) -> Value {
     serde_json::from_slice(json).expect("JSON")
 }
 
-/// An answer as the hub writes it.
+/// Encodes a response the way the hub does.
 fn response_frame(dialect: Dialect) -> Vec<u8> {
     let json = serde_json::to_string(&batch()).expect("a batch is JSON");
     let type_name = match dialect {
@@ -150,8 +150,8 @@ fn load_plain_value(bencher: Bencher<'_, '_>) {
     bencher.counter(BytesCount::new(SIZE)).bench_local(|| load_plain(black_box(&json)));
 }
 
-/// The medians of two things that are done in turn. What they leave is dropped within the time: it is
-/// part of what a message costs.
+/// Returns the median run times of two closures, interleaved so that noise affects both equally.
+/// The times include dropping the results.
 fn medians<A, B>(mut first: impl FnMut() -> A, mut second: impl FnMut() -> B) -> (Duration, Duration) {
     let (mut first_times, mut second_times) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
@@ -195,7 +195,7 @@ fn print_ratios() {
 }
 
 fn main() {
-    // As a test it only has to run.
+    // Skip the table when run as a test.
     if !std::env::args().any(|arg| arg == "--test") {
         print_ratios();
     }

@@ -1,43 +1,44 @@
-//! The addresses of a cluster's hubs: which of those that hubs send are usable, which are remembered, and in which
-//! order they are tried. It does no I/O; [`crate::keeper`] and the session call it.
+//! Validates and stores the server addresses that a cluster advertises, and orders them for
+//! reconnection.
 
 use std::net::{IpAddr, SocketAddr};
 
-/// The most addresses taken from one reply to `hello` or one `try`. The rest is ignored. Clusters are far smaller.
+/// The maximum number of addresses accepted from one `hello` reply or `try` list. Far larger than
+/// any cluster.
 pub(crate) const MAX_ADDRESSES: usize = 64;
-/// While fewer than this are known, addresses from earlier replies are kept as well, because a hub that has just
-/// started may not know the others yet. A guess; if none of them answers, a round over so many takes at most two
-/// seconds.
+/// Addresses from earlier replies are retained up to this total, because a newly started server may
+/// not have discovered its peers yet. A round over this many unreachable addresses takes at most
+/// two seconds.
 const TARGET_COUNT: usize = 8;
-/// The longest address in bytes: a host name (253), a colon and a port.
+/// The maximum address length in bytes: a 253-byte host name, a colon and a port.
 const MAX_ADDRESS_LEN: usize = 259;
 
-/// How an address begins at which TLS is spoken.
+/// The scheme for the native protocol over TLS.
 pub(crate) const TLS: &str = "tls://";
-/// The schemes of addresses at which the protocol is spoken over a WebSocket.
+/// The schemes for the native protocol over a WebSocket.
 pub(crate) const HTTP: &str = "http://";
 pub(crate) const HTTPS: &str = "https://";
 
-/// Returns whether an address is reached over a WebSocket.
+/// Returns `true` if the address selects the WebSocket transport.
 pub(crate) fn is_http(addr: &str) -> bool {
     addr.starts_with(HTTP) || addr.starts_with(HTTPS)
 }
 
-/// Turns addresses that a hub sent, which say nothing of TLS, into those for a client that uses it. It never goes on
-/// without.
+/// Adds the `tls://` scheme to advertised addresses, so that a TLS client never falls back to
+/// plaintext.
 pub(crate) fn require_tls(advertised: &mut [String]) {
     for addr in advertised.iter_mut().filter(|addr| !addr.starts_with(TLS)) {
         addr.insert_str(0, TLS);
     }
 }
 
-/// Whether it has the form `HOST:DEFAULT_PORT`.
+/// Returns `true` if the address ends in a valid `:DEFAULT_PORT`.
 pub(crate) fn has_port(addr: &str) -> bool {
     addr.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok())
 }
 
-/// Whether an address from a hub can lead to a hub. A wildcard address ("every interface") would lead to the
-/// client's own machine.
+/// Returns `true` if an advertised address can be dialed. A wildcard address is excluded because it
+/// would reach the client's own machine.
 fn is_dialable(addr: &str) -> bool {
     let addr = addr.strip_prefix(TLS).unwrap_or(addr);
     if addr.len() > MAX_ADDRESS_LEN || !has_port(addr) {
@@ -56,7 +57,7 @@ fn is_wildcard(ip: IpAddr) -> bool {
     }
 }
 
-/// The usable ones among a hub's addresses, without duplicates, in the hub's order.
+/// Returns the dialable addresses in their original order, without duplicates.
 pub(crate) fn usable(advertised: &[String]) -> Vec<String> {
     let mut addresses = Vec::new();
     extend_unique(
@@ -66,16 +67,16 @@ pub(crate) fn usable(advertised: &[String]) -> Vec<String> {
     addresses
 }
 
-/// The addresses from replies to `hello`.
+/// The addresses advertised in replies to `hello`.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterAddrs {
     newest: Vec<String>,
-    /// From earlier replies, and not in the newest.
+    /// Addresses that appeared only in earlier replies.
     older: Vec<String>,
 }
 
 impl ClusterAddrs {
-    /// Takes the addresses of the newest reply. An empty list changes nothing.
+    /// Records the addresses from the latest reply. An empty list is ignored.
     pub(crate) fn update(&mut self, advertised: &[String]) {
         let advertised = usable(advertised);
         if advertised.is_empty() {
@@ -89,9 +90,11 @@ impl ClusterAddrs {
         self.older = older;
     }
 
-    /// The order in which to try addresses after a connection is lost: where the hub sent us, where we were (most
-    /// interruptions are short), what the user configured, and then the rest of the cluster. The rest starts at a
-    /// random place (`chance` is 0 to 1), so that a thousand clients of a dead hub do not all try the same one.
+    /// Returns the addresses to try after a disconnect.
+    ///
+    /// Redirect targets come first, then the previous address (most outages are brief), the
+    /// configured addresses, and the rest of the cluster. The rest is rotated by `random`, a value
+    /// from 0 to 1, so that the clients of a dead server spread out.
     pub(crate) fn reconnect_order(
         &self,
         redirects: &[String],
@@ -103,7 +106,7 @@ impl ClusterAddrs {
         extend_unique(&mut addresses, [previous].into_iter().chain(configured.iter().map(String::as_str)));
         let mut rest: Vec<&str> = self.newest.iter().map(String::as_str).collect();
         rest.retain(|addr| !addresses.iter().any(|existing| existing == addr));
-        // Truncation is intended: every address has the same chance.
+        // Truncation gives each address the same probability.
         let offset = (random.clamp(0.0, 1.0) * rest.len() as f64) as usize;
         rest.rotate_left(offset);
         extend_unique(&mut addresses, rest.into_iter().chain(self.older.iter().map(String::as_str)));

@@ -1,19 +1,19 @@
-//! When to retry after a connection is lost. It does no I/O: randomness and time are arguments.
+//! Reconnection timing. Sans-I/O: the caller supplies the randomness and does the waiting.
 
 use std::time::Duration;
 
-/// The longest wait that a hub can ask for. A guess: a hub that is gone for longer is not worth waiting for, and a
-/// malicious one gains nothing.
+/// Caps the reconnect delay that a hub can request.
 const MAX_REQUESTED_DELAY: Duration = Duration::from_secs(600);
 
-/// Delays between rounds of reconnect attempts. Each is twice the one before, up to a maximum. It is then reduced
-/// at random to between half and all of that, so that a thousand clients of a restarted hub do not reconnect at the
-/// same instant.
+/// Exponential backoff between reconnection rounds.
+///
+/// The delay doubles each round up to `max`. It is then jittered to between 50% and 100% of its
+/// value, so that the clients of a restarted hub do not all reconnect at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backoff {
-    /// The first delay. Default 100 ms.
+    /// The delay before the first round. Defaults to 100 ms.
     pub initial: Duration,
-    /// The longest delay. Default 5 s.
+    /// The maximum delay. Defaults to 5 seconds.
     pub max: Duration,
 }
 
@@ -24,44 +24,45 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// The delay before a round, counted from 0. `chance` is 0 to 1.
+    /// Returns the delay before the zero-based `round`. `jitter` is a random value from 0 to 1.
     pub(crate) fn delay(&self, round: u32, jitter: f64) -> Duration {
         let full = self.initial.saturating_mul(1u32.checked_shl(round).unwrap_or(u32::MAX)).min(self.max);
         full.mul_f64(0.5 + jitter.clamp(0.0, 1.0) / 2.0)
     }
 }
 
-/// An attempt runs alone for its timeout divided by this; then the next address is tried in parallel. So there are
-/// at most this many attempts at once.
+/// Attempts are staggered by their timeout divided by this value, which bounds how many run
+/// concurrently.
 const MAX_CONCURRENT_ATTEMPTS: u32 = 4;
-/// The timeout of an attempt in the first round if there are several addresses. A guess: ten times what a hub on
-/// the same continent needs, and short enough to get past several unresponsive hosts within two seconds. Each round
-/// doubles it, for distant hubs.
+/// The timeout per attempt in the first round when there are several addresses. It is short enough
+/// to skip several unresponsive hosts within two seconds, and doubles each round to accommodate
+/// distant hubs.
 const INITIAL_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// One attempt at each address.
+/// The timing of one pass over all addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Round {
-    /// The wait before it.
+    /// The delay before the round starts.
     pub(crate) delay: Duration,
     /// The timeout of each attempt.
     pub(crate) timeout: Duration,
 }
 
 impl Round {
-    /// The round for the first connection. It may take as long as the user allows.
+    /// Returns the round for the initial connection, which has no delay and uses the full connect
+    /// timeout.
     pub(crate) fn first(connect_timeout: Duration) -> Self {
         Round { delay: Duration::ZERO, timeout: connect_timeout }
     }
 
-    /// How long to wait for an answer before the next address is tried as well.
+    /// Returns how long an attempt runs alone before the next one starts in parallel.
     pub(crate) fn stagger(&self) -> Duration {
         self.timeout / MAX_CONCURRENT_ATTEMPTS
     }
 }
 
-/// The rounds after one lost connection. There is no delay between the addresses of a round: if one does not
-/// answer, that says nothing about the next.
+/// The sequence of rounds after one disconnect. Backoff applies only between rounds, because one
+/// unreachable address says nothing about the next.
 #[derive(Debug)]
 pub(crate) struct ReconnectSchedule {
     backoff: Backoff,
@@ -69,16 +70,16 @@ pub(crate) struct ReconnectSchedule {
     has_multiple_addresses: bool,
     rounds: u32,
     previous_rounds: u32,
-    /// The delay that the hub asked for. The first round uses it up.
+    /// The delay requested by the hub. Applies only to the first round.
     requested_delay: Duration,
-    /// Whether the hub said where to go. Its delay is then used as it is, because it spreads clients better than
-    /// chance.
+    /// Whether the hub redirected the client. The first round then adds no backoff to the requested
+    /// delay, because the hub already spreads out its clients.
     redirected: bool,
 }
 
 impl ReconnectSchedule {
-    /// `addresses` is the number of addresses, `redirected` whether the hub named one. With `previous_rounds`, the delays
-    /// keep growing if connections do not last.
+    /// Creates a schedule. `previous_rounds` continues the backoff of an earlier schedule whose
+    /// connection was short-lived.
     pub(crate) fn new(
         backoff: Backoff,
         connect_timeout: Duration,
@@ -92,12 +93,13 @@ impl ReconnectSchedule {
         ReconnectSchedule { backoff, connect_timeout, has_multiple_addresses, rounds: 0, previous_rounds, requested_delay, redirected }
     }
 
-    /// The number of rounds so far, for `previous_rounds` of the next [`ReconnectSchedule`].
+    /// Returns the total number of rounds so far, to pass to the next schedule as
+    /// `previous_rounds`.
     pub(crate) fn rounds(&self) -> u32 {
         self.previous_rounds.saturating_add(self.rounds)
     }
 
-    /// The next round.
+    /// Returns the next round. `jitter` is a random value from 0 to 1.
     pub(crate) fn next(&mut self, jitter: f64) -> Round {
         let own = match self.redirected && self.rounds() == 0 {
             true => Duration::ZERO,

@@ -1,5 +1,4 @@
-//! [`Client`], the handle that users hold: one method per command, and the subscriptions and services that the
-//! library restores for them.
+//! The [`Client`] handle and its command methods.
 
 use crate::error::Error;
 use crate::events::Events;
@@ -34,24 +33,26 @@ use std::sync::Arc;
 use std::time::Duration;
 use uuid::Uuid;
 
-/// How much longer than the hub's own timeout a request waits, so that the hub's error arrives first.
+/// Added to the client-side timeout of a request, so that the hub's timeout error arrives first.
 const TIMEOUT_GRACE: Duration = Duration::from_secs(1);
 
-/// A connection to a hub. Clones are handles to the same connection, and so are subscriptions, services and pending
-/// requests. It closes when the last of them is dropped.
+/// A handle to a connection to a hub.
+///
+/// Clones share the connection, as do subscriptions, services and incoming requests. The connection
+/// closes when the last of them is dropped.
 #[derive(Clone)]
 pub struct Client {
     handle: Arc<Handle>,
 }
 
-/// The state shared by all handles and the client's task.
+/// State shared between the client handles and the connection supervisor.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) send_buffer: SendBuffer,
-    /// Locked only briefly, at most for the messages of one read. If both locks are needed, `out` is taken first.
+    /// Held briefly, at most while processing one read. Lock order: `send_buffer`, then `session`.
     pub(crate) session: Mutex<Session>,
-    /// The start of the keys by which a hub recognises what this client repeats. Nobody else can guess them.
+    /// The random prefix of this client's idempotency keys.
     key_prefix: String,
     key_counters: Mutex<KeyCounters>,
 }
@@ -76,10 +77,10 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// Connects to `HOST:DEFAULT_PORT` with default settings. See [`Options`] for others.
+    /// Connects to `HOST:DEFAULT_PORT` with the default [`Options`].
     ///
     /// # Errors
-    /// As for [`Options::connect`].
+    /// See [`Options::connect`].
     pub async fn connect(addr: &str) -> Result<Client, Error> {
         Options::new(addr).connect().await
     }
@@ -98,34 +99,37 @@ impl Client {
         Ok(Client { handle: Arc::new(Handle { shared, task: Mutex::new(Some(task)) }) })
     }
 
-    /// The uuid of the current connection.
+    /// Returns the UUID that the hub assigned to the current connection.
     pub fn client_id(&self) -> String {
         self.session(|session| session.hello().client_id.clone())
     }
 
-    /// The account that this client has logged in with.
+    /// Returns the account that the client is logged in to, if any.
     pub fn account(&self) -> Option<String> {
         self.session(|session| session.hello().account.clone())
     }
 
-    /// The client's current name.
+    /// Returns the client's current name.
     pub fn name(&self) -> String {
         self.session(|session| session.hello().name.clone())
     }
 
-    /// Logs in with the name and the password of an account. The client does so again whenever it reconnects.
+    /// Logs in with an account name and password, and stores them for use after a reconnect.
     ///
     /// # Errors
-    /// [`Error::Rejected`] for a wrong name or password. The client stays what it was.
+    /// Returns [`Error::Rejected`] if the credentials are invalid. The previous login stays in
+    /// effect.
     pub async fn login(&self, name: &str, password: &str) -> Result<(), Error> {
         self.authenticate(Login::Password { name: name.to_owned(), password: password.to_owned() }).await
     }
 
-    /// The same with a token. The operator token works too, but not again after a reconnect, because each start of a server
-    /// makes a new one.
+    /// Logs in with an access token, and stores it for use after a reconnect.
+    ///
+    /// The operator token is accepted but not stored, because it changes whenever the server
+    /// restarts.
     ///
     /// # Errors
-    /// As for [`Self::login`].
+    /// See [`Self::login`].
     pub async fn login_with_token(&self, token: &str) -> Result<(), Error> {
         self.authenticate(Login::Token(token.to_owned())).await
     }
@@ -137,28 +141,33 @@ impl Client {
         Ok(())
     }
 
-    /// The hub's last reply to `hello`: the server's name and limits.
+    /// Returns the hub's latest reply to `hello`, which includes the server's name and limits.
     pub fn server_info(&self) -> HelloReply {
         self.session(|session| session.hello().clone())
     }
 
-    /// The address of the current connection, or of the last one. It is the address that the user gave or, after
-    /// moving to another server, the one that a hub gave.
+    /// Returns the address of the current or most recent connection.
+    ///
+    /// This is either a configured address or, after a redirect or failover, an address advertised
+    /// by the hub.
     pub fn addr(&self) -> String {
         self.session(|session| session.addr().to_owned())
     }
 
-    /// The local and the peer address of the socket of the current connection, or of the last one.
+    /// Returns the local and peer socket addresses of the current or most recent connection.
     pub fn socket_addrs(&self) -> Option<(SocketAddr, SocketAddr)> {
         self.session(|session| session.socket_addrs)
     }
 
-    /// Stores a file on the hub for a message to `channel`, and returns what belongs in that message's `attachment` header, as
-    /// JSON. This is an HTTP request to the current hub, with the login of the client's [`Options`].
+    /// Uploads a file to be attached to a message on `channel`.
+    ///
+    /// Serialize the returned value as JSON into the message's `attachment` header. The upload is a
+    /// separate HTTP request to the current server, authenticated with the credentials in the
+    /// client's [`Options`]. It is not retried.
     ///
     /// # Errors
-    /// [`Error::Rejected`] without the right to publish there, or if the file is too large; [`Error::Connect`] or
-    /// [`Error::Timeout`] if the request fails. It is not retried.
+    /// - [`Error::Rejected`] if the client may not publish to `channel`, or the file is too large.
+    /// - [`Error::Connect`] or [`Error::Timeout`] if the HTTP request fails.
     pub async fn upload(&self, channel: &str, name: &str, content: &[u8]) -> Result<Attachment, Error> {
         let (addr, options) = (self.addr(), &self.handle.shared.options);
         let timeout = options.command_timeout;
@@ -166,13 +175,19 @@ impl Client {
         result.unwrap_or_else(|| Err(Error::Timeout { operation: "the upload".to_owned(), after: timeout }))
     }
 
-    /// Sends any command that needs no state in this library. `args` is an object with its arguments, or `()` for
-    /// none. The types of the replies are in [`crate::reply`]; use [`serde::de::IgnoredAny`] if you do not need the
-    /// reply.
+    /// Sends an arbitrary command and deserializes its reply.
+    ///
+    /// `args` must serialize to a JSON object; pass `()` for no arguments. The reply types are in
+    /// [`crate::reply`]. Use [`serde::de::IgnoredAny`] to discard the reply.
     ///
     /// # Errors
-    /// [`Error::BadArgument`] for `hello`, `subscribe`, `unsubscribe`, `serve`, `unserve` and `close`, which have
-    /// their own methods; otherwise as for any command.
+    /// - [`Error::BadArgument`] for `hello`, `subscribe`, `unsubscribe`, `serve`, `unserve` and
+    ///   `close`. These change the client's state and have dedicated methods.
+    /// - [`Error::Rejected`] if the hub rejects the command.
+    /// - [`Error::BadReply`] if the reply cannot be deserialized as `T`.
+    /// - [`Error::Timeout`] or [`Error::Disconnected`] if no reply arrives.
+    ///
+    /// # Examples
     ///
     /// ```no_run
     /// use hubbub_client::{reply::NameReply, Client};
@@ -208,25 +223,34 @@ impl Client {
         parse_reply(op, &reply)
     }
 
-    /// Publishes a message, and waits for the hub's reply: the message's `seq`, and the number of subscribers.
+    /// Publishes a message and waits for the hub's acknowledgment.
+    ///
+    /// The reply contains the message's sequence number and the number of subscribers.
     ///
     /// # Errors
-    /// As for [`PublishBuilder::send`].
+    /// See [`PublishBuilder::send`].
     pub async fn publish(&self, channel: &str, data: impl Serialize) -> Result<PublishedReply, Error> {
         self.publish_with(channel, data).send().await
     }
 
-    /// Starts a message with headers, a reply channel or no acknowledgement.
+    /// Returns a builder for publishing with headers, with a reply channel, or without
+    /// acknowledgment.
     pub fn publish_with(&self, channel: &str, data: impl Serialize) -> PublishBuilder<'_> {
         PublishBuilder::new(self, channel, data)
     }
 
-    /// Waits until the hub has processed everything sent before.
+    /// Waits until the hub has processed all previously sent commands.
     ///
     /// # Errors
-    /// Errors of messages that were sent without acknowledgement since the last flush: [`Error::Rejected`] with the
-    /// first refusal, which is `storage` only after retrying for the command timeout; [`Error::Disconnected`] if some may have been lost with a connection, and this client does not
-    /// reconnect. Otherwise as for any command.
+    /// Reports failures of messages sent with [`PublishBuilder::send_unacked`] since the last
+    /// flush:
+    ///
+    /// - [`Error::Rejected`] with the first rejection. A `storage` error is reported only after
+    ///   retrying for the command timeout.
+    /// - [`Error::Disconnected`] if reconnection is disabled and messages may have been lost with
+    ///   the connection.
+    ///
+    /// The flush itself can also fail with [`Error::Timeout`] or [`Error::Disconnected`].
     pub async fn flush(&self) -> Result<(), Error> {
         let send_buffer = &self.handle.shared.send_buffer;
         let sent = send_buffer.unacked_sent();
@@ -241,7 +265,7 @@ impl Client {
         }
     }
 
-    /// Waits until no message without acknowledgement is being retried.
+    /// Waits until all retries of unacked publishes have finished.
     async fn wait_for_retries(&self) -> Result<(), Error> {
         let Shared { options, send_buffer, .. } = &*self.handle.shared;
         let result = self.with_timeout(options.command_timeout, "flush", send_buffer.wait_for_retries()).await;
@@ -251,11 +275,14 @@ impl Client {
         })
     }
 
-    /// Subscribes to channels. In a pattern, `*` stands for one token and `>` for all that follow. Everything
-    /// published after this returns is received.
+    /// Subscribes to the channels that match `patterns`.
+    ///
+    /// In a pattern, `*` matches one token and `>` matches all remaining tokens. The subscription
+    /// receives every message published after this method returns.
     ///
     /// # Errors
-    /// [`Error::Rejected`] for invalid patterns, or more subscriptions than the hub allows.
+    /// Returns [`Error::Rejected`] if a pattern is invalid or the hub's subscription limit is
+    /// exceeded.
     pub async fn subscribe<P>(&self, patterns: P) -> Result<Subscription, Error>
     where
         P: IntoIterator,
@@ -264,15 +291,21 @@ impl Client {
         self.subscribe_inner(parse_patterns(patterns)?, None, None).await
     }
 
-    /// Subscribes to channels, and first gets what was published since some point in the past: after a message's id, since a
-    /// time, or for some time. The past comes first, the oldest message first, and then the live messages, without a hole
-    /// in between.
+    /// Subscribes to the channels that match `patterns`, first replaying their history from
+    /// `since`.
     ///
-    /// Such a subscription loses nothing, however slow you are: if its [queue](crate::Options::queue) is full, the client
-    /// reads nothing more from the hub, and its other subscriptions and commands wait too. Commands also wait until the
-    /// past has come. So if you publish or request something for each message, use a second client for that.
+    /// `since` is a message ID, a point in time or an age. Stored messages are delivered oldest
+    /// first, followed by live messages with no gap in between.
     ///
-    /// With several servers, non-durable messages of the last five seconds before a cursor may come again.
+    /// The subscription is lossless: when its [queue](crate::Options::queue_capacity) is full, the
+    /// client stops reading from the connection, which also stalls its other subscriptions and
+    /// commands. Commands also wait for the replay to finish. Use a second client if you publish or
+    /// send a request for each message received.
+    ///
+    /// In a cluster, non-durable messages from the five seconds before a cursor may be delivered
+    /// again.
+    ///
+    /// # Examples
     ///
     /// ```no_run
     /// use futures::StreamExt;
@@ -288,15 +321,15 @@ impl Client {
     ///     since = message.id.map_or(since, |id| since.advance(id));
     /// }
     /// drop(ops);
-    /// // Later, or in another program: resumes after that message.
+    /// // Resume after that message, possibly in another process.
     /// let ops = client.subscribe_since(["ops"], since).await?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
     /// ```
     ///
     /// # Errors
-    /// As for [`Self::subscribe`], and [`Error::BadArgument`] if this client is already subscribed to one of the
-    /// patterns.
+    /// Fails like [`Self::subscribe`], and with [`Error::BadArgument`] if the client is already
+    /// subscribed to one of the patterns.
     pub async fn subscribe_since<P>(
         &self,
         patterns: P,
@@ -307,16 +340,18 @@ impl Client {
         P::Item: AsRef<str>,
     {
         let (patterns, since) = (parse_patterns(patterns)?, since.into());
-        // Messages of an earlier subscription to the same channels may be on their way. They come before the answer.
+        // Drain in-flight messages of an earlier subscription to the same channels: they precede
+        // the reply to this ping.
         self.ping().await?;
         self.subscribe_inner(patterns, None, Some(since)).await
     }
 
-    /// Subscribes as a member of a group. Each message goes to one member.
+    /// Subscribes as a member of a consumer group. Each message is delivered to one member.
     ///
     /// # Errors
-    /// As for [`Self::subscribe`], and [`Error::BadArgument`] if this client is already subscribed to one of the
-    /// patterns, with another group or without one. The hub keeps one subscription per pattern.
+    /// Fails like [`Self::subscribe`], and with [`Error::BadArgument`] if the client is already
+    /// subscribed to one of the patterns with a different group or without a group. The hub allows
+    /// one subscription per pattern and connection.
     pub async fn subscribe_group<P>(&self, group: &str, patterns: P) -> Result<Subscription, Error>
     where
         P: IntoIterator,
@@ -337,7 +372,7 @@ impl Client {
         let options = &self.handle.shared.options;
         let (sender, receiver) = queue(options.queue_capacity, options.queue_bytes);
         let (id, line) = self.session(|session| {
-            // The hub keeps one subscription for each pattern.
+            // The hub allows one subscription per pattern and connection.
             let conflicts = |pattern: &&Pattern| {
                 session.router.existing_membership(pattern).is_some_and(|existing| existing != membership.as_ref() || since.is_some())
             };
@@ -356,7 +391,7 @@ impl Client {
             session.router.add(id, patterns, membership, since, sender);
             Ok((id, line))
         })?;
-        // From here on, dropping it unsubscribes.
+        // Created before sending, so that an error or cancellation drops it and unsubscribes.
         let mut subscription = Subscription { client: self.clone(), id, start: None, receiver };
         let timeout = options.command_timeout;
         let reply = self.exchange("subscribe", line, CommandKind::Subscribe(id), timeout).await?;
@@ -369,28 +404,29 @@ impl Client {
         shared.send_buffer.send_now(|lines| shared.session.lock().unsubscribe(id, None, lines));
     }
 
-    /// Sends a message to one client, `NAME` or `NAME@SERVER`.
+    /// Sends a direct message to the client named `NAME` or `NAME@SERVER`.
     ///
     /// # Errors
-    /// [`Error::Rejected`] if there is no such client, or more than one.
+    /// Returns [`Error::Rejected`] if the recipient is unknown or ambiguous.
     pub async fn send_direct(&self, to: &str, data: impl Serialize) -> Result<MsgReply, Error> {
         let line = self.with_idempotency_key(Line::new("msg").text("to", to).value("data", data)?);
         self.call("msg", line).await
     }
 
-    /// Sends a request to a service, and waits for the reply, up to the client's command timeout.
+    /// Sends a request to a service and waits for the response, up to the command timeout.
     ///
     /// # Errors
-    /// As for [`Self::request_timeout`].
+    /// See [`Self::request_timeout`].
     ///
+    /// # Examples
     /// ```no_run
     /// use hubbub_client::Client;
     ///
     /// # async_std::task::block_on(async {
     /// # let addr = "127.0.0.1:7411";
     /// let client = Client::connect(addr).await?;
-    /// let answer = client.request("reverse", "hello").await?;
-    /// let text: String = serde_json::from_str(answer.get())?;
+    /// let response = client.request("reverse", "hello").await?;
+    /// let text: String = serde_json::from_str(response.get())?;
     /// assert_eq!(text, "olleh");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
@@ -399,11 +435,12 @@ impl Client {
         self.request_timeout(service, data, self.handle.shared.options.command_timeout).await
     }
 
-    /// Sends a request to a service, with its own timeout.
+    /// Sends a request to a service and waits for the response, up to `timeout`.
     ///
     /// # Errors
-    /// [`Error::Timeout`] if there is no reply in time, [`Error::Rejected`] if nobody offers the service or it
-    /// replies with an error.
+    /// - [`Error::Timeout`] if no response arrives in time.
+    /// - [`Error::Rejected`] if the service has no provider, or the provider responds with an
+    ///   error.
     pub async fn request_timeout(
         &self,
         service: &str,
@@ -422,16 +459,19 @@ impl Client {
         }
     }
 
-    /// Offers a service. The returned stream yields its requests. `about` describes the service, and may be empty.
+    /// Registers this client as a provider of `service` and returns the stream of its requests.
+    ///
+    /// `description` is a human-readable summary of the service and may be empty.
     ///
     /// # Errors
-    /// [`Error::BadArgument`] if this client already offers it.
+    /// Returns [`Error::BadArgument`] if the client already provides the service.
     pub async fn serve(&self, service: &str, description: &str) -> Result<Requests, Error> {
         let (sender, receiver) = queue(service::MAX_REQUESTS, service::MAX_BYTES);
         if !self.session(|session| session.serve(service, description, sender)) {
             return Err(Error::BadArgument(format!("this client already offers {service}")));
         }
-        // From here on, dropping it ends the service.
+        // Created before sending, so that an error or cancellation drops it and unregisters the
+        // service.
         let requests = Requests { client: self.clone(), service: service.to_owned(), receiver };
         let timeout = self.handle.shared.options.command_timeout;
         self.exchange("serve", Line::serve(service, description), CommandKind::Serve(service.to_owned()), timeout).await?;
@@ -445,17 +485,22 @@ impl Client {
         });
     }
 
-    /// Everything except the messages of subscriptions: direct messages, notices, gaps, and changes of the
-    /// connection. The first stream starts with the events since connecting, later ones with new events.
+    /// Returns a stream of direct messages, notices, gaps and connection state changes.
+    ///
+    /// The first stream yields all events since the client connected. Later streams yield only new
+    /// events.
     pub fn events(&self) -> Events {
         Events(self.session(Session::event_stream))
     }
 
-    /// Closes the connection after everything sent before has been processed, and waits for that. All other handles
-    /// end as well. Messages that the hub has refused with `storage` are not retried any longer: [`Self::flush`] waits for them.
+    /// Closes the connection after the hub has processed all previously sent commands.
+    ///
+    /// This closes the client for all of its handles. Messages that were rejected with a `storage`
+    /// error are no longer retried; call [`Self::flush`] first to wait for them.
     ///
     /// # Errors
-    /// [`Error::Timeout`] if the hub does not answer in time. The connection is closed anyway.
+    /// Returns [`Error::Timeout`] if the hub does not reply in time. The connection is closed
+    /// regardless.
     pub async fn close(self) -> Result<(), Error> {
         let shared = &self.handle.shared;
         self.session(|session| session.is_closing = true);
@@ -479,12 +524,12 @@ impl Client {
         Ok(())
     }
 
-    /// Sends a command, and parses its reply.
+    /// Sends a command and deserializes its reply.
     pub(crate) async fn call<T: DeserializeOwned>(&self, op: &str, line: Line) -> Result<T, Error> {
         parse_reply(op, &self.call_raw(op, line).await?)
     }
 
-    /// Sends a command.
+    /// Sends a command and returns its reply as raw JSON.
     pub(crate) async fn call_raw(&self, op: &str, line: Line) -> ReplyResult {
         self.exchange(op, line, CommandKind::Other, self.handle.shared.options.command_timeout).await
     }
@@ -515,8 +560,8 @@ impl Client {
         reply.map_err(|error| self.session(|session| session.retry_error(id)).map_or(error, Error::Rejected))
     }
 
-    /// Waits for something, up to this limit. While the hub sends what was missed, it does nothing else, so that time does
-    /// not count.
+    /// Runs `future` with a timeout that is extended while a replay is making progress, because the
+    /// hub does not process commands during a replay.
     async fn with_timeout<T>(
         &self,
         timeout: Duration,
@@ -535,7 +580,7 @@ impl Client {
         }
     }
 
-    /// Adds a key to a command, so that it can be repeated if its connection is lost.
+    /// Adds an idempotency key to a command, so that it can be resent after a reconnect.
     pub(crate) fn with_idempotency_key(&self, line: Line) -> Line {
         match self.next_key("") {
             Some((prefix, number)) => line.idempotency_key(prefix, number),
@@ -543,14 +588,16 @@ impl Client {
         }
     }
 
-    /// A new key for a message to a channel, or for another command, whose channel is empty. Without reconnecting nothing is
-    /// repeated, and there are none.
+    /// Returns the prefix and number of a new idempotency key, or `None` if reconnection is
+    /// disabled.
+    ///
+    /// `channel` is empty for commands other than `publish`.
     pub(crate) fn next_key(&self, channel: &str) -> Option<(&str, u64)> {
         let Shared { options, key_prefix, key_counters, .. } = &*self.handle.shared;
         options.reconnect.then(|| (key_prefix.as_str(), key_counters.lock().next(channel)))
     }
 
-    /// Sends a line that gets no reply, as soon as there is room.
+    /// Queues a line that has no reply, waiting for space in the send buffer.
     pub(crate) async fn send_unacked(&self, line: Vec<u8>) -> Result<(), Error> {
         self.check_length(&line)?;
         let shared = &self.handle.shared;
@@ -558,15 +605,16 @@ impl Client {
         self.with_timeout(timeout, "waiting for room to send", shared.send_buffer.send(&line, true, |_| ())).await
     }
 
-    /// Sends the lines that the session creates, if there is a connection.
+    /// Queues the lines returned by `build` without waiting. They are discarded if there is no
+    /// connection.
     pub(crate) fn send_now(&self, build: impl FnOnce(&mut Session) -> Vec<u8>) {
         let shared = &self.handle.shared;
         shared.send_buffer.send_now(|lines| lines.extend(build(&mut shared.session.lock())));
     }
 
-    /// Refuses lines that are too long. The hub would close the connection.
+    /// Rejects an oversized line, which would make the hub close the connection.
     fn check_length(&self, line: &[u8]) -> Result<(), Error> {
-        // There must be room to repeat it.
+        // Leave space for the fields that are added when the line is resent.
         let max = self.handle.shared.send_buffer.max_line() - line::MAX_GROWTH;
         if line.len() - 1 <= max {
             return Ok(());
@@ -580,8 +628,10 @@ impl Client {
     }
 }
 
-/// Refuses commands that the hub could not parse up to their `id`, which comes last. Its refusal would have no
-/// `id`, and the command would wait until its timeout. The hub itself refuses everything else.
+/// Rejects a command that the hub could not parse as far as its trailing `id`.
+///
+/// The hub's error reply would have no `id`, so the caller would wait until the timeout. All other
+/// validation is left to the hub.
 fn check_id_parses(line: &[u8], id: u64) -> Result<(), Error> {
     let text = std::str::from_utf8(line).map_err(|error| ProtocolError::new(Code::NotUtf8, error.to_string()))?;
     match json::parse(text) {
@@ -590,7 +640,7 @@ fn check_id_parses(line: &[u8], id: u64) -> Result<(), Error> {
     }
 }
 
-/// Removes the pending reply if the caller stops waiting.
+/// Unregisters a pending command when its caller stops waiting.
 struct PendingGuard<'a> {
     shared: &'a Shared,
     id: u64,
@@ -602,6 +652,7 @@ impl Drop for PendingGuard<'_> {
     }
 }
 
+/// Parses patterns, removing duplicates.
 pub(crate) fn parse_patterns<P>(patterns: P) -> Result<Vec<Pattern>, Error>
 where
     P: IntoIterator,

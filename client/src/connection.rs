@@ -1,6 +1,7 @@
-//! One connection to a hub: connects, reads lines and writes. The reader waits for no subscription, except
-//! for those that may lose nothing; the writer sends everything that is queued with one write. [`crate::keeper`] runs it, and reconnects after it
-//! ends.
+//! A single connection to a hub: the handshake, the read and write loops, and idle detection.
+//!
+//! The reader never waits for a subscription unless that subscription is lossless. The writer sends
+//! all queued lines in one write.
 
 use crate::addresses;
 use crate::client::Shared;
@@ -25,43 +26,46 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// The smallest read buffer. It is small for programs with thousands of idle clients, and grows as soon as a read
-/// fills it: under load, 4 KiB reads cost 3.4 times as much as 64 KiB reads.
+/// The initial read size in bytes. It is small for programs with thousands of idle clients, and
+/// grows whenever a read fills the buffer: under load, 4 KiB reads cost 3.4 times as much as 64 KiB
+/// reads.
 const MIN_READ: usize = 4 << 10;
 const MAX_READ: usize = 64 << 10;
-/// A longer line ends the connection. A guess: lists may be as long as the hub's queue to one client (8 MiB by
-/// default).
+/// The maximum length of an incoming line in bytes. List replies can be as large as the hub's
+/// buffer per client (8 MiB by default).
 const MAX_LINE: usize = 64 << 20;
-/// How long to wait for the closing event after the hub refused `hello`. It is part of the same write.
+/// How long to wait for the closing event after a rejected `hello`. The hub sends both in the same
+/// write.
 const CLOSING_EVENT_TIMEOUT: Duration = Duration::from_millis(500);
-/// The longest allowed silence is divided into this many checks. A guess: enough that a lost packet or a long pause
-/// does not end the connection.
+/// The number of checks per idle timeout, chosen so that a lost packet or a long pause does not end
+/// the connection.
 pub(crate) const IDLE_CHECKS: u32 = 5;
-/// The shortest interval of heartbeats.
+/// The interval between keepalives while reading is paused. Equals the shortest possible heartbeat
+/// interval.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a closed client waits for the hub to receive everything sent before. A guess.
+/// How long a closed client keeps trying to send its buffered data.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// A connection after `hello`.
+/// A connection that has completed the `hello` handshake.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    /// The address, as it was given.
+    /// The address that was dialed.
     pub(crate) addr: String,
-    /// The socket's local and peer address.
+    /// The socket's local and peer addresses.
     pub(crate) socket_addrs: Option<(SocketAddr, SocketAddr)>,
     /// The reply to `hello`.
     pub(crate) hello: HelloReply,
     stream: Stream,
     lines: LineBuffer,
-    /// What the hub sent before that reply.
+    /// Events received before the reply to `hello`.
     early_events: Vec<Incoming>,
 }
 
-/// Why a connection ended, and what the hub said about reconnecting.
+/// The reason a connection ended, with the hub's hints for reconnecting.
 #[derive(Debug, Default)]
 pub(crate) struct Disconnect {
     pub(crate) reason: String,
-    /// The hub's reason, if it closed the connection because the client is not allowed any more.
+    /// Set if the hub closed the connection because the client's access was revoked.
     pub(crate) revocation: Option<ProtocolError>,
     pub(crate) retry_ms: u64,
     pub(crate) alternate_servers: Vec<String>,
@@ -73,7 +77,7 @@ impl From<String> for Disconnect {
     }
 }
 
-/// Why connecting failed, and which other servers the hub named.
+/// A failed connection attempt, with any redirect from the hub.
 #[derive(Debug)]
 pub(crate) struct ConnectFailure {
     pub(crate) error: Error,
@@ -88,7 +92,8 @@ impl From<Error> for ConnectFailure {
 }
 
 impl ConnectFailure {
-    /// The hub refused. Its closing event, if any, may name other servers.
+    /// Creates the failure for a rejected `hello`. The closing event, if any, may list alternate
+    /// servers.
     fn rejected(error: ProtocolError, closing: Option<Closing>, options: &Options) -> Self {
         let (retry_ms, mut alternate_servers) = closing.map(|c| (c.retry_ms, c.alternate_servers)).unwrap_or_default();
         options.apply_transport(&mut alternate_servers);
@@ -96,7 +101,7 @@ impl ConnectFailure {
     }
 }
 
-/// Opens a stream of lines to a hub, over the transport that the address names.
+/// Opens the transport selected by the address's scheme.
 async fn connect(addr: &str, options: &Options) -> Result<Stream, Error> {
     let socket = tls::connect_socket(addr, &options.servers, &options.tls).await?;
     if !addresses::is_http(addr) {
@@ -107,8 +112,8 @@ async fn connect(addr: &str, options: &Options) -> Result<Stream, Error> {
 }
 
 impl Connection {
-    /// Connects and sends `hello`, both within the timeout. `follow` tells the hub whether it may send this client
-    /// to another server.
+    /// Connects and performs the handshake within `timeout`. `follow_redirects` allows the server
+    /// to redirect the client.
     pub(crate) async fn establish(
         addr: &str,
         identity: Identity<'_>,
@@ -121,7 +126,7 @@ impl Connection {
         })
     }
 
-    /// Reads and writes until the connection or the client ends.
+    /// Drives the connection until it fails or the client is closed.
     pub(crate) async fn run(mut self, shared: &Shared) -> Disconnect {
         let received = AtomicU64::new(0);
         let disconnect = {
@@ -144,8 +149,8 @@ impl Connection {
                 disconnect = lingering => disconnect,
             }
         };
-        // Shut down before dropping the socket: with unread input, dropping it would reset the connection, and the
-        // hub could lose data.
+        // Shut down and drain before dropping the socket: dropping it with unread input resets the
+        // connection, and the hub could lose data.
         self.stream.shutdown();
         if shared.send_buffer.is_closed() {
             let mut discard = vec![0; MIN_READ];
@@ -156,6 +161,8 @@ impl Connection {
     }
 }
 
+/// Connects and sends `hello`, then logs in with the fallback token if the hub restricts anonymous
+/// clients.
 async fn connect_and_login(addr: &str, identity: Identity<'_>, options: &Options, follow_redirects: bool) -> Result<Connection, ConnectFailure> {
     let stream = connect(addr, options).await?;
     let (mut lines, mut early_events) = (LineBuffer::default(), Vec::new());
@@ -173,7 +180,7 @@ async fn connect_and_login(addr: &str, identity: Identity<'_>, options: &Options
     Ok(Connection { addr: addr.to_owned(), socket_addrs, hello, stream, lines, early_events })
 }
 
-/// Sends `hello` and reads its reply. Events that arrive first are added to `early`.
+/// Sends `hello` and reads the reply. Events that arrive first are appended to `early_events`.
 async fn handshake(
     addr: &str,
     mut stream: &Stream,
@@ -246,12 +253,13 @@ async fn handshake(
     }
 }
 
-/// Whether another server of the same cluster may answer differently.
+/// Returns `true` if another server of the cluster might accept a client that was rejected with
+/// `error`.
 pub(crate) fn is_server_specific(error: &ProtocolError) -> bool {
     matches!(error.code, Code::TooMany | Code::Draining)
 }
 
-/// The closing event that follows a refused `hello`.
+/// Reads the closing event that follows a rejected `hello`.
 async fn read_closing_event(stream: &Stream, lines: &mut LineBuffer) -> Option<Closing> {
     loop {
         while let Some(range) = lines.next() {
@@ -265,7 +273,7 @@ async fn read_closing_event(stream: &Stream, lines: &mut LineBuffer) -> Option<C
     }
 }
 
-/// Reads everything that the hub sends, until the end.
+/// Reads and dispatches incoming lines until the connection ends.
 async fn read_loop(
     stream: &Stream,
     lines: &mut LineBuffer,
@@ -281,7 +289,7 @@ async fn read_loop(
             }
             match Incoming::parse(line) {
                 Ok(item) => incoming.push(item),
-                // If it was a message, the next one shows the gap.
+                // If this was a message, the next one reveals the gap.
                 Err(error) => log::warn!("ignored a line of {} bytes from the hub: {error}", line.len()),
             }
         }
@@ -294,18 +302,19 @@ async fn read_loop(
             Ok(count) => drop(received.fetch_add(count as u64, Ordering::Relaxed)),
             Err(error) => return format!("the connection failed: {error}").into(),
         }
-        // If the hub sends without a pause, the writer must still get its turn.
+        // Do not starve the writer when data arrives continuously.
         rt::yield_now().await;
     }
 }
 
-/// Passes the events and replies of one read to the session, and carries out their effects.
+/// Passes the events and replies of one read to the session and applies the resulting effects.
 fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect> {
     if incoming.is_empty() {
         return None;
     }
     let (mut effects, mut needs_login) = (Effects::default(), false);
-    // The reader of a stream that ends here may subscribe again at once, so the `unsubscribe` is queued under the same lock.
+    // When a stream ends here, its consumer may resubscribe immediately, so the `unsubscribe` must
+    // be queued under the same lock.
     shared.send_buffer.update(|bytes, unconfirmed| {
         let mut session = shared.session.lock();
         for item in incoming.drain(..) {
@@ -319,7 +328,8 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect>
             session.on_reconnected();
         }
         bytes.append(&mut effects.lines);
-        // Under this lock too: a ping that was answered after the refusal must not confirm the kept lines.
+        // Adopt under this lock too, so that a ping reply following the error cannot confirm the
+        // rejected lines.
         if let Some(error) = &effects.unacked_storage_error {
             session.adopt(unconfirmed, error, Instant::now());
         }
@@ -345,7 +355,8 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect>
     Some(Disconnect { reason, revocation, retry_ms, alternate_servers })
 }
 
-/// Whether a hub that was open has revoked a right, which reconnecting with the fallback token restores.
+/// Returns `true` if a previously unrestricted hub has revoked a permission that reconnecting with
+/// the fallback token would restore.
 fn needs_fallback_login(incoming: &Incoming, session: &Session, options: &Options) -> bool {
     let (Some(source), Some((local, peer))) = (&options.fallback_token, session.socket_addrs) else {
         return false;
@@ -357,7 +368,8 @@ fn needs_fallback_login(incoming: &Incoming, session: &Session, options: &Option
         && source.0(local, peer).is_some()
 }
 
-/// Waits while a subscription that may lose nothing has a full queue. The hub hears meanwhile that this client is alive.
+/// Applies backpressure while a lossless subscription's queue is full, sending keepalives to the
+/// hub in the meantime.
 async fn wait_for_consumers(shared: &Shared, received: &AtomicU64) {
     let full_queues = shared.session.lock().router.take_full_queues();
     for queue in full_queues {
@@ -368,10 +380,11 @@ async fn wait_for_consumers(shared: &Shared, received: &AtomicU64) {
     }
 }
 
-/// Resends the commands that the hub refuses with `storage`, with backoff. Never returns.
+/// Resends commands that failed with a `storage` error, with backoff. Never returns.
 async fn retry_loop(shared: &Shared) -> Disconnect {
     loop {
-        // The reader runs in the same task, so no refusal can arrive between the last round and this.
+        // The reader runs in the same task, so no notification can be missed between the last round
+        // and this call.
         shared.send_buffer.retry_needed.listen().await;
         for round in 0.. {
             rt::sleep(shared.options.backoff.delay(round, fastrand::f64())).await;
@@ -389,7 +402,7 @@ async fn retry_loop(shared: &Shared) -> Disconnect {
     }
 }
 
-/// Writes what is queued, until the client is closed.
+/// Writes queued lines until the client is closed.
 async fn write_loop(mut stream: &Stream, send_buffer: &SendBuffer) -> Disconnect {
     let mut buffer = Vec::new();
     while send_buffer.take(&mut buffer).await {
@@ -404,8 +417,9 @@ async fn write_loop(mut stream: &Stream, send_buffer: &SendBuffer) -> Disconnect
     "closed by this client".to_owned().into()
 }
 
-/// Returns when the hub has been silent for too long. It pings the hub in between, because a hub that receives data
-/// from its client may send no heartbeats.
+/// Returns when no data has arrived within the idle timeout.
+///
+/// Pings an idle hub, because a hub that is receiving data from the client may not send heartbeats.
 async fn detect_idle(shared: &Shared, received: &AtomicU64) -> Disconnect {
     let Some(timeout) = shared.options.effective_idle_timeout() else { return std::future::pending().await };
     let interval = timeout / IDLE_CHECKS;
@@ -420,8 +434,10 @@ async fn detect_idle(shared: &Shared, received: &AtomicU64) -> Disconnect {
     format!("no sign of life from the hub for {} s", (interval * detector.idle_checks).as_secs_f64()).into()
 }
 
-/// Measures the hub's silence in checks, not in seconds. If this process or its machine is suspended for an hour,
-/// that counts as one check, and what the hub has sent meanwhile is still read.
+/// Counts consecutive checks during which no data arrived.
+///
+/// Counting checks instead of elapsed time tolerates suspension: an hour of sleep counts as one
+/// check, so data that arrived in the meantime is still read.
 #[derive(Debug, Default)]
 struct IdleDetector {
     received: u64,
@@ -429,38 +445,41 @@ struct IdleDetector {
 }
 
 impl IdleDetector {
-    /// Takes the number of bytes received so far. Returns whether nothing is new.
+    /// Records the total number of bytes received. Returns `true` if it is unchanged since the
+    /// previous check.
     fn check(&mut self, received: u64) -> bool {
         self.idle_checks = if received == self.received { self.idle_checks + 1 } else { 0 };
         self.received = received;
         self.idle_checks > 0
     }
 
-    /// One check less than there are: the silence may have started right after the previous one.
+    /// Returns `true` if the idle timeout has elapsed. Fires one check early, because the idle
+    /// period may have begun just after the last check that saw data.
     fn is_timed_out(&self) -> bool {
         self.idle_checks + 1 >= IDLE_CHECKS
     }
 }
 
-/// Whether a line can be ignored: it is blank, or a text line sent before the hub knew the encoding.
+/// Returns `true` for blank lines, and for text lines that the hub sent before it detected the
+/// encoding.
 fn is_ignorable(line: &[u8]) -> bool {
     matches!(line.trim_ascii_start().first(), None | Some(b'*'))
 }
 
-/// The unread bytes of a connection, split into lines.
+/// A read buffer that splits its contents into lines.
 #[derive(Debug, Default)]
 struct LineBuffer {
     buffer: Vec<u8>,
-    /// The unread bytes.
+    /// The range of `buffer` that has not been consumed.
     unread: Range<usize>,
-    /// How many of them are known to contain no line end.
+    /// The number of unread bytes already searched for a newline.
     scanned: usize,
     /// The size of the next read.
     read_size: usize,
 }
 
 impl LineBuffer {
-    /// The next complete line, without its end.
+    /// Consumes the next complete line and returns its range, excluding the newline.
     fn next(&mut self) -> Option<Range<usize>> {
         let from = self.unread.start + self.scanned;
         match memchr::memchr(b'\n', &self.buffer[from..self.unread.end]) {
@@ -481,7 +500,7 @@ impl LineBuffer {
         &self.buffer[line]
     }
 
-    /// Reads once. Returns 0 at the end of the stream.
+    /// Performs one read. Returns 0 at the end of the stream.
     async fn read(&mut self, mut stream: &Stream) -> io::Result<usize> {
         if self.unread.len() > MAX_LINE {
             return Err(io::Error::other(format!("the hub sent a line of more than {MAX_LINE} bytes")));
@@ -515,7 +534,7 @@ impl LineBuffer {
 mod tests {
     use super::*;
 
-    /// Adds bytes as a read does, and takes the complete lines.
+    /// Appends bytes as a read would, and returns the complete lines.
     fn feed(lines: &mut LineBuffer, bytes: &[u8]) -> Vec<String> {
         lines.reserve();
         lines.buffer[lines.unread.end..][..bytes.len()].copy_from_slice(bytes);

@@ -1,9 +1,9 @@
-//! The errors of this library.
+//! The client's error type.
 
 use hubbub_shared::{Fingerprint, ProtocolError};
 use std::time::Duration;
 
-/// The reason why a call failed.
+/// An error returned by a client operation.
 ///
 /// ```no_run
 /// use hubbub_client::{Code, Error, Options};
@@ -11,11 +11,11 @@ use std::time::Duration;
 /// # async_std::task::block_on(async {
 /// # let addr = "127.0.0.1:7411";
 /// let client = match Options::new(addr).name("bob").connect().await {
-///     Err(Error::Refused(refusal)) if refusal.code == Code::NameTaken => {
-///         println!("{}", refusal.message);
+///     Err(Error::Rejected(error)) if error.code == Code::NameTaken => {
+///         println!("{}", error.message);
 ///         Options::new(addr).connect().await?
 ///     }
-///     Err(Error::Connect { addr, source }) => panic!("nobody listens on {addr}: {source}"),
+///     Err(Error::Connect { addr, source }) => panic!("cannot connect to {addr}: {source}"),
 ///     other => other?,
 /// };
 /// # drop(client);
@@ -25,46 +25,51 @@ use std::time::Duration;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The hub refused the command. Names and lengths that it would refuse are checked here first, with the same
-    /// code and message. The connection stays open.
+    /// The hub rejected the command. The connection stays open.
+    ///
+    /// Invalid names and oversized commands are rejected locally, with the error code that the hub
+    /// would use.
     #[error("{0}")]
     Rejected(#[from] ProtocolError),
-    /// No connection could be made. With several addresses, this is the last failure.
+    /// The connection could not be established. If several addresses were tried, this is the last
+    /// failure.
     #[error("cannot connect to {addr}: {source}")]
     Connect {
-        /// The address, as it was given.
+        /// The address that was tried.
         addr: String,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The certificate of a hub is unknown: no authority of the system vouches for it, and its fingerprint is not
-    /// among those that were [given](crate::Options::fingerprint).
+    /// The server's certificate is neither issued by a trusted certificate authority nor
+    /// [pinned](crate::Options::fingerprint).
     #[error("nobody vouches for the certificate of {addr}; its fingerprint is {fingerprint}")]
     UntrustedCertificate {
-        /// The hub's address, as `HOST:DEFAULT_PORT`.
+        /// The server's address, as `HOST:DEFAULT_PORT`.
         addr: String,
-        /// The fingerprint, to compare with the one that the hub logs when it starts.
+        /// The certificate's fingerprint. The server logs its own at startup for comparison.
         fingerprint: Fingerprint,
     },
-    /// Something took longer than its timeout. The hub may have executed the command or not.
+    /// An operation timed out. The hub may or may not have executed the command.
     #[error("{operation} timed out after {after:?}")]
     Timeout {
-        /// What was waited for.
+        /// A description of the operation.
         operation: String,
-        /// The timeout.
+        /// The timeout that elapsed.
         after: Duration,
     },
-    /// The connection was lost or closed. The hub may have executed the command or not. Publishes, direct messages and requests are repeated
-    /// first if the client reconnects.
+    /// The connection was lost or closed. The hub may or may not have executed the command.
+    ///
+    /// With reconnection enabled, publishes, direct messages and requests are resent instead of
+    /// failing immediately.
     #[error("disconnected: {reason}")]
     Disconnected {
-        /// The reason, as far as it is known.
+        /// A human-readable description of the cause.
         reason: String,
     },
-    /// The hub's reply does not fit the command.
+    /// The hub's reply is malformed or does not match the command.
     #[error("the hub answered with something else: {0}")]
     BadReply(String),
-    /// An argument that no hub could accept.
+    /// An argument is invalid, so no command was sent.
     #[error("{0}")]
     BadArgument(String),
 }

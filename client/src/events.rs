@@ -1,4 +1,4 @@
-//! What a client receives: the items of its subscriptions, and other events.
+//! Subscription items and client events.
 
 use crate::queue::{queue, QueueItem, Queue, Receiver};
 use futures::Stream;
@@ -8,18 +8,18 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-/// An item of a subscription.
+/// An item yielded by a [`Subscription`](crate::Subscription).
 #[derive(Debug, Clone)]
 pub enum Delivery {
-    /// A message.
+    /// A message published to a matching channel.
     Message(Message),
-    /// Messages that were published but cannot be had any more. The hub no longer had them when the connection was back,
-    /// or they did not fit into this stream's queue because nobody read it. Members of a group are notified only of the
-    /// latter.
+    /// Messages were lost, either because the hub no longer had them after a reconnect or because
+    /// the subscription's queue overflowed. Consumer group members are notified only of overflows.
     Gap(Gap),
-    /// The connection is lost. What is missed meanwhile comes before [`Delivery::Reconnected`].
+    /// The connection was lost. Messages missed during the outage are replayed before
+    /// [`Delivery::Reconnected`].
     Disconnected,
-    /// The connection is back, and this subscription is active again.
+    /// The client has reconnected and the subscription is live again.
     Reconnected,
 }
 
@@ -35,54 +35,56 @@ impl QueueItem for Delivery {
     }
 }
 
-/// The most events and bytes that wait for a reader. Beyond that, new ones are counted as [`Event::Lagged`]. Guesses:
-/// a burst of direct messages, and the hub's limit for one client.
+/// Capacity of an event stream. Further events are dropped and counted in [`Event::Lagged`].
 const MAX_EVENTS: usize = 10_000;
+/// Capacity of an event stream in bytes. Matches the hub's default buffer limit per client.
 const MAX_BYTES: usize = 8 << 20;
 
-/// Messages of a channel that were published but did not arrive.
+/// A range of messages on one channel that were published but not received.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gap {
-    /// The channel; `>` for the sum of losses in more channels than are tracked separately.
+    /// The channel name, or `>` if losses on too many channels were merged into one gap.
     pub channel: String,
-    /// The id of the server run that accepted them; empty for a sum.
+    /// The run ID of the server that accepted the messages. Empty for a merged gap.
     pub origin: String,
-    /// How many messages.
+    /// The number of lost messages.
     pub missed: u64,
 }
 
-/// An event other than the messages of subscriptions.
+/// An item yielded by [`Events`].
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum Event {
-    /// A message to this client alone.
+    /// A direct message addressed to this client.
     Direct(Direct),
-    /// A notice: `welcome`, `rename` or `drain`.
+    /// A notice from the hub, such as `welcome`, `rename` or `drain`.
     Notice(Notice),
-    /// Messages are missing. The subscription gets the same gap.
+    /// Messages were lost. The affected subscription also yields a [`Delivery::Gap`].
     Gap(Gap),
-    /// The hub refused something whose sender did not wait for the reply. Or it refused to restore a subscription
-    /// or a service after reconnecting, and that stream has ended.
+    /// The hub rejected a command that no caller is waiting for.
+    ///
+    /// This includes unacknowledged publishes, and failures to restore the login, a subscription or
+    /// a service after a reconnect. In the latter cases the affected streams have ended.
     Rejected(ProtocolError),
-    /// The hub's reason for closing a connection.
+    /// The hub is closing the connection for the given reason.
     Closing(Closing),
-    /// The connection is lost.
+    /// The connection was lost.
     Disconnected {
-        /// The reason, as far as it is known.
+        /// A human-readable description of the cause.
         reason: String,
     },
-    /// The connection is back, with all subscriptions and services.
+    /// The client has reconnected and restored its subscriptions and services.
     Reconnected {
-        /// The client's name now.
+        /// The client's name, which changes if the previous name was taken in the meantime.
         name: String,
-        /// The server that it is connected to now.
+        /// The name of the new server.
         server: String,
-        /// The address of that server.
+        /// The address of the new server.
         addr: String,
-        /// The server that it was connected to before.
+        /// The name of the previous server.
         previous_server: String,
     },
-    /// Events that this stream lost because nobody read it.
+    /// The stream's queue overflowed, and this many events were dropped.
     Lagged(u64),
 }
 
@@ -92,14 +94,16 @@ impl QueueItem for Event {
         match self {
             Event::Direct(direct) => OVERHEAD + direct.data.get().len(),
             Event::Notice(notice) => OVERHEAD + notice.message.len(),
-            // Changes of the connection are queued even if the queue is full.
+            // These are queued even if the queue is full.
             Event::Lagged(_) | Event::Disconnected { .. } | Event::Reconnected { .. } => 0,
             _ => OVERHEAD,
         }
     }
 }
 
-/// The stream of a client's events. It ends when the client is closed, and does not keep the connection open.
+/// A stream of [`Event`]s, returned by [`Client::events`](crate::Client::events).
+///
+/// The stream ends when the client is closed. It does not keep the connection open.
 ///
 /// ```no_run
 /// use futures::StreamExt;
@@ -112,7 +116,7 @@ impl QueueItem for Event {
 /// while let Some(event) = events.next().await {
 ///     match event {
 ///         Event::Direct(direct) => println!("<{}> {}", direct.from, direct.data),
-///         Event::Disconnected { why } => println!("offline: {why}"),
+///         Event::Disconnected { reason } => println!("offline: {reason}"),
 ///         Event::Reconnected { name, server, .. } => println!("{name} is on {server}"),
 ///         _ => {}
 ///     }
@@ -131,12 +135,12 @@ impl Stream for Events {
     }
 }
 
-/// The two ends of a new event stream.
+/// Creates the queue behind an event stream.
 pub(crate) fn event_queue() -> (Arc<Queue<Event>>, Receiver<Event>) {
     queue(MAX_EVENTS, MAX_BYTES)
 }
 
-/// Sends an event to a reader, or records that it was lost.
+/// Queues an event, or counts it in [`Event::Lagged`] if the queue is full.
 pub(crate) fn push(listener: &Queue<Event>, event: Event) {
     if matches!(event, Event::Disconnected { .. } | Event::Reconnected { .. }) {
         return listener.edit_markers(|items| items.push_back(event));

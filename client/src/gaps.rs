@@ -1,33 +1,34 @@
-//! Finds gaps: remembers the last `seq` of each origin of one channel. It does no I/O.
+//! Detects gaps and duplicates from per-origin sequence numbers.
 
 use hubbub_shared::message::TRANSIENT_SEQ;
 
-/// How many origins are remembered per channel. Beyond that, the one that was silent for longest is forgotten. A
-/// guess: more servers than a cluster has, and a restarted server is a new origin.
+/// The number of origins tracked per channel; the least recently seen is evicted first. Larger than
+/// any cluster, because each server restart creates a new origin.
 const MAX_ORIGINS: usize = 64;
 
-/// What a `seq` says about the messages before it.
+/// The relation of a message to the previous message from its origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SeqStatus {
-    /// It is the next one, the first of its origin, or transient.
+    /// The message is the next in sequence, the first from its origin, or transient.
     InOrder,
-    /// So many messages before it are missing.
+    /// This many preceding messages are missing.
     Gap(u64),
-    /// It was received before.
+    /// The message was already received.
     Duplicate,
 }
 
-/// The origins of one channel, the latest one first.
+/// The last message received from each origin of one channel, most recently seen origin first.
 #[derive(Debug, Default)]
 pub(crate) struct SeqTracker(Vec<(Box<str>, LastSeen)>);
 
-/// The `seq` of the last message of an origin, and its position if it is durable.
+/// The sequence number of an origin's last message, and its position if the message is durable.
 type LastSeen = (u64, Option<u64>);
 
 impl SeqTracker {
-    /// Records a message. The first one of an origin sets the start.
+    /// Records a message and classifies it. The first message from an origin sets the baseline.
     ///
-    /// A durable message is recognised by its `position`, because `seq` repeats after the database is restored from a backup.
+    /// Durable messages are deduplicated by `position`, because sequence numbers repeat after the
+    /// database is restored from a backup.
     pub(crate) fn record(&mut self, origin: &str, seq: u64, position: Option<u64>) -> SeqStatus {
         if seq == TRANSIENT_SEQ {
             return SeqStatus::InOrder;
@@ -37,7 +38,7 @@ impl SeqTracker {
             self.0.insert(0, (origin.into(), (seq, position)));
             return SeqStatus::InOrder;
         };
-        // Messages come in runs from one origin, so it is usually in front already.
+        // Messages arrive in batches from one origin, so it is usually at the front already.
         self.0[..=index].rotate_right(1);
         let last = &mut self.0[0].1;
         if last.1.zip(position).map_or(seq <= last.0, |(last, position)| position <= last) {
@@ -52,12 +53,12 @@ impl SeqTracker {
         }
     }
 
-    /// How many origins are remembered.
+    /// Returns the number of tracked origins.
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Forgets all origins but the latest.
+    /// Evicts all origins except the most recently seen.
     pub(crate) fn retain_latest(&mut self) {
         self.0.truncate(1);
         self.0.shrink_to_fit();

@@ -1,5 +1,5 @@
-//! The two HTTP requests of the library: the WebSocket handshake for `http://` and `https://` addresses, and the upload of an
-//! attachment. Each has a connection of its own.
+//! A minimal HTTP client for the WebSocket handshake and attachment uploads. Each request uses its
+//! own connection.
 
 use crate::addresses::{HTTP, HTTPS, TLS};
 use crate::error::Error;
@@ -16,12 +16,13 @@ use std::io::{self, ErrorKind};
 use std::pin::pin;
 use tungstenite::handshake::derive_accept_key;
 
-/// The most bytes of a response that are read. The hub's have less than 2 KiB; a proxy adds headers.
+/// The maximum response size in bytes. The hub's responses are under 2 KiB, but proxies add
+/// headers.
 const MAX_RESPONSE: usize = 64 << 10;
-/// The most header fields of a response. A guess.
+/// The maximum number of header fields in a response.
 const MAX_FIELDS: usize = 100;
 
-/// Performs the opening handshake (RFC 6455, section 4.1), and returns the bytes that were read beyond it.
+/// Performs the WebSocket opening handshake (RFC 6455 §4.1) and returns any bytes read beyond it.
 pub(crate) async fn upgrade(stream: &Stream, addr: &str) -> Result<Vec<u8>, Error> {
     let key = BASE64_STANDARD.encode(fastrand::u128(..).to_ne_bytes());
     let head = format!(
@@ -40,7 +41,7 @@ pub(crate) async fn upgrade(stream: &Stream, addr: &str) -> Result<Vec<u8>, Erro
     Ok(response.body)
 }
 
-/// Stores a file for a channel on the hub at `addr`.
+/// Uploads an attachment for `channel` to the hub at `addr`.
 pub(crate) async fn upload(
     addr: &str,
     options: &Options,
@@ -63,7 +64,7 @@ pub(crate) async fn upload(
             Some(Login::Token(token)) => basic_auth("", token),
             Some(Login::Password { name, password }) => basic_auth(name, password),
         };
-        // A response to HTTP/1.0 is not chunked.
+        // HTTP/1.0 rules out a chunked response.
         let head = format!(
             "PUT /v1/file?{query} HTTP/1.0\r\nHost: {}\r\nContent-Length: {}\r\n{credentials}\r\n",
             authority(addr),
@@ -88,12 +89,13 @@ pub(crate) async fn upload(
     }
 }
 
-/// Returns an `Authorization` field (RFC 7617). The hub reads a password without a name as a token.
+/// Returns a Basic `Authorization` header line (RFC 7617). With an empty name, the hub treats the
+/// secret as a token.
 fn basic_auth(name: &str, secret: &str) -> String {
     format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!("{name}:{secret}")))
 }
 
-/// Returns the `Host` field for an address.
+/// Returns the value of the `Host` header for an address.
 fn authority(addr: &str) -> &str {
     let strip = |scheme, default_port| {
         addr.strip_prefix(scheme).map(|rest: &str| rest.strip_suffix(default_port).unwrap_or(rest))
@@ -105,7 +107,8 @@ struct Response {
     status: u16,
     /// The names and values of the header fields.
     fields: Vec<(String, String)>,
-    /// What follows the head: as much as `Content-Length` announces, or else what has arrived with it.
+    /// The bytes received after the head. At least `Content-Length` bytes, if that header is
+    /// present.
     body: Vec<u8>,
 }
 
@@ -118,7 +121,8 @@ impl Response {
             .map(|(_, value)| value.trim())
     }
 
-    /// Returns the name of a field for which a client must fail the connection (RFC 6455, section 4.1).
+    /// Returns the name of a header field that requires the client to fail the connection (RFC 6455
+    /// §4.1).
     fn invalid_handshake_field(&self, key: &str) -> Option<&'static str> {
         let has_token = |name, token| {
             self.values(name)
@@ -137,7 +141,8 @@ impl Response {
         checks.into_iter().chain(unrequested).find(|(_, is_valid)| !is_valid).map(|(name, _)| name)
     }
 
-    /// Returns the hub's refusal. Any other response is from a proxy or another server, so the hub was not reached.
+    /// Converts an error response. A body that is not in the hub's format comes from a proxy or
+    /// another server, and counts as a connection failure.
     fn into_error(self, addr: &str) -> Error {
         #[derive(Deserialize)]
         struct Problem {
@@ -167,7 +172,8 @@ impl Response {
     }
 }
 
-/// Sends a request while it reads the response, because a refusal arrives before the body has been read.
+/// Sends a request and reads the response concurrently, because the server may reject the request
+/// before reading its body.
 async fn exchange(mut stream: &Stream, addr: &str, head: &str, body: &[u8]) -> Result<Response, Error> {
     let receive = pin!(read_response(stream));
     let send = pin!(async {
@@ -176,7 +182,7 @@ async fn exchange(mut stream: &Stream, addr: &str, head: &str, body: &[u8]) -> R
         stream.flush().await
     });
     let response = match future::select(send, receive).await {
-        // If sending has failed, so does receiving, unless there is a response.
+        // Ignore send errors: the read either fails too or returns the server's response.
         Either::Left((_, receive)) => receive.await,
         Either::Right((response, _)) => response,
     };
@@ -236,7 +242,7 @@ mod tests {
 
     #[test]
     fn invalid_handshake_headers_are_detected() {
-        // The example of RFC 6455, section 1.3.
+        // The example from RFC 6455 §1.3.
         let valid =
             "HTTP/1.1 101 Switching Protocols\r\nUpgrade: WebSocket\r\nConnection: keep-alive, Upgrade\r\n\
                      sec-websocket-accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\nServer: x\r\n\r\n";

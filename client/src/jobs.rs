@@ -1,4 +1,4 @@
-//! Groups with acknowledgement: members get messages as jobs, and say what became of them.
+//! Work queues: consumer groups whose members acknowledge each message.
 
 use crate::client::{parse_patterns, Client};
 use crate::error::Error;
@@ -10,19 +10,23 @@ use serde_json::json;
 use std::time::Duration;
 
 impl Client {
-    /// Subscribes as a member of a group in which every message is done: another member gets it until one calls
-    /// [`Client::ack`]. The group is remembered when all members are away. A message may come more than once.
+    /// Subscribes as a member of a consumer group with acknowledgments.
+    ///
+    /// Each message is redelivered until a member calls [`Client::ack`] or its attempts are
+    /// exhausted, so it may be received more than once. The group persists while it has no members.
+    ///
+    /// # Examples
     ///
     /// ```no_run
     /// use futures::StreamExt;
-    /// use hubbub_client::{Client, Delivery, Terms};
+    /// use hubbub_client::{Client, ConsumerConfig, Delivery};
     /// use std::time::Duration;
     ///
     /// # async_std::task::block_on(async {
     /// # let addr = "127.0.0.1:7411";
     /// # fn resize(_: &str) -> bool { true }
     /// let client = Client::connect(addr).await?;
-    /// let mut jobs = client.subscribe_jobs("workers", ["images.*"], Terms::default()).await?;
+    /// let mut jobs = client.subscribe_jobs("workers", ["images.*"], ConsumerConfig::default()).await?;
     /// while let Some(delivery) = jobs.next().await {
     ///     let Delivery::Message(message) = delivery else { continue };
     ///     if resize(message.data.get()) {
@@ -36,7 +40,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// As for [`Self::subscribe_group`].
+    /// See [`Self::subscribe_group`].
     pub async fn subscribe_jobs<P>(
         &self,
         group: &str,
@@ -51,27 +55,29 @@ impl Client {
         self.subscribe_inner(parse_patterns(patterns)?, Some(membership), None).await
     }
 
-    /// Says that a message is done.
+    /// Acknowledges that a job has been processed.
     ///
     /// # Errors
-    /// [`Error::Refused`] if its time was over or the connection was lost since: then it is done again.
+    /// - [`Error::Rejected`] if the ack timeout has expired or the connection was lost since the
+    ///   delivery. The job is then redelivered.
+    /// - [`Error::BadArgument`] if the message did not come from [`Self::subscribe_jobs`].
     pub async fn ack(&self, message: &Message) -> Result<(), Error> {
         self.send_job_command("ack", message, json!({})).await
     }
 
-    /// Gives a message back. Another member gets it after this time.
+    /// Returns a job to its group, for redelivery after `delay`.
     ///
     /// # Errors
-    /// As for [`Self::ack`].
+    /// See [`Self::ack`].
     pub async fn nack(&self, message: &Message, delay: Duration) -> Result<(), Error> {
         let delay = format!("{}ms", delay.as_millis());
         self.send_job_command("nack", message, json!({ "delay": delay })).await
     }
 
-    /// Asks for more time: as much as at the beginning.
+    /// Reports that a job is still being processed, which restarts its ack timeout.
     ///
     /// # Errors
-    /// As for [`Self::ack`].
+    /// See [`Self::ack`].
     pub async fn in_progress(&self, message: &Message) -> Result<(), Error> {
         self.send_job_command("working", message, json!({})).await
     }

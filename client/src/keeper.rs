@@ -1,6 +1,5 @@
-//! The task of a client: it runs a connection, and when that is lost, opens the next one and restores the client's
-//! state on it. [`crate::backoff`] decides when to try, [`crate::addresses`] where, and the session knows what to
-//! restore.
+//! The connection supervisor: a background task that drives the connection, reconnects when it is
+//! lost, and restores the session.
 
 use crate::backoff::{ReconnectSchedule, Round};
 use crate::client::Shared;
@@ -16,19 +15,20 @@ use hubbub_shared::{Code, ProtocolError};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Opens the first connection: tries every address once, in order.
+/// Opens the initial connection, trying each configured address once, in order.
 pub(crate) async fn connect(options: &Options) -> Result<Connection, Error> {
     let round = Round::first(options.connect_timeout);
     let identity = Identity { name: options.name.as_deref(), login: options.login.as_ref() };
     let attempt = |addr| connect_with_redirect(addr, identity, options, round).boxed();
-    // Another server would refuse this as well, or the user meant this one.
+    // Do not fail over on errors such as a bad login: other servers would reject it too, or the
+    // user meant this server.
     let is_fatal = |error: &Error| matches!(error, Error::Rejected(rejection) if !is_server_specific(rejection));
     let result = race(options.servers.iter().map(String::as_str), round.stagger(), attempt, is_fatal).await;
     result.map_err(select_error)
 }
 
-/// Connects to one address, or to the server that its hub names instead. The second attempt does not allow another
-/// redirect, so there is at most one.
+/// Connects to `addr`, following at most one redirect. Falls back to `addr` if no redirect target
+/// accepts the connection.
 async fn connect_with_redirect(addr: &str, identity: Identity<'_>, options: &Options, round: Round) -> Result<Connection, Error> {
     let redirect = match Connection::establish(addr, identity, options, options.follow_redirects, round.timeout).await {
         Ok(connection) => return Ok(connection),
@@ -46,8 +46,9 @@ async fn connect_with_redirect(addr: &str, identity: Identity<'_>, options: &Opt
     race(targets, round.stagger(), attempt, |_| false).await.map_err(select_error)
 }
 
+/// Selects the error to report after all attempts have failed.
 fn select_error(mut failures: Vec<Error>) -> Error {
-    // Somebody can do something about an unknown certificate.
+    // Prefer a certificate error, which the user can act on.
     if let Some(index) = failures.iter().position(|error| matches!(error, Error::UntrustedCertificate { .. })) {
         return failures.swap_remove(index);
     }
@@ -55,7 +56,7 @@ fn select_error(mut failures: Vec<Error>) -> Error {
     failures.pop().unwrap_or_else(no_servers)
 }
 
-/// Makes a connection the client's current one. The lines that restore its state go first.
+/// Makes `connection` the current connection and queues the commands that restore the session.
 pub(crate) fn attach(shared: &Shared, connection: &Connection, is_first: bool) {
     let mut is_restored = false;
     shared.send_buffer.attach(connection.hello.limits.max_frame, |lines, unconfirmed| {
@@ -72,7 +73,7 @@ pub(crate) fn attach(shared: &Shared, connection: &Connection, is_first: bool) {
     }
 }
 
-/// Keeps the client connected until it is closed, or the connection is lost and must not be reopened.
+/// Keeps the client connected until it is closed or can no longer reconnect.
 pub(crate) async fn run(shared: Arc<Shared>, mut connection: Connection) {
     let mut rounds = 0;
     loop {
@@ -103,8 +104,11 @@ pub(crate) async fn run(shared: Arc<Shared>, mut connection: Connection) {
     }
 }
 
-/// Tries until there is a connection. Fails if the client is closed first, or with the refusal of its login. With `rounds`, the
-/// delays keep growing if connections do not last.
+/// Reconnects with backoff. Fails with `None` if the client is closed, or with the hub's error if
+/// the login is rejected.
+///
+/// `rounds` carries over between calls, so that the backoff keeps growing while connections are
+/// short-lived.
 async fn reconnect(
     shared: &Shared,
     previous_addr: &str,
@@ -137,7 +141,8 @@ async fn reconnect(
             if let Some(error) = failures.iter().find_map(login_rejection) {
                 return Err(error.clone());
             }
-            // The old connection does not block the name. So it is somebody else's now, on every server that was tried.
+            // The previous connection does not reserve the name, so another client holds it. Stop
+            // requesting it.
             name = name.filter(|_| !failures.iter().any(is_name_error));
             if let Some(error) = failures.last() {
                 log::debug!("cannot reconnect yet: {error}");
@@ -153,13 +158,14 @@ async fn reconnect(
     }
 }
 
-/// The hub lets this client in no more: trying again would change nothing.
+/// Closes the client after its login was rejected.
 fn give_up(shared: &Shared, error: &ProtocolError) {
     shared.send_buffer.close(&error.to_string());
     shared.session.lock().emit(Event::Rejected(error.clone()));
 }
 
-/// Servers share their accounts, so if none takes the client and one refuses its login, that counts.
+/// Returns the rejection if `error` is a failed login. Servers share their accounts, so one such
+/// rejection is conclusive when no server accepts the client.
 fn login_rejection(error: &Error) -> Option<&ProtocolError> {
     match error {
         Error::Rejected(rejection) if rejection.code == Code::NotAllowed => Some(rejection),

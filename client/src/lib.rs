@@ -1,4 +1,6 @@
-//! A client for Hubbub hubs: connect, publish, subscribe, call services and offer them.
+//! An asynchronous client for the Hubbub pub/sub hub.
+//!
+//! A [`Client`] publishes messages, subscribes to channels, and calls or provides services.
 //!
 //! ```no_run
 //! use futures::StreamExt;
@@ -14,28 +16,41 @@
 //!
 //! if let Some(Delivery::Message(message)) = builds.next().await {
 //!     assert_eq!(message.channel, "builds.main");
-//!     assert_eq!(message.data.get(), r#""512 failed""#); // the payload is JSON, as it was written
+//!     assert_eq!(message.data.get(), r#""512 failed""#); // the payload is raw JSON
 //! }
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! # }).unwrap();
 //! ```
 //!
-//! A [`Client`] is a cheap handle to one connection. If the connection is lost, the library reconnects with
-//! growing, jittered delays ([`Backoff`]). It tries all addresses that it knows, including those of other servers
-//! that the hub sent. It then logs in and takes its name again, restores subscriptions and services, and reports that
-//! ([`Event::Reconnected`], [`Delivery::Reconnected`]). It repeats nothing that may already have happened: a
-//! pending command fails with [`Error::Disconnected`], and a new one waits for the connection until its timeout. It
-//! does not restore welcome texts. If the hub refuses its login, it gives up ([`Event::Refused`]).
+//! # Reconnection
 //!
-//! While the hub's database is unavailable, publishes, direct messages and idempotent commands are retried until their timeout.
-//! Messages to durable channels keep their order, and are stored once.
+//! A [`Client`] is a cheaply cloneable handle to one connection. If the connection is lost, the
+//! client reconnects with exponential backoff and jitter ([`Backoff`]), trying both the configured
+//! addresses and those advertised by the cluster. It then logs in again, reclaims its name,
+//! restores its subscriptions and services, and emits [`Event::Reconnected`] and
+//! [`Delivery::Reconnected`]. Welcome texts are not restored. If the hub rejects the login, the
+//! client emits [`Event::Rejected`] and closes.
 //!
-//! Subscriptions go on after the last message that they got, on whichever server. Losses are always reported: every origin
-//! numbers the messages of each channel, and a missing number is a [`Gap`]. A message comes twice only if its publisher
-//! repeats it after its server was killed. In a group with acknowledgement ([`Client::subscribe_jobs`]), every message is
-//! done at least once.
+//! Publishes, direct messages and requests that were in flight are resent with idempotency keys, so
+//! that the hub can discard duplicates. Other in-flight commands fail with [`Error::Disconnected`].
+//! New commands wait for the connection until they time out.
 //!
-//! It runs on async-std's global executor, and its streams and futures can be awaited on any.
+//! # Delivery guarantees
+//!
+//! After a reconnect, each subscription resumes after the last message it received, even on a
+//! different server. Every origin assigns consecutive sequence numbers to the messages of a
+//! channel, so lost messages are detected and reported as a [`Gap`]. A message is delivered twice
+//! only if its publisher resends it after the publisher's server was killed. Consumer groups with
+//! acknowledgments ([`Client::subscribe_jobs`]) provide at-least-once processing.
+//!
+//! While the hub's database is unavailable, publishes, direct messages and idempotent commands are
+//! retried until they time out. Retried messages to durable channels keep their order and are
+//! stored once.
+//!
+//! # Runtime
+//!
+//! Background tasks run on async-std's global executor. The returned futures and streams can be
+//! polled from any executor.
 
 mod addresses;
 mod backoff;

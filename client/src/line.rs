@@ -1,5 +1,4 @@
-//! Builds the lines that a client sends. A command stays open until it is sent, because its `id` is added then. It
-//! does no I/O.
+//! Encodes commands as JSON lines.
 
 use crate::error::Error;
 use crate::login::Identity;
@@ -11,17 +10,18 @@ use serde::Serialize;
 use std::collections::HashMap;
 use std::io::Write as _;
 
-/// The end of a repeated command.
+/// Terminates a command that is resent after a reconnect.
 pub(crate) const REPEAT_SUFFIX: &[u8] = b",\"repeat\":true}\n";
-/// The end of the first publish of a retry round.
+/// Terminates the first publish of a retry round.
 pub(crate) const RESUME_SUFFIX: &[u8] = b",\"resume\":true}\n";
-/// The most bytes that a line grows by when it is sent again: an id, and one of these ends.
+/// The maximum number of bytes added to a line when it is resent: an ID and one of the suffixes.
 pub(crate) const MAX_GROWTH: usize = r#","id":18446744073709551615"#.len() + REPEAT_SUFFIX.len();
 
-/// How many channels have keys of their own. A guess: few clients publish to more.
+/// The maximum number of channels with their own idempotency key counter.
 const MAX_KEY_COUNTERS: usize = 1_000;
 
-/// A command without its end.
+/// A partially encoded command. The JSON object stays open until [`Line::finish`] adds the command
+/// ID.
 #[derive(Debug)]
 pub(crate) struct Line {
     bytes: Vec<u8>,
@@ -37,8 +37,11 @@ impl Line {
         Line { bytes: line, has_key: false }
     }
 
-    /// A publish to a channel whose name was checked. This is the hot path.
-    /// The key comes before the data, because a hub reads commands faster whose data comes last.
+    /// Starts a `publish` command. `channel` must already be validated, because this hot path does
+    /// not escape it.
+    ///
+    /// The idempotency key precedes the data, because the hub parses a command faster if its data
+    /// comes last.
     pub(crate) fn publish(
         channel: &str,
         key: Option<(&str, u64)>,
@@ -56,7 +59,8 @@ impl Line {
         Ok(line)
     }
 
-    /// Starts a command with the members of an object as arguments, or with none for `()`.
+    /// Starts a command whose arguments are the members of `args`, which must serialize to an
+    /// object or to `null`.
     pub(crate) fn with_args(op: &str, args: impl Serialize) -> Result<Self, Error> {
         let mut line = Line::new(op);
         let start = line.bytes.len();
@@ -73,10 +77,11 @@ impl Line {
         Ok(line)
     }
 
-    /// Subscribes to channels.
+    /// Starts a `subscribe` command.
     pub(crate) fn subscribe(patterns: &[Pattern], membership: Option<&Membership>, since: Option<Since>) -> Self {
         let line = channels("subscribe", patterns);
-        // The members of a group share the messages, so it has no past.
+        // Group members share the messages between them, so a group subscription cannot replay
+        // history.
         let Some(Membership { group, config }) = membership else {
             return match since {
                 Some(since) => line.text("since", &since.to_string()),
@@ -91,7 +96,7 @@ impl Line {
             .number("attempts", u64::from(config.max_attempts))
     }
 
-    /// Offers a service.
+    /// Starts a `serve` command.
     pub(crate) fn serve(service: &str, description: &str) -> Self {
         let line = Line::new("serve").text("service", service);
         match description {
@@ -100,47 +105,47 @@ impl Line {
         }
     }
 
-    /// Adds a string.
+    /// Adds a string argument.
     pub(crate) fn text(mut self, key: &str, value: &str) -> Self {
         self.push_key(key);
         push_json_string(value, &mut self.bytes);
         self
     }
 
-    /// Adds a number.
+    /// Adds an integer argument.
     pub(crate) fn number(mut self, key: &str, value: u64) -> Self {
         self.push_key(key);
         write!(self.bytes, "{value}").expect("a vector takes all");
         self
     }
 
-    /// Adds a boolean.
+    /// Adds a boolean argument.
     fn flag(mut self, key: &str, value: bool) -> Self {
         self.push_key(key);
         self.bytes.extend_from_slice(if value { b"true" } else { b"false" });
         self
     }
 
-    /// Adds any value.
+    /// Adds an argument of any serializable type.
     pub(crate) fn value(mut self, key: &str, value: impl Serialize) -> Result<Self, Error> {
         self.push_key(key);
         self.push_value(value)?;
         Ok(self)
     }
 
-    /// Adds the key by which the hub recognises it if it is repeated.
+    /// Adds an idempotency key, by which the hub detects a resent command.
     pub(crate) fn idempotency_key(mut self, prefix: &str, number: u64) -> Self {
         write!(self.bytes, r#","once":"{prefix}{number}""#).expect("a vector takes all");
         self.has_key = true;
         self
     }
 
-    /// Whether it has such a key.
+    /// Returns `true` if the command has an idempotency key.
     pub(crate) fn has_key(&self) -> bool {
         self.has_key
     }
 
-    /// Closes the command.
+    /// Adds the command ID, if any, and terminates the line.
     pub(crate) fn finish(mut self, id: Option<u64>) -> Vec<u8> {
         if let Some(id) = id {
             self = self.number("id", id);
@@ -159,7 +164,8 @@ impl Line {
         let start = self.bytes.len();
         serde_json::to_writer(&mut self.bytes, &value)
             .map_err(|error| Error::BadArgument(format!("cannot be written as JSON: {error}")))?;
-        // Raw JSON is written unchanged. A line break in it can only be between tokens.
+        // A `RawValue` is written verbatim and may contain newlines. They can only occur between
+        // tokens, so replacing them is safe.
         let mut from = start;
         while let Some(offset) = memchr::memchr(b'\n', &self.bytes[from..]) {
             from += offset;
@@ -169,20 +175,21 @@ impl Line {
     }
 }
 
-/// Appends a finished line with another end.
+/// Appends a finished line to `out`, replacing its closing brace and newline with `suffix`.
 pub(crate) fn push_with_suffix(line: &[u8], suffix: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(line.strip_suffix(b"}\n").unwrap_or(line));
     out.extend_from_slice(suffix);
 }
 
-/// Adds an id to a finished line that has none.
+/// Returns a copy of a finished line with a command ID added.
 pub(crate) fn with_id(line: &[u8], id: u64) -> Vec<u8> {
     let mut out = Vec::new();
     push_with_suffix(line, format!(",\"id\":{id}}}\n").as_bytes(), &mut out);
     out
 }
 
-/// The numbers of the last keys. They count up for each channel, because a hub remembers such keys as one.
+/// Generates the numeric part of idempotency keys. Numbers are consecutive per channel, because the
+/// hub stores consecutive keys as a single range.
 #[derive(Debug, Default)]
 pub(crate) struct KeyCounters {
     by_channel: HashMap<String, u64>,
@@ -190,7 +197,7 @@ pub(crate) struct KeyCounters {
 }
 
 impl KeyCounters {
-    /// The number of the next key.
+    /// Returns the next number for `channel`.
     pub(crate) fn next(&mut self, channel: &str) -> u64 {
         let number = if let Some(last) = self.by_channel.get_mut(channel) {
             *last += 1;
@@ -199,7 +206,8 @@ impl KeyCounters {
             if self.by_channel.len() == MAX_KEY_COUNTERS {
                 self.by_channel.clear();
             }
-            // Higher than what was used for this channel before it was forgotten.
+            // Start above any number that this channel may have used before its counter was
+            // evicted.
             self.by_channel.insert(channel.to_owned(), self.highest + 1);
             self.highest + 1
         };
@@ -208,20 +216,21 @@ impl KeyCounters {
     }
 }
 
-/// What a client wants to get.
+/// Connection options sent in `hello`.
 #[derive(Clone, Copy)]
 pub(crate) struct HelloOptions {
-    /// Its own messages.
+    /// Whether the client receives its own messages.
     pub(crate) echo: bool,
-    /// Direct messages.
+    /// Whether the client accepts direct messages.
     pub(crate) direct: bool,
-    /// A sign of life after so many seconds.
+    /// The heartbeat interval in seconds.
     pub(crate) heartbeat: Option<u64>,
-    /// The refusal of all durable publishes after a failed one, which it retries.
+    /// Whether the hub rejects all durable publishes after a failed one, so that retries preserve
+    /// their order.
     pub(crate) ordered: bool,
 }
 
-/// The first line of a connection.
+/// Encodes the `hello` command that opens a connection.
 pub(crate) fn hello(identity: Identity<'_>, agent: &str, options: HelloOptions, follow_redirects: bool) -> Vec<u8> {
     let mut line = identity.add_to(Line::new("hello").text("client", agent));
     for (name, value) in [("echo", options.echo), ("direct", options.direct)] {
@@ -257,7 +266,7 @@ pub(crate) fn unserve(service: &str, id: u64) -> Vec<u8> {
     Line::new("unserve").text("service", service).finish(Some(id))
 }
 
-/// The reply that a request has failed.
+/// Encodes an error response to a service request.
 pub(crate) fn respond_error(request_id: &str, error: &str, id: u64) -> Vec<u8> {
     Line::new("respond").text("request_id", request_id).text("error", error).finish(Some(id))
 }

@@ -1,20 +1,19 @@
-//! What a client logs in with. It goes with every `hello`, so that a client that reconnects has its rights again. Nothing
-//! shows it: neither `Debug` nor the log.
+//! Credentials sent with every `hello`. They are redacted from `Debug` output.
 
 use crate::line::Line;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// What a client says about itself in `hello`.
+/// The name and credentials that a client presents in `hello`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Identity<'a> {
-    /// The name that it wants.
+    /// The requested client name.
     pub(crate) name: Option<&'a str>,
     pub(crate) login: Option<&'a Login>,
 }
 
-/// A token, or a name and a password.
+/// An access token, or an account name and password.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Login {
     Token(String),
@@ -27,7 +26,7 @@ impl fmt::Debug for Login {
     }
 }
 
-/// Looks up a token by a connection's local and peer address.
+/// A callback that returns a token for a connection's local and peer addresses.
 #[derive(Clone)]
 pub(crate) struct TokenSource(pub(crate) Arc<dyn Fn(SocketAddr, SocketAddr) -> Option<String> + Send + Sync>);
 
@@ -38,7 +37,8 @@ impl fmt::Debug for TokenSource {
 }
 
 impl Identity<'_> {
-    /// Adds it to a `hello`. With a password, the name is the account's.
+    /// Adds the identity to a `hello` command. With a password, the account name replaces the
+    /// requested name.
     pub(crate) fn add_to(self, line: Line) -> Line {
         let with_name = |line: Line| match self.name {
             Some(name) => line.text("name", name),

@@ -1,4 +1,4 @@
-//! How to connect: every setting with its default, its unit, and what extreme values cause.
+//! Connection settings.
 
 use crate::addresses::{self, has_port, is_http, TLS};
 use crate::backoff::Backoff;
@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How to connect, and how to behave afterwards.
+/// A builder for configuring and connecting a [`Client`].
 ///
 /// ```no_run
 /// use hubbub_client::Options;
@@ -55,8 +55,10 @@ pub struct Options {
 }
 
 impl Options {
-    /// Connects to one address, `HOST:DEFAULT_PORT`, or `tls://HOST:PORT` for an encrypted connection. `https://HOST:PORT` and
-    /// `http://HOST:PORT` connect over a WebSocket, which passes HTTP proxies. All other settings have their defaults.
+    /// Creates the default options for connecting to `addr`.
+    ///
+    /// The address is `HOST:DEFAULT_PORT` for plain TCP or `tls://HOST:PORT` for TLS. `http://HOST:PORT`
+    /// and `https://HOST:PORT` connect over a WebSocket, which works through HTTP proxies.
     pub fn new(addr: impl Into<String>) -> Self {
         Options {
             servers: vec![addr.into()],
@@ -79,15 +81,21 @@ impl Options {
         }
     }
 
-    /// Several addresses, separated by commas. They are tried in order, and the first that answers wins. If one is
-    /// silent for a quarter of the [timeout](Self::connect_timeout), the next is tried in parallel.
+    /// Creates the default options for a comma-separated list of addresses.
+    ///
+    /// The addresses are tried in order and the first successful connection is used. If an attempt
+    /// is still pending after a quarter of the [connect timeout](Self::connect_timeout), the next
+    /// one starts in parallel.
     pub fn from_servers(list: &str) -> Self {
         let servers = list.split(',').map(str::trim).filter(|s| !s.is_empty());
         Options { servers: servers.map(str::to_owned).collect(), ..Options::new("") }
     }
 
-    /// Trusts every hub whose certificate has this fingerprint, besides those that the system's authorities vouch for.
-    /// The hub logs it when it starts. A program can also ask its user, after [`Error::UntrustedCertificate`].
+    /// Pins a certificate by its fingerprint, in addition to trusting the system's certificate
+    /// authorities.
+    ///
+    /// A server logs its fingerprint at startup. For trust on first use, prompt the user with the
+    /// fingerprint from [`Error::UntrustedCertificate`].
     ///
     /// ```no_run
     /// # async_std::task::block_on(async {
@@ -105,24 +113,29 @@ impl Options {
         self
     }
 
-    /// Has a function decide about each certificate that is unknown otherwise. It gets the hub's `HOST:DEFAULT_PORT` and the
-    /// fingerprint, and must not block.
+    /// Sets a callback that decides whether to accept a certificate that is not otherwise trusted.
+    ///
+    /// The callback receives the server's `HOST:DEFAULT_PORT` and the certificate's fingerprint. It must
+    /// not block.
     pub fn fingerprint_verifier(mut self, verify: impl Fn(&str, Fingerprint) -> bool + Send + Sync + 'static) -> Self {
         self.tls.verifier = Some(Arc::new(verify));
         self
     }
 
-    /// Shows the hub a certificate that proves who this client is. It and its private key are given as PEM.
+    /// Sets the PEM-encoded certificate chain and private key for TLS client authentication.
     ///
     /// # Errors
-    /// [`Error::BadArgument`] if they cannot be used.
+    /// Returns [`Error::BadArgument`] if either cannot be parsed, or if the key does not match the
+    /// certificate.
     pub fn client_certificate(mut self, cert_chain: &[u8], key: &[u8]) -> Result<Self, Error> {
         self.tls.set_identity(cert_chain, key)?;
         Ok(self)
     }
 
-    /// Adapts the addresses that a hub sent to the configured ones. If one of those uses TLS, all do. Behind an HTTP address
-    /// they are dropped: they would bypass the proxy and its encryption.
+    /// Applies the configured transport to addresses advertised by the hub.
+    ///
+    /// If any configured address uses TLS, all advertised addresses do. If any uses HTTP, they are
+    /// discarded, because they would bypass the proxy and its encryption.
     pub(crate) fn apply_transport(&self, advertised: &mut Vec<String>) {
         if self.servers.iter().any(|server| is_http(server)) {
             advertised.clear();
@@ -131,32 +144,36 @@ impl Options {
         }
     }
 
-    /// The client's name. Without one, the hub assigns `anon-…`.
+    /// Sets the client's name. By default, the hub assigns a name that starts with `anon-`.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = Some(name.into());
         self
     }
 
-    /// Logs in with a token of an account, on every connection. Nothing shows the token, neither `Debug` nor the log.
+    /// Logs in with an access token on every connection. The token is never logged or included in
+    /// `Debug` output.
     ///
-    /// The operator token, which lies in the server's data folder, works too, until that server is restarted.
+    /// The operator token from a server's data directory also works, until that server restarts.
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.login = Some(Login::Token(token.into()));
         self
     }
 
-    /// Logs in with the name and the password of an account, on every connection. The client has the account's name then,
-    /// whatever [`Self::name`] says. For programs a [token](Self::token) is better: it can be taken back alone.
+    /// Logs in with an account name and password on every connection.
+    ///
+    /// The account name overrides [`Self::name`]. Programs should prefer a [token](Self::token),
+    /// which can be revoked individually.
     pub fn login(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
         self.login = Some(Login::Password { name: name.into(), password: password.into() });
         self
     }
 
-    /// Sets a function that supplies a token when the client has no login and the hub restricts anonymous clients.
+    /// Sets a callback that supplies a token when the client has no credentials and the hub
+    /// restricts anonymous clients.
     ///
-    /// It is called for each new connection, with the local and the peer address. This suits the operator token, which
-    /// differs between servers and changes at every start. If it returns `None`, or the hub rejects the token, the
-    /// client stays anonymous.
+    /// The callback runs for each new connection and receives the local and peer addresses. This
+    /// suits the operator token, which differs between servers and changes at every start. If the
+    /// callback returns `None` or the hub rejects the token, the client stays anonymous.
     pub fn fallback_token(
         mut self,
         source: impl Fn(SocketAddr, SocketAddr) -> Option<String> + Send + Sync + 'static,
@@ -165,104 +182,124 @@ impl Options {
         self
     }
 
-    /// The name of this program, for `whois`. Default: this library and its version.
+    /// Sets the user agent shown by `whois`. Defaults to this library's name and version.
     pub fn agent(mut self, agent: impl Into<String>) -> Self {
         self.agent = Some(agent.into());
         self
     }
 
-    /// Whether subscriptions receive this client's own messages. Default: yes. If not, no [`crate::Gap`] is
-    /// reported, because its own messages look like gaps. Among missed messages, those of other connections with its name
-    /// count as its own.
+    /// Sets whether subscriptions receive the client's own messages. Defaults to `true`.
+    ///
+    /// Disabling echo also disables gap detection, because the omitted messages would appear as
+    /// gaps. During a replay, messages from other connections with the same name are omitted too.
     pub fn echo(mut self, echo: bool) -> Self {
         self.echo = echo;
         self
     }
 
-    /// Connects without a login, whatever was set before.
+    /// Clears any previously set credentials, including the fallback token.
     pub fn no_login(mut self) -> Self {
         self.login = None;
         self.fallback_token = None;
         self
     }
 
-    /// Whether this client takes direct messages. Default: yes. Say no if the program shows them to nobody: they then wait for
-    /// another connection of that person.
+    /// Sets whether the client accepts direct messages. Defaults to `true`.
+    ///
+    /// Disable this if the program does not display them, so that they remain queued for another
+    /// connection of the same user.
     pub fn direct_messages(mut self, accept: bool) -> Self {
         self.direct_messages = accept;
         self
     }
 
-    /// The timeout of one attempt to connect, including the hub's reply to `hello`. Default 5 s. If it is too
-    /// short, distant hubs time out; if it is too long, the next address is tried late. With several addresses, a
-    /// reconnecting client starts with 1 s per attempt, and doubles that in each round up to this value.
+    /// Sets the timeout for one connection attempt, including the `hello` handshake. Defaults to 5
+    /// seconds.
+    ///
+    /// When reconnecting with several known addresses, the timeout starts at 1 second and doubles
+    /// each round up to this value.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
         self
     }
 
-    /// The timeout of one command, including the wait for a lost connection. Default 5 s.
+    /// Sets the timeout for one command, including any wait for a reconnect. Defaults to 5 seconds.
     pub fn command_timeout(mut self, timeout: Duration) -> Self {
         self.command_timeout = timeout;
         self
     }
 
-    /// The interval of the hub's heartbeats, in seconds. The hub closes a client that leaves three of them
-    /// unanswered. Default 30, at most a day; `None` turns them off.
+    /// Sets the interval between the hub's heartbeats, in seconds. Defaults to 30.
+    ///
+    /// The hub disconnects a client that misses three heartbeats. The interval is capped at one
+    /// day. `None` or zero disables heartbeats.
     pub fn heartbeat(mut self, seconds: Option<u64>) -> Self {
         self.heartbeat = seconds.filter(|s| *s > 0).map(|s| s.min(MAX_HEARTBEAT_S));
         self
     }
 
-    /// How long the hub may be silent before the connection counts as dead. Any byte counts, and the client pings a
-    /// silent hub several times before. Default: five [heartbeats](Self::heartbeat). Without heartbeats only TCP
-    /// detects a dead host, after a quarter of an hour or never. If it is too short, the client gives up on a busy
-    /// hub.
+    /// Sets how long the client waits without receiving any data before it considers the connection
+    /// dead. Defaults to five [heartbeat intervals](Self::heartbeat).
+    ///
+    /// The client pings the hub several times within this period. Too short a timeout drops
+    /// connections to a busy hub. With neither heartbeats nor an idle timeout, only TCP detects a
+    /// dead host, which takes about 15 minutes or never happens.
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
         self.idle_timeout = Some(timeout);
         self
     }
 
-    /// Whether to reconnect if the connection is lost. Default: yes. If not, everything ends with the connection.
+    /// Sets whether to reconnect after losing the connection. Defaults to `true`.
+    ///
+    /// If disabled, losing the connection closes the client and ends all of its streams.
     pub fn reconnect(mut self, reconnect: bool) -> Self {
         self.reconnect = reconnect;
         self
     }
 
-    /// Whether a hub may send this client to another server of its cluster when it connects. A hub does that if it
-    /// has more clients than the others, is full, or is about to stop. The client then connects there before
-    /// [`Self::connect`] returns, at most once, and returns if nobody answers there. Default: yes. If not, the
-    /// client stays or is refused; use that if your program needs one particular server.
+    /// Sets whether a server may redirect the client to another server of its cluster. Defaults to
+    /// `true`.
+    ///
+    /// A server redirects new clients when it has more clients than its peers, is full, or is
+    /// draining. [`Self::connect`] follows at most one redirect, and falls back to the original
+    /// server if the target is unreachable. Disable this to connect to one specific server, which
+    /// then either accepts or rejects the client.
     pub fn follow_redirects(mut self, follow_redirects: bool) -> Self {
         self.follow_redirects = follow_redirects;
         self
     }
 
-    /// The delays between rounds of reconnect attempts. Default: 100 ms, doubling up to 5 s. Within a round over
-    /// all known addresses there is no delay.
+    /// Sets the delays between reconnection rounds. Defaults to 100 ms, doubling up to 5 seconds.
+    ///
+    /// Each round tries all known addresses, with no backoff between them.
     pub fn backoff(mut self, backoff: Backoff) -> Self {
         self.backoff = backoff;
         self
     }
 
-    /// How many messages a [`crate::Subscription`] queues for a slow reader, up to 64 MiB. Default 100,000. Further
-    /// messages are lost for this subscription, and reported as [`crate::Delivery::Gap`].
+    /// Sets how many messages each [`Subscription`](crate::Subscription) buffers. Defaults to
+    /// 100,000.
+    ///
+    /// The buffer is also limited to 64 MiB. Messages that do not fit are dropped and reported as a
+    /// [`Delivery::Gap`](crate::Delivery::Gap).
     pub fn queue_capacity(mut self, messages: usize) -> Self {
         self.queue_capacity = messages.max(1);
         self
     }
 
-    /// The longest silence of the hub, if there is a limit.
+    /// Returns the configured idle timeout, or the default derived from the heartbeat interval.
     pub(crate) fn effective_idle_timeout(&self) -> Option<Duration> {
         self.idle_timeout.or(self.heartbeat.map(|seconds| Duration::from_secs(seconds) * IDLE_CHECKS))
     }
 
-    /// Connects and sends `hello`.
+    /// Connects to the hub and performs the `hello` handshake.
     ///
     /// # Errors
-    /// [`Error::Connect`] and [`Error::Timeout`] if no address answers, [`Error::Refused`] if the hub refuses this
-    /// client (a taken name, a wrong password, a full server), [`Error::UntrustedCertificate`] if its certificate is unknown,
-    /// [`Error::BadArgument`] for an address without a port.
+    /// - [`Error::Connect`] or [`Error::Timeout`] if no address is reachable.
+    /// - [`Error::Rejected`] if the hub rejects the client, for example because the name is taken,
+    ///   the credentials are invalid or the server is full.
+    /// - [`Error::UntrustedCertificate`] if the server's certificate cannot be verified.
+    /// - [`Error::BadArgument`] if there is no address, or an address has no port.
     pub async fn connect(self) -> Result<Client, Error> {
         if self.servers.is_empty() {
             return Err(Error::BadArgument("name at least one server, as HOST:PORT".into()));

@@ -1,11 +1,11 @@
-//! The bytes on their way to the hub: one bounded buffer. Every handle appends whole lines, and the connection's
-//! writer takes all of them at once.
+//! The bounded buffer of lines waiting to be written to the hub.
 //!
-//! It is also a gate: users' lines pass only while there is a connection with everything restored, and never after
-//! the client is closed.
+//! Client handles append whole lines, and the connection's writer takes them all at once. User
+//! commands are admitted only while the client is connected and its session is fully restored.
 //!
-//! If the client reconnects, it also keeps the lines that get no reply until the hub is known to have them, so that
-//! they can be repeated. For that, one ping is under way whenever there are any.
+//! An *unacked* line is a publish without a command ID, to which the hub does not reply on success.
+//! With reconnection enabled, unacked lines are stored for resending until a *checkpoint* ping
+//! confirms that the hub has processed them. One checkpoint is in flight whenever such lines exist.
 
 use crate::error::Error;
 use event_listener::Event;
@@ -14,27 +14,27 @@ use std::collections::VecDeque;
 use std::io::Write as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// How many bytes may wait for the writer. A guess: a few writes (a loopback socket accepts some 200 KiB at once).
-/// Beyond that, senders wait. One more line may exceed it.
+/// The number of buffered bytes at which senders wait; the last line may exceed it. A loopback
+/// socket accepts about 200 KiB per write.
 const MAX_BUFFERED: usize = 256 << 10;
-/// How many bytes without a reply are kept for the next connection. A guess: what a hub takes in some milliseconds, and
-/// 10 MB a second over a line that answers within 100 ms. Beyond that, senders wait. One more line may exceed it.
+/// The number of unconfirmed bytes at which senders of unacked lines wait; the last line may exceed
+/// it. Allows 10 MB/s at a round-trip time of 100 ms.
 const MAX_UNCONFIRMED: usize = 1 << 20;
-/// A buffer that a long line has enlarged beyond this is released after it is written.
+/// A write buffer that has grown beyond this many bytes is freed instead of reused.
 const MAX_IDLE_CAPACITY: usize = 1 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct SendBuffer {
     state: Mutex<State>,
-    /// Wakes the writer when there are bytes.
+    /// Wakes the writer when there is data.
     data_ready: Event,
-    /// Wakes senders when there is room and a connection.
+    /// Wakes senders when buffer space or a connection becomes available.
     space_ready: Event,
     /// Wakes the connection's retry loop.
     pub(crate) retry_needed: Event,
-    /// Wakes everything that must end with the client.
+    /// Notified when the client is closed.
     close_event: Event,
-    /// The longest line, from the hub's reply to `hello`. It is outside the lock because every line is checked.
+    /// The hub's maximum line length in bytes. Stored outside the lock because every send reads it.
     max_line: AtomicUsize,
 }
 
@@ -42,38 +42,41 @@ pub(crate) struct SendBuffer {
 struct State {
     bytes: Vec<u8>,
     gate: Gate,
-    /// How many lines without acknowledgement were sent, and how many of them the hub is known to have processed.
+    /// The number of unacked lines sent.
     unacked_sent: u64,
+    /// The number of unacked lines that the hub has confirmed.
     unacked_confirmed: u64,
-    /// Some of these lines were lost with a connection, and the user does not know yet.
+    /// The disconnect reason, if unacked lines may have been lost and this has not been reported
+    /// yet.
     loss_reason: Option<String>,
-    /// Whether such lines are kept for the next connection instead.
+    /// Whether unacked lines are stored for resending.
     resends: bool,
-    /// Those lines, in parts. A ping ends each part.
+    /// The stored unacked lines. Each checkpoint ends a segment.
     unconfirmed: VecDeque<UnackedSegment>,
     unconfirmed_bytes: usize,
-    /// Bytes of such lines that the session has adopted to retry them.
+    /// The total size of the unacked lines that the session has adopted for retrying.
     adopted_bytes: usize,
-    /// Whether a ping is under way that will confirm some of them.
+    /// Whether a checkpoint is awaiting its reply.
     checkpoint_in_flight: bool,
 }
 
-/// Consecutive lines without acknowledgement.
+/// Consecutive unacked lines between two checkpoints.
 #[derive(Debug)]
 pub(crate) struct UnackedSegment {
-    /// How many were sent before them.
+    /// The number of unacked lines sent before this segment.
     start: u64,
-    /// How many were sent up to the last of them.
+    /// The number of unacked lines sent up to the end of this segment.
     end: u64,
     lines: Vec<u8>,
 }
 
-/// A change of the kept lines that the session retries. They count against the limit until they are released.
+/// A transfer of unconfirmed lines to the session for retrying. Adopted lines count against
+/// [`MAX_UNCONFIRMED`] until they are released.
 #[derive(Debug, Default)]
 pub(crate) struct Adoption {
-    /// Whether it has adopted all kept lines.
+    /// Whether the session has adopted all unconfirmed lines.
     pub(crate) adopts_all: bool,
-    /// Bytes of adopted lines that have been accepted or have failed.
+    /// The total size of the adopted lines that have since succeeded or failed.
     pub(crate) released_bytes: usize,
 }
 
@@ -83,7 +86,7 @@ impl UnackedSegment {
         UnackedSegment { start, end: start + 1, lines: line.to_owned() }
     }
 
-    /// Each line, with how many were sent up to it.
+    /// Returns each line with its one-based index among all unacked lines.
     pub(crate) fn lines(&self) -> impl Iterator<Item = (u64, &[u8])> {
         (self.start + 1..).zip(self.lines.split_inclusive(|byte| *byte == b'\n'))
     }
@@ -105,7 +108,7 @@ impl State {
         }
     }
 
-    /// Sends a ping whose answer shows that the hub has everything that was sent before. The next line starts a new part.
+    /// Queues a checkpoint, whose reply confirms all preceding lines, and starts a new segment.
     fn send_checkpoint(&mut self) {
         self.checkpoint_in_flight = true;
         writeln!(self.bytes, r#"{{"op":"ping","id":"{CHECKPOINT_PREFIX}{}"}}"#, self.unacked_sent)
@@ -115,36 +118,37 @@ impl State {
     }
 }
 
-/// The ids of these pings start with this.
+/// The prefix of a checkpoint's command ID, followed by the number of unacked lines sent.
 const CHECKPOINT_PREFIX: &str = "sent-";
 
-/// How many lines without acknowledgement the hub has, if this is the `re` of a reply that tells that.
+/// Returns the number of confirmed lines if `re` is the ID of a checkpoint.
 pub(crate) fn parse_checkpoint(re: &str) -> Option<u64> {
     re.strip_prefix('"')?.strip_prefix(CHECKPOINT_PREFIX)?.strip_suffix('"')?.parse().ok()
 }
 
+/// The connection state, which determines whether lines are admitted.
 #[derive(Debug, Default)]
 enum Gate {
-    /// There is no connection.
     #[default]
     Disconnected,
-    /// There is a connection, but the hub has not confirmed all subscriptions yet.
+    /// Connected, but the hub has not yet confirmed all subscriptions.
     Restoring,
     Open,
-    /// Closed for good, and why.
+    /// Closed permanently, for the given reason.
     Closed(String),
 }
 
 impl SendBuffer {
-    /// An empty buffer without a connection. `keeps` says whether lines without acknowledgement are kept for the next
-    /// connection if one is lost.
+    /// Creates an empty, disconnected buffer. If `resends` is set, unacked lines are stored for
+    /// resending after a reconnect.
     pub(crate) fn new(resends: bool) -> Self {
         SendBuffer { state: Mutex::new(State { resends, ..State::default() }), ..SendBuffer::default() }
     }
 
-    /// Appends a line as soon as there is a connection and room. `on_append` runs at that moment, before the reply
-    /// can arrive, so what it records belongs to this connection. It gets the number of lines without acknowledgement
-    /// that were sent before.
+    /// Appends a line once the client is connected and the buffer has space.
+    ///
+    /// `on_append` receives the number of unacked lines sent so far. It runs under the lock, before
+    /// a reply can arrive, so any state it records belongs to the current connection.
     pub(crate) async fn send(
         &self,
         line: &[u8],
@@ -189,9 +193,11 @@ impl SendBuffer {
         }
     }
 
-    /// Appends the lines that `write` creates, without waiting and beyond the limit. The session uses it for its
-    /// few short lines. `write` always runs, in order with everything that is sent; without a connection its lines
-    /// are dropped.
+    /// Appends the output of `write` immediately, ignoring the size limit. Intended for short
+    /// control lines.
+    ///
+    /// `write` always runs, ordered with all other sends. Its output is discarded if there is no
+    /// connection.
     pub(crate) fn send_now(&self, write: impl FnOnce(&mut Vec<u8>)) {
         self.update(|lines, _| {
             write(lines);
@@ -199,7 +205,7 @@ impl SendBuffer {
         });
     }
 
-    /// Like [`Self::send_now`]. `write` also gets the kept lines, and may adopt them.
+    /// Like [`Self::send_now`], but `write` also receives the unconfirmed lines and may adopt them.
     pub(crate) fn update(&self, write: impl FnOnce(&mut Vec<u8>, &VecDeque<UnackedSegment>) -> Adoption) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
@@ -222,7 +228,7 @@ impl SendBuffer {
         }
     }
 
-    /// Waits until all adopted lines have been accepted or have failed.
+    /// Waits until all adopted lines have succeeded or failed.
     pub(crate) async fn wait_for_retries(&self) -> Result<(), Error> {
         loop {
             let listener = self.space_ready.listen();
@@ -235,8 +241,8 @@ impl SendBuffer {
         }
     }
 
-    /// There is a new connection. The lines that restore the client's state come first. `write` also repeats the lines
-    /// that were kept.
+    /// Starts buffering for a new connection. `write` queues the commands that restore the session
+    /// and resends the unconfirmed lines.
     pub(crate) fn attach(&self, max_line: usize, write: impl FnOnce(&mut Vec<u8>, &VecDeque<UnackedSegment>)) {
         let state = &mut *self.state.lock();
         if matches!(state.gate, Gate::Disconnected) {
@@ -249,8 +255,8 @@ impl SendBuffer {
         }
     }
 
-    /// Waits for bytes and takes all of them; the empty `buffer` replaces them. Returns false when the client is
-    /// closed and nothing is left.
+    /// Waits for data and swaps it into `buffer`. Returns `false` once the client is closed and no
+    /// data remains.
     pub(crate) async fn take(&self, buffer: &mut Vec<u8>) -> bool {
         buffer.clear();
         if buffer.capacity() > MAX_IDLE_CAPACITY {
@@ -274,7 +280,7 @@ impl SendBuffer {
         }
     }
 
-    /// Everything is restored. Lets users' lines pass.
+    /// Starts admitting user commands after the session has been restored.
     pub(crate) fn open(&self) {
         let mut state = self.state.lock();
         if matches!(state.gate, Gate::Restoring) {
@@ -284,7 +290,7 @@ impl SendBuffer {
         self.space_ready.notify(usize::MAX);
     }
 
-    /// The connection is lost. Drops the unwritten bytes, and makes users wait.
+    /// Discards unwritten data after a disconnect. Senders wait until the next connection is open.
     pub(crate) fn detach(&self, reason: &str) {
         let mut state = self.state.lock();
         state.bytes = Vec::new();
@@ -298,7 +304,7 @@ impl SendBuffer {
         }
     }
 
-    /// Closes the gate for good. What is in the buffer is still written.
+    /// Rejects all further lines. Data that is already buffered is still written.
     pub(crate) fn close(&self, reason: &str) {
         let mut state = self.state.lock();
         if !matches!(state.gate, Gate::Closed(_)) {
@@ -318,28 +324,27 @@ impl SendBuffer {
         }
     }
 
-    /// Whether the client is closed.
     pub(crate) fn is_closed(&self) -> bool {
         matches!(self.state.lock().gate, Gate::Closed(_))
     }
 
-    /// Whether there is a connection.
+    /// Returns `true` if the client is connected and its session is restored.
     pub(crate) fn is_connected(&self) -> bool {
         matches!(self.state.lock().gate, Gate::Open)
     }
 
-    /// The longest line, in bytes, without its end.
+    /// Returns the maximum line length in bytes, excluding the newline.
     pub(crate) fn max_line(&self) -> usize {
         self.max_line.load(Ordering::Relaxed)
     }
 
-    /// How many lines without acknowledgement were sent, for [`Self::confirm`].
+    /// Returns the number of unacked lines sent, for passing to [`Self::confirm`].
     pub(crate) fn unacked_sent(&self) -> u64 {
         self.state.lock().unacked_sent
     }
 
-    /// The hub has processed all lines up to this count. If any were lost with a connection since the last call,
-    /// returns the reason.
+    /// Confirms the first `count` unacked lines. Returns the disconnect reason if any may have been
+    /// lost since the previous call.
     pub(crate) fn confirm(&self, count: u64) -> Option<String> {
         let state = &mut *self.state.lock();
         state.unacked_confirmed = state.unacked_confirmed.max(count);
@@ -349,7 +354,7 @@ impl SendBuffer {
         state.loss_reason.take()
     }
 
-    /// The answer to a ping has come: the hub has all lines up to this count. Asks again if there are more.
+    /// Handles the reply to a checkpoint, and sends the next one if unconfirmed lines remain.
     pub(crate) fn on_checkpoint(&self, count: u64) {
         self.confirm(count);
         let mut state = self.state.lock();
@@ -434,7 +439,7 @@ mod tests {
         assert!(reconnect().is_empty());
         send("a\n");
         send("b\n");
-        // One ping is under way at a time.
+        // Only one checkpoint is in flight at a time.
         assert_eq!(try_take(&send_buffer).unwrap(), b"a\n{\"op\":\"ping\",\"id\":\"sent-1\"}\nb\n");
         assert_eq!(parse_checkpoint("\"sent-1\""), Some(1));
         send_buffer.on_checkpoint(1);

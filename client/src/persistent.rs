@@ -1,6 +1,8 @@
-//! Many small requests over one connection: the client side of the persistent protocol, in its plain form or in
-//! that of jsonpickle. It is for programs that already use this protocol, and for those that need only typed
-//! requests.
+//! A client for the legacy *persistent* protocol, which sends many small requests over one
+//! connection.
+//!
+//! Both the plain and the jsonpickle dialect are supported. Use this module in programs that
+//! already use the protocol or that need only typed requests.
 //!
 //! ```no_run
 //! use hubbub_client::persistent::Options;
@@ -16,17 +18,17 @@
 //! # let addr = "127.0.0.1:7411";
 //! let connection = Options::new(addr).connect().await?;
 //! let order = Order { id: 7, lines: vec!["two of these".into()] };
-//! let same: Order = connection.call("echo", &order).await?;
-//! assert_eq!(same, order);
+//! let echoed: Order = connection.call("echo", &order).await?;
+//! assert_eq!(echoed, order);
 //! connection.ping().await?;
 //! connection.close().await?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! # }).unwrap();
 //! ```
 //!
-//! Requests on one connection are answered one at a time, in order. Pings keep an idle connection open
-//! ([`Options::keep_alive`]). It does not reconnect: after the connection is lost, requests fail with
-//! [`crate::Error::Disconnected`].
+//! Requests on one connection are processed one at a time, in order. Pings keep an idle connection
+//! open ([`Options::keep_alive`]). There is no automatic reconnection: once the connection is lost,
+//! requests fail with [`crate::Error::Disconnected`].
 
 mod wire;
 
@@ -49,21 +51,21 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use wire::Framed;
 
-/// The reason why a call failed.
+/// An error returned by a persistent-protocol operation.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The server replied with an error. The connection stays open, unless the error is about opening it or about a
-    /// frame that was too long.
+    /// The server responded with an error. The connection stays open, unless opening it failed or a
+    /// frame was too large.
     #[error("{description} ({code})")]
     Rejected {
-        /// An HTTP status code: 404 if nobody offers the service, 408 if the reply took too long, 503 if the
-        /// service's providers are gone.
+        /// An HTTP status code, such as 404 if the service has no provider, 408 if the response
+        /// timed out, or 503 if its providers have disconnected.
         code: u16,
-        /// One sentence.
+        /// A human-readable description of the error.
         description: String,
     },
-    /// Any other error of this library.
+    /// A connection failure, a timeout, an invalid argument or an invalid response.
     #[error(transparent)]
     Client(#[from] ClientError),
 }
@@ -82,7 +84,7 @@ impl Error {
     }
 }
 
-/// How to connect.
+/// A builder for configuring and opening a [`Connection`].
 ///
 /// ```no_run
 /// use hubbub_client::persistent::Options;
@@ -107,7 +109,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// The plain form, to `HOST:DEFAULT_PORT`. All other settings have their defaults.
+    /// Creates the default options for connecting to `HOST:DEFAULT_PORT` with the plain dialect.
     pub fn new(addr: impl Into<String>) -> Self {
         Options {
             addr: addr.into(),
@@ -119,45 +121,56 @@ impl Options {
         }
     }
 
-    /// Uses the form of jsonpickle: classes instead of names.
+    /// Selects the jsonpickle dialect, which identifies messages by Python class instead of by
+    /// name.
     pub fn pickle(mut self) -> Self {
         self.dialect = Dialect::Pickle;
         self
     }
 
-    /// What comes before `requests` in the classes of requests, for [`Self::pickle`]. Default `pc_protocol.m`;
-    /// responses are then in `pc_protocol.mresponses`.
+    /// Sets the module prefix of class names in the [jsonpickle dialect](Self::pickle). Defaults to
+    /// `pc_protocol.m`.
+    ///
+    /// With the default, request classes are in `pc_protocol.mrequests` and response classes in
+    /// `pc_protocol.mresponses`.
     pub fn module_prefix(mut self, module_prefix: impl Into<String>) -> Self {
         self.module_prefix = module_prefix.into();
         self
     }
 
-    /// The timeout for connecting and opening together. Default 5 s.
+    /// Sets the timeout for connecting, including the `open` handshake. Defaults to 5 seconds.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
         self
     }
 
-    /// The timeout of one request, including the wait for earlier ones. Default 10 s: the hub gives a service 5 s,
-    /// and its error should arrive first.
+    /// Sets the timeout for one request, including the wait for earlier requests. Defaults to 10
+    /// seconds.
+    ///
+    /// The default exceeds the hub's 5-second service timeout, so that the hub's error arrives
+    /// first.
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = timeout;
         self
     }
 
-    /// How long without a request before a ping is sent. Default 20 s. By default, a hub closes a connection of
-    /// this protocol after 60 s of silence. Short intervals cost packets, and those above the hub's limit lose the
-    /// connection. `None` sends no pings.
+    /// Sets how long the connection may be idle before a ping is sent. Defaults to 20 seconds;
+    /// `None` disables pings.
+    ///
+    /// The interval must be shorter than the hub's idle timeout for this protocol, which defaults
+    /// to 60 seconds.
     pub fn keep_alive(mut self, interval: Option<Duration>) -> Self {
         self.keep_alive = interval.filter(|interval| !interval.is_zero());
         self
     }
 
-    /// Connects, and opens the connection.
+    /// Connects to the server and performs the `open` handshake.
     ///
     /// # Errors
-    /// [`Error::Rejected`] if the server refuses this client; [`ClientError::Connect`] and [`ClientError::Timeout`]
-    /// if nobody answers; [`ClientError::BadArgument`] for an address without a port, or invalid modules.
+    /// - [`Error::Rejected`] if the server rejects the client.
+    /// - [`ClientError::Connect`] or [`ClientError::Timeout`] if the server is unreachable.
+    /// - [`ClientError::BadArgument`] if the address has no port or uses `tls://`, or the module
+    ///   prefix is invalid.
     pub async fn connect(self) -> Result<Connection, Error> {
         if !has_port(&self.addr) {
             let addr = quote(&self.addr);
@@ -196,7 +209,7 @@ impl Options {
         });
         let (stop_tx, stop_rx) = oneshot::channel();
         if let Some(interval) = self.keep_alive {
-            // It ends with the connection.
+            // The task is detached, and stops when the connection is dropped.
             drop(rt::spawn(keep_alive(Arc::downgrade(&shared), interval, stop_rx)));
         }
         Ok(Connection { shared, process_id: opened.process_id, addr: self.addr, _stop_tx: stop_tx })
@@ -210,12 +223,14 @@ struct OpenResponse {
     process_id: u64,
 }
 
-/// An open connection. Dropping it closes it; [`Self::close`] also says so to the server.
+/// An open persistent-protocol connection.
+///
+/// Dropping it closes the socket. Use [`Self::close`] to notify the server first.
 pub struct Connection {
     shared: Arc<Shared>,
     process_id: u64,
     addr: String,
-    /// Ends the keep-alive task when it is dropped.
+    /// Stops the keep-alive task when dropped.
     _stop_tx: oneshot::Sender<()>,
 }
 
@@ -233,32 +248,39 @@ impl fmt::Debug for Connection {
 }
 
 impl Connection {
-    /// Connects in the plain form with default settings. See [`Options`] for others.
+    /// Connects to `HOST:DEFAULT_PORT` with the default [`Options`].
     ///
     /// # Errors
-    /// As for [`Options::connect`].
+    /// See [`Options::connect`].
     pub async fn connect(addr: &str) -> Result<Connection, Error> {
         Options::new(addr).connect().await
     }
 
-    /// The address, as it was given.
+    /// Returns the address that was used to connect.
     pub fn addr(&self) -> &str {
         &self.addr
     }
 
-    /// The server's process id.
+    /// Returns the server's process ID.
     pub fn process_id(&self) -> u64 {
         self.process_id
     }
 
-    /// Calls a service (`uuid`, `normalize`, or one that a client offers). Both directions are typed: `data` is
-    /// written straight into the frame, and the response is parsed straight out of it. A request that is dropped or
-    /// times out does not harm the connection: its response is skipped.
+    /// Calls a service with a typed request and response.
+    ///
+    /// `service` is a built-in service such as `uuid` or `normalize`, or one provided by a client.
+    /// `data` is serialized directly into the frame, and the response is deserialized directly from
+    /// its frame.
+    ///
+    /// This method is cancel-safe: if it is dropped or times out, the connection stays usable and
+    /// the late response is discarded.
     ///
     /// # Errors
-    /// [`Error::Rejected`] if the service or the server refuses; [`ClientError::BadReply`] if the response has
-    /// another type; [`ClientError::BadArgument`] for `open`, `ping`, `close` and `shutdown`, which have their own
-    /// methods, and for names without a class; [`ClientError::Timeout`] and [`ClientError::Disconnected`].
+    /// - [`Error::Rejected`] if the server or the service responds with an error.
+    /// - [`ClientError::BadReply`] if the response cannot be deserialized.
+    /// - [`ClientError::BadArgument`] for the reserved names `open`, `ping`, `close` and
+    ///   `shutdown`, and for names that have no jsonpickle class.
+    /// - [`ClientError::Timeout`] or [`ClientError::Disconnected`] if no response arrives.
     pub async fn call<Q, A>(&self, service: &str, data: &Q) -> Result<A, Error>
     where
         Q: Serialize + ?Sized,
@@ -272,45 +294,46 @@ impl Connection {
         self.shared.exchange(service, data).await
     }
 
-    /// Calls a service, and returns its response as JSON.
+    /// Calls a service and returns its response as raw JSON.
     ///
     /// # Errors
-    /// As for [`Self::call`].
+    /// See [`Self::call`].
     pub async fn request(&self, service: &str, data: impl Serialize) -> Result<Box<RawValue>, Error> {
         self.call(service, &data).await
     }
 
-    /// Sends a ping, and waits for the response.
+    /// Sends a ping and waits for the response.
     ///
     /// # Errors
-    /// As for [`Self::call`].
+    /// See [`Self::call`].
     pub async fn ping(&self) -> Result<(), Error> {
         let _: IgnoredAny = self.shared.exchange(PING, &()).await?;
         Ok(())
     }
 
-    /// Asks the server to stop. It then accepts no more connections, and closes all that it has.
+    /// Shuts down the server, which stops accepting connections and closes the existing ones.
     ///
     /// # Errors
-    /// [`Error::Rejected`] with 403 if the server does not allow it; otherwise as for [`Self::call`].
+    /// Returns [`Error::Rejected`] with code 403 if the server does not allow remote shutdown. See
+    /// also [`Self::call`].
     pub async fn shutdown(&self) -> Result<(), Error> {
         let _: IgnoredAny = self.shared.exchange(SHUTDOWN, &()).await?;
         Ok(())
     }
 
-    /// The same for an operator with the server's token.
+    /// Shuts down the server, authenticating with its operator token.
     ///
     /// # Errors
-    /// [`Error::Rejected`] with 403 if the token is wrong; otherwise as for [`Self::call`].
+    /// Returns [`Error::Rejected`] with code 403 if the token is invalid. See also [`Self::call`].
     pub async fn shutdown_as_operator(&self, token: &str) -> Result<(), Error> {
         let _: IgnoredAny = self.shared.exchange(SHUTDOWN, &BTreeMap::from([("token", token)])).await?;
         Ok(())
     }
 
-    /// Closes the connection, and waits for the server's response.
+    /// Closes the connection and waits for the server to confirm.
     ///
     /// # Errors
-    /// As for [`Self::call`].
+    /// See [`Self::call`].
     pub async fn close(self) -> Result<(), Error> {
         let _: IgnoredAny = self.shared.exchange(CLOSE, &()).await?;
         Ok(())
@@ -342,13 +365,13 @@ async fn keep_alive(shared: Weak<Shared>, interval: Duration, mut stop_rx: onesh
             pin_mut!(ping);
             match select(&mut stop_rx, ping).await {
                 Either::Right((Ok(_), _)) => {}
-                // The connection is still usable after each of these.
+                // These errors leave the connection usable.
                 Either::Right((Err(Error::Rejected { .. }), _)) => {}
                 Either::Right((
                     Err(Error::Client(ClientError::BadReply(_) | ClientError::Timeout { .. })),
                     _,
                 )) => {}
-                // The next request gets the error.
+                // The next request reports the error.
                 Either::Right((Err(_), _)) | Either::Left(_) => return,
             }
         } else {

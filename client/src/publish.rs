@@ -1,4 +1,4 @@
-//! Builds one message: its payload, headers and reply channel, and whether to wait for the hub's reply.
+//! Publishing with per-message options.
 
 use crate::client::Client;
 use crate::error::Error;
@@ -8,7 +8,7 @@ use hubbub_shared::reply::PublishedReply;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// A message under construction. See [`Client::publish_with`].
+/// A builder for publishing one message, returned by [`Client::publish_with`].
 ///
 /// ```no_run
 /// use hubbub_client::Client;
@@ -18,12 +18,12 @@ use std::collections::BTreeMap;
 /// # let addr = "127.0.0.1:7411";
 /// let client = Client::connect(addr).await?;
 /// let message = client.publish_with("builds", json!({"number": 512, "passed": false}));
-/// let published = message.header("kind", "ci").reply("builds.answers").send().await?;
+/// let published = message.header("kind", "ci").reply_to("builds.replies").send().await?;
 /// println!("message {} of {}", published.seq, published.origin);
 ///
-/// // Many messages at full speed: no answer each, one for all at the end.
+/// // For throughput, skip the individual acknowledgments and flush once.
 /// for number in 513..1000 {
-///     client.publish_with("builds", json!({"number": number})).forget().await?;
+///     client.publish_with("builds", json!({"number": number})).send_unacked().await?;
 /// }
 /// client.flush().await?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -33,7 +33,7 @@ use std::collections::BTreeMap;
 #[must_use = "nothing is published before send or forget"]
 pub struct PublishBuilder<'a> {
     client: &'a Client,
-    /// The command so far, or the first error.
+    /// The partially built command, or the first error encountered.
     line: Result<Line, Error>,
     headers: BTreeMap<String, String>,
 }
@@ -46,35 +46,43 @@ impl<'a> PublishBuilder<'a> {
         PublishBuilder { client, line, headers: BTreeMap::new() }
     }
 
-    /// Adds a header. The same key replaces the earlier value.
+    /// Sets a header, replacing any previous value for `key`.
     pub fn header(mut self, key: &str, value: &str) -> Self {
         self.headers.insert(key.to_owned(), value.to_owned());
         self
     }
 
-    /// Names the channel for replies.
+    /// Sets the channel to which subscribers should publish their replies.
     pub fn reply_to(mut self, channel: &str) -> Self {
         self.line = self.line.and_then(|line| Ok(line.text("reply", validate_channel_name(channel)?)));
         self
     }
 
-    /// Publishes, and waits for the hub's reply: the message's `seq`, and the number of subscribers.
+    /// Publishes the message and waits for the hub's acknowledgment.
+    ///
+    /// The reply contains the message's sequence number and the number of subscribers.
     ///
     /// # Errors
-    /// [`Error::Rejected`] if the hub refuses the message; `storage` is retried until the command timeout. After [`Error::Timeout`] and [`Error::Disconnected`] it
-    /// may have been published or not.
+    /// - [`Error::Rejected`] if the hub rejects the message. A `storage` error is first retried
+    ///   until the command timeout.
+    /// - [`Error::Timeout`] or [`Error::Disconnected`], in which case the message may or may not
+    ///   have been published.
     pub async fn send(self) -> Result<PublishedReply, Error> {
         let (client, line) = self.finish()?;
         client.call("publish", line).await
     }
 
-    /// Publishes without waiting for the hub's reply, only for room in the write buffer. A refusal arrives as
-    /// [`crate::Event::Rejected`] and is returned by the next [`Client::flush`]. If the connection is lost, the next one
-    /// repeats what the hub may not have. A client that does not reconnect learns from `flush` that messages may be lost.
+    /// Publishes the message without requesting an acknowledgment, waiting only for space in the
+    /// send buffer.
+    ///
+    /// A rejection is reported as [`Event::Rejected`](crate::Event::Rejected) and by the next
+    /// [`Client::flush`]. After a reconnect, messages that the hub may not have received are
+    /// resent. With reconnection disabled, `flush` reports the possible loss instead.
     ///
     /// # Errors
-    /// [`Error::Timeout`] if there is no connection or no room within the command timeout; [`Error::Rejected`] if
-    /// the message is invalid or too long.
+    /// - [`Error::Timeout`] if there is no connection or no buffer space within the command
+    ///   timeout.
+    /// - [`Error::Rejected`] if the message is invalid or too large.
     pub async fn send_unacked(self) -> Result<(), Error> {
         let (client, line) = self.finish()?;
         client.send_unacked(line.finish(None)).await

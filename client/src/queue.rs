@@ -1,6 +1,7 @@
-//! A bounded queue from the connection's task to one reader. The task never waits: if an item does not fit, the
-//! task gets it back and reports a loss. The reader takes many items at once, so that the two rarely compete for
-//! the lock.
+//! A bounded single-consumer queue from the connection to a user-facing stream.
+//!
+//! Pushing never blocks: an item that does not fit is returned, so that the producer can report the
+//! loss. The consumer dequeues in batches to reduce lock contention.
 
 use futures::Stream;
 use hubbub_shared::ProtocolError;
@@ -11,18 +12,19 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-/// How many items and bytes the reader takes at once. Guesses: enough to make the lock cheap, and little compared
-/// to the queue's own limits.
+/// Limits on one dequeued batch: large enough to amortize the lock, and small relative to the
+/// queue's capacity.
 const BATCH_ITEMS: usize = 256;
 const BATCH_BYTES: usize = 1 << 20;
 
-/// An item of a queue.
+/// An item with a size that counts against the queue's capacity.
 pub(crate) trait QueueItem {
-    /// Roughly how many bytes it holds. Marks that must never be lost count nothing.
+    /// Returns the approximate memory usage in bytes, or zero for markers that must never be
+    /// dropped.
     fn cost(&self) -> usize;
 }
 
-/// The sending end, kept in the session.
+/// The producer's side of a queue, owned by the session.
 #[derive(Debug)]
 pub(crate) struct Queue<T> {
     state: Mutex<State<T>>,
@@ -35,24 +37,24 @@ struct State<T> {
     items: VecDeque<T>,
     bytes: usize,
     waker: Option<Waker>,
-    /// Who waits for room.
+    /// Wakes a producer that is waiting for capacity.
     producer_waker: Option<Waker>,
-    /// No more items will come. The reader gets the remaining ones, and then the end.
+    /// Whether the producer has finished. The consumer still receives the remaining items.
     ended: bool,
-    /// The refusal that ended the queue.
+    /// The error that ended the queue.
     error: Option<ProtocolError>,
-    /// The reader is gone.
+    /// Whether the receiver has been dropped.
     abandoned: bool,
 }
 
-/// The receiving end, a stream.
+/// The consumer's side of a queue.
 #[derive(Debug)]
 pub(crate) struct Receiver<T> {
     queue: Arc<Queue<T>>,
     batch: VecDeque<T>,
 }
 
-/// Creates a queue for at most this many items and bytes.
+/// Creates a queue that holds at most `max_items` items and `max_bytes` bytes.
 pub(crate) fn queue<T: QueueItem>(max_items: usize, max_bytes: usize) -> (Arc<Queue<T>>, Receiver<T>) {
     let (items, bytes, ended, abandoned) = (VecDeque::new(), 0, false, false);
     let state = State { items, bytes, waker: None, producer_waker: None, ended, error: None, abandoned };
@@ -67,7 +69,7 @@ impl<T: QueueItem> Queue<T> {
         if state.ended || state.abandoned {
             return Ok(());
         }
-        // One item always fits, even if it is too large.
+        // An empty queue accepts an item of any size.
         if !state.items.is_empty() && self.is_full(&state, item.cost()) {
             return Err(item);
         }
@@ -77,7 +79,8 @@ impl<T: QueueItem> Queue<T> {
         Ok(())
     }
 
-    /// Adds an item even if the queue is full. Returns whether it is full now: then wait for [`Self::room`].
+    /// Adds an item regardless of capacity. Returns `true` if the queue is now full, in which case
+    /// the caller should await [`Self::wait_for_capacity`].
     pub(crate) fn force_push(&self, item: T) -> bool {
         let mut state = self.state.lock();
         if state.ended || state.abandoned {
@@ -94,7 +97,8 @@ impl<T: QueueItem> Queue<T> {
         state.items.len() >= self.max_items || state.bytes + additional > self.max_bytes
     }
 
-    /// Waits until the queue is not full, or nobody reads it any more. For one waiter.
+    /// Waits until the queue has capacity, has ended, or has lost its receiver. Supports one waiter
+    /// at a time.
     pub(crate) async fn wait_for_capacity(&self) {
         let poll_capacity = |cx: &mut Context<'_>| {
             let mut state = self.state.lock();
@@ -107,8 +111,8 @@ impl<T: QueueItem> Queue<T> {
         poll_fn(poll_capacity).await
     }
 
-    /// Changes the items in place, for marks that must be queued beyond the limits. Only items that cost nothing
-    /// may be added or removed.
+    /// Edits the queued items in place, bypassing the capacity limits. `edit` may only add or
+    /// remove markers, whose cost is zero.
     pub(crate) fn edit_markers(&self, edit: impl FnOnce(&mut VecDeque<T>)) {
         let mut state = self.state.lock();
         if !state.ended && !state.abandoned {
@@ -117,7 +121,7 @@ impl<T: QueueItem> Queue<T> {
         }
     }
 
-    /// Ends the queue, because of a refusal or not. The reader still gets the remaining items.
+    /// Ends the queue, optionally with an error. The consumer still receives the remaining items.
     pub(crate) fn end(&self, error: Option<&ProtocolError>) {
         let mut state = self.state.lock();
         state.ended = true;
@@ -127,13 +131,13 @@ impl<T: QueueItem> Queue<T> {
         producer_waker.into_iter().for_each(Waker::wake);
     }
 
-    /// Whether the reader is gone.
+    /// Returns `true` if the receiver has been dropped.
     pub(crate) fn is_abandoned(&self) -> bool {
         self.state.lock().abandoned
     }
 }
 
-/// Wakes the reader after releasing the lock.
+/// Releases the lock, then wakes the consumer.
 fn wake<T>(mut state: parking_lot::MutexGuard<'_, State<T>>) {
     let waker = state.waker.take();
     drop(state);
@@ -173,17 +177,17 @@ impl<T: QueueItem + Unpin> Stream for Receiver<T> {
 }
 
 impl<T> Receiver<T> {
-    /// Returns whether the sender has ended the queue. Items may be left.
+    /// Returns `true` if the producer has ended the queue. Items may remain.
     pub(crate) fn is_ended(&self) -> bool {
         self.queue.state.lock().ended
     }
 
-    /// Returns the refusal that ended the queue.
+    /// Returns the error that ended the queue, if any.
     pub(crate) fn error(&self) -> Option<ProtocolError> {
         self.queue.state.lock().error.clone()
     }
 
-    /// Takes all items.
+    /// Removes and returns all items.
     pub(crate) fn drain(&mut self) -> VecDeque<T> {
         let mut all = std::mem::take(&mut self.batch);
         let mut state = self.queue.state.lock();
@@ -199,7 +203,7 @@ impl<T> Drop for Receiver<T> {
         state.abandoned = true;
         let remaining = (std::mem::take(&mut state.items), state.waker.take());
         let producer_waker = state.producer_waker.take();
-        // Dropping the items may run other code, so it happens without the lock.
+        // Drop the items outside the lock, because their destructors may run arbitrary code.
         drop(state);
         drop(remaining);
         producer_waker.into_iter().for_each(Waker::wake);

@@ -1,5 +1,4 @@
-//! Races several attempts of which one must succeed. The next one starts when the last one has failed or takes too
-//! long. It knows nothing about hubs.
+//! Staggered parallel attempts, in the style of Happy Eyeballs (RFC 8305).
 
 use crate::rt;
 use futures::future::{pending, BoxFuture};
@@ -7,12 +6,13 @@ use futures::stream::FuturesUnordered;
 use futures::{pin_mut, select_biased, FutureExt, StreamExt};
 use std::time::Duration;
 
-/// Runs attempts in order. The first success wins, and the others are dropped. After a failure the next attempt
-/// starts at once; after `patience` without a result it starts in parallel. A failure for which `is_fatal` returns
-/// true ends the race.
+/// Attempts each candidate in order and returns the first success, canceling the other attempts.
+///
+/// The next attempt starts as soon as one fails, or in parallel after `stagger` without a result.
+/// An error for which `is_fatal` returns `true` ends the race.
 ///
 /// # Errors
-/// All failures in order of arrival. A final one is the last.
+/// Returns all errors in order of occurrence, so a fatal error is last.
 pub(crate) async fn race<'a, A, T, E>(
     candidates: impl IntoIterator<Item = A>,
     stagger: Duration,
@@ -62,7 +62,8 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(3600);
 
-    /// `!x` fails, `?x` never ends, everything else succeeds.
+    /// Races the given words: `!x` fails, `?x` never completes, and any other word succeeds. Also
+    /// returns the number of attempts started.
     fn run_race(candidates: &str, stagger: Duration) -> (Result<String, Vec<String>>, usize) {
         let started = RefCell::new(0);
         let attempt = |word: &str| {

@@ -1,12 +1,11 @@
-//! Routes messages to subscriptions, finds gaps, and knows where each subscription goes on after a lost connection. It
-//! does no I/O: the session calls it, and it puts messages into queues.
+//! Routes incoming messages to subscriptions, detects gaps, and tracks where to resume after a
+//! reconnect.
 //!
-//! The hub sends one copy of a message to a client, however many of its patterns match. So each message goes to
-//! every subscription here that covers the channel. The matching subscriptions are cached per channel until the
-//! subscriptions change.
+//! The hub sends one copy of a message per connection, however many patterns match, so the router
+//! fans it out locally. The matching subscriptions are cached per channel.
 //!
-//! A new connection replays what was missed after the last message of the old one, and a little more. Each subscription
-//! counts the messages of each channel and origin, so it drops what it has.
+//! The replay after a reconnect may overlap messages that were already delivered. Each subscription
+//! tracks sequence numbers per channel and origin to discard these duplicates.
 
 use crate::events::{Delivery, Gap};
 use crate::gaps::{SeqTracker, SeqStatus};
@@ -20,44 +19,46 @@ use hubbub_shared::ProtocolError;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-/// How many channels are cached. Beyond that, all are forgotten, and gaps are counted from the next message of
-/// each. As many as a hub's default limit: a client that sees more has subscribed to everything.
+/// Capacity of the channel cache, equal to the hub's default channel limit. When it is full, the
+/// cache is cleared and gap detection restarts with each channel's next message.
 const MAX_CHANNELS: usize = 1 << 20;
-/// How many counts are kept, one per subscription, channel and origin. Beyond that, each channel keeps only its latest
-/// origin. Every restart of a server is a new origin, so this allows two per channel before those of dead servers must go.
+/// The maximum number of sequence counters, each for one subscription, channel and origin. Beyond
+/// this, only the latest origin of each channel is retained. Every server restart creates a new
+/// origin, so stale counters accumulate.
 const MAX_COUNTERS: usize = 2 * MAX_CHANNELS;
-/// How many gaps of different channels are listed separately in a full queue. Beyond that, they are added up. A
-/// guess.
+/// The maximum number of separate gaps at the end of a full queue. Further gaps are merged.
 const MAX_GAPS: usize = 64;
 
-/// The id of a subscription.
+/// Identifies a subscription within one client.
 pub(crate) type SubscriptionId = u64;
 
-/// A subscription for a new connection: its patterns, its membership in a group, and where it goes on.
+/// The arguments for restoring a subscription: its ID, patterns, group membership and resume point.
 type RestoreArgs<'a> = (SubscriptionId, &'a [Pattern], Option<&'a Membership>, Option<Since>);
 
 #[derive(Debug)]
 pub(crate) struct Router {
     subscriptions: HashMap<SubscriptionId, SubscriptionState>,
     channels: HashMap<Box<str>, ChannelRoute>,
-    /// An upper bound of the number of counts: those found at the last recount, and all added since.
+    /// An upper bound on the number of sequence counters: the last exact count plus those added
+    /// since.
     counters: usize,
     max_counters: usize,
-    /// Off if the client does not receive its own messages, because those would look like gaps.
+    /// Disabled when echo is off, because the client's own messages would appear as gaps.
     detect_gaps: bool,
-    /// Subscriptions that still get what was before them.
+    /// Subscriptions whose initial replay is in progress.
     replaying: Vec<SubscriptionId>,
-    /// One of them has got its first message.
+    /// The subscription that most recently received a message of its initial replay.
     replay_started: Option<SubscriptionId>,
-    /// The cursor of the others.
+    /// The cursor shared by all live subscriptions.
     live_cursor: Option<Cursor>,
-    /// The same, when the connection was lost: the others go on from there.
+    /// The value of `live_cursor` when the connection was lost. Live subscriptions resume from
+    /// here.
     resume_cursor: Option<Cursor>,
-    /// Whether some of them have not gone on yet.
+    /// Whether subscriptions are still being restored after a disconnect.
     is_restoring: bool,
-    /// How many messages came in a replay.
+    /// The total number of replayed messages received.
     replayed_count: u64,
-    /// Queues that are full and may lose nothing.
+    /// The queues of lossless subscriptions that have filled up.
     full_queues: Vec<Arc<Queue<Delivery>>>,
 }
 
@@ -67,18 +68,18 @@ struct SubscriptionState {
     membership: Option<Membership>,
     queue: Arc<Queue<Delivery>>,
     stage: Stage,
-    /// Its first message is later than this.
+    /// The subscription receives only messages after this cursor.
     start: Option<Cursor>,
-    /// If its queue is full, nothing more is read from the hub.
+    /// Whether a full queue pauses reading from the hub instead of dropping messages.
     is_lossless: bool,
 }
 
 #[derive(Debug, PartialEq)]
 enum Stage {
-    /// The hub has not confirmed it. Messages of an earlier subscription may arrive, and would set a wrong start for the
-    /// count.
+    /// Not yet confirmed by the hub. Messages are ignored, because they may belong to an earlier
+    /// subscription and would set the wrong baseline for gap detection.
     Unconfirmed,
-    /// The hub sends what was before it. If the connection is lost, it goes on from here.
+    /// Receiving history. After a reconnect, the replay resumes from this point.
     Replaying(Since),
     Live,
 }
@@ -89,17 +90,18 @@ impl SubscriptionState {
     }
 }
 
+/// The cached subscriptions that match one channel.
 #[derive(Debug, Default)]
 struct ChannelRoute {
     targets: Vec<Target>,
 }
 
-/// A subscription that covers a channel.
+/// A subscription's entry in a [`ChannelRoute`].
 #[derive(Debug)]
 struct Target {
     id: SubscriptionId,
     queue: Arc<Queue<Delivery>>,
-    /// What it has. Nothing for a member of a group, which has gaps by design.
+    /// `None` for consumer group members, which receive only some of the messages.
     tracker: Option<SeqTracker>,
     start: Option<Cursor>,
     is_replaying: bool,
@@ -124,8 +126,8 @@ impl Router {
         }
     }
 
-    /// Adds a subscription. Without `since`, it receives nothing before it is confirmed. With it, no other subscription may
-    /// have one of its patterns.
+    /// Adds a subscription. Without `since`, it receives nothing until it is confirmed. With
+    /// `since`, its patterns must not be used by any other subscription.
     pub(crate) fn add(
         &mut self,
         id: SubscriptionId,
@@ -143,8 +145,8 @@ impl Router {
         self.subscriptions.insert(id, sub);
     }
 
-    /// The hub has confirmed a subscription, for the first time or on a new connection. What comes now is later than
-    /// `start`.
+    /// Marks a subscription as confirmed by the hub, initially or after a reconnect. Subsequent
+    /// messages come after `start`.
     pub(crate) fn confirm(&mut self, id: SubscriptionId, start: Option<Cursor>) {
         let Some(sub) = self.subscriptions.get_mut(&id) else { return };
         if std::mem::replace(&mut sub.stage, Stage::Live) == Stage::Unconfirmed {
@@ -152,14 +154,15 @@ impl Router {
         }
         self.replaying.retain(|other| *other != id);
         if let Some(start) = start {
-            // The position is that of the whole connection. It goes back if this subscription could not catch up.
+            // The position applies to the whole connection, and moves backward if this subscription
+            // could not catch up.
             self.live_cursor = Some(Cursor { id: Cursor::advance(self.live_cursor, start.id).id, ..start });
         }
-        // A channel that is not cached finds its subscriptions with its next message.
+        // Uncached channels are resolved when their next message arrives.
         for_each_matching(&mut self.channels, &sub.patterns, |channel| channel.add(id, sub));
     }
 
-    /// Removes a subscription. Returns the patterns that no other subscription here has.
+    /// Removes a subscription and returns its patterns that no other subscription uses.
     pub(crate) fn remove(&mut self, id: SubscriptionId, error: Option<&ProtocolError>) -> Vec<Pattern> {
         let Some(sub) = self.subscriptions.remove(&id) else { return Vec::new() };
         sub.queue.end(error);
@@ -177,10 +180,12 @@ impl Router {
         sub.patterns.into_iter().filter(|p| self.existing_membership(p).is_none()).collect()
     }
 
-    /// Handles the revocation of a pattern. Returns the other patterns that no subscription has any more.
+    /// Removes a revoked pattern from all subscriptions, and returns any other patterns that are
+    /// now unused.
     ///
-    /// A subscription ends with its last pattern. A lossless one ends at once: its reader has a single cursor, which the other
-    /// patterns would move past the messages of this one.
+    /// A subscription ends when it loses its last pattern. A lossless subscription ends
+    /// immediately, because its consumer has a single cursor, which the remaining patterns would
+    /// advance past the revoked pattern's messages.
     pub(crate) fn revoke(&mut self, pattern: &str, error: &ProtocolError) -> Vec<Pattern> {
         let mut unused = Vec::new();
         let affected = self.subscriptions.iter().filter(|(_, sub)| sub.has_pattern(pattern));
@@ -192,21 +197,23 @@ impl Router {
             }
         }
         if let Ok(pattern) = Pattern::parse(pattern) {
-            // The next message of each channel finds its subscriptions again.
+            // Invalidate the cache entries of the matching channels.
             self.channels.retain(|name, _| !pattern.matches(name));
         }
         unused
     }
 
-    /// The group with which this client is already subscribed to a pattern. The hub keeps one subscription per
-    /// pattern.
+    /// Returns the group membership of the existing subscription to `pattern`, or `None` if there
+    /// is no such subscription.
     pub(crate) fn existing_membership(&self, pattern: &Pattern) -> Option<Option<&Membership>> {
         let mut subs = self.subscriptions.values();
         subs.find(|sub| sub.patterns.contains(pattern)).map(|sub| sub.membership.as_ref())
     }
 
-    /// All subscriptions with their patterns, groups and where they go on, to restore them on a new connection. Those that
-    /// still get what was before them come last: what is sent to them alone must not hide what others missed.
+    /// Returns the arguments for restoring every subscription on a new connection.
+    ///
+    /// Subscriptions in their initial replay come last, so that messages replayed to them alone
+    /// cannot mask messages that the others missed.
     pub(crate) fn restore_args(&self) -> Vec<RestoreArgs<'_>> {
         let since = |sub: &SubscriptionState| match sub.stage {
             Stage::Unconfirmed => None,
@@ -220,7 +227,7 @@ impl Router {
         args
     }
 
-    /// Delivers a message to its subscriptions. Returns the gap before it, if there is one.
+    /// Delivers a message to the matching subscriptions. Returns the preceding gap, if any.
     pub(crate) fn deliver(&mut self, message: Message) -> Option<Gap> {
         if message.delivery.is_some() {
             self.deliver_job(message);
@@ -242,7 +249,8 @@ impl Router {
                 }
             }
             if channel.targets.is_empty() {
-                // It was on its way when the subscription ended, or the subscription is not confirmed yet.
+                // The message was in flight when its subscription ended, or the subscription is
+                // unconfirmed.
                 return None;
             }
             if self.channels.len() >= MAX_CHANNELS {
@@ -278,6 +286,7 @@ impl Router {
                     SeqStatus::InOrder | SeqStatus::Gap(_) => {}
                 }
             }
+            // Push one target behind, so that the last recipient takes the message without a clone.
             let target: &Target = target;
             if let Some(previous) = last.replace(target) {
                 push(previous, message.clone(), &mut self.full_queues);
@@ -289,8 +298,11 @@ impl Router {
         first_gap
     }
 
-    /// The subscription to which the hub replays a message, if it does that for the first time. No other one has its
-    /// patterns, and `via` tells which pattern it was.
+    /// Returns the subscription whose initial replay `message` belongs to, if any, and advances its
+    /// resume point.
+    ///
+    /// The message's pattern identifies the subscription, because no other subscription shares its
+    /// patterns.
     fn advance_replay(&mut self, message: &Message) -> Option<SubscriptionId> {
         let pattern = matched_pattern(message);
         for id in &self.replaying {
@@ -304,22 +316,23 @@ impl Router {
         None
     }
 
-    /// The subscription that has got its first replayed message, or another one, since the last call.
+    /// Takes the subscription that has received a message of its initial replay since the previous
+    /// call.
     pub(crate) fn take_replay_started(&mut self) -> Option<SubscriptionId> {
         self.replay_started.take()
     }
 
-    /// How many messages came in replays: a sign that the hub is not idle.
+    /// Returns the total number of replayed messages, as a measure of progress.
     pub(crate) fn replayed_count(&self) -> u64 {
         self.replayed_count
     }
 
-    /// The queues that must be read before more is read from the hub.
+    /// Takes the queues that must drain before reading from the hub continues.
     pub(crate) fn take_full_queues(&mut self) -> Vec<Arc<Queue<Delivery>>> {
         std::mem::take(&mut self.full_queues)
     }
 
-    /// Delivers a message that has to be acknowledged. It comes again if nobody here takes it.
+    /// Delivers a job. If no subscription accepts it, the hub redelivers it.
     fn deliver_job(&self, message: Message) {
         let accepts = |sub: &&SubscriptionState| sub.is_job_consumer() && sub.has_pattern(matched_pattern(&message));
         if let Some(sub) = self.subscriptions.values().find(accepts) {
@@ -327,8 +340,8 @@ impl Router {
         }
     }
 
-    /// Recounts the counts. If there are really too many, each channel keeps only its latest origin. That frees at
-    /// least half of them, so the cost per message is close to nothing.
+    /// Recounts the sequence counters and, if more than half of the limit is in use, retains only
+    /// the latest origin of each channel. The amortized cost per message is negligible.
     fn prune_counters(&mut self) {
         let count = |channels: &HashMap<_, ChannelRoute>| {
             let targets = channels.values().flat_map(|channel| &channel.targets);
@@ -342,9 +355,10 @@ impl Router {
         }
     }
 
-    /// The connection is lost: marks it in every subscription, and remembers where they go on.
+    /// Saves the resume cursor after a disconnect. If `notify` is set, queues
+    /// [`Delivery::Disconnected`] for every subscription.
     pub(crate) fn on_disconnected(&mut self, notify: bool) {
-        // If the last one was not restored, some have not gone on from there yet.
+        // If the previous restore was interrupted, some subscriptions still need the old cursor.
         if !std::mem::replace(&mut self.is_restoring, true) {
             self.resume_cursor = self.live_cursor;
         }
@@ -353,7 +367,7 @@ impl Router {
         }
     }
 
-    /// Everything is restored: marks it in every subscription.
+    /// Finishes the restore and queues [`Delivery::Reconnected`] for every subscription.
     pub(crate) fn on_restored(&mut self) {
         self.is_restoring = false;
         self.notify_all(true);
@@ -382,7 +396,7 @@ impl SubscriptionState {
 }
 
 impl ChannelRoute {
-    /// Adds a subscription, or updates what is known of it.
+    /// Adds a subscription, or updates its replay state if it is already present.
     fn add(&mut self, id: SubscriptionId, sub: &SubscriptionState) {
         if sub.is_job_consumer() {
             return;
@@ -403,15 +417,19 @@ impl ChannelRoute {
 }
 
 impl Target {
-    /// Whether a message that comes while subscriptions are restored is for this one. The replay for one may have what was
-    /// before another, and what other members of a group got.
+    /// Returns `true` if a message that arrives during a restore should be delivered to this
+    /// subscription.
+    ///
+    /// The replay for one subscription may include messages that predate another, or that were
+    /// delivered to other members of a group.
     fn accepts_replayed(
         &self,
         message: &Message,
         resume_cursor: Option<Cursor>,
         subscriptions: &HashMap<SubscriptionId, SubscriptionState>,
     ) -> bool {
-        // Each server tells of the same events by itself, so their numbers do not show which are known.
+        // Each server publishes system events independently, so sequence numbers cannot deduplicate
+        // them. Use the resume cursor instead.
         let mut starts = self.start.into_iter().chain(resume_cursor.filter(|_| message.channel.starts_with('$')));
         match self.tracker {
             Some(_) => message.id.is_none_or(|id| starts.all(|start| start.precedes(id))),
@@ -420,12 +438,12 @@ impl Target {
     }
 }
 
-/// The pattern by which a message came.
+/// Returns the pattern that the message matched.
 fn matched_pattern(message: &Message) -> &str {
     message.via.as_deref().unwrap_or(&message.channel)
 }
 
-/// Calls `change` for every cached channel that one of the patterns covers.
+/// Calls `f` for every cached channel that matches one of `patterns`.
 fn for_each_matching(
     channels: &mut HashMap<Box<str>, ChannelRoute>,
     patterns: &[Pattern],
@@ -455,7 +473,7 @@ fn push(target: &Target, message: Message, full_queues: &mut Vec<Arc<Queue<Deliv
     }
 }
 
-/// Adds a gap to the end of a queue, even if it is full, and merges it with an existing one.
+/// Appends a gap to a queue regardless of capacity, merging it with a trailing gap if possible.
 fn push_gap(queue: &Queue<Delivery>, gap: Gap) {
     queue.edit_markers(|items| {
         let mut gaps = 0;
@@ -479,8 +497,8 @@ fn push_gap(queue: &Queue<Delivery>, gap: Gap) {
     });
 }
 
-/// Marks a lost or restored connection. Several interruptions that nobody has read become one, so that they do not
-/// pile up for a reader that is away.
+/// Appends a connection state change. Consecutive unread interruptions are coalesced, so that they
+/// do not accumulate for a stalled consumer.
 fn push_connection_state(items: &mut VecDeque<Delivery>, connected: bool) {
     let mut tail = items.iter().rev();
     match (connected, tail.next(), tail.next()) {
@@ -518,7 +536,7 @@ mod tests {
         receiver
     }
 
-    /// What has arrived, such as `ops 3`, `gap ops 2`, `off`, `on`.
+    /// Drains the queued deliveries as strings such as `ops 3`, `gap ops 2`, `off` and `on`.
     fn received(receiver: &mut Receiver<Delivery>) -> Vec<String> {
         std::iter::from_fn(|| receiver.next().now_or_never().flatten())
             .map(|delivery| match delivery {
@@ -698,7 +716,7 @@ mod tests {
         assert_eq!(received(&mut sub), ["ops 1", "ops 3"]);
     }
 
-    /// The same with an id, as if the hub had sent it because of this pattern.
+    /// Returns a message on `ops` that has an ID and matched `pattern`.
     fn with_id(hlc: u64, server: u16, pattern: &str, seq: u64) -> Message {
         let id = Some(MessageId { hlc, server });
         let via = (pattern != "ops").then(|| pattern.to_owned());
@@ -721,7 +739,7 @@ mod tests {
         router.on_disconnected(true);
         assert_eq!(since(&router), Some(id(20).to_string()));
         assert_eq!(received(&mut ops), ["off", "on", "ops 1", "ops 7", "off"]);
-        // Some of it comes again, and then the connection is lost before every subscription was restored.
+        // The replay overlaps, and the connection is lost again before the restore completes.
         for (hlc, server, seq) in [(15, 2, 7), (18, 2, 8), (21, 1, 2)] {
             router.deliver(with_id(hlc, server, "ops", seq));
         }

@@ -1,5 +1,5 @@
-//! The border to the async runtime. Sockets, tasks and timers of async-std are used only through this file, so
-//! another runtime would be a change of this file only.
+//! The async runtime facade. The library uses async-std's sockets, tasks and timers only through
+//! this module.
 
 use std::future::Future;
 use std::io;
@@ -8,15 +8,15 @@ use std::time::Duration;
 pub(crate) use async_std::net::TcpStream;
 pub(crate) use async_std::task::{sleep, spawn, spawn_blocking, yield_now, JoinHandle};
 
-/// Connects to `HOST:DEFAULT_PORT`, trying all addresses of the host. Small writes are sent at once, because they are
-/// already collected before they reach the socket.
+/// Connects to `HOST:DEFAULT_PORT`, trying each resolved address. Disables Nagle's algorithm, because
+/// writes are already batched.
 pub(crate) async fn connect(addr: &str) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(addr).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
 
-/// The result of a future, or `None` after the timeout.
+/// Returns the output of `future`, or `None` if it does not complete within `duration`.
 pub(crate) async fn timeout<F: Future>(duration: Duration, future: F) -> Option<F::Output> {
     async_std::future::timeout(duration, future).await.ok()
 }

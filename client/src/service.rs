@@ -1,4 +1,4 @@
-//! The provider's side of a service: requests in, replies out.
+//! Providing a service: receiving requests and responding to them.
 
 use crate::client::Client;
 use crate::error::Error;
@@ -12,9 +12,10 @@ use serde_json::value::RawValue;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// How many requests may wait to be taken, and their bytes. Further ones are answered with an error at once. A
-/// guess: a provider that is a thousand requests behind would reply too late.
+/// Capacity of a service's request queue. Further requests fail immediately, since a provider that
+/// far behind would respond too late.
 pub(crate) const MAX_REQUESTS: usize = 1_000;
+/// Capacity of a service's request queue in bytes.
 pub(crate) const MAX_BYTES: usize = 16 << 20;
 
 impl QueueItem for Request {
@@ -23,8 +24,9 @@ impl QueueItem for Request {
     }
 }
 
-/// The requests to a service that this client offers, as a stream of [`IncomingRequest`]. Dropping it withdraws the
-/// service.
+/// A stream of [`IncomingRequest`]s, returned by [`Client::serve`].
+///
+/// Dropping the stream unregisters the service.
 ///
 /// ```no_run
 /// use futures::StreamExt;
@@ -37,7 +39,7 @@ impl QueueItem for Request {
 /// while let Some(request) = requests.next().await {
 ///     match serde_json::from_str::<i64>(request.data.get()) {
 ///         Ok(number) => request.respond(number * 2).await?,
-///         Err(why) => request.fail(&why.to_string()).await?,
+///         Err(error) => request.fail(&error.to_string()).await?,
 ///     }
 /// }
 /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -51,17 +53,20 @@ pub struct Requests {
 }
 
 impl Requests {
-    /// Returns the refusal with which the hub ended the service: a right or the login was revoked, or it could not be
-    /// restored after a reconnect. `None` while it is active, and if it ended for another reason.
+    /// Returns the error that ended the service, if any.
+    ///
+    /// This is set when a permission or the login is revoked, or when the service cannot be
+    /// restored after a reconnect.
     pub fn error(&self) -> Option<ProtocolError> {
         self.receiver.error()
     }
 
-    /// Withdraws the service, and waits until the hub has processed that. Requests that were not taken are answered
-    /// with an error.
+    /// Unregisters the service and waits for the hub to confirm. Requests that are still queued
+    /// fail with an error.
     ///
     /// # Errors
-    /// [`Error::Timeout`] and [`Error::Disconnected`]. The service has ended anyway.
+    /// Returns [`Error::Timeout`] or [`Error::Disconnected`] if no confirmation arrives. The
+    /// service ends regardless.
     pub async fn unserve(self) -> Result<(), Error> {
         let client = self.client.clone();
         drop(self);
@@ -80,7 +85,7 @@ impl Stream for Requests {
 
 impl Drop for Requests {
     fn drop(&mut self) {
-        // After the hub has ended this service, its name may belong to a newer one.
+        // If the hub has ended this service, the name may since have been registered again.
         if !self.receiver.is_ended() {
             self.client.end_service(&self.service);
         }
@@ -90,25 +95,28 @@ impl Drop for Requests {
     }
 }
 
-/// One request. Answer it once. Dropping it sends an error, so that the caller does not wait in vain.
+/// A request to a service that this client provides.
+///
+/// Complete it with [`Self::respond`] or [`Self::fail`]. Dropping it instead sends an error
+/// response, so that the caller does not have to wait for a timeout.
 #[derive(Debug)]
 pub struct IncomingRequest {
-    /// The name of the service.
+    /// The name of the requested service.
     pub service: String,
     /// The caller's name.
     pub from: String,
-    /// The payload, as it was written.
+    /// The payload, as raw JSON.
     pub data: Box<RawValue>,
-    /// The id of the request.
+    /// The ID that correlates the response with this request.
     pub request_id: String,
     responder: Responder,
 }
 
-/// A reply that must still be sent.
+/// Sends the response to a request, or an error response if dropped first.
 #[derive(Debug)]
 struct Responder {
     client: Client,
-    /// Empty after the reply.
+    /// Cleared once a response is being sent.
     request_id: String,
 }
 
@@ -119,20 +127,20 @@ impl IncomingRequest {
         IncomingRequest { service, from, data, request_id, responder }
     }
 
-    /// Replies, and waits for the hub to confirm that the reply was in time.
+    /// Sends a response and waits for the hub to accept it.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the request is no longer pending: it has timed out, or the caller or the connection
-    /// that it came on is gone.
+    /// Returns [`Error::Rejected`] if the request is no longer pending: it timed out, the caller
+    /// disconnected, or the connection that delivered it was lost.
     pub async fn respond(self, data: impl Serialize) -> Result<(), Error> {
         let line = Line::new("respond").text("request_id", &self.request_id).value("data", data)?;
         self.responder.send(line).await
     }
 
-    /// Replies with an error.
+    /// Sends an error response and waits for the hub to accept it.
     ///
     /// # Errors
-    /// As for [`Self::respond`].
+    /// See [`Self::respond`].
     pub async fn fail(self, error: &str) -> Result<(), Error> {
         let line = Line::new("respond").text("request_id", &self.request_id).text("error", error);
         self.responder.send(line).await
@@ -142,7 +150,8 @@ impl IncomingRequest {
 impl Responder {
     async fn send(mut self, line: Line) -> Result<(), Error> {
         let client = self.client.clone();
-        // From here on the hub has the reply, or the connection that the request came on is gone.
+        // Disarm the drop guard: either the response reaches the hub, or the connection that
+        // delivered the request is lost.
         self.request_id.clear();
         client.call_raw("respond", line).await.map(drop)
     }

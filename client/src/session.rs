@@ -1,6 +1,8 @@
-//! The state of a client across connections: pending replies, subscriptions, services and event streams. It does no
-//! I/O and reads no clock. The connection's task passes in what the hub sends; the client's handles use it for
-//! everything else.
+//! Client state that outlives a connection: pending commands, subscriptions, services and event
+//! streams.
+//!
+//! The session is sans-I/O. The connection passes it each [`Incoming`] item and carries out the
+//! resulting [`Effects`].
 
 mod retry;
 
@@ -24,7 +26,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// The reply to a command.
+/// The outcome of a command: its reply as raw JSON, or an error.
 pub(crate) type ReplyResult = Result<Box<RawValue>, Error>;
 
 #[derive(Debug)]
@@ -33,55 +35,57 @@ pub(crate) struct Session {
     hello: HelloReply,
     /// The address of the current connection.
     addr: String,
-    /// The local and the peer address of its socket.
+    /// The local and peer socket addresses of the current connection.
     pub(crate) socket_addrs: Option<(SocketAddr, SocketAddr)>,
-    /// The server of the previous connection, and its run.
+    /// The server name and run ID of the previous connection.
     previous_server: String,
     previous_origin: String,
-    /// Whether the client wants its own messages.
+    /// Whether subscriptions receive the client's own messages.
     echo: bool,
-    /// Other addresses of the cluster.
+    /// Server addresses advertised by the cluster.
     pub(crate) cluster_addrs: ClusterAddrs,
-    /// Whether the user chose the name, so that it must be restored.
+    /// Whether the user chose the name, which is then requested again after a reconnect.
     has_explicit_name: bool,
-    /// Whether publishes have keys, and are kept until the hub has them.
+    /// Whether publishes carry idempotency keys and are buffered for resending until the hub
+    /// confirms them.
     pub(crate) resends_publishes: bool,
-    /// What to log in with on a new connection.
+    /// The credentials for the next connection.
     pub(crate) login: Option<Login>,
-    /// The `id` of the last command. `hello` has 0.
+    /// The most recently assigned command ID. The initial `hello` uses 0.
     last_id: u64,
     pending: HashMap<u64, PendingCommand>,
     services: BTreeMap<String, Service>,
     listeners: Vec<Arc<Queue<Event>>>,
-    /// The first event stream, which contains the events since connecting.
+    /// The first event stream, which buffers events until the user requests it.
     first_event_stream: Option<Receiver<Event>>,
-    /// How many commands that restore the state are still unanswered.
+    /// The number of restore commands still awaiting a reply.
     pending_restores: usize,
     ended: bool,
-    /// The first refusal of something whose sender did not wait, until the next flush.
+    /// The first rejection of an unacked command since the last flush.
     unacked_error: Option<ProtocolError>,
-    /// The client has sent `close`, so the end of this connection is no loss.
+    /// Set once `close` has been sent, so that the disconnect is not reported as a failure.
     pub(crate) is_closing: bool,
 }
 
+/// A command awaiting its reply.
 #[derive(Debug)]
 struct PendingCommand {
     reply_tx: Option<oneshot::Sender<ReplyResult>>,
     kind: CommandKind,
-    /// Whether it restores the client's state on a new connection.
+    /// Whether the command restores a subscription or service after a reconnect.
     is_restore: bool,
-    /// What to send again after a `storage` refusal or a lost connection.
+    /// Set if the command can be resent after a `storage` error or a reconnect.
     resend: Option<Resend>,
 }
 
-/// What the session must do when a reply arrives.
+/// Determines how a command's reply affects the session.
 #[derive(Debug, Clone)]
 pub(crate) enum CommandKind {
-    /// Nothing.
+    /// The reply is only forwarded to the caller.
     Other,
-    /// Confirm a subscription, or end it.
+    /// The reply confirms or ends a subscription.
     Subscribe(SubscriptionId),
-    /// Confirm a service, or end it.
+    /// The reply confirms or ends a service.
     Serve(String),
 }
 
@@ -91,27 +95,27 @@ struct Service {
     queue: Arc<Queue<Request>>,
 }
 
-/// What the connection's task must do after a call.
+/// Actions that the connection must take after [`Session::handle`].
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     /// Lines to send.
     pub(crate) lines: Vec<u8>,
-    /// All subscriptions and services are restored.
+    /// Whether the last subscription or service has just been restored.
     pub(crate) restored: bool,
-    /// How many lines without acknowledgement the hub has, if it told.
+    /// The number of unacked lines that the hub has processed, if a checkpoint reply arrived.
     pub(crate) checkpoint: Option<u64>,
     /// The hub's closing event.
     pub(crate) closing: Option<Closing>,
-    /// The hub has refused a command with `storage`, which is to be retried.
+    /// Whether a command failed with a `storage` error and must be retried.
     pub(crate) needs_retry: bool,
-    /// The `storage` refusal of a publish without acknowledgement.
+    /// A `storage` error without a command ID, caused by an unacked publish.
     pub(crate) unacked_storage_error: Option<ProtocolError>,
-    /// Bytes of adopted publishes that have ended.
+    /// The total size of the adopted publishes that have completed.
     pub(crate) released_bytes: usize,
 }
 
 impl Session {
-    /// The session of a new client, from the reply to its first `hello`.
+    /// Creates a session from the reply to the client's first `hello`.
     pub(crate) fn new(hello: HelloReply, has_explicit_name: bool, echo: bool) -> Self {
         let (listener, first_event_stream) = events::event_queue();
         Session {
@@ -138,41 +142,41 @@ impl Session {
         }
     }
 
-    /// The hub's last reply to `hello`. The name in it is kept up to date.
+    /// Returns the latest reply to `hello`, updated with the client's current name.
     pub(crate) fn hello(&self) -> &HelloReply {
         &self.hello
     }
 
-    /// The address of the current connection, as it was tried.
+    /// Returns the address that was dialed for the current connection.
     pub(crate) fn addr(&self) -> &str {
         &self.addr
     }
 
-    /// The name to ask for on a new connection.
+    /// Returns the name to request on the next connection.
     pub(crate) fn requested_name(&self) -> Option<&str> {
         self.has_explicit_name.then_some(self.hello.name.as_str())
     }
 
-    /// The client has a new name.
+    /// Records a name chosen by the user.
     pub(crate) fn rename(&mut self, name: String) {
         self.hello.name = name;
         self.has_explicit_name = true;
     }
 
-    /// The client has logged in, and does so again on a new connection. The operator token ends with the server, so a login
-    /// without an account does not last.
+    /// Records a successful login for reuse after a reconnect. The operator token, which has no
+    /// account, is not stored because it changes when the server restarts.
     pub(crate) fn on_login(&mut self, hello: HelloReply, login: Login) {
         self.login = Some(login).filter(|_| hello.account.is_some());
         self.hello = hello;
     }
 
-    /// The `id` for a new command.
+    /// Allocates a command ID.
     pub(crate) fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
     }
 
-    /// Registers the receiver of a reply. Call it when the command is sent.
+    /// Registers a pending command. Must be called as the command is queued for sending.
     pub(crate) fn add_pending(
         &mut self,
         id: u64,
@@ -183,14 +187,15 @@ impl Session {
         self.pending.insert(id, PendingCommand { reply_tx: Some(reply_tx), kind, is_restore: false, resend });
     }
 
-    /// Removes the receiver of a reply. A command that was answered early stays.
+    /// Unregisters a command whose caller has stopped waiting. A `subscribe` that was completed
+    /// early stays registered until its reply arrives.
     pub(crate) fn cancel_pending(&mut self, id: u64) {
         if self.pending.get(&id).is_some_and(|pending| pending.reply_tx.is_some()) {
             self.pending.remove(&id);
         }
     }
 
-    /// Adds a service. Returns false if this client already offers it.
+    /// Registers a service. Returns `false` if it is already registered.
     pub(crate) fn serve(&mut self, service: &str, description: &str, queue: Arc<Queue<Request>>) -> bool {
         let is_new = !self.services.contains_key(service);
         if is_new {
@@ -199,12 +204,12 @@ impl Session {
         is_new
     }
 
-    /// Removes a service. Returns false if this client did not offer it.
+    /// Unregisters a service. Returns `false` if it was not registered.
     pub(crate) fn unserve(&mut self, service: &str, error: Option<&ProtocolError>) -> bool {
         self.services.remove(service).map(|service| service.queue.end(error)).is_some()
     }
 
-    /// A new event stream. The first has the events since connecting, later ones only new events.
+    /// Returns a new event stream. Only the first one includes earlier events.
     pub(crate) fn event_stream(&mut self) -> Receiver<Event> {
         self.first_event_stream.take().unwrap_or_else(|| {
             let (listener, receiver) = events::event_queue();
@@ -224,7 +229,7 @@ impl Session {
         }
     }
 
-    /// The first refusal, since the last call, of something whose sender did not wait.
+    /// Takes the first rejection of an unacked command since the previous call.
     pub(crate) fn take_unacked_error(&mut self) -> Option<ProtocolError> {
         self.unacked_error.take()
     }
@@ -233,7 +238,7 @@ impl Session {
     pub(crate) fn handle(&mut self, incoming: Incoming, effects: &mut Effects) {
         match incoming {
             Incoming::Event(event::Event::Message(message)) => {
-                // Somebody has to do a job, whoever published it.
+                // Jobs are delivered even if this client published them.
                 if !self.echo && message.delivery.is_none() && self.is_own_replayed(&message) {
                     return;
                 }
@@ -257,7 +262,7 @@ impl Session {
                 self.emit(Event::Closing(closing.clone()));
                 effects.closing = Some(closing);
             }
-            // Any byte answers a heartbeat, and the hub ignores blank lines.
+            // Any byte counts as a heartbeat response, and the hub ignores blank lines.
             Incoming::Event(event::Event::Ping) => effects.lines.push(b'\n'),
             Incoming::Event(event::Event::Unknown(name)) => {
                 log::debug!("ignored an event of another release: {name}");
@@ -265,7 +270,7 @@ impl Session {
         }
     }
 
-    /// Ends the subscription or the service that an `access` notice names.
+    /// Ends the subscription or service named in an `access` notice.
     fn revoke(&mut self, notice: Notice, lines: &mut Vec<u8>) {
         let error = ProtocolError::new(Code::NotAllowed, notice.message);
         if let Some(channel) = &notice.channel {
@@ -279,8 +284,11 @@ impl Session {
         }
     }
 
-    /// Whether this client has published a message. The hub does not send it back unless it replays, for a subscription
-    /// that is not confirmed yet. Any other message under its name comes from another connection that uses it.
+    /// Returns `true` if `message` is a replay of one of this client's own messages.
+    ///
+    /// With echo disabled, the hub sends those only during a replay, that is, while a subscription
+    /// is unconfirmed. At other times, a message with this client's name comes from another
+    /// connection with the same name.
     fn is_own_replayed(&self, message: &event::Message) -> bool {
         message.from == self.hello.name
             && (message.origin == self.hello.origin
@@ -289,8 +297,10 @@ impl Session {
             && self.pending.values().any(|pending| matches!(pending.kind, CommandKind::Subscribe(_)))
     }
 
-    /// A subscription has got its first message from the past. The reply comes after the last one, and somebody must read
-    /// them before: so the caller gets the subscription now.
+    /// Completes a pending `subscribe` as soon as its replay starts.
+    ///
+    /// The hub replies only after the last replayed message, so the caller must be able to consume
+    /// the stream before then.
     fn on_replay_started(&mut self, id: SubscriptionId) {
         let is_match = |pending: &&mut PendingCommand| matches!(pending.kind, CommandKind::Subscribe(other) if other == id);
         let reply_tx = self.pending.values_mut().find(is_match).and_then(|pending| pending.reply_tx.take());
@@ -320,11 +330,11 @@ impl Session {
             effects.checkpoint = parse_checkpoint(re.get()).or(effects.checkpoint);
             return;
         };
-        // If nobody waits for it, it arrived after its timeout.
+        // An unknown ID belongs to a command that has timed out.
         let Some(mut pending) = self.pending.remove(&id) else { return };
         if let (Some(resend), Err(error)) = (&mut pending.resend, &result) {
             let should_retry = error.code == Code::Storage && resend.record_failure(error);
-            // A draining hub did nothing, and is about to close the connection.
+            // A draining hub has not executed the command and is about to close the connection.
             if should_retry || error.code == Code::Draining && resend.survives_disconnect {
                 effects.needs_retry |= should_retry;
                 self.pending.insert(id, pending);
@@ -367,7 +377,8 @@ impl Session {
         lines.extend(line::respond_error(&request.request_id, reason, self.next_id()));
     }
 
-    /// Ends a subscription here. Also unsubscribes from those patterns at the hub that no other subscription has.
+    /// Removes a subscription, and writes an `unsubscribe` for its patterns that no other
+    /// subscription uses.
     pub(crate) fn unsubscribe(&mut self, id: SubscriptionId, error: Option<&ProtocolError>, lines: &mut Vec<u8>) {
         let unused = self.router.remove(id, error);
         if !unused.is_empty() {
@@ -375,7 +386,7 @@ impl Session {
         }
     }
 
-    /// The connection is lost. Pending commands fail, except those that the next connection repeats.
+    /// Handles a lost connection. Fails all pending commands except those that will be resent.
     pub(crate) fn on_disconnected(&mut self, reason: &str) {
         let survives = |pending: &PendingCommand| pending.resend.as_ref().is_some_and(|resend| resend.survives_disconnect);
         for (_, pending) in self.pending.extract_if(|_, pending| !survives(pending)) {
@@ -390,8 +401,8 @@ impl Session {
         }
     }
 
-    /// There is a new connection. Writes the lines that restore the client's state, and returns whether there are
-    /// none.
+    /// Switches to a new connection and writes the commands that restore subscriptions and
+    /// services. Returns `true` if there is nothing to restore.
     pub(crate) fn restore(&mut self, hello: HelloReply, addr: &str, lines: &mut Vec<u8>) -> bool {
         if let Some(requested) = self.requested_name().filter(|requested| *requested != hello.name) {
             let message = format!("{requested} is taken on this server; the name is {} now", hello.name);
@@ -420,7 +431,7 @@ impl Session {
         self.pending_restores == 0
     }
 
-    /// Everything is restored.
+    /// Notifies all streams that the session has been restored.
     pub(crate) fn on_reconnected(&mut self) {
         self.router.on_restored();
         let (name, server) = (self.hello.name.clone(), self.hello.server.clone());
@@ -428,7 +439,7 @@ impl Session {
         self.emit(Event::Reconnected { name, server, addr, previous_server: before });
     }
 
-    /// The client is closed for good. All streams end, with the refusal if the hub has refused its login.
+    /// Ends all streams permanently. `error` is set if the hub rejected the client's login.
     pub(crate) fn end(&mut self, error: Option<&ProtocolError>) {
         self.ended = true;
         self.pending.clear();
@@ -442,7 +453,7 @@ impl Session {
     }
 }
 
-/// Where a subscription starts, from the reply to `subscribe`.
+/// Extracts the starting cursor from the reply to `subscribe`.
 pub(crate) fn start_cursor(reply: &RawValue) -> Option<Cursor> {
     let SubscribedReply { id, position, .. } = serde_json::from_str(reply.get()).ok()?;
     Some(Cursor { id: id?, position: position.map(|id| id.hlc) })

@@ -1,5 +1,4 @@
-//! [`Since`], the point in the past where a subscription starts. It is pure, except that an age counts from when it was
-//! made.
+//! The starting point of a replay.
 
 use hubbub_shared::cursor::Cursor;
 use hubbub_shared::duration;
@@ -10,7 +9,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, Instant, SystemTime};
 
-/// The point in the past where a subscription starts: after a message, at a time, or some time ago.
+/// The starting point of a replay: a cursor, a point in time or an age.
 ///
 /// ```
 /// use hubbub_client::Since;
@@ -22,7 +21,7 @@ use std::time::{Duration, Instant, SystemTime};
 /// }
 /// assert!("yesterday".parse::<Since>().is_err());
 /// # let _ = ten_minutes_ago;
-/// # Ok::<(), hubbub_client::Refusal>(())
+/// # Ok::<(), hubbub_client::ProtocolError>(())
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Since(Point);
@@ -31,18 +30,20 @@ pub struct Since(Point);
 enum Point {
     After(Cursor),
     Time(SystemTime),
-    /// The hub counts back from its own clock. The time that has passed here is added.
+    /// An age as of the given instant. It is sent as a duration, including the time elapsed since,
+    /// so that the hub applies its own clock.
     Ago(Duration, Instant),
 }
 
 impl Since {
-    /// Returns the point after a message that the subscription has delivered. Store it to resume from there.
+    /// Returns the point just after the delivered message `id`. Store it to resume from there
+    /// later.
     #[must_use]
     pub fn advance(self, id: MessageId) -> Since {
         Cursor::advance(self.cursor(), id).into()
     }
 
-    /// Returns the cursor, unless it is a time or an age.
+    /// Returns the cursor, or `None` if this is a time or an age.
     pub fn cursor(self) -> Option<Cursor> {
         match self.0 {
             Point::After(cursor) => Some(cursor),
@@ -50,7 +51,8 @@ impl Since {
         }
     }
 
-    /// The same point to keep for later: an age becomes a time by this machine's clock.
+    /// Converts an age into a point in time using the local clock, so that it can be stored. Other
+    /// values are returned unchanged.
     pub fn to_absolute(self) -> Since {
         match self.0 {
             Point::Ago(age, created) => {
@@ -80,7 +82,7 @@ impl From<SystemTime> for Since {
     }
 }
 
-/// So long ago.
+/// Interprets the duration as an age, measured back from now.
 impl From<Duration> for Since {
     fn from(age: Duration) -> Self {
         Since(Point::Ago(age, Instant::now()))
@@ -104,7 +106,7 @@ impl FromStr for Since {
     }
 }
 
-/// As the hub reads it.
+/// Formats the value as the `since` argument of `subscribe`.
 impl fmt::Display for Since {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {

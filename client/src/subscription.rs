@@ -11,8 +11,10 @@ use hubbub_shared::ProtocolError;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// A subscription: a stream of [`Delivery`]. It ends when it or the client is closed, or when the hub revokes it or
-/// refuses to restore it ([`Subscription::error`] has the reason). Dropping it unsubscribes.
+/// A stream of [`Delivery`] items from the subscribed channels.
+///
+/// The stream ends when the client is closed, or when the hub revokes the subscription or fails to
+/// restore it; see [`Subscription::error`]. Dropping the stream unsubscribes.
 ///
 /// ```no_run
 /// use futures::StreamExt;
@@ -26,7 +28,7 @@ use std::task::{Context, Poll};
 ///     match delivery {
 ///         Delivery::Message(message) => println!("{}: {}", message.channel, message.data),
 ///         Delivery::Gap(gap) => println!("{} messages of {} are missing", gap.missed, gap.channel),
-///         Delivery::Disconnected => println!("the prices are from before"),
+///         Delivery::Disconnected => println!("the prices may be stale"),
 ///         Delivery::Reconnected => println!("the prices are current again"),
 ///     }
 /// }
@@ -43,22 +45,28 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// Where the subscription starts: every message after this cursor is received, and a later subscription may start
-    /// there too. `None` for one that started in the past, and for hubs without ids.
+    /// Returns the cursor at which the subscription started.
+    ///
+    /// The subscription receives every message after this cursor, which can also be passed to
+    /// [`Client::subscribe_since`]. Returns `None` if the subscription began with a replay, or if
+    /// the hub does not assign message IDs.
     pub fn start_cursor(&self) -> Option<Cursor> {
         self.start
     }
 
-    /// Returns the refusal with which the hub ended the subscription: a right or the login was revoked, or it could not be
-    /// restored after a reconnect. `None` while it is active, and if it ended for another reason.
+    /// Returns the error that ended the subscription, if any.
+    ///
+    /// This is set when a permission or the login is revoked, or when the subscription cannot be
+    /// restored after a reconnect.
     pub fn error(&self) -> Option<ProtocolError> {
         self.receiver.error()
     }
 
-    /// Ends the subscription, and waits until the hub has processed that.
+    /// Unsubscribes and waits for the hub to confirm.
     ///
     /// # Errors
-    /// [`Error::Timeout`] and [`Error::Disconnected`]. The subscription has ended anyway.
+    /// Returns [`Error::Timeout`] or [`Error::Disconnected`] if no confirmation arrives. The
+    /// subscription ends regardless.
     pub async fn unsubscribe(self) -> Result<(), Error> {
         let client = self.client.clone();
         drop(self);

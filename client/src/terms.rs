@@ -1,29 +1,31 @@
-//! A subscription's place in a group, and on which terms it takes messages.
+//! Consumer group membership and settings.
 
 use std::time::Duration;
 
-/// On which terms a member takes messages.
+/// Delivery settings for [`Client::subscribe_jobs`](crate::Client::subscribe_jobs).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConsumerConfig {
-    /// How many it may have at a time.
+    /// The maximum number of unacknowledged jobs that this member holds at once.
     pub max_in_flight: usize,
-    /// How long it may take to answer, or to ask for more time. Then another member gets the message.
+    /// How long the member has to acknowledge a job or report progress before the job is
+    /// redelivered.
     pub ack_timeout: Duration,
-    /// How often a message is tried before it goes to `$dead.GROUP`.
+    /// The number of delivery attempts after which a job moves to the dead-letter channel
+    /// `$dead.GROUP`.
     pub max_attempts: u32,
 }
 
 impl Default for ConsumerConfig {
-    /// The hub's own: one at a time, 30 seconds, five attempts.
+    /// Returns the hub's defaults: one job in flight, a 30-second ack timeout and five attempts.
     fn default() -> Self {
         ConsumerConfig { max_in_flight: 1, ack_timeout: Duration::from_secs(30), max_attempts: 5 }
     }
 }
 
-/// A subscription's place in a group.
+/// A subscription's membership in a consumer group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Membership {
     pub(crate) group: String,
-    /// If it acknowledges messages.
+    /// `None` for a group without acknowledgments.
     pub(crate) config: Option<ConsumerConfig>,
 }

@@ -1,5 +1,5 @@
-//! Encrypted connections: which servers are trusted, the handshake, and a stream that is either plain or encrypted.
-//! [`crate::connection`] connects through [`connect_socket`]. It knows nothing of what is said.
+//! TLS certificate verification and handshake, and the [`Stream`] type that abstracts over all
+//! transports.
 
 use crate::addresses::{HTTP, HTTPS, MAX_ADDRESSES, TLS};
 use crate::error::Error;
@@ -26,20 +26,21 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{ready, Context, Poll};
 
-/// How many encrypted bytes may wait for a hub that does not read. A guess.
+/// The limit on rustls's outgoing buffer, in bytes.
 const SEND_BUFFER_LIMIT: usize = 64 << 10;
-/// The first bytes of the protocol's records (RFC 8446, 5.1).
+/// The content types that a TLS record can start with (RFC 8446 §5.1).
 const CONTENT_TYPES: std::ops::RangeInclusive<u8> = 0x14..=0x17;
 
-/// Decides about a server: gets its `HOST:DEFAULT_PORT` and the fingerprint of its certificate.
+/// A callback that accepts or rejects a certificate, given the server's `HOST:DEFAULT_PORT` and the
+/// fingerprint.
 type FingerprintVerifier = Arc<dyn Fn(&str, Fingerprint) -> bool + Send + Sync>;
 
-/// Who is trusted besides the system's authorities, and who this client is.
+/// The certificates trusted in addition to the system roots, and the client's own certificate.
 #[derive(Clone, Default)]
 pub(crate) struct TlsSettings {
     pub(crate) fingerprints: Vec<Fingerprint>,
     pub(crate) verifier: Option<FingerprintVerifier>,
-    /// Those of the other servers of the cluster, which a trusted one has told.
+    /// The fingerprints of the cluster's other servers, as advertised by a trusted server.
     cluster: Arc<Mutex<Vec<Fingerprint>>>,
     identity: Option<Arc<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>>,
 }
@@ -55,8 +56,8 @@ impl fmt::Debug for TlsSettings {
 }
 
 impl TlsSettings {
-    /// Takes what a trusted server told of the others. Earlier ones stay for a while: a server that has just started may
-    /// not know the others yet.
+    /// Records the fingerprints advertised by a trusted server. Earlier ones are retained, because
+    /// a newly started server may not have discovered its peers yet.
     pub(crate) fn add_cluster_fingerprints(&self, advertised: &[Fingerprint]) {
         let mut cluster = self.cluster.lock();
         cluster.retain(|existing| !advertised.contains(existing));
@@ -64,7 +65,7 @@ impl TlsSettings {
         cluster.truncate(MAX_ADDRESSES);
     }
 
-    /// Takes the certificate that proves who this client is, and its private key, both as PEM.
+    /// Sets the PEM-encoded client certificate chain and private key.
     pub(crate) fn set_identity(&mut self, certificate: &[u8], key: &[u8]) -> Result<(), Error> {
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate).collect();
         let chain = chain.ok().filter(|chain| !chain.is_empty());
@@ -72,7 +73,7 @@ impl TlsSettings {
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| {
             Error::BadArgument("there is no private key without a password in PEM form".into())
         })?;
-        // Finds out now whether they belong together.
+        // Build a throwaway config to check early that the key matches the certificate.
         let builder = ClientConfig::builder_with_provider(globals().provider.clone())
             .with_safe_default_protocol_versions();
         let builder = builder.map_err(bad_argument)?.with_root_certificates(RootCertStore::empty());
@@ -86,10 +87,11 @@ fn bad_argument(error: rustls::Error) -> Error {
     Error::BadArgument(format!("the client certificate cannot be used: {error}"))
 }
 
-/// What all connections share.
+/// Process-wide TLS state.
 struct Globals {
     provider: Arc<CryptoProvider>,
-    /// Asks the system's authorities, if it has any.
+    /// The verifier for the system's root certificates, loaded lazily. `None` if there are no
+    /// roots.
     system_verifier: OnceLock<Option<Arc<WebPkiServerVerifier>>>,
 }
 
@@ -99,21 +101,22 @@ fn globals() -> &'static Globals {
     GLOBALS.get_or_init(new)
 }
 
-/// Reads the certificates of the system's authorities.
+/// Builds a verifier from the system's root certificates. Performs blocking I/O.
 fn load_system_verifier() -> Option<Arc<WebPkiServerVerifier>> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     WebPkiServerVerifier::builder_with_provider(Arc::new(roots), globals().provider.clone()).build().ok()
 }
 
-/// Checks the certificate of one server.
+/// Verifies the certificate of one connection.
 #[derive(Debug)]
 struct Verifier {
-    /// The servers whose certificate it may be, as `HOST:DEFAULT_PORT` and by name: first the one that is connected to, then those
-    /// that the user gave. A hub names the others of its cluster by their IP addresses, which few certificates have.
+    /// The acceptable server identities, as `HOST:DEFAULT_PORT` and TLS name: the dialed address, then the
+    /// configured ones. The latter are needed because a hub advertises its peers by IP address,
+    /// which certificates rarely include.
     servers: Vec<(String, ServerName<'static>)>,
     settings: TlsSettings,
-    /// The fingerprint that was not known.
+    /// The fingerprint of the rejected certificate, for error reporting.
     rejected_fingerprint: OnceLock<Fingerprint>,
 }
 
@@ -148,8 +151,9 @@ impl ServerCertVerifier for Verifier {
             return Ok(verified);
         }
 
-        // A hub that has reissued its certificate sends the earlier ones too. One of them counts only if it has the same key,
-        // whose possession the handshake proves.
+        // A hub that has reissued its certificate also sends the earlier ones. A pin on an earlier
+        // certificate counts only if it has the same public key, since that is the key whose
+        // possession the handshake proves.
         let key = public_key(certificate);
         let has_same_key = |earlier: &CertificateDer<'_>| key.is_some() && public_key(earlier) == key;
         if self.is_pinned(certificate)
@@ -186,7 +190,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// An address `HOST:DEFAULT_PORT`, and the name of its host.
+/// Pairs a `HOST:DEFAULT_PORT` address with the TLS server name of its host.
 fn with_server_name(addr: &str) -> Option<(String, ServerName<'static>)> {
     let host = addr.rsplit_once(':')?.0.trim_start_matches('[').trim_end_matches(']');
     Some((addr.to_owned(), ServerName::try_from(host.to_owned()).ok()?))
@@ -197,8 +201,10 @@ fn tls_authority(addr: &str) -> Option<&str> {
     addr.strip_prefix(TLS).or(addr.strip_prefix(HTTPS))
 }
 
-/// Connects to an address, over TLS if it begins with `tls://` or `https://`. It performs no WebSocket handshake.
-/// A certificate may also be that of one of the `configured` addresses.
+/// Connects to an address, using TLS for `tls://` and `https://`. Does not perform the WebSocket
+/// handshake.
+///
+/// A certificate that is valid for one of the `configured` addresses is also accepted.
 pub(crate) async fn connect_socket(
     url: &str,
     configured: &[String],
@@ -249,7 +255,7 @@ pub(crate) async fn connect_socket(
     }
 }
 
-/// A connection to a hub.
+/// A byte stream to a hub over any transport.
 #[derive(Debug)]
 pub(crate) enum Stream {
     Plain(TcpStream),
@@ -266,19 +272,19 @@ impl Stream {
         }
     }
 
-    /// The local address and that of the hub.
+    /// Returns the local and peer socket addresses.
     pub(crate) fn addrs(&self) -> Option<(SocketAddr, SocketAddr)> {
         self.tcp().local_addr().ok().zip(self.tcp().peer_addr().ok())
     }
 
-    /// Says that nothing more will be written.
+    /// Shuts down the write half of the stream.
     pub(crate) fn shutdown(&self) {
         if let Stream::WebSocket(stream) = self {
             return stream.close();
         }
         if let Stream::Tls(stream) = self {
             stream.session.lock().tls.send_close_notify();
-            // If the socket takes nothing more, the end of the connection says the same.
+            // Best effort: if the socket is full, the TCP shutdown signals the end instead.
             let _ = poll_fn(|cx| stream.poll_send(cx)).now_or_never();
         }
         let _ = self.tcp().shutdown(Shutdown::Write);
@@ -322,7 +328,7 @@ impl AsyncWrite for &Stream {
     }
 }
 
-/// An encrypted connection. One task reads and writes.
+/// A TLS connection that a single task reads and writes.
 #[derive(Debug)]
 pub(crate) struct TlsStream {
     tcp: TcpStream,
@@ -332,16 +338,17 @@ pub(crate) struct TlsStream {
 #[derive(Debug)]
 struct TlsSession {
     tls: ClientConnection,
-    /// Received bytes, and the part that is not decrypted yet.
+    /// Received ciphertext. `unread` is the range not yet passed to rustls.
     ciphertext: Vec<u8>,
     unread: Range<usize>,
-    /// Encrypted bytes, and how many of them are sent.
+    /// Outgoing ciphertext, of which `sent` bytes have been written.
     out: Vec<u8>,
     sent: usize,
 }
 
 impl TlsSession {
-    /// Reads once if nothing is left, and decrypts a part. Returns its length, which is 0 at the end of the stream.
+    /// Passes received ciphertext to rustls, reading from the socket if none is buffered. Returns
+    /// the number of bytes consumed, or 0 at the end of the stream.
     fn poll_fill(
         &mut self,
         tcp: &TcpStream,
@@ -378,7 +385,7 @@ impl TlsSession {
 
 impl TlsStream {
     fn poll_handshake(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        /// Bytes per read. Most certificates fit.
+        /// Large enough for most certificates.
         const READ_SIZE: usize = 4 << 10;
         let session = &mut *self.session.lock();
         while session.tls.is_handshaking() {
@@ -387,7 +394,7 @@ impl TlsStream {
                 Ok(0) => return Poll::Ready(Err(ErrorKind::UnexpectedEof.into())),
                 Ok(_) => {}
                 Err(error) => {
-                    // Tells the server why.
+                    // Send the TLS alert.
                     let _ = session.poll_send(&self.tcp, cx);
                     return Poll::Ready(Err(error));
                 }
@@ -396,7 +403,8 @@ impl TlsStream {
         Poll::Ready(Ok(()))
     }
 
-    /// What a server said that does not speak TLS here, or not with this client: its refusal, if it is one.
+    /// Returns `Some` if the server responded in plaintext, with the hub's error if the response
+    /// contains one.
     fn plaintext_response(&self) -> Option<Option<ProtocolError>> {
         let session = self.session.lock();
         let received = &session.ciphertext[..session.unread.end];
@@ -409,7 +417,7 @@ impl TlsStream {
         loop {
             match session.tls.reader().read(buf) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                // The library's text is for programmers.
+                // Replace rustls's message, which is aimed at developers.
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
                     let message = "the connection was cut without a goodbye";
                     return Poll::Ready(Err(io::Error::new(error.kind(), message)));
@@ -417,7 +425,7 @@ impl TlsStream {
                 read => return Poll::Ready(read),
             }
             ready!(session.poll_fill(&self.tcp, cx, buf.len()))?;
-            // Answers of the protocol itself. What does not fit now goes with the next write.
+            // Send any TLS-level responses. Data that does not fit is sent with the next write.
             if session.tls.wants_write() {
                 let _ = session.poll_send(&self.tcp, cx)?;
             }
@@ -428,7 +436,7 @@ impl TlsStream {
         let session = &mut *self.session.lock();
         ready!(session.poll_send(&self.tcp, cx))?;
         let written = session.tls.writer().write(bytes)?;
-        // The rest goes with the next write, or the flush that follows the last one.
+        // Any remainder is sent by the next write or flush.
         let _ = session.poll_send(&self.tcp, cx)?;
         Poll::Ready(Ok(written))
     }

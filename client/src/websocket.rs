@@ -1,4 +1,5 @@
-//! The protocol over a WebSocket, for hubs behind an HTTP proxy. It presents messages as the lines of a byte stream.
+//! The WebSocket transport, for hubs behind an HTTP proxy. Maps each text message to one line of a
+//! byte stream.
 
 use crate::tls::Stream;
 use futures::{AsyncRead, AsyncWrite};
@@ -9,10 +10,10 @@ use std::task::{ready, Context, Poll};
 use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 use tungstenite::{Bytes, Error, Message};
 
-/// Bytes per read. tungstenite zeroes them each time.
+/// The read size in bytes. Kept small because tungstenite zeroes the buffer before each read.
 const READ_SIZE: usize = 16 << 10;
 
-/// A WebSocket after its handshake. One task reads and writes.
+/// An established WebSocket connection that a single task reads and writes.
 #[derive(Debug)]
 pub(crate) struct WebSocket {
     pub(crate) socket: Stream,
@@ -22,14 +23,15 @@ pub(crate) struct WebSocket {
 #[derive(Debug)]
 struct State {
     framing: WebSocketContext,
-    /// The rest of the current incoming message, whose line end is still to be read.
+    /// The unread part of the current message. Its trailing newline has not been returned yet.
     incoming: Option<Bytes>,
-    /// The start of an outgoing line.
+    /// An incomplete outgoing line.
     outgoing: Vec<u8>,
 }
 
 impl WebSocket {
-    /// Wraps a socket, from which `unread` was read after the handshake.
+    /// Wraps a socket after the handshake. `unread` holds any bytes received beyond the handshake
+    /// response.
     pub(crate) fn new(socket: Stream, unread: Vec<u8>) -> Self {
         // The hub does not fragment its messages.
         let config = WebSocketConfig::default().read_buffer_size(READ_SIZE);
@@ -61,7 +63,7 @@ impl WebSocket {
         Poll::Ready(Ok(length + 1))
     }
 
-    /// Accepts all of `bytes` once the earlier ones are sent.
+    /// Flushes earlier data, then accepts all of `bytes`.
     pub(crate) fn poll_write(&self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_flush(cx))?;
 
@@ -82,7 +84,7 @@ impl WebSocket {
         to_poll(self.state.lock().framing.flush(&mut NonBlocking(&self.socket, cx)))
     }
 
-    /// Sends a close frame, if the socket accepts it at once.
+    /// Sends a close frame if that is possible without blocking.
     pub(crate) fn close(&self) {
         let mut cx = Context::from_waker(std::task::Waker::noop());
         let _ = self.state.lock().framing.close(&mut NonBlocking(&self.socket, &mut cx), None);

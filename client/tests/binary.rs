@@ -1,5 +1,5 @@
-//! That `hubbub` is built and answers for itself. It also makes `cargo test --workspace` build the
-//! binary, which the end-to-end tests of the workspace run.
+//! Smoke tests of the `hubbub` binary. They also make `cargo test --workspace` build it for the
+//! end-to-end tests.
 
 use std::process::Command;
 

@@ -1,7 +1,7 @@
-//! `hubbub legacy blob` and `hubbub legacy points` against small servers that follow the protocols exactly, or
-//! break them: output and exit codes.
+//! Tests the output and exit codes of `hubbub legacy blob` and `hubbub legacy points` against
+//! conforming and faulty mock servers.
 
-#![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
+#![allow(clippy::unwrap_used)]
 
 use hubbub_testkit::port;
 use std::io::{Read, Write};
@@ -9,7 +9,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Command, Output};
 use std::sync::LazyLock;
 
-/// A server on a free port that does this with each client, each in a thread of its own.
+/// Starts a server on a free port that runs `serve` for each client on its own thread.
 fn spawn_server(serve: impl Fn(TcpStream) + Clone + Send + 'static) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
@@ -22,7 +22,7 @@ fn spawn_server(serve: impl Fn(TcpStream) + Clone + Send + 'static) -> SocketAdd
     addr
 }
 
-/// A server that writes this to everybody and closes when the client has.
+/// Starts a server that sends `response` to every client and then waits for the client to close.
 fn fixed_response_server(response: impl Into<Vec<u8>>) -> SocketAddr {
     let response = response.into();
     spawn_server(move |mut client| {
@@ -58,7 +58,7 @@ fn framed(json: &str) -> Vec<u8> {
     [&(json.len() as u32).to_le_bytes()[..], json.as_bytes()].concat()
 }
 
-/// The 121212th Fibonacci number, by adding up.
+/// The 121,212th Fibonacci number, computed by repeated addition.
 static LARGE_FIBONACCI: LazyLock<String> = LazyLock::new(|| {
     const LIMB: u64 = 1_000_000_000_000_000_000;
     let (mut last, mut next) = (vec![0_u64], vec![1_u64]);
@@ -80,7 +80,7 @@ static LARGE_FIBONACCI: LazyLock<String> = LazyLock::new(|| {
     format!("{highest}{}", rest.concat())
 });
 
-/// The blob server, as far as these tests ask it.
+/// Returns the blob server's response to each request that these tests send.
 fn blob_response(request: &str) -> &str {
     match request {
         "{\"factor\": 75}" => "[3, 5, 5]",
@@ -209,7 +209,7 @@ fn busy_reports_failed_requests() {
     );
 }
 
-/// The document's example.
+/// Returns the example response from the protocol's documentation.
 fn points() -> Vec<u8> {
     let numbers = [853_531_890_u32, 3_646_191_456, 2_673_400_256, 1_713_150_221];
     let random: Vec<u8> = numbers.iter().flat_map(|number| number.to_le_bytes()).collect();

@@ -1,5 +1,7 @@
-//! Sends and receives the frames of one persistent connection. A request that is dropped halfway (because of a
-//! timeout) does no harm: the rest of its frame is written before the next request, and its response is skipped.
+//! Length-prefixed framing for one persistent-protocol connection.
+//!
+//! Exchanges are cancel-safe: the remainder of a canceled request's frame is written before the
+//! next request, and its response is discarded.
 
 use super::Error;
 use crate::rt::TcpStream;
@@ -11,26 +13,26 @@ use serde::de::DeserializeOwned;
 use serde::Serialize;
 use std::ops::Range;
 
-/// The size of one read.
+/// The read size in bytes.
 const READ_SIZE: usize = 16 << 10;
-/// A longer frame ends the connection. The same guess as for a hub's lines.
+/// The maximum size of an incoming frame in bytes. Matches the native client's line limit.
 const MAX_FRAME: usize = 64 << 20;
-/// A buffer that grew beyond this is released after use. A guess: a few large messages.
+/// A buffer that has grown beyond this many bytes is shrunk after use.
 const MAX_IDLE_CAPACITY: usize = 1 << 20;
 
 pub(super) struct Framed {
     stream: TcpStream,
     dialect: Dialect,
     module_prefix: String,
-    /// Frames to send, and how much of them is written.
+    /// Outgoing frames, of which `written` bytes have been sent.
     out: Vec<u8>,
     written: usize,
-    /// Received bytes, and the unread part of them.
+    /// Received bytes. `unread` is the range not yet consumed.
     input: Vec<u8>,
     unread: Range<usize>,
-    /// Requests that are written, or partly written, and have no response yet.
+    /// The number of requests still awaiting a response.
     outstanding: u64,
-    /// Why the connection is unusable.
+    /// The reason the connection failed, if it has.
     failure: Option<String>,
 }
 
@@ -49,7 +51,7 @@ impl Framed {
         }
     }
 
-    /// Sends a request, and waits for the response.
+    /// Sends a request and waits for its response.
     pub(super) async fn exchange<Q, A>(&mut self, name: &str, data: &Q) -> Result<A, Error>
     where
         Q: Serialize + ?Sized,
@@ -75,15 +77,15 @@ impl Framed {
         }
     }
 
-    /// Writes what is queued, and waits for the last pending response.
+    /// Writes all queued frames and returns the body of the last outstanding response.
     async fn flush_and_receive(&mut self) -> Result<Range<usize>, String> {
         let describe = |error: std::io::Error| format!("the connection failed: {error}");
         while self.written < self.out.len() {
             match self.stream.write(&self.out[self.written..]).await {
                 Ok(0) => return Err("the connection does not accept more data".to_owned()),
                 Ok(count) => self.written += count,
-                // If the server sent a reason before it closed, report that. Responses to earlier requests do not
-                // count.
+                // Prefer an error response that the server sent before closing, skipping the
+                // responses to earlier requests.
                 Err(error) => {
                     return match self.read_last_response().await {
                         Ok(body) => Ok(body),
@@ -95,7 +97,7 @@ impl Framed {
         self.read_last_response().await
     }
 
-    /// The response to the last request, after skipping those to earlier ones.
+    /// Reads the response to the latest request, discarding the responses to canceled ones.
     async fn read_last_response(&mut self) -> Result<Range<usize>, String> {
         loop {
             let body = self.read_frame().await?;
@@ -106,7 +108,7 @@ impl Framed {
         }
     }
 
-    /// The body of the next frame.
+    /// Reads the next frame and returns the range of its body in `input`.
     async fn read_frame(&mut self) -> Result<Range<usize>, String> {
         loop {
             let unread = &self.input[self.unread.clone()];
@@ -133,7 +135,8 @@ impl Framed {
         }
     }
 
-    /// Moves the unread bytes to the front, and makes room for a unit of this length, or for one read.
+    /// Moves the unread bytes to the front, and reserves space for a frame of `frame_len` bytes or
+    /// for one read.
     fn reserve(&mut self, frame_len: usize) {
         self.input.copy_within(self.unread.clone(), 0);
         self.unread = 0..self.unread.len();
@@ -148,7 +151,7 @@ impl Framed {
         }
     }
 
-    /// Interprets a response.
+    /// Decodes the response to the request `name`.
     fn decode<A: DeserializeOwned>(&mut self, name: &str, body: Range<usize>) -> Result<A, Error> {
         let text = std::str::from_utf8(&self.input[body]).map_err(Error::bad_reply)?;
         let message = match Message::parse_canonical(text, self.dialect) {
@@ -173,7 +176,7 @@ impl Framed {
             return Err(Error::disconnected(reason));
         }
         serde_json::from_str(&message.payload()).or_else(|error| {
-            // Another server's response may have more members after the data.
+            // Other server implementations may add members after the data.
             let reparsed = Message::parse(text, self.dialect).ok();
             let data = reparsed.and_then(|message| serde_json::from_str(&message.payload()).ok());
             data.ok_or_else(|| Error::bad_reply(format!("the answer of {name}: {error}")))

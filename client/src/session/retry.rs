@@ -1,8 +1,9 @@
-//! Retries the commands that the hub refuses with `storage`, until their timeout.
+//! Retries commands that fail with a `storage` error until they time out.
 //!
-//! Publishes are retried go-back-N. After a refusal, the hub refuses every later durable publish of the connection (`ordered` in
-//! `hello`). A retry round lifts that with `resume`, and resends all unanswered publishes in their original order. Their
-//! idempotency keys make the hub drop those that it has already.
+//! Publishes are retried go-back-N. After one failure, the hub fences the connection and rejects
+//! all of its later durable publishes (`ordered` in `hello`). A retry round lifts the fence with
+//! `resume` and resends all outstanding publishes in their original order. The hub discards
+//! duplicates by their idempotency keys.
 
 use super::{CommandKind, PendingCommand, Session};
 use crate::events::Event;
@@ -13,27 +14,29 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A command that may be sent again.
+/// The state needed to resend a command.
 #[derive(Debug)]
 pub(crate) struct Resend {
     pub(super) op: Op,
     pub(super) line: Arc<Vec<u8>>,
-    /// How many lines without acknowledgement were sent before it.
+    /// The number of unacked lines sent before this command.
     pub(super) unacked_before: u64,
-    /// Whether it is also sent on the next connection.
+    /// Whether the command is also resent after a reconnect.
     pub(super) survives_disconnect: bool,
-    /// Why the hub has refused it so far.
+    /// The accumulated errors of all attempts so far.
     error: Option<ProtocolError>,
-    /// Whether the last attempt was refused. Otherwise it is unanswered.
+    /// Whether the latest attempt was rejected, as opposed to still being in flight.
     is_rejected: bool,
-    /// Whether the last attempt belongs to a retry round.
+    /// Whether the latest attempt was part of a retry round.
     is_resent: bool,
-    /// For a publish that no caller waits for: when its timeout began, and its bytes in the send buffer's limit.
+    /// For an adopted publish: the start of its timeout, and the bytes it counts against the send
+    /// buffer's limit.
     adopted: Option<(Instant, usize)>,
 }
 
 impl Resend {
-    /// Returns `None` unless sending the command twice has the effect of sending it once. Only a client that reconnects adds keys.
+    /// Returns `None` if the command is not idempotent. Commands have idempotency keys only if
+    /// reconnection is enabled.
     pub(crate) fn new(
         op: Op,
         line: Arc<Vec<u8>>,
@@ -56,9 +59,10 @@ impl Resend {
         })
     }
 
-    /// Records a `storage` refusal. Returns false if it is final: the hub caches the result of a request under its key.
+    /// Records a `storage` error and returns whether to retry. Requests are not retried, because
+    /// the hub caches their result by idempotency key.
     pub(super) fn record_failure(&mut self, latest: &ProtocolError) -> bool {
-        // An earlier reason still counts: it may say that the message is possibly stored.
+        // Keep earlier errors, which may report that the message was possibly stored.
         let error = self.error.get_or_insert_with(|| latest.clone());
         if !error.message.contains(&*latest.message) {
             *error = ProtocolError::new(latest.code, format!("{}; then: {}", error.message, latest.message));
@@ -67,14 +71,15 @@ impl Resend {
         self.op != Op::Request
     }
 
-    /// Returns the bytes to release in the send buffer's limit when the command ends.
+    /// Returns the bytes to release from the send buffer's limit when the command completes.
     pub(super) fn adopted_bytes(&self) -> usize {
         self.adopted.map_or(0, |(_, bytes)| bytes)
     }
 }
 
 impl Session {
-    /// Turns publishes without acknowledgement into pending commands, because a refusal without an id concerns one of them.
+    /// Converts all unconfirmed publishes into pending commands, because an error without an ID
+    /// could refer to any of them.
     pub(crate) fn adopt(&mut self, unconfirmed: &VecDeque<UnackedSegment>, error: &ProtocolError, now: Instant) {
         for (count, line) in unconfirmed.iter().flat_map(UnackedSegment::lines) {
             let id = self.next_id();
@@ -93,7 +98,8 @@ impl Session {
         }
     }
 
-    /// Fails the adopted publishes that are still refused after `timeout`. Returns their bytes.
+    /// Fails the adopted publishes that are still rejected after `timeout`, and returns their total
+    /// size in bytes.
     pub(crate) fn expire(&mut self, timeout: Duration, now: Instant) -> usize {
         let is_expired = |resend: &Resend| {
             resend.is_rejected && resend.adopted.is_some_and(|(since, _)| now - since >= timeout)
@@ -109,8 +115,8 @@ impl Session {
         bytes
     }
 
-    /// Writes a retry round, unless the previous one is still unanswered. `kept` must follow it. Returns false if no command is
-    /// being retried.
+    /// Writes a retry round, including the `unconfirmed` lines, unless the previous round is still
+    /// in flight. Returns `false` if no command is being retried.
     pub(crate) fn retry(&mut self, unconfirmed: &VecDeque<UnackedSegment>, lines: &mut Vec<u8>) -> bool {
         let resends = || self.pending.values().filter_map(|pending| pending.resend.as_ref());
         if resends().any(|resend| resend.is_resent && !resend.is_rejected) {
@@ -120,7 +126,8 @@ impl Session {
             return false;
         }
 
-        // Publishes that are still under way would fail behind the old fence, and newer ones would overtake them.
+        // Also resend in-flight publishes: the old fence rejects them, and newer publishes would
+        // overtake them.
         let is_due = |resend: &Resend| resend.is_rejected || resend.op == Op::Publish;
         let mut has_resumed = false;
         self.visit_in_order(unconfirmed, is_due, |op, line| {
@@ -138,7 +145,7 @@ impl Session {
         true
     }
 
-    /// Writes the lines that the last connection left without a reply, in the order in which they were sent.
+    /// Writes the lines left outstanding by the previous connection, in their original order.
     pub(crate) fn resend_outstanding(&mut self, unconfirmed: &VecDeque<UnackedSegment>, lines: &mut Vec<u8>) {
         self.visit_in_order(unconfirmed, |_| true, |_, line| line::push_with_suffix(line, line::REPEAT_SUFFIX, lines));
         for resend in self.pending.values_mut().filter_map(|pending| pending.resend.as_mut()) {
@@ -146,7 +153,8 @@ impl Session {
         }
     }
 
-    /// Visits `kept` and the selected pending commands in the order in which they were first sent.
+    /// Visits the `unconfirmed` lines and the selected pending commands in their original send
+    /// order.
     fn visit_in_order(
         &self,
         unconfirmed: &VecDeque<UnackedSegment>,
@@ -166,18 +174,19 @@ impl Session {
         unconfirmed.for_each(|(_, line)| visit(Op::Publish, line));
     }
 
-    /// Returns why a command is being retried, unless an attempt is unanswered and may still succeed.
+    /// Returns the error that a command is being retried for, or `None` while an attempt is in
+    /// flight and may still succeed.
     pub(crate) fn retry_error(&self, id: u64) -> Option<ProtocolError> {
         self.pending.get(&id)?.resend.as_ref().filter(|resend| resend.is_rejected)?.error.clone()
     }
 
-    /// Returns why publishes without acknowledgement are being retried, if any are.
+    /// Returns the error of the oldest adopted publish, if any.
     pub(crate) fn adopted_error(&self) -> Option<ProtocolError> {
         let resends = self.pending.values().filter_map(|pending| pending.resend.as_ref());
         resends.filter(|resend| resend.adopted.is_some()).min_by_key(|resend| resend.unacked_before)?.error.clone()
     }
 
-    /// Reports the refusal of something whose sender did not wait, as an event and to the next flush.
+    /// Reports the rejection of an unacked command, both as an event and to the next flush.
     pub(super) fn report(&mut self, error: ProtocolError) {
         self.unacked_error.get_or_insert_with(|| error.clone());
         self.emit(Event::Rejected(error));

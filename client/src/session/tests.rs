@@ -1,4 +1,4 @@
-//! The session's lines and its state.
+//! Unit tests for [`Session`].
 
 #![allow(clippy::unwrap_used)]
 use super::*;
@@ -18,7 +18,7 @@ fn hello(name: &str) -> HelloReply {
     serde_json::from_str(&json).unwrap()
 }
 
-/// A session on its first connection, with an event stream.
+/// Returns a newly connected session and its event stream.
 fn session() -> (Session, Receiver<Event>) {
     let mut session = Session::new(hello("bob"), true, true);
     assert!(session.restore(hello("bob"), "a:1", &mut Vec::new()), "there is nothing to restore");
@@ -33,7 +33,7 @@ fn subscribe(session: &mut Session, id: SubscriptionId, pattern: &str) -> Receiv
     receiver
 }
 
-/// Passes in lines from the hub.
+/// Feeds the session lines from the hub.
 fn feed(session: &mut Session, lines: &[&str]) -> Effects {
     let mut effects = Effects::default();
     for line in lines {
@@ -42,7 +42,7 @@ fn feed(session: &mut Session, lines: &[&str]) -> Effects {
     effects
 }
 
-/// The events so far, each as its first word.
+/// Drains the queued events and returns their variant names.
 fn received(events: &mut Receiver<Event>) -> Vec<String> {
     std::iter::from_fn(|| events.next().now_or_never().flatten())
         .map(|event| format!("{event:?}").split([' ', '(']).next().unwrap_or_default().to_owned())
@@ -183,7 +183,7 @@ fn outstanding_commands_are_resent_in_order() {
 
 const STORAGE: &str = r#""error":{"code":"storage","message":"down"}"#;
 
-/// Registers a command that was sent after so many lines without acknowledgement.
+/// Registers a command that was sent after `unacked_before` unacked lines.
 fn add_command(session: &mut Session, op: Op, has_key: bool, unacked_before: u64) -> oneshot::Receiver<ReplyResult> {
     let ((sender, receiver), id) = (oneshot::channel(), session.next_id());
     let line = Arc::new(format!("{{\"id\":{id}}}\n").into_bytes());

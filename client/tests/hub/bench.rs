@@ -1,4 +1,4 @@
-//! That `hubbub bench` counts what really came, and says so when something is missing.
+//! Tests that `hubbub bench` counts messages accurately and reports losses.
 
 use crate::support::Hub;
 use serde_json::Value;

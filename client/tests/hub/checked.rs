@@ -1,5 +1,5 @@
-//! What the library checks of a command before it sends it: what no hub would take is refused at once, with
-//! the hub's own words and codes, and the connection goes on.
+//! Client-side validation: invalid commands fail immediately with the hub's error codes, and the
+//! connection stays usable.
 
 use crate::run;
 use crate::support::Hub;
@@ -46,7 +46,8 @@ fn unparsable_commands_fail_immediately() {
         }
         let duplicate_id: Result<serde_json::Value, Error> = client.command("ping", json!({ "id": 1 })).await;
         assert!(matches!(duplicate_id, Err(Error::Rejected(error)) if error.code == Code::BadJson));
-        // What has an answer is asked: the hub knows better what it knows.
+        // An unknown command is still sent, because the hub may support commands that the client
+        // does not.
         let unknown: Result<serde_json::Value, Error> = client.command("frobnicate", ()).await;
         assert!(matches!(unknown, Err(Error::Rejected(error)) if error.code == Code::BadCommand));
         client.close().await.unwrap();

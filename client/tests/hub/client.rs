@@ -1,4 +1,4 @@
-//! One client and one hub.
+//! Tests of the client against a single server.
 
 use crate::support::{mock_server, Hub, Relay};
 use crate::{connect, run, next_deliveries, wait_until, HELLO};
@@ -9,13 +9,13 @@ use hubbub_shared::limits::Limits;
 use serde_json::json;
 use std::time::Duration;
 
-/// Options that come back quickly.
+/// Returns options with a short reconnect backoff.
 fn options(addr: &str) -> Options {
     let backoff = Backoff { initial: Duration::from_millis(1), max: Duration::from_millis(20) };
     Options::new(addr).name("alice").backoff(backoff)
 }
 
-/// The first event that is wanted.
+/// Skips events until `select_event` returns `Some`.
 async fn find_event<T>(
     events: &mut (impl Stream<Item = Event> + Unpin),
     select_event: impl Fn(Event) -> Option<T>,

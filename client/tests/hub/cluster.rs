@@ -1,4 +1,4 @@
-//! The library and several hubs: where a client goes when its hub goes, is full or says so.
+//! Tests of failover and redirects between several servers.
 
 use crate::support::{mock_server, Hub, Relay};
 use crate::{connect, run, next_deliveries, wait_until};
@@ -9,17 +9,17 @@ use std::time::{Duration, Instant};
 /// A timeout that fails the test if the client waits for it.
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// An address on which nobody listens.
+/// Returns an address that refuses connections.
 fn closed_port() -> String {
     hubbub_testkit::port::reserve().to_string()
 }
 
-/// A hub that takes connections and says nothing.
+/// Returns the address of a server that accepts connections but never responds.
 async fn black_hole() -> String {
     mock_server(&[]).await.0
 }
 
-/// Where the client is after its connection was lost.
+/// Waits for the next reconnect, and returns the new server's name and address.
 async fn reconnected(events: &mut (impl Stream<Item = Event> + Unpin)) -> (String, String) {
     loop {
         if let Event::Reconnected { server, addr, .. } = events.next().await.expect("the events ended") {
@@ -55,7 +55,7 @@ fn refused_connection_tries_next_address_immediately() {
             dead.push(closed_port());
         }
         let configured = format!("{},{},{}", alpha.addr(), dead.join(","), beta.addr());
-        // This delay for each address would exceed the test's deadline.
+        // If this backoff applied per address, the test would time out.
         let backoff = Backoff { initial: Duration::from_secs(2), max: Duration::from_secs(2) };
         let client = Options::from_servers(&configured).backoff(backoff).connect().await.unwrap();
         let mut events = client.events();

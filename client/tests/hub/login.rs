@@ -1,4 +1,4 @@
-//! Logging in: again after a lost connection, and not any more once the hub refuses it.
+//! Tests of login across reconnects, and of revocation.
 
 use crate::support::Hub;
 use crate::{run, next_deliveries, wait_until};
@@ -6,7 +6,7 @@ use futures::StreamExt;
 use hubbub_client::{Code, Error, Event, Options};
 use hubbub_shared::access::Access;
 
-/// A hub whose channels under `team` are open to Ann alone, and her token.
+/// Returns a hub on which only `ann` can access `team.>`, and her token.
 fn restricted_hub() -> (Hub, String) {
     let hub = Hub::start("alpha");
     let token = hub.add_account("ann");

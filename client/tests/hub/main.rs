@@ -1,7 +1,8 @@
-//! The library and the command `hubbub` against a real hub in this process: what users can rely on, the bad days
-//! included. Nothing here sleeps: it waits for what must come, within a time limit.
+//! Integration tests of the client library and the `hubbub` command against an in-process server.
+//!
+//! Tests wait for conditions under a deadline instead of sleeping for a fixed time.
 
-#![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
+#![allow(clippy::unwrap_used)]
 
 mod bench;
 mod checked;
@@ -21,13 +22,13 @@ use std::time::Duration;
 use support::Hub;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(90);
-/// The answer to `hello`, for scripts.
+/// A reply to `hello` for mock servers.
 const HELLO: &str = concat!(
     r#"{"re":0,"ok":{"client_id":"c","name":"alice","server":"odd","origin":"odd-1","version":"9","limits":{}}}"#,
     "\n"
 );
 
-/// Runs a test, which must end within the time limit.
+/// Runs an async test, panicking if it exceeds [`TEST_TIMEOUT`].
 fn run(test: impl Future<Output = ()>) {
     async_std::task::block_on(async_std::future::timeout(TEST_TIMEOUT, test)).expect("the test took too long");
 }
@@ -36,7 +37,8 @@ async fn connect(hub: &Hub, name: &str) -> Client {
     Options::new(hub.addr()).name(name).connect().await.unwrap()
 }
 
-/// The next deliveries in words, such as `ops: "text"`, `gap ops 2`, `off`, `on`.
+/// Returns the next `count` deliveries as strings such as `ops: "text"`, `gap ops 2`, `off` and
+/// `on`.
 async fn next_deliveries(stream: &mut (impl Stream<Item = Delivery> + Unpin), count: usize) -> Vec<String> {
     let deliveries = stream.take(count).map(|delivery| match delivery {
         Delivery::Message(m) => format!("{}: {}", m.channel, m.data),
@@ -47,7 +49,7 @@ async fn next_deliveries(stream: &mut (impl Stream<Item = Delivery> + Unpin), co
     deliveries.collect().await
 }
 
-/// Waits until it is so.
+/// Polls until `condition` returns `true`.
 async fn wait_until(condition: impl Fn() -> bool) {
     while !condition() {
         async_std::task::sleep(Duration::from_millis(1)).await;

@@ -1,4 +1,4 @@
-//! Subscriptions that start in the past, and those that go on after a lost connection.
+//! Tests of history replay, both for new subscriptions and after a reconnect.
 
 use crate::support::{mock_server, Hub};
 use crate::{connect, run, next_deliveries, wait_until, HELLO};
@@ -14,7 +14,7 @@ fn options(addr: &str) -> Options {
     Options::new(addr).name("alice").backoff(backoff)
 }
 
-/// A hub that keeps many messages of each channel.
+/// Starts a hub with a large history cache.
 fn hub_with_large_history() -> Hub {
     Hub::with_limits("alpha", Limits { history_messages: 100_000, history_bytes: 64 << 20, ..Limits::default() })
 }
@@ -56,7 +56,7 @@ fn replay_longer_than_queue_applies_backpressure() {
         }
         let client = options(hub.addr()).queue_capacity(10).connect().await.unwrap();
         let mut ops = client.subscribe_since(["ops"], HOUR).await.unwrap();
-        // Halfway, the connection is lost.
+        // Drop the connection halfway through the replay.
         assert_eq!(next_deliveries(&mut ops, 10_000).await, expected[..10_000]);
         hub.drop_connections();
         let (mut messages, mut markers) = (Vec::new(), Vec::new());
@@ -83,14 +83,14 @@ fn idle_subscription_resumes_without_loss() {
         let client = options(hub.addr()).connect().await.unwrap();
         let mut quiet = client.subscribe(["quiet"]).await.unwrap();
         let mut busy = client.subscribe(["busy.*"]).await.unwrap();
-        // Messages of two servers are in order by the millisecond.
+        // IDs from different servers are ordered only to the millisecond.
         let start = busy.start_cursor().unwrap().id.unix_ms();
         wait_until(|| chrono::Utc::now().timestamp_millis() > start).await;
         hub.publish("busy.a", "1");
         assert_eq!(next_deliveries(&mut busy, 1).await, ["busy.a: 1"]);
         let mut events = client.events();
         hub.kill().await;
-        // Whether the client has arrived yet or not.
+        // These must be delivered whether or not the client has reconnected yet.
         beta.publish("quiet", "2");
         beta.publish("busy.a", "3");
         while !matches!(events.next().await, Some(Event::Reconnected { .. }) | None) {}

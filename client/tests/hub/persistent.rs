@@ -1,4 +1,4 @@
-//! The client side of the persistent protocol.
+//! Tests of the persistent-protocol client.
 
 use crate::support::{mock_server, Hub};
 use crate::{connect, run, wait_until};
@@ -20,7 +20,7 @@ fn order(id: u64) -> Order {
     Order { id, note: None, lines: vec!["ü\"\n".into(), String::new()] }
 }
 
-/// Both ways to speak.
+/// Returns options for each dialect.
 fn dialects(hub: &Hub) -> [Options; 2] {
     [Options::new(hub.addr()), Options::new(hub.addr()).pickle()]
 }

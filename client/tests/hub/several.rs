@@ -1,4 +1,4 @@
-//! The command `hubbub` beside several servers: lists that are not whole, and a listener that moves.
+//! Tests of the `hubbub` command against a cluster: incomplete lists, redirects and failover.
 
 use crate::support::{mock_server, Hub};
 use crate::{run, HELLO};

@@ -1,4 +1,4 @@
-//! Hubs that refuse, do not answer, or fall silent: nothing waits for them beyond the time limits.
+//! Tests of timeouts against unreachable and unresponsive servers.
 
 use crate::run;
 use crate::support::{Hub, Relay};

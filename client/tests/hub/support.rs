@@ -1,5 +1,5 @@
-//! What the client's tests talk to: a real server in the same process, and for bad days a relay in front of it
-//! or a script in its place. The terminal's unit tests use it too.
+//! Test fixtures: an in-process server, a TCP relay for injecting faults, and a scripted mock
+//! server. Also used by the terminal's unit tests.
 
 #![allow(clippy::unwrap_used)]
 
@@ -30,7 +30,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use uuid::Uuid;
 
-/// A real server on a free port, without files, signals and links to others.
+/// An in-process server on a free port, without a database, signal handlers or peer links.
 pub struct Hub {
     addr: String,
     pub server: Arc<Server>,
@@ -68,7 +68,7 @@ impl Hub {
         &self.addr
     }
 
-    /// Does something as the hub itself does, and has the clients written to.
+    /// Runs `f` in a new turn and flushes the outboxes that it fills.
     fn with_turn<T>(&self, f: impl FnOnce(&hubbub_hub::Hub, &mut TurnContext) -> T) -> T {
         let mut turn = TurnContext::new(Now::read());
         let result = f(&self.server.hub, &mut turn);
@@ -76,7 +76,7 @@ impl Hub {
         result
     }
 
-    /// Publishes without a client. Returns the message's number.
+    /// Publishes a message as the server itself and returns its sequence number.
     pub fn publish(&self, channel: &str, json: &str) -> u64 {
         self.with_turn(|hub, turn| {
             let channel = hub.channels.open(channel, turn.now).unwrap();
@@ -85,7 +85,7 @@ impl Hub {
         })
     }
 
-    /// Delivers a message as if a linked server had taken it. A number that skips some means that they were lost.
+    /// Delivers a message as if it came from a peer. Skipping sequence numbers simulates loss.
     pub fn deliver(&self, origin: &str, first_seq: u64, channel: &str, json: &str) {
         self.with_turn(|hub, turn| {
             let (at, items) = (turn.timestamp, [Item::new(Payload::Json(json))]);
@@ -105,8 +105,10 @@ impl Hub {
         });
     }
 
-    /// Tells it of other servers, as gossip does. It takes itself for full, since it has not measured its load: so
-    /// it sends clients to those that have room, the first of them first.
+    /// Sets the cluster members, as gossip would.
+    ///
+    /// This server has not measured its own load and therefore counts as full, so it redirects
+    /// clients to the peers that have capacity, in the given order.
     pub fn set_peers(&self, addrs: &[&str], max_clients: u32) {
         let peer_status = |(n, addr): (usize, &&str)| MemberStatus {
             member: Member {
@@ -144,7 +146,7 @@ impl Hub {
         self.change_acl(|changes| changes.tokens.extend([(id.to_owned(), None)]));
     }
 
-    /// Adds an account, and returns a token for it.
+    /// Adds an account and returns a token for it.
     pub fn add_account(&self, name: &str) -> String {
         let account = Account {
             name: name.to_owned(),
@@ -176,17 +178,17 @@ impl Hub {
         secret
     }
 
-    /// Sends all clients to the other servers.
+    /// Redirects all clients to the peers.
     pub fn drain(&self) {
         self.with_turn(|_, turn| self.server.drain_clients(false, turn));
     }
 
-    /// Closes the connection of one client without a word.
+    /// Closes a client's connection without a closing event.
     pub fn drop_connection(&self, name: &str) {
         self.with_turn(|hub, turn| hub.close(&hub.clients.find(name)[0], CloseReason::ByClient("cut"), turn));
     }
 
-    /// Has a client belong to an account.
+    /// Assigns a connected client to an account.
     pub fn log_in(&self, client: &Client, account: &str) {
         let id = client.client_id();
         let client = self.server.hub.clients.all().into_iter().find(|candidate| candidate.id.to_string() == id);
@@ -195,14 +197,14 @@ impl Hub {
         client.unwrap().set_login(Arc::new(login));
     }
 
-    /// Closes every connection without a word.
+    /// Closes all connections without a closing event.
     pub fn drop_connections(&self) {
         self.with_turn(|hub, turn| {
             hub.clients.all().iter().for_each(|client| hub.close(client, CloseReason::ByClient("cut"), turn));
         });
     }
 
-    /// Ends as a killed process does: the connections are closed, and nobody listens on the port any more.
+    /// Simulates a killed process by closing the listener and all connections.
     pub async fn kill(&mut self) {
         if let Some(accept_task) = self.accept_task.take() {
             accept_task.cancel().await;
@@ -210,25 +212,25 @@ impl Hub {
         self.drop_connections();
     }
 
-    /// How many connections there have been.
+    /// Returns the total number of connections accepted so far.
     pub fn total_connections(&self) -> u64 {
         self.server.hub.counters.clients_total.get()
     }
 
-    /// What the client of a name is subscribed to.
+    /// Returns the patterns that the client named `name` is subscribed to.
     pub fn subscriptions(&self, name: &str) -> Vec<String> {
         let clients = self.server.hub.clients.find(name);
         let subscriptions = clients.iter().flat_map(|client| client.subscriptions());
         subscriptions.map(|subscription| subscription.pattern.to_string()).collect()
     }
 
-    /// Whether a client offers a service.
+    /// Returns `true` if a client provides `service`.
     pub fn has_provider(&self, service: &str) -> bool {
         self.server.services.local_offer(service).is_some()
     }
 }
 
-/// Stands between clients and a hub.
+/// A TCP proxy between clients and a hub, for injecting network faults.
 pub struct Relay {
     addr: String,
     target: Arc<Mutex<Option<String>>>,
@@ -239,7 +241,7 @@ pub struct Relay {
 impl Relay {
     pub async fn to(hub: &Hub) -> Relay {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        // Otherwise clients would learn the hub's own address, and bypass the relay when they reconnect.
+        // Advertise the relay's address, so that clients do not bypass it when they reconnect.
         hub.server.cluster.set_addrs(listener.local_addr().unwrap(), None);
         let addr = listener.local_addr().unwrap().to_string();
         let relay =
@@ -267,7 +269,7 @@ impl Relay {
         &self.addr
     }
 
-    /// Where new connections lead; without an address they are closed at once.
+    /// Sets where new connections are forwarded. With `None`, they are closed immediately.
     pub fn set_target(&self, addr: Option<&str>) {
         *self.target.lock().unwrap() = addr.map(str::to_owned);
     }
@@ -277,7 +279,7 @@ impl Relay {
         self.is_one_shot.store(true, Ordering::Relaxed);
     }
 
-    /// Passes nothing on from now on, not even the end of a connection.
+    /// Stops forwarding data, including the end of the stream.
     pub fn freeze(&self) {
         self.is_frozen.store(true, Ordering::Relaxed);
     }
@@ -297,8 +299,10 @@ async fn forward(mut from: TcpStream, mut to: TcpStream, is_frozen: Arc<AtomicBo
     }
 }
 
-/// Stands in for a hub that says what no real one does: each time that a client has said something, it says the
-/// next of these. Returns its address, and all that it hears; `gone` is a client that has left.
+/// Starts a mock server that writes the next of `responses` after each read from a client.
+///
+/// Returns its address and a transcript of all received data, to which `gone` is appended when a
+/// client disconnects.
 pub async fn mock_server(responses: &[&str]) -> (String, Arc<Mutex<String>>) {
     let responses: Vec<String> = responses.iter().map(|text| (*text).to_owned()).collect();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
